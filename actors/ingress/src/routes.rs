@@ -208,6 +208,8 @@ pub struct Routing {
     ingress_totals: RouteTotals,
     /// The Ingress or Gateway that set each entry of `certificates`, with its creation time.
     certificate_owners: BTreeMap<String, (Timestamp, Key)>,
+    /// The hosts for which a Gateway has a certificate, used or not. They include names from the certificates.
+    gateway_certificate_hosts: BTreeSet<String>,
     /// The EndpointSlices of each namespace, cached during the build.
     slices: BTreeMap<String, NamespaceSlices>,
     settings: Arc<Settings>,

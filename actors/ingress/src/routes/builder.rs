@@ -26,7 +26,8 @@ use super::{
     Routing, RoutingInputs, RoutingObjects, SharedInputs, Tenancy, backends, gateways, settings,
 };
 use crate::config::ConfigSnapshot;
-use crate::host_owners::is_record;
+use crate::host_owners::{SHARE_ANNOTATION, is_record};
+use crate::status::is_applied;
 
 mod groups;
 mod output;
@@ -62,6 +63,15 @@ fn is_edited(old: Option<&Value>, new: Option<&Value>) -> bool {
         || old["spec"] != new["spec"]
 }
 
+/// Whether two versions of a Gateway API route claim the same hosts in the same way.
+fn has_same_claims(old: Option<&Value>, new: Option<&Value>) -> bool {
+    let Some((old, new)) = old.zip(new) else { return false };
+    let (before, after) = (&old["metadata"], &new["metadata"]);
+    ["uid", "creationTimestamp", "deletionTimestamp"].into_iter().all(|it| before[it] == after[it])
+        && before["annotations"][SHARE_ANNOTATION] == after["annotations"][SHARE_ANNOTATION]
+        && ["hostnames", "parentRefs"].into_iter().all(|it| old["spec"][it] == new["spec"][it])
+}
+
 fn service_of(slice: &EndpointSlice) -> Option<Key> {
     Key::new("", "services", slice.meta.namespace(), slice.service()?).ok()
 }
@@ -84,6 +94,18 @@ impl RouteBuilder {
                 }
             }
             "ingressclasses" => self.is_current &= !is_changed,
+            resource if resource.ends_with("routes") => {
+                // Writing the status that a translation asked for does not need another one.
+                let is_expected = |route: &Value| {
+                    let desired = self.gateways().statuses.iter().find(|it| it.key == *key);
+                    desired.is_some_and(|it| is_applied(&route["status"], &it.status))
+                };
+                let is_outdated =
+                    is_changed || (old != new && !new.as_ref().is_some_and(is_expected));
+                self.changes.has_gateways |= is_outdated;
+                self.ownership.is_stale |=
+                    is_changed && !has_same_claims(old.as_ref(), new.as_ref());
+            }
             resource => {
                 self.changes.has_gateways |= old != new;
                 self.ownership.is_stale |= is_changed;
@@ -201,7 +223,9 @@ impl RouteBuilder {
             (self.ownership.is_stale, changes.has_everything) = (true, true);
         }
         self.ownership.may_have_new_services |= have_services_changed;
-        self.ownership.update(inputs, &self.groups, &mut self.shared, &mut changes);
+        let hosts = self.ownership.update(inputs, &self.groups, &mut self.shared, &mut changes);
+        // A host's owner decides whether a Gateway may provide its certificate.
+        changes.has_gateways |= !hosts.is_disjoint(&self.gateways().gateway_certificate_hosts);
         self.is_current = true;
         for view in self.workers.values_mut().chain([&mut self.own]) {
             view.changes.add(&changes);

@@ -103,6 +103,7 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
     };
     let output = gateway_api::translate(&gateway_inputs, Box::new(resolve_service));
     for (host, secret, gateway) in output.certificates {
+        routing.gateway_certificate_hosts.insert(host.to_lowercase());
         // A route's namespace may own a host whose certificate only the Gateway has.
         if tenancy.owners.certificate_owner(&host, gateway.1.namespace()).is_none()
             && tenancy.owners.may_provide_certificate(&host, gateway.1.namespace())

@@ -72,13 +72,14 @@ impl Ownership {
         }
     }
 
+    /// Returns the hosts whose owners have changed.
     pub fn update(
         &mut self,
         inputs: &RoutingInputs<'_>,
         groups: &Groups,
         shared: &mut SharedInputs,
         changes: &mut Changes,
-    ) {
+    ) -> BTreeSet<String> {
         let mut hosts = BTreeSet::new();
         let is_done = !self.is_stale
             && Arc::get_mut(&mut shared.tenancy)
@@ -90,6 +91,8 @@ impl Ownership {
                 Some(changed) => hosts.extend(changed),
                 None => changes.has_everything = true,
             }
+            changes.namespaces.extend(shared.tenancy.changed_egress(&old.tenancy));
+            changes.keys.extend(shared.tenancy.changed_public_services(&old.tenancy));
             changes.has_everything |= shared.settings.proxy != old.settings.proxy;
             self.count(inputs, &shared.tenancy);
         }
@@ -111,6 +114,7 @@ impl Ownership {
                 (self.guards, changes.has_other) = (guards, true);
             }
         }
+        hosts
     }
 
     /// Decides the changed hosts again, and adds them to `hosts`. Returns `None` if that is not enough.

@@ -5,12 +5,15 @@ use std::sync::Arc;
 use kactor_cache::fixture::{self, ClusterFixture};
 use kactor_json::json;
 use kactor_protocol::Timestamp;
+use kactor_runtime::quarantine::{HISTORY_FILE, Quarantine};
 
 use super::*;
 use crate::annotations::NGINX_PREFIX;
 use crate::config::{ConfigUpdate, ProxyConfig};
+use crate::object_quarantine::ObjectQuarantine;
 use crate::route_table::{Entrypoint, N_COMPILED};
-use crate::routes::{self, CONTROLLER, IngressPorts, ReferencedData};
+use crate::routes::{self, CONTROLLER, GATEWAY_GROUP, IngressPorts, ReferencedData};
+use crate::tests::harness::run;
 
 struct World {
     cluster: ClusterFixture,
@@ -93,6 +96,29 @@ impl World {
         });
         let ingress = json!({"metadata": metadata, "spec": spec});
         self.builder.set_object(&mut self.objects, &ingress_key(namespace, &name), Some(ingress));
+    }
+
+    /// Sets the object of this resource of the Gateway API. Each is named `it`.
+    fn set_gateway_object(&mut self, resource: &str, spec: Value) -> Key {
+        let namespace = if resource == "gatewayclasses" { "" } else { "infra" };
+        let key = Key::new(GATEWAY_GROUP, resource, namespace, "it").unwrap();
+        let object = json!({"metadata": {"name": "it", "namespace": namespace}, "spec": spec});
+        self.builder.set_object(&mut self.objects, &key, Some(object));
+        key
+    }
+
+    fn set_gateway(&mut self, listener: Value) {
+        self.set_gateway_object("gatewayclasses", json!({"controllerName": CONTROLLER}));
+        self.set_gateway_object(
+            "gateways",
+            json!({"gatewayClassName": "it", "listeners": [listener]}),
+        );
+    }
+
+    fn set_http_route(&mut self, host: &str, path: &str) -> Key {
+        let rule = json!({"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "web", "port": 80}]});
+        let spec = json!({"parentRefs": [{"name": "it"}], "hostnames": [host], "rules": [rule]});
+        self.set_gateway_object("httproutes", spec)
     }
 
     /// Does what the leader does.
@@ -311,4 +337,92 @@ fn room_within_the_limits_passes_to_the_next_ingress() {
     world.builder.set_object(&mut world.objects, &ingress_key("team", "i0"), None);
     assert_eq!(world.measure(), (1, 0, 2));
     assert!(!is_last_refused(&world));
+}
+
+#[test]
+fn gateway_stops_providing_the_certificate_of_a_host_that_a_stranger_claims() {
+    let mut world = World::new();
+    for (name, host) in [("first", "a.test"), ("second", "b.test")] {
+        let key = Key::new("", "secrets", "infra", name).unwrap();
+        world.data.insert(key, ReferencedData::with_certificate(&[host]));
+    }
+    let tls = json!({"certificateRefs": [{"name": "first"}, {"name": "second"}]});
+    world.set_gateway(json!({"name": "l", "protocol": "HTTPS", "port": 443, "tls": tls}));
+    let has_certificate = |world: &mut World| {
+        world.update(false);
+        world.record_claims();
+        world.builder.config().to_config().certificates.contains_key("b.test")
+    };
+    assert!(has_certificate(&mut world));
+    world.set_ingress(("team", 1), &[], json!({"rules": [rule("b.test", &["/"], "web")]}));
+    assert!(!has_certificate(&mut world));
+}
+
+#[test]
+fn egress_policy_rebuilds_only_its_namespace() {
+    let mut world = World::new();
+    for (age, namespace) in ["team", "other"].into_iter().enumerate() {
+        world.set_endpoint(namespace, "web", 1);
+        let spec = json!({"rules": [rule(&format!("{namespace}.test"), &["/"], "web")]});
+        world.set_ingress((namespace, age), &[], spec);
+    }
+    world.update(false);
+    world.record_claims();
+    world.update(false);
+    let policy = r#"netpol/team/out .spec={"podSelector":{},"policyTypes":["Egress"]}"#;
+    let change = world.cluster.apply_line(policy);
+    world.builder.record_change(&world.objects, &change);
+    assert_eq!(world.measure(), (1, 0, 2));
+    assert!(world.builder.config().sets[0].routes[0].1.backends[0].endpoints.is_empty());
+}
+
+#[test]
+fn gateway_route_causes_only_the_work_that_its_change_needs() {
+    let mut world = World::new();
+    world.set_gateway(json!({"name": "l", "protocol": "HTTP", "port": 80}));
+    for (host, path, has_new_claim) in
+        [("a.test", "/a", true), ("a.test", "/b", false), ("b.test", "/b", true)]
+    {
+        let key = world.set_http_route(host, path);
+        let expected = world.update(true).unwrap();
+        assert_eq!(world.builder.config().to_config(), expected.config, "{host}{path}");
+        assert_eq!(world.builder.take_ownership_change(), has_new_claim, "{host}{path}");
+        let desired = expected.statuses.into_iter().find(|it| it.key == key).unwrap().status;
+        for (status, is_outdated) in [(desired, false), (json!({"parents": []}), true)] {
+            let mut route = world.objects.get(&key).unwrap().clone();
+            route["status"] = status;
+            world.builder.set_object(&mut world.objects, &key, Some(route));
+            assert_eq!(world.builder.changes.has_gateways, is_outdated, "{host}{path}");
+        }
+    }
+}
+
+#[test]
+fn quarantined_route_fails_closed_and_quarantined_gateway_serves_nothing() {
+    run(|env| async move {
+        for (resource, expected) in
+            [("tlsroutes", vec![None]), ("httproutes", vec![Some(500)]), ("gateways", Vec::new())]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let key = format!("/{GATEWAY_GROUP}/{resource}/infra/it");
+            let entry = json!({"key": key, "uid": "", "generation": 0, "crashes": 4, "last_crash": Timestamp::EPOCH});
+            let history = json!({"objects": [entry]}).to_string();
+            std::fs::write(dir.path().join(HISTORY_FILE), history).unwrap();
+            let mut world = World::new();
+            world.objects.quarantine =
+                ObjectQuarantine(Quarantine::open(env.disk.clone(), dir.path(), Timestamp::EPOCH));
+            world.set_endpoint("infra", "web", 1);
+            world.set_gateway(json!({"name": "l", "protocol": "HTTP", "port": 80}));
+            world.set_http_route("a.test", "/a");
+            world.update(false);
+            let routes = world.builder.config().sets[0].routes.iter();
+            let statuses: Vec<Option<u16>> =
+                routes.map(|it| it.1.fixed_status.map(|it| it.as_u16())).collect();
+            assert_eq!(statuses, expected, "{resource}");
+            let problems = world.builder.take_new_problems();
+            let reported = problems.iter().find(|it| it.reason == "Quarantined");
+            let reported = reported.map(|it| it.object.resource());
+            assert_eq!(reported, (resource != "tlsroutes").then_some(resource));
+        }
+    });
 }

@@ -31,7 +31,7 @@ pub(super) struct Changes {
     pub has_other: bool,
     /// The outputs that depend on one of these objects, or on any object of these namespaces.
     pub keys: BTreeSet<Key>,
-    namespaces: BTreeSet<String>,
+    pub namespaces: BTreeSet<String>,
 }
 
 impl Changes {
@@ -70,7 +70,7 @@ pub(super) struct View {
     pub changes: Changes,
     pub config: ConfigSnapshot,
     pub tally: Tally,
-    /// Only `statuses` and `dedicated_gateways` are set.
+    /// Only `statuses`, `dedicated_gateways` and `gateway_certificate_hosts` are set.
     pub gateway_status: Routing,
     pub n_translated: usize,
     local_addresses: BTreeSet<IpAddr>,
@@ -203,6 +203,8 @@ impl View {
             let (old, mut routing) = (self.base.take().map(|it| it.0), pass.build_base());
             self.gateway_status.statuses.clone_from(&routing.statuses);
             self.gateway_status.dedicated_gateways = take(&mut routing.dedicated_gateways);
+            self.gateway_status.gateway_certificate_hosts =
+                take(&mut routing.gateway_certificate_hosts);
             let (output, rest) = Output::new(routing, old.as_deref());
             removed.extend(old);
             added.push(self.base.insert((Arc::new(output), rest)).0.clone());

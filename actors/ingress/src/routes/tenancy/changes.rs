@@ -1,11 +1,12 @@
 //! Compares and updates a `Tenancy`, so that only the routes that a change concerns are rebuilt.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_protocol::store::Key;
 
 use super::{Tenancy, public_auth_services};
 use crate::routes::RoutingInputs;
+use crate::target_policy::TargetPolicy;
 
 impl Tenancy {
     /// Returns the hosts whose owners differ, or `None` if something differs that may concern any route.
@@ -17,14 +18,25 @@ impl Tenancy {
             targets,
             default_certificate,
             shared_auth_services,
-            public_auth_services,
+            public_auth_services: _,
         } = self;
+        let without_egress =
+            |it: &TargetPolicy| TargetPolicy { egress: BTreeMap::new(), ..it.clone() };
         let is_same = *switch == old.switch
-            && *targets == old.targets
+            && without_egress(targets) == without_egress(&old.targets)
             && *default_certificate == old.default_certificate
-            && *shared_auth_services == old.shared_auth_services
-            && *public_auth_services == old.public_auth_services;
+            && *shared_auth_services == old.shared_auth_services;
         owners.changed_hosts(&old.owners).filter(|_| is_same)
+    }
+
+    /// Returns the namespaces whose egress rules differ.
+    pub(in crate::routes) fn changed_egress(&self, old: &Self) -> Vec<String> {
+        let (new, old) = (&self.targets.egress, &old.targets.egress);
+        new.keys().chain(old.keys()).filter(|it| new.get(*it) != old.get(*it)).cloned().collect()
+    }
+
+    pub(in crate::routes) fn changed_public_services(&self, old: &Self) -> Vec<Key> {
+        old.public_auth_services.symmetric_difference(&self.public_auth_services).cloned().collect()
     }
 
     /// Returns the Services that have become public or private.
