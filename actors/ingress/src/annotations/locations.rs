@@ -82,7 +82,7 @@ impl IngressOptions {
             locations.extend(paths.filter(|it| it.contains(OPERATORS)).map(|text| Location {
                 path: LocationPath::Regex { text: text.to_owned(), has_nginx_order: false },
                 backend: None,
-                action: Action::Forward,
+                action: Action::Forward { is_rewritten: true },
             }));
         }
         locations

@@ -236,13 +236,12 @@ impl RouteBuilder {
     /// Invalidates the Services that list an address which a pod has gained or lost.
     fn invalidate_pod_endpoints(&mut self, inputs: &RoutingInputs<'_>) {
         for (namespace, addresses) in take(&mut self.pod_addresses) {
-            let is_changed = |endpoint: &Value| {
-                let address =
-                    endpoint["addresses"][0].as_str().and_then(|it| it.parse::<IpAddr>().ok());
+            let is_changed = |address: Option<&str>| {
+                let address = address.and_then(|it| it.parse::<IpAddr>().ok());
                 address.is_some_and(|it| addresses.contains(&it.to_canonical()))
             };
             for slice in inputs.cache.endpoint_slices().in_namespace(&namespace) {
-                if slice.endpoints.iter().any(is_changed)
+                if slice.endpoints.iter().any(|it| is_changed(it["addresses"][0].as_str()))
                     && let Some(service) = service_of(slice)
                 {
                     self.invalidate(&service);
