@@ -55,7 +55,7 @@ impl World {
     fn set_config_map(&mut self, name: &str, body: Option<Value>) {
         let key = Key::new("", "configmaps", "kube-system", name).unwrap();
         let change = match body {
-            Some(body) => self.cluster.put(&key, body),
+            Some(body) => self.cluster.put(&key, serde_json::to_value(body).unwrap()),
             None => self.cluster.delete(&key),
         };
         self.builder.record_change(&self.objects, &change);
