@@ -27,8 +27,10 @@ enum GateKey {
 }
 
 /// Each gate with the number of jobs that wait at it or have passed it.
+type Gates = BTreeMap<GateKey, (usize, Arc<Semaphore>)>;
+
 #[derive(Clone, Default)]
-pub(crate) struct FairQueue(Arc<Mutex<BTreeMap<GateKey, (usize, Arc<Semaphore>)>>>);
+pub(crate) struct FairQueue(Arc<Mutex<Gates>>);
 
 /// The next job starts when this is dropped.
 pub(crate) struct QueueTurn {

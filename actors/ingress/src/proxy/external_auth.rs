@@ -359,7 +359,7 @@ mod tests {
             load_balancers: [SocketAddr::from(([192, 0, 2, 70], 80))].into(),
         };
         let fixture = r#"node/n2 .spec.podCIDR="10.244.1.0/24" .status.addresses=[{"type":"InternalIP","address":"192.0.2.2"}]
-svc/kube-system/kactor-ingress .spec.type="LoadBalancer" .status.loadBalancer.ingress=[{"ip":"192.0.2.80"}]
+svc/kube-system/kactor-ingress no-selector .spec.type="LoadBalancer" .status.loadBalancer.ingress=[{"ip":"192.0.2.80"}]
 netpol/closed/deny .spec={"podSelector":{},"policyTypes":["Egress"]}"#;
         let mut auth_targets = TargetPolicy::default();
         auth_targets.add_cluster(kactor_cache::fixture::parse(fixture).cache(), [80, 443]);

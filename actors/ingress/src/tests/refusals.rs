@@ -87,7 +87,7 @@ fn quarantined_ingress_fails_closed_until_it_changes() {
     run(|env| async move {
         let dir = tempfile::tempdir().unwrap();
         let key = "/networking.k8s.io/ingresses/default/admin";
-        let entry = json!({"key": key, "uid": "", "generation": 0, "crashes": 4, "last_crash": Timestamp::EPOCH});
+        let entry = json!({"key": key, "uid": "", "generation": 0, "crashes": 4, "lastCrash": Timestamp::EPOCH});
         std::fs::write(dir.path().join(HISTORY_FILE), json!({"objects": [entry]}).to_string())
             .unwrap();
         for (generation, expected) in [(0, "admin 503"), (1, "admin")] {

@@ -405,7 +405,7 @@ fn quarantined_route_fails_closed_and_quarantined_gateway_serves_nothing() {
         {
             let dir = tempfile::tempdir().unwrap();
             let key = format!("/{GATEWAY_GROUP}/{resource}/infra/it");
-            let entry = json!({"key": key, "uid": "", "generation": 0, "crashes": 4, "last_crash": Timestamp::EPOCH});
+            let entry = json!({"key": key, "uid": "", "generation": 0, "crashes": 4, "lastCrash": Timestamp::EPOCH});
             let history = json!({"objects": [entry]}).to_string();
             std::fs::write(dir.path().join(HISTORY_FILE), history).unwrap();
             let mut world = World::new();
