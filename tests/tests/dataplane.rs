@@ -253,7 +253,7 @@ fn gateways_have_their_own_addresses(fixture: &Fixture) {
     apply(kubectl, include_str!("dataplane/gateways.yaml"));
     let status = "jsonpath={.status.addresses[*].value} {.status.conditions[*].reason}";
     kubectl.wait_for(&["get", "gateway", "second", "-o", status], |it| {
-        it == "10.203.0.71 fd00:203::47 Accepted Programmed"
+        it == "10.203.0.71 fd00:203::47 Accepted Programmed DedicatedAddress"
     });
     let expect_all = || {
         for (args, expected) in [

@@ -111,7 +111,7 @@ fn check_ports(kubectl: &Kubectl, dir: &Path) {
     kubectl.wait_for(&["get", "gateway/ports", "-o", reasons], |it| {
         it == "PortUnavailable PortUnavailable"
     });
-    let setting = "--from-literal=gateway-ports=9000-9001=default";
+    let setting = "--from-literal=gateway-ports=9000-9001=test";
     kubectl.with_namespace("kube-system").ok(&["create", "configmap", "ingress-settings", setting]);
     wait_for_curl(dir, "http://any.test:9000/tcp", "200 plain /tcp");
     wait_for_curl(dir, "https://web.test:9001/more", "200 plain /more");

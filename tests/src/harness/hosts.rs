@@ -201,14 +201,16 @@ impl TestHosts {
         self.hosts.iter().position(|it| it.name() == name)
     }
 
-    /// Waits until the running hosts agree on a leader and returns its index.
+    /// Waits until the running control hosts agree on a leader and returns its index.
     #[track_caller]
     pub fn leader(&self) -> usize {
         let timeout = PollTimeout::new(WAIT_TIMEOUT);
         loop {
             let reported: Vec<Option<usize>> = self
                 .running()
-                .map(|it| self.status(it).ok().and_then(|it| self.leader_in_status(&it)))
+                .map(|it| self.status(it).unwrap_or_default())
+                .filter(|it| it["role"] != "worker")
+                .map(|it| self.leader_in_status(&it))
                 .collect();
             match reported.first() {
                 Some(Some(leader))
