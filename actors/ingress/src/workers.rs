@@ -236,8 +236,8 @@ impl IngressWorkers {
         let problem = |(node, entry): (&String, &WorkerEntry)| {
             let cause = entry.lag_cause(now)?;
             Some(format!(
-                "worker {node} serves outdated ingress rules, access rules included: it {cause}; run `kactor status` \
-                 there, or remove its label {INGRESS_NODE_LABEL}"
+                "worker {node} serves outdated ingress rules, access rules included, or none after a rollback: it \
+                 {cause}; run `kactor status` there, or remove its label {INGRESS_NODE_LABEL}"
             ))
         };
         self.entries.borrow().iter().filter_map(problem).collect()

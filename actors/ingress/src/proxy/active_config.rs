@@ -61,6 +61,7 @@ pub(super) struct AuthServerState {
 
 #[derive(Clone)]
 pub(super) enum AuthAddresses {
+    LookupFailed,
     None,
     ThisHost,
     Remote(Vec<SocketAddr>),

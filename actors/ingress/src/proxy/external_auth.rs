@@ -49,6 +49,10 @@ enum AuthError {
         "the auth-url host does not resolve to an allowed address; loopback, link-local and Service addresses are not allowed"
     )]
     NoAddress,
+    #[error(
+        "the DNS lookup of the auth-url host failed; check the name and the node's DNS servers"
+    )]
+    LookupFailed,
     #[error("the auth-url's address {0} {1}")]
     Forbidden(SocketAddr, TargetRefusal),
     #[error(
@@ -220,7 +224,7 @@ impl AuthCheck<'_> {
                         look_up(&host, port).await
                     })
                     .await
-                    .unwrap_or(AuthAddresses::None)
+                    .unwrap_or(AuthAddresses::LookupFailed)
                 };
                 (now + DNS_TTL, lookup.boxed().shared())
             };
@@ -228,6 +232,7 @@ impl AuthCheck<'_> {
         };
         match lookup.await {
             AuthAddresses::None => Err(AuthError::NoAddress),
+            AuthAddresses::LookupFailed => Err(AuthError::LookupFailed),
             AuthAddresses::ThisHost => Ok(None),
             AuthAddresses::Remote(endpoints) => {
                 remote_backend(endpoints, &self.config.settings, self.source)
@@ -318,11 +323,10 @@ fn remote_backend(
 
 /// Addresses that are not allowed as backends, such as loopback, are dropped.
 async fn look_up(host: &str, port: u16) -> AuthAddresses {
-    let addresses = tokio::net::lookup_host((host, port))
-        .await
-        .into_iter()
-        .flatten()
-        .map(|it| it.ip().to_canonical());
+    let Ok(found) = tokio::net::lookup_host((host, port)).await else {
+        return AuthAddresses::LookupFailed;
+    };
+    let addresses = found.map(|it| it.ip().to_canonical());
     let endpoints: Vec<_> =
         addresses.filter(is_allowed_backend).map(|it| SocketAddr::new(it, port)).collect();
     let local = sockets::local_addresses();
@@ -382,5 +386,12 @@ netpol/closed/deny .spec={"podSelector":{},"policyTypes":["Egress"]}"#;
             };
             assert_eq!(actual, expected, "{source} {address}");
         }
+    }
+
+    #[tokio::test]
+    async fn failed_lookup_differs_from_a_refused_address() {
+        // A name with a NUL fails without a query.
+        assert!(matches!(look_up("a\0b", 80).await, AuthAddresses::LookupFailed));
+        assert!(matches!(look_up("127.0.0.1", 80).await, AuthAddresses::None));
     }
 }
