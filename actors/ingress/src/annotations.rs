@@ -109,11 +109,11 @@ pub(crate) fn parse(
     template.policies.body_bytes_max = reader.read_or_warn("proxy-body-size", values::size);
     template.policies.has_access_log = reader.read_or_warn("enable-access-log", values::boolean);
     template.policies.affinity = traffic::affinity(&mut reader);
-    upstream::apply(&mut reader, &mut template.policies, references);
     traefik::refuse_middlewares(&mut reader);
     template.timeouts = traffic::timeouts(&mut reader);
     template.cors = traffic::cors(&mut reader);
     let wants_client_certificates = access::apply(&mut reader, &mut template, references);
+    upstream::apply(&mut reader, &mut template.policies, references);
     let (backend_protocol, backend_tls) = traffic::backend_protocol(&mut reader, references);
     let is_passthrough = reader.read_or_block("ssl-passthrough", values::boolean) == Some(true);
     let is_guard = |name: &String| match name.strip_prefix(NGINX_PREFIX) {

@@ -9,14 +9,15 @@ use super::reader::Reader;
 use super::values::{self, ExpectedFormat, Parsed};
 use crate::route_table::{Backend, ErrorPages, HashKeyPart, Policies};
 
-/// Call this after the affinity annotations have been read.
+/// Call this after the affinity annotations and the snippets have been read.
 pub(super) fn apply(
     reader: &mut Reader<'_>,
     policies: &mut Policies,
     references: &mut dyn References,
 ) {
+    let is_set = |name: &str| policies.snippets().any(|it| it.sets_variable(name));
     let key = reader.read_or_warn("upstream-hash-by", |it| {
-        HashKeyPart::parse_all(it).ok_or(ExpectedFormat(
+        HashKeyPart::parse_all(it, &is_set).ok_or(ExpectedFormat(
             "at most 16 texts and variables, such as $request_uri, $remote_addr, $http_NAME, $cookie_NAME or $arg_NAME",
         ))
     });

@@ -68,6 +68,10 @@ pub(super) fn choose_endpoint(
             let found = parameters.find(|it| it.0.eq_ignore_ascii_case(name));
             hash.with(found.map_or("", |it| it.1).as_bytes())
         }
+        HashKeyPart::Variable(name) => {
+            let value = request.snippets.as_ref().and_then(|it| it.scope.custom.get(name));
+            hash.with(value.map_or("", String::as_str).as_bytes())
+        }
         HashKeyPart::Text(text) => hash.with(text.as_bytes()),
     };
     key.iter().fold(KeyHash::EMPTY, add).best(endpoints)

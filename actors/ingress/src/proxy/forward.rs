@@ -108,7 +108,7 @@ impl Forwarder<'_> {
         *response.version_mut() = Version::HTTP_11;
         let headers = response.headers_mut();
         if let Some(snippets) = &mut request.snippets {
-            snippets.hide_backend_headers(headers);
+            snippets.edit_backend_headers(headers)?;
         }
         if let Some(affinity) = &route.policies.affinity
             && let Some(cookie) = destination.affinity_cookie(

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{
     ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, EXPIRES,
-    HOST, LAST_MODIFIED,
+    HOST, LAST_MODIFIED, LOCATION, REFRESH,
 };
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -22,7 +22,8 @@ use super::snippets::SnippetRun;
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::route_table::Policies;
 use crate::route_table::snippets::{
-    HeaderEdit, HeaderTemplate, SnippetBlock, is_framing_header, is_redirect_status,
+    HeaderEdit, HeaderTemplate, RedirectMatch, RedirectRule, SnippetBlock, is_framing_header,
+    is_redirect_status,
 };
 
 /// The types that nginx gives to the text of a `return`, by the path's extension.
@@ -61,6 +62,24 @@ pub(super) fn set_request_headers(
         }
     }
     Ok(())
+}
+
+/// `proxy_redirect`. Returns `None` if no rule matches.
+fn redirected_url(
+    rules: &[RedirectRule],
+    scope: &mut VariableScope,
+    url: &str,
+) -> Result<Option<String>, ProxyError> {
+    for RedirectRule { from, to } in rules {
+        let rest = match from {
+            RedirectMatch::Prefix(prefix) => url.strip_prefix(&scope.expand(prefix)?),
+            RedirectMatch::Regex(pattern) => scope.capture(pattern, url)?.then_some(""),
+        };
+        if let Some(rest) = rest {
+            return Ok(Some(scope.expand(to)? + rest));
+        }
+    }
+    Ok(None)
 }
 
 fn innermost<T>(blocks: &[Arc<SnippetBlock>], list: fn(&SnippetBlock) -> &Vec<T>) -> &[T] {
@@ -160,11 +179,32 @@ impl SnippetRun {
     }
 
     /// Call this with the backend's headers, before the proxy adds its own.
-    pub(super) fn hide_backend_headers(&mut self, headers: &mut HeaderMap) {
+    pub(super) fn edit_backend_headers(
+        &mut self,
+        headers: &mut HeaderMap,
+    ) -> Result<(), ProxyError> {
         (self.scope.upstream_headers, self.is_from_backend) = (headers.clone(), true);
         for name in innermost(&self.blocks, |it| &it.hidden_headers) {
             headers.remove(name);
         }
+        let rules = innermost(&self.blocks, |it| &it.redirect_rules);
+        for name in [LOCATION, REFRESH] {
+            let Some(value) = headers.get(&name).filter(|_| !rules.is_empty()) else { continue };
+            let Ok(text) = str::from_utf8(value.as_bytes()) else { continue };
+            let start = match name == REFRESH {
+                true => text.to_ascii_lowercase().find("url=").map(|it| it + "url=".len()),
+                false => Some(0),
+            };
+            let Some((delay, url)) = start.map(|it| text.split_at(it)) else { continue };
+            let Some(url) = redirected_url(rules, &mut self.scope, url)? else { continue };
+            let text = if name == REFRESH {
+                format!("{delay}{url}")
+            } else {
+                self.scope.absolute_url(url)
+            };
+            headers.insert(name, HeaderValue::try_from(text).map_err(|_| ProxyError::BAD_REQUEST)?);
+        }
+        Ok(())
     }
 
     pub(super) fn edit_response(

@@ -24,11 +24,14 @@ pub enum HashKeyPart {
     Cookie(String),
     Parameter(String),
     Text(String),
+    /// A variable that a snippet sets.
+    Variable(String),
 }
 
 impl HashKeyPart {
     /// Parses text with nginx variables. Returns `None` if a variable is unknown, or there are too many parts.
-    pub fn parse_all(template: &str) -> Option<Vec<Self>> {
+    /// `is_set` tells whether a snippet sets a variable.
+    pub fn parse_all(template: &str, is_set: &dyn Fn(&str) -> bool) -> Option<Vec<Self>> {
         let text = |it: &str| (!it.is_empty()).then(|| Self::Text(it.to_owned()));
         let mut pieces = template.split('$');
         let mut parts = Vec::from_iter(text(pieces.next()?));
@@ -38,7 +41,9 @@ impl HashKeyPart {
                 Some(braced) => braced.split_once('}')?,
                 None => piece.split_at(piece.find(is_name_end).unwrap_or(piece.len())),
             };
-            parts.push(Self::of_variable(name)?);
+            let custom =
+                || Some(name.to_ascii_lowercase()).filter(|it| is_set(it)).map(Self::Variable);
+            parts.push(Self::of_variable(name).or_else(custom)?);
             parts.extend(text(rest));
         }
         (1..=PARTS_MAX).contains(&parts.len()).then_some(parts)

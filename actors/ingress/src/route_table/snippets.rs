@@ -60,6 +60,8 @@ pub struct SnippetBlock {
     /// `proxy_hide_header`.
     #[serde(with = "encoding")]
     pub hidden_headers: Vec<HeaderName>,
+    /// `proxy_redirect`. The first rule that matches applies.
+    pub redirect_rules: Vec<RedirectRule>,
     /// `more_set_headers` and `more_clear_headers`.
     pub response_edits: Vec<HeaderEdit>,
     /// `add_header`, with whether it has `always`.
@@ -82,6 +84,15 @@ impl SnippetBlock {
         !self.steps.is_empty() || !self.locations.is_empty()
     }
 
+    /// Whether a `set` in this block, or in one of its `if` blocks, has this variable.
+    pub fn sets_variable(&self, name: &str) -> bool {
+        self.steps.iter().any(|step| match step {
+            RewriteStep::Set(variable, _) => variable == name,
+            RewriteStep::If(_, block) => block.sets_variable(name),
+            _ => false,
+        })
+    }
+
     /// Returns the regular expressions of this block and of those in it.
     pub fn patterns(&self) -> Vec<&Pattern> {
         let mut patterns = Vec::new();
@@ -95,6 +106,11 @@ impl SnippetBlock {
                 }
                 RewriteStep::Rewrite(rule) => patterns.push(&rule.pattern),
                 _ => {}
+            }
+        }
+        for rule in &self.redirect_rules {
+            if let RedirectMatch::Regex(pattern) = &rule.from {
+                patterns.push(pattern);
             }
         }
         for location in &self.locations {
@@ -199,6 +215,22 @@ pub struct HeaderEdit {
     pub statuses: Vec<u16>,
     /// If not empty, the edit applies only to messages with these media types.
     pub media_types: Vec<String>,
+}
+
+/// Changes the URL in the backend's `Location` and `Refresh` headers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RedirectRule {
+    pub from: RedirectMatch,
+    pub to: SnippetText,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RedirectMatch {
+    /// Only this start of the URL is replaced.
+    Prefix(SnippetText),
+    /// The whole URL is replaced.
+    Regex(Pattern),
 }
 
 /// An `error_page` with a URL.

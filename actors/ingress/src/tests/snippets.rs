@@ -1,5 +1,6 @@
 //! Tests of nginx snippets. Debian's nginx must give the same results as kactor for the same cases.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::io::{AsyncWriteExt, BufReader};
@@ -55,6 +56,11 @@ const CASES: &[Case] = &[
         ("/free", "404"),
     ]),
     ("", "add_header X-L l always; location ~ ^/admin { deny all; }", &[("/admin/x", "403 x-l=l")]),
+    ("", "proxy_redirect http://b.test:81/old/ /new/; proxy_redirect ~*^HTTP://(.+):81/(x.*) https://$1/$2;", &[
+        ("/to/old/a", "302 location=http://a.test/new/a x-a=back [aXb axb] < /to/old/a x-test=client"),
+        ("/to/xy", "302 location=https://b.test/xy x-a=back [aXb axb] < /to/xy x-test=client"),
+        ("/to/z", "302 location=http://b.test:81/z x-a=back [aXb axb] < /to/z x-test=client"),
+    ]),
     ("error_page 404 https://b.test/404; proxy_intercept_errors on;", "", &[
         ("/missing", "302 location=https://b.test/404 < /missing x-test=client"),
     ]),
@@ -70,6 +76,12 @@ const CASES: &[Case] = &[
 
 fn page(request: &Message) -> Option<String> {
     let status = if request.first_line.contains("missing") { "404 Not Found" } else { "200 OK" };
+    let status = match request.first_line.split(' ').nth(1)?.strip_prefix("/to/") {
+        Some(path) => format!(
+            "302 Found\r\nlocation: http://b.test:81/{path}\r\nrefresh: 1; URL=http://b.test:81/{path}"
+        ),
+        None => status.to_owned(),
+    };
     let headers = "x-a: back\r\ncontent-type: text/html\r\ncontent-length: 9";
     Some(format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n[aXb axb]"))
 }
@@ -110,6 +122,57 @@ fn snippets_give_the_expected_results() {
                 assert_eq!(describe(&response, &backend), *expected, "{server} {location}");
             }
         }
+    });
+}
+
+#[test]
+fn annotations_change_the_redirects_of_the_backend() {
+    run(|env| async move {
+        let backend = MockBackend::start_with(&env, "web", None, page).await;
+        for (from, to, expected, is_valid) in [
+            ("http://b.test:81/", "https://$host/app/", "https://a.test/app/login", true),
+            ("~http://(.+):81/(.+)$", "https://$1/$2", "https://b.test/login", true),
+            ("off", "off", "http://b.test:81/login", true),
+            ("~(?!a)", "/", "http://b.test:81/login", false),
+            ("http://", "", "http://b.test:81/login", false),
+        ] {
+            let mut cluster = Cluster::default();
+            cluster.service("web", &[backend.port]);
+            cluster.ingress(
+                "web",
+                "a.test/",
+                "web",
+                &[("proxy-redirect-from", from), ("proxy-redirect-to", to)],
+            );
+            assert_eq!(cluster.warnings("web").is_empty(), is_valid, "{from}");
+            let response = cluster.serve(&env).get("a.test/to/login", &[]).await;
+            assert_eq!(response.header("location"), Some(expected), "{from}");
+            assert_eq!(response.header("refresh").unwrap(), format!("1; URL={expected}"));
+        }
+    });
+}
+
+#[test]
+fn hash_key_can_be_a_variable_of_a_snippet() {
+    run(|env| async move {
+        let mut ports = Vec::new();
+        for name in ["one", "two", "three"] {
+            ports.push(MockBackend::start(&env, name).await.port);
+        }
+        let mut cluster = Cluster::default();
+        cluster.service("web", &ports);
+        let snippet = ("configuration-snippet", "if ($arg_u) { set $user $arg_u; }");
+        cluster.ingress("web", "a.test/", "web", &[snippet, ("upstream-hash-by", "$user")]);
+        assert_eq!(cluster.warnings("web"), "");
+        let site = cluster.serve(&env);
+        let mut used = BTreeSet::new();
+        for user in 0..24 {
+            let first = site.get(&format!("a.test/a?u={user}"), &[]).await;
+            let second = site.get(&format!("a.test/b?u={user}"), &[]).await;
+            assert_eq!(first.backend(), second.backend());
+            used.insert(first.backend().to_owned());
+        }
+        assert!(used.len() > 1, "{used:?}");
     });
 }
 

@@ -9,9 +9,9 @@ use super::syntax::{Directive, SnippetError};
 use super::variables::{DeclaredVariables, settable_name};
 use crate::annotations::values;
 use crate::route_table::snippets::{
-    Comparison, ErrorRedirect, HeaderEdit, HeaderTemplate, IfCondition, LocationMatch, RewriteFlag,
-    RewriteRule, RewriteStep, SnippetBlock, SnippetLocation, SourceRule, is_framing_header,
-    is_redirect_status,
+    Comparison, ErrorRedirect, HeaderEdit, HeaderTemplate, IfCondition, LocationMatch,
+    RedirectMatch, RedirectRule, RewriteFlag, RewriteRule, RewriteStep, SnippetBlock,
+    SnippetLocation, SourceRule, is_framing_header, is_redirect_status,
 };
 use crate::route_table::{Pattern, PatternScope};
 
@@ -272,6 +272,11 @@ impl<'a> SnippetCompiler<'a> {
                     block.hidden_headers.push(header);
                 }
             }
+            // The locations of ingress-nginx have a `proxy_redirect` of their own, so they inherit none.
+            ("proxy_redirect", [_, _]) if kind == BlockKind::Server => self.ignore(name),
+            ("proxy_redirect", [from, to]) if kind == BlockKind::Route => {
+                block.redirect_rules.push(self.redirect_rule(from, to)?);
+            }
             ("auth_request_set", [variable, value]) if kind == BlockKind::Route => {
                 block.auth_variables.push((settable_name(variable)?, self.variables.parse(value)?));
             }
@@ -322,6 +327,16 @@ impl<'a> SnippetCompiler<'a> {
             _ => return Err("is not supported, or not with these arguments"),
         }
         Ok(())
+    }
+
+    pub fn redirect_rule(&mut self, from: &str, to: &str) -> Compiled<RedirectRule> {
+        let from = match (from.strip_prefix("~*"), from.strip_prefix('~')) {
+            (Some(pattern), _) => RedirectMatch::Regex(self.pattern(pattern, true)?),
+            (_, Some(pattern)) => RedirectMatch::Regex(self.pattern(pattern, false)?),
+            _ => RedirectMatch::Prefix(self.variables.parse(from)?),
+        };
+        HeaderValue::from_str(to).map_err(|_| BAD_ARGUMENTS)?;
+        Ok(RedirectRule { from, to: self.variables.parse(to)? })
     }
 
     fn header(&mut self, name: &str, value: &str) -> Compiled<HeaderTemplate> {
