@@ -30,7 +30,7 @@ const RESERVED_PREFIXES: &[&str] = &[
 
 /// The variables that the snippets of one Ingress declare. As in nginx, each is visible in all of them.
 #[derive(Default)]
-pub(in crate::annotations) struct DeclaredVariables {
+pub(crate) struct DeclaredVariables {
     names: BTreeSet<String>,
     references: usize,
 }
