@@ -71,20 +71,26 @@ pub(super) fn reject_conflicts(
     let hosts: Vec<&str> = listeners.iter().map(GatewayListener::hostname).collect();
     let is_admitted: Vec<bool> =
         listeners.iter().map(|it| allowed.is_none_or(|ports| ports.admits(it))).collect();
+    let conflict_at = |index: usize, other: usize| {
+        let (first, second) = (&listeners[index], &listeners[other]);
+        let shares_port = index != other && first.port.is_some() && first.port == second.port;
+        shares_port.then(|| conflict(first, second, hosts[index] == hosts[other])).flatten()
+    };
     let mut reasons: Vec<Option<&'static str>> = Vec::new();
-    for (index, listener) in listeners.iter().enumerate() {
-        let on_port = |it: &(usize, &GatewayListener<'_>)| {
-            it.0 != index && listener.port.is_some() && it.1.port == listener.port
-        };
-        let reason = listeners.iter().enumerate().filter(on_port).find_map(|(position, other)| {
-            let reason = conflict(listener, other, hosts[index] == hosts[position])?;
-            let loses = match other.owner.key == listener.owner.key {
-                true => reason == "ProtocolConflict",
-                false => is_admitted[position] && reasons.get(position) == Some(&None),
-            };
-            loses.then_some(reason)
-        });
-        reasons.push(reason);
+    for own in listeners.chunk_by(|a, b| a.owner.key == b.owner.key) {
+        let range = reasons.len()..reasons.len() + own.len();
+        for index in range.clone() {
+            let mut winners =
+                (0..range.start).filter(|it| is_admitted[*it] && reasons[*it].is_none());
+            let reason = winners.find_map(|other| conflict_at(index, other));
+            reasons.push(reason);
+        }
+        // A listener that has lost to an earlier object does not take the others of its own object with it.
+        let remaining: Vec<usize> = range.filter(|it| reasons[*it].is_none()).collect();
+        for &index in &remaining {
+            let mut conflicts = remaining.iter().filter_map(|other| conflict_at(index, *other));
+            reasons[index] = conflicts.find(|it| *it == "ProtocolConflict");
+        }
     }
     for (listener, reason) in listeners.iter_mut().zip(reasons) {
         let Some(reason) = reason else { continue };

@@ -62,6 +62,23 @@ fn gateway_and_older_sets_win_conflicts() {
 }
 
 #[test]
+fn listener_that_loses_to_the_gateway_leaves_the_rest_of_its_set_alone() {
+    let (http, tcp) = (
+        "{name: h, protocol: HTTP, port: 9000, hostname: s.test}",
+        "{name: t, protocol: TCP, port: 9000}",
+    );
+    for (listeners, expected) in
+        [(format!("{http}, {tcp}"), [true, false]), (format!("{tcp}, {http}"), [false, true])]
+    {
+        let output =
+            run(&[gateway(&http.replace("s.test", "g.test"), ALLOW_ALL), set("s", &listeners)]);
+        let statuses = json::list(status(&output, "s"), "/listeners");
+        assert_eq!([0, 1].map(|it| problems(&statuses[it]).is_empty()), expected, "{listeners}");
+        assert_eq!(status(&output, "g")["attachedListenerSets"], 1);
+    }
+}
+
+#[test]
 fn set_does_not_inherit_the_grants_of_its_gateway() {
     for (kind, expected) in [("ListenerSet", ""), ("Gateway", NOT_VALID)] {
         let grant = format!(
