@@ -84,6 +84,19 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, object: &Value) -> Option<Fin
     waiting
 }
 
+/// Whether a warning is about a Secret that has got its certificate in one of the `newer` Events.
+pub(crate) fn is_resolved(object: &Value, warning: &Value, newer: &[Value]) -> bool {
+    let text = message(warning);
+    json::text(warning, "reason").contains("Certificate")
+        && secrets(object).into_iter().any(|(namespace, name)| {
+            let mention = format!("secret {name:?}");
+            let is_issue =
+                |it: &Value| it["reason"] == "CertificateIssued" && message(it).contains(&mention);
+            (text.contains(&mention) || text.contains(&format!("Secret {namespace}/{name} ")))
+                && newer.iter().any(is_issue)
+        })
+}
+
 /// Returns the Event that describes the Secret's state. `events` has the newest first.
 fn current_event<'a>(
     events: &'a [Value],

@@ -140,9 +140,10 @@ async fn warnings(cluster: &Cluster<'_>, object: &Value, finding: &Finding) -> V
     let events = cluster.events(object).await;
     let mut reasons = Vec::new();
     let mut warnings = Vec::new();
-    for event in &events {
+    for (index, event) in events.iter().enumerate() {
         let reason = json::text(event, "reason");
         if reasons.contains(&reason)
+            || certificates::is_resolved(object, event, &events[..index])
             || !(event["type"] == "Warning" || NOTABLE_REASONS.contains(&reason))
         {
             continue;

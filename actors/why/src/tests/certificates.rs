@@ -40,3 +40,27 @@ fn newest_event_of_each_secret_explains_a_missing_certificate() {
         }
     }
 }
+
+#[test]
+fn issued_certificate_ends_the_earlier_warnings_about_its_secret() {
+    for (second, message, is_shown) in [
+        (1, "secret \"one\" does not exist", false),
+        (1, "listener a: Secret default/one does not exist", false),
+        (1, "secret \"two\" does not exist", true),
+        (3, "secret \"one\" does not exist", true),
+    ] {
+        let api = FakeApi::new(&format!(
+            r#"
+- kind: Gateway
+  metadata: {{name: web, namespace: default}}
+  spec: {{listeners: [{{tls: {{certificateRefs: [{{name: one}}]}}}}, {{tls: {{certificateRefs: [{{name: two}}]}}}}]}}
+- {{kind: Event, name: a, involvedObject: {{kind: Gateway, name: web}}, type: Warning, reason: InvalidCertificate,
+    message: '{message}', lastTimestamp: '2030-01-01T00:00:0{second}Z'}}
+- {{kind: Event, name: b, involvedObject: {{kind: Gateway, name: web}}, reason: CertificateIssued,
+    message: 'secret "one" has a new certificate', lastTimestamp: '2030-01-01T00:00:02Z'}}
+"#
+        ));
+        let warnings = api.why("/gateway.networking.k8s.io/gateways/default/web").warnings;
+        assert_eq!(warnings.len(), usize::from(is_shown), "{second}: {message}");
+    }
+}
