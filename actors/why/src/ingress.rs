@@ -13,11 +13,12 @@ use crate::object::{join_truncated, message, title};
 use crate::{conditions, service};
 
 /// An Ingress has no conditions, so the built-in controller reports a refusal as an Event with one of these reasons.
-const REFUSAL_REASONS: [&str; 7] = [
+const REFUSAL_REASONS: [&str; 8] = [
     "HostConflict",
     "ForbiddenTarget",
     "NotServed",
     "TooLarge",
+    "Quarantined",
     "ExternalName",
     "HostEndpoint",
     "ServiceEndpoint",

@@ -106,7 +106,8 @@ fn add_ingress<'a>(claims: &mut Claims<'a>, ingress: &'a Value, switch: &Annotat
             hosts.iter().map(|it| &it.0).filter(|it| !it.is_empty() && !it.starts_with('*'));
         let twins = named
             .map(|it| it.strip_prefix("www.").map_or_else(|| format!("www.{it}"), str::to_owned));
-        let twins: Vec<(String, bool)> = twins.map(|it| (it, true)).collect();
+        // An Ingress that is too large or quarantined gets no redirect, so the name may be without routes.
+        let twins: Vec<(String, bool)> = twins.map(|it| (it, false)).collect();
         hosts.extend(twins);
     }
     if ingress["spec"]["defaultBackend"].is_object() {

@@ -249,6 +249,21 @@ fn no_way_of_naming_a_host_takes_it_from_its_owner() {
 }
 
 #[test]
+fn www_name_of_a_refused_ingress_does_not_fall_to_a_stranger() {
+    for (n_aliases, expected) in [(1, "b"), (2_600, "404")] {
+        let aliases: Vec<String> = (0..n_aliases).map(|it| format!("h{it}.test")).collect();
+        let aliases = aliases.join(",");
+        let annotations = [("from-to-www-redirect", "true"), ("server-alias", aliases.as_str())];
+        let mut cluster = TestCluster::new();
+        cluster.ingress("b/shop", "www.shop.test/", &annotations);
+        cluster.record();
+        cluster.ingress("a/all", "/", &[]);
+        assert_eq!(cluster.has_event("shop", "TooLarge"), n_aliases > 1);
+        assert_eq!(cluster.receiver(Https, "shop.test/"), expected);
+    }
+}
+
+#[test]
 fn wildcard_owns_the_unclaimed_names_below_it() {
     for (wildcard, host, expected) in [
         ("*.example.test/", "x.example.test/", "b"),
