@@ -17,14 +17,17 @@ use kactor_runtime::watch;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use self::older::MissingFeatures;
 use self::transfer::UpdateSender;
 pub use self::transfer::{TransferError, TransferProgress, UpdateChunk, UpdateReceiver};
 use crate::config::ConfigSnapshot;
 use crate::failure_events::HostFailures;
 use crate::failure_log::{FAILURES_MAX, RouteFailure};
 use crate::listeners::ListenerStatus;
+use crate::port_conflicts::virtual_ips;
 use crate::routes::IngressPorts;
 
+mod older;
 mod transfer;
 
 /// A worker whose Node has this label serves Ingresses. The label's value is ignored.
@@ -47,7 +50,8 @@ pub struct WorkerPoll {
     /// The version of the configuration that the worker has, or 0.
     pub version: u64,
     pub report: WorkerReport,
-    /// Set by a worker that understands `WorkerReply::Update`. An older control host ignores it.
+    /// Set by a worker that understands `WorkerReply::Update`. An older control host ignores it. A worker without it
+    /// gets only the fields that it knows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transfer: Option<TransferProgress>,
 }
@@ -91,6 +95,8 @@ struct WorkerEntry {
     /// Since when the worker has been at `reported_version` although there is a newer one.
     behind_since: Option<Duration>,
     updates: UpdateSender,
+    /// What the configuration that an older worker last got does not have.
+    missing: MissingFeatures,
 }
 
 impl WorkerEntry {
@@ -155,6 +161,9 @@ impl IngressWorkers {
         report.listeners.errors =
             errors.map(|it| it.chars().take(ERROR_CHARS_MAX).collect()).collect();
         self.record(node, version, report);
+        if transfer.is_some() {
+            self.set_missing(node, MissingFeatures::new());
+        }
         let resume = |it: &mut WorkerEntry| it.updates.resume(version, transfer?);
         if let Some(chunk) = self.with_entry(node, resume) {
             return WorkerReply::Update(chunk);
@@ -183,8 +192,25 @@ impl IngressWorkers {
                 let chunk = self.with_entry(node, |it| it.updates.start(version, proxy));
                 chunk.map_or(WorkerReply::Unchanged, WorkerReply::Update)
             }
+            WorkerReply::Config { version, proxy } if transfer.is_none() => {
+                let mut config = proxy.as_ref().map(ConfigSnapshot::to_config);
+                let virtual_ips = virtual_ips(&self.cache.snapshot());
+                let missing = config.as_mut().map(|it| older::convert(it, &virtual_ips));
+                self.set_missing(node, missing.unwrap_or_default());
+                WorkerReply::Config { version, proxy: config.map(ConfigSnapshot::from) }
+            }
             reply => reply,
         }
+    }
+
+    fn set_missing(&self, node: &str, missing: MissingFeatures) {
+        self.entries.send_if_modified(|entries| {
+            if let Some(entry) = entries.get_mut(node).filter(|it| it.missing != missing) {
+                entry.missing = missing;
+                self.report_changed.notify_one();
+            }
+            false
+        });
     }
 
     fn with_entry(
@@ -230,11 +256,16 @@ impl IngressWorkers {
         self.entries.borrow().iter().map(|(node, it)| (node.clone(), it.report.clone())).collect()
     }
 
-    /// Returns a message for each worker that serves outdated rules.
+    /// Returns a message for each worker that serves outdated or incomplete rules.
     pub(crate) fn problems(&self) -> Vec<String> {
         let now = self.env.monotonic();
         let problem = |(node, entry): (&String, &WorkerEntry)| {
-            let cause = entry.lag_cause(now)?;
+            let Some(cause) = entry.lag_cause(now) else {
+                let missing = Vec::from_iter(entry.missing.iter().copied()).join("; ");
+                return (!missing.is_empty()).then(|| {
+                    format!("worker {node} runs an older version, and until it is upgraded its ingress lacks: {missing}")
+                });
+            };
             Some(format!(
                 "worker {node} serves outdated ingress rules, access rules included, or none after a rollback: it \
                  {cause}; run `kactor status` there, or remove its label {INGRESS_NODE_LABEL}"

@@ -14,7 +14,7 @@ pub struct GatewayConfig {
     pub ports: Vec<GatewayPort>,
     pub https_listeners: Vec<HttpsListener>,
     /// Some routes are limited to the virtual IP. An older proxy would answer them with 404, because it compares the
-    /// address after DNAT. This field makes it reject the configuration and report that instead.
+    /// address after DNAT. This field makes it reject a saved configuration instead.
     pub uses_virtual_ip: bool,
 }
 
