@@ -126,6 +126,7 @@ impl IngressController {
     ) -> Self {
         let mut objects = RoutingObjects::with_adopted_classes(config.adopted_classes.clone());
         objects.quarantine = ObjectQuarantine(config.system.env().quarantine.clone());
+        objects.is_loopback_only = config.listen.addresses.iter().all(|it| it.is_loopback());
         Self {
             spec: None,
             is_loaded: false,

@@ -84,6 +84,8 @@ pub struct RoutingObjects {
     adopted_classes: Vec<String>,
     /// The ports of Gateways that a host failed to open, each with the host and the cause.
     pub(crate) failed_ports: Vec<(TransportPort, String)>,
+    /// Whether this host's proxy listens only on loopback addresses.
+    pub(crate) is_loopback_only: bool,
     /// Whether the controller has seen all objects at a time when none claimed a host.
     pub(crate) was_unclaimed: bool,
 }

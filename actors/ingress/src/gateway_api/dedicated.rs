@@ -116,7 +116,7 @@ pub(super) fn check_class(class: &ApiObject<'_>) -> Option<DesiredCondition> {
     })
 }
 
-/// Adds the Gateway to the output, without routes. Returns its Programmed condition if it has no address.
+/// Adds the Gateway to the output, without routes. Returns its Programmed condition if it has no usable address.
 pub(super) fn add(
     translation: &mut Translation<'_>,
     gateway: &ApiObject<'_>,
@@ -165,6 +165,14 @@ pub(super) fn add(
     }
     let has_address = !output.config.addresses.is_empty();
     translation.output.dedicated.insert(gateway.key.clone(), output);
+    if has_address && translation.inputs.is_loopback_only {
+        let message = format!(
+            "the Gateway's address refuses connections, because the proxy listens only on loopback; start kactor \
+             with another --listen address, or annotate the GatewayClass with {CLASS_ANNOTATION}=shared"
+        );
+        translation.warn(gateway, "AddressNotUsable", message.clone());
+        return Some(DesiredCondition::unsatisfied("Programmed", "AddressNotUsable", message));
+    }
     (!has_address).then(|| DesiredCondition::unsatisfied("Programmed", reason, message))
 }
 

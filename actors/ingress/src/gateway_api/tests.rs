@@ -57,6 +57,13 @@ fn route(name: &str, fields: &str) -> (&'static str, Value) {
 /// Translates the objects, which are listed oldest first, and the GatewayClass `c`. Every Service whose name is one
 /// letter exists, and has one endpoint whose port is that letter's ASCII code.
 fn run(objects: &[(&'static str, Value)]) -> GatewayOutput {
+    run_with(objects, |_| {})
+}
+
+fn run_with(
+    objects: &[(&'static str, Value)],
+    change: fn(&mut GatewayInputs<'_>),
+) -> GatewayOutput {
     let mut class = object("gatewayclasses", "c", &format!("controllerName: {CONTROLLER}"));
     class.1["metadata"]["annotations"] = json!({"kactor.dev/addresses": "shared"});
     let allowed = [(PORTS_SETTING.to_owned(), "9000-9100, 9050=shop, 6443, 30000".to_owned())];
@@ -82,7 +89,7 @@ fn run(objects: &[(&'static str, Value)]) -> GatewayOutput {
     let data = BTreeMap::from(data.map(|it| (Key::new("", it.0, it.1, it.2).unwrap(), it.3)));
     let (cluster, open) = (fixture::parse(CLUSTER), BTreeSet::from(Entrypoint::ALL));
     let failed_ports = [(TransportPort::Tcp(9100), "host a: Address already in use".to_owned())];
-    let inputs = GatewayInputs {
+    let mut inputs = GatewayInputs {
         quarantine: &crate::object_quarantine::ObjectQuarantine::default(),
         controller: CONTROLLER,
         cache: cluster.cache(),
@@ -91,10 +98,12 @@ fn run(objects: &[(&'static str, Value)]) -> GatewayOutput {
         data: &data,
         open_entrypoints: &open,
         failed_ports: &failed_ports,
+        is_loopback_only: false,
         http_port: 8000,
         https_port: 8443,
         now: Timestamp::from_seconds(1),
     };
+    change(&mut inputs);
     let resolve = |service: &Key, _| {
         let [letter] = service.name().as_bytes() else { return None };
         Some((vec![SocketAddr::from(([10, 0, 0, 1], u16::from(*letter)))], BackendProtocol::Http1))

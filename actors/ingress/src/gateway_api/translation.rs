@@ -41,6 +41,8 @@ pub(crate) struct GatewayInputs<'a> {
     pub open_entrypoints: &'a BTreeSet<Entrypoint>,
     /// The ports of Gateways that a host failed to open, each with the cause.
     pub failed_ports: &'a [(TransportPort, String)],
+    /// Whether the proxy listens only on loopback addresses, which no load balancer address leads to.
+    pub is_loopback_only: bool,
     pub quarantine: &'a ObjectQuarantine,
     pub http_port: u16,
     pub https_port: u16,

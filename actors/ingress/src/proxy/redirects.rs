@@ -30,7 +30,12 @@ pub(super) fn of_route(
 ) -> Result<Option<ProxyResponse>, ProxyError> {
     let scheme = request.origin.entrypoint.scheme();
     let (code, location) = if let Some(redirect) = &route.redirect {
-        (redirect.code, location(route, redirect, (scheme, &request.authority, &request.uri))?)
+        // Behind another proxy, the listener's port is not the one that the client used.
+        let is_direct =
+            !request.origin.is_from_trusted_proxy && !request.client.is_https_at_balancer;
+        let listener_port = request.client.gateway_port.filter(|_| is_direct);
+        let url = (scheme, &request.authority, &request.uri);
+        (redirect.code, location(route, redirect, url, listener_port)?)
     } else if let Some(root) =
         route.policies.app_root.as_ref().filter(|_| request.uri.path() == "/")
     {
@@ -68,11 +73,13 @@ fn expand_url(route: &Route, template: &str, request: &ProxyRequest) -> Result<S
     if url.len() > EXPANSION_BYTES_MAX { Err(ProxyError::URI_TOO_LONG) } else { Ok(url) }
 }
 
-/// Builds the `Location` of a redirect. Parts that the redirect does not set come from the request.
+/// Builds the `Location` of a redirect. Parts that the redirect does not set come from the request. The port
+/// in `Host` wins over `listener_port`, because they differ behind a port mapping.
 fn location(
     route: &Route,
     redirect: &Redirect,
     (scheme, authority, uri): (&str, &Authority, &Uri),
+    listener_port: Option<u16>,
 ) -> Result<String, ProxyError> {
     let scheme = redirect.scheme.as_deref().unwrap_or(scheme);
     let host = redirect.host.as_deref().unwrap_or(authority.host());
@@ -80,7 +87,7 @@ fn location(
     let port = match (redirect.port, &redirect.scheme) {
         (Some(port), _) => port,
         (None, Some(_)) => default_port,
-        (None, None) => authority.port_u16().unwrap_or(default_port),
+        (None, None) => authority.port_u16().or(listener_port).unwrap_or(default_port),
     };
     let port = if port == default_port { String::new() } else { format!(":{port}") };
     let path = match &redirect.path {
@@ -115,7 +122,25 @@ mod tests {
             ),
             (other_host, "http://b.org:81/old/x?q=1"),
         ] {
-            assert_eq!(location(&route, &redirect, ("http", &authority, &uri)).unwrap(), expected);
+            assert_eq!(
+                location(&route, &redirect, ("http", &authority, &uri), None).unwrap(),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn redirect_uses_the_listener_port_if_nothing_else_names_one() {
+        let route = Route::new("test", Timestamp::EPOCH, HostMatch::Any, PathMatch::prefix("/"));
+        for (host, scheme, listener_port, expected) in [
+            ("a.test", None, Some(8080), "http://a.test:8080/"),
+            ("a.test", None, None, "http://a.test/"),
+            ("a.test:81", None, Some(8080), "http://a.test:81/"),
+            ("a.test", Some("https"), Some(8080), "https://a.test/"),
+        ] {
+            let redirect = Redirect { scheme: scheme.map(str::to_owned), ..Redirect::default() };
+            let url = ("http", &Authority::from_static(host), &Uri::from_static("/"));
+            assert_eq!(location(&route, &redirect, url, listener_port).unwrap(), expected);
         }
     }
 }

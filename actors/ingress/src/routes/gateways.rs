@@ -90,6 +90,7 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
         data: inputs.data,
         open_entrypoints: inputs.open_entrypoints,
         failed_ports: &inputs.objects.failed_ports,
+        is_loopback_only: inputs.objects.is_loopback_only,
         http_port: inputs.ports.http,
         https_port: inputs.ports.https,
         now: inputs.now,

@@ -177,3 +177,16 @@ fn dedicated_gateway_is_served_only_at_the_address_of_its_service() {
         assert_eq!((config.routes.len(), config.certificates.len()), (n_served, n_served));
     }
 }
+
+#[test]
+fn dedicated_gateway_is_not_programmed_if_the_proxy_listens_only_on_loopback() {
+    for (mode, expected) in [("dedicated", "Programmed=False/AddressNotUsable"), ("shared", "")] {
+        let mut class = object("gatewayclasses", "c", &format!("controllerName: {CONTROLLER}"));
+        class.1["metadata"]["annotations"] = json!({"kactor.dev/addresses": mode});
+        let mut gateway = gateway(HTTP, "");
+        gateway.1["metadata"]["uid"] = json!("assigned");
+        let output = run_with(&[class, gateway], |it| it.is_loopback_only = true);
+        assert_eq!(problems(status(&output, "g")), expected, "{mode}");
+        assert_eq!(has_warning(&output, "--listen"), !expected.is_empty(), "{mode}");
+    }
+}
