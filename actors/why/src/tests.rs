@@ -50,7 +50,7 @@ impl FakeApi {
 }
 
 fn plural(object: &Value) -> String {
-    format!("{}s", meta::kind(object).to_lowercase()).replace("ys", "ies").replace("sss", "sses")
+    format!("{}s", meta::kind(object).to_lowercase()).replace("cys", "cies").replace("sss", "sses")
 }
 
 #[async_trait::async_trait]
