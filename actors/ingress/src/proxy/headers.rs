@@ -30,6 +30,13 @@ pub(super) fn cgi_name(name: &str) -> Cow<'_, str> {
     if name.contains('_') { Cow::Owned(name.replace('_', "-")) } else { Cow::Borrowed(name) }
 }
 
+/// Compares as `cgi_name` would, but copies nothing: a snippet compares each of its names with each header.
+pub(super) fn is_same_cgi_name(one: &[u8], other: &[u8]) -> bool {
+    let is_dash = |it: &u8| matches!(it, b'-' | b'_');
+    one.len() == other.len()
+        && one.iter().zip(other).all(|(a, b)| a == b || (is_dash(a) && is_dash(b)))
+}
+
 /// Whether a backend could trust the header as client information that the proxy has set.
 fn is_reserved(name: &str, is_from_trusted_proxy: bool) -> bool {
     let normalized = cgi_name(name);

@@ -14,7 +14,7 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, StatusCode};
 
 use super::attempts::OutboundHead;
-use super::headers::{cgi_name, remove_where};
+use super::headers::{is_same_cgi_name, remove_where};
 use super::request::ProxyRequest;
 use super::response::{ProxyResponse, ResponseBody, redirect_response, status_response};
 use super::snippet_scope::VariableScope;
@@ -48,8 +48,7 @@ pub(super) fn set_request_headers(
     head: &mut OutboundHead,
 ) -> Result<(), ProxyError> {
     for HeaderTemplate { name, .. } in templates {
-        let name = cgi_name(name.as_str());
-        remove_where(&mut head.headers, |it| cgi_name(it) == name);
+        remove_where(&mut head.headers, |it| is_same_cgi_name(it.as_bytes(), name.as_ref()));
     }
     for HeaderTemplate { name, value } in templates {
         let Some(value) = scope.header_value(value)? else { continue };
@@ -97,10 +96,11 @@ fn apply_edit(edit: &HeaderEdit, value: Option<HeaderValue>, headers: &mut Heade
         return;
     }
     let name = &edit.header.name;
-    let normalized = cgi_name(name.as_str());
-    remove_where(headers, |it| match normalized.strip_suffix('*') {
-        Some(start) => cgi_name(it).starts_with(start) && !is_framing_header(it),
-        None => cgi_name(it) == normalized && !is_framing_header(it),
+    let start = name.as_str().strip_suffix('*');
+    let wanted = start.unwrap_or(name.as_str()).as_bytes();
+    remove_where(headers, |it| {
+        let length = start.map_or(it.len(), |start| start.len().min(it.len()));
+        is_same_cgi_name(&it.as_bytes()[..length], wanted) && !is_framing_header(it)
     });
     if let Some(value) = value {
         headers.insert(name, value);

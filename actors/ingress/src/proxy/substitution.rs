@@ -10,6 +10,8 @@ use super::response::{ResponseBody, ResponseBodyError};
 
 /// A step ends once it has read or written this much, so that neither time nor memory depends on the replacements.
 const STEP_BYTES: usize = 16 * 1024;
+/// The bytes that a step may compare in the worst case, in which all texts almost match at every position.
+const STEP_COMPARISONS: usize = 256 * 1024;
 
 struct Replacer {
     /// The text to find, ignoring case, and its replacement.
@@ -28,7 +30,9 @@ impl Replacer {
     /// Returns the next output, or `None` if that needs more input.
     fn step(&mut self, is_complete: bool) -> Option<Vec<u8>> {
         let (start, mut output) = (self.position, Vec::new());
-        while self.position - start < STEP_BYTES && output.len() < STEP_BYTES {
+        let text_bytes: usize = self.rules.iter().map(|it| it.0.len()).sum();
+        let read_max = (STEP_COMPARISONS / text_bytes.max(1)).clamp(1, STEP_BYTES);
+        while self.position - start < read_max && output.len() < STEP_BYTES {
             let rest = &self.input[self.position..];
             let Some(byte) = rest.first().copied() else { break };
             let may_match = |(text, _): &(String, String)| {
@@ -119,6 +123,13 @@ mod tests {
         let mut replacer = replacer("a", &"b".repeat(STEP_BYTES), false);
         replacer.push(&[b'A'; 1000]);
         assert_eq!(replacer.step(false).unwrap().len(), STEP_BYTES);
+    }
+
+    #[test]
+    fn long_texts_are_searched_in_short_steps() {
+        let mut replacer = replacer(&format!("{}b", "a".repeat(1023)), "x", false);
+        replacer.push(&[b'a'; STEP_BYTES]);
+        assert_eq!(replacer.step(false).unwrap().len(), STEP_COMPARISONS / 1024);
     }
 
     proptest! {
