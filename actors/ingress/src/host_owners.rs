@@ -24,6 +24,9 @@ mod rules;
 pub(crate) const SHARE_ANNOTATION: &str = "kactor.dev/share-hosts-with";
 /// Maximum number of hosts of one namespace that get a route from `HostOwners::guard_routes`.
 const GUARDED_HOSTS_MAX: usize = 1_000;
+/// Maximum number of hosts that get such a route because the limits left them without their own. It is more than two
+/// namespaces can claim.
+const UNROUTED_HOSTS_MAX: usize = 25_000;
 /// Later than any object, so that a guard route ranks last.
 const GUARD_CREATED: Timestamp = Timestamp::from_seconds(1 << 34);
 
@@ -320,35 +323,44 @@ impl HostOwners {
         let (mut guarded, mut counts) = (Vec::new(), BTreeMap::<&str, usize>::new());
         for (host, holders) in self.holders.iter().filter(|it| !it.0.is_empty()) {
             let Some(owner) = holders.first() else { continue };
-            let is_trusted = |it: &Holder| {
-                owner.shared_with.contains(&it.namespace)
-                    || self.holder(host, &it.namespace).is_some()
-            };
-            let is_needed = !holders.iter().any(|it| it.is_exhaustive)
-                && self.falls_to_stranger(host, owner.is_legacy, &is_trusted);
+            let is_needed =
+                !holders.iter().any(|it| it.is_exhaustive) && self.is_exposed(host, owner);
             let count = counts.entry(owner.namespace.as_str()).or_default();
             if is_needed && *count < GUARDED_HOSTS_MAX {
                 *count += 1;
-                guarded.push(host.as_str());
+                guarded.push(host.clone());
             }
         }
         for (host, namespaces) in self.rules.reserved_hosts() {
             let is_trusted = |it: &Holder| namespaces.contains(&it.namespace);
             if self.holders_of(host).is_empty() && self.falls_to_stranger(host, false, &is_trusted)
             {
-                guarded.push(host);
+                guarded.push(host.to_owned());
             }
         }
-        let routes = guarded.into_iter().flat_map(|host| {
-            let host = match host.strip_prefix('*') {
-                Some(suffix) => HostMatch::MultiLabel(suffix.to_owned()),
-                None => HostMatch::Exact(host.to_owned()),
-            };
-            let mut route = Route::new("claimed host", GUARD_CREATED, host, PathMatch::prefix("/"));
-            (route.is_default_backend, route.fixed_status) = (true, Some(StatusCode::NOT_FOUND));
-            Entrypoint::ALL.map(|it| (it, route.clone()))
-        });
-        routes.collect()
+        routes_to_guard(&guarded)
+    }
+
+    /// Returns those of the hosts that `guard_routes` leaves out because it expects routes for them, and that would fall
+    /// through to a stranger without any.
+    pub fn exposed_without_routes<'a>(
+        &self,
+        hosts: impl Iterator<Item = &'a String>,
+    ) -> Vec<String> {
+        let is_exposed = |host: &&String| {
+            let holders = self.holders_of(host);
+            holders.iter().any(|it| it.is_exhaustive) && self.is_exposed(host, &holders[0])
+        };
+        let exposed: BTreeSet<&String> =
+            hosts.filter(|it| !it.is_empty()).filter(is_exposed).collect();
+        exposed.into_iter().take(UNROUTED_HOSTS_MAX).cloned().collect()
+    }
+
+    fn is_exposed(&self, host: &str, owner: &Holder) -> bool {
+        let is_trusted = |it: &Holder| {
+            owner.shared_with.contains(&it.namespace) || self.holder(host, &it.namespace).is_some()
+        };
+        self.falls_to_stranger(host, owner.is_legacy, &is_trusted)
     }
 
     /// False if a trusted namespace has a wider host too, because the host may rely on that one's routes, such as the
@@ -369,6 +381,20 @@ impl HostOwners {
         }
         has_stranger
     }
+}
+
+/// Returns 404 routes that rank last.
+pub(crate) fn routes_to_guard(hosts: &[String]) -> Vec<(Entrypoint, Route)> {
+    let routes = hosts.iter().flat_map(|host| {
+        let host = match host.strip_prefix('*') {
+            Some(suffix) => HostMatch::MultiLabel(suffix.to_owned()),
+            None => HostMatch::Exact(host.to_owned()),
+        };
+        let mut route = Route::new("claimed host", GUARD_CREATED, host, PathMatch::prefix("/"));
+        (route.is_default_backend, route.fixed_status) = (true, Some(StatusCode::NOT_FOUND));
+        Entrypoint::ALL.map(|it| (it, route.clone()))
+    });
+    routes.collect()
 }
 
 impl Holder {

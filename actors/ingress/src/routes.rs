@@ -220,6 +220,8 @@ pub struct Routing {
     others: Arc<OtherGroups>,
     /// By namespace: the hosts of the Ingresses that restrict access and have no routes, because of the limits.
     omitted_hosts: BTreeMap<String, BTreeSet<String>>,
+    /// The hosts and aliases for which an Ingress has no routes, because of the limits.
+    unrouted_hosts: BTreeSet<String>,
 }
 
 /// What a group of Ingresses needs to know about the objects that are translated separately.
@@ -255,6 +257,8 @@ pub fn build(inputs: &RoutingInputs<'_>) -> Routing {
     gateways::build(inputs, &mut routing);
     default_certificate::apply(inputs, &mut routing);
     routing.routes.extend(routing.tenancy.owners.guard_routes());
+    let exposed = routing.tenancy.owners.exposed_without_routes(routing.unrouted_hosts.iter());
+    routing.routes.extend(crate::host_owners::routes_to_guard(&exposed));
     if routing.routes.iter().any(|it| crate::target_policy::resolves_auth_url(&it.1)) {
         routing.config.settings.auth_targets = routing.tenancy.targets.clone();
     }

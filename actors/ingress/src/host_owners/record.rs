@@ -25,6 +25,7 @@ const NO_HOST: &str = "<none>";
 const RECORD_BYTES_MAX: usize = 250_000;
 /// The size of a line without its host, if it has every field.
 const LINE_BYTES: usize = 50;
+const HOST_BYTES_MAX: usize = 253;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RecordedClaim {
@@ -113,6 +114,24 @@ impl ClaimRecords {
         self.lacks_marker(owners) || self.claims().any(is_released)
     }
 
+    /// Returns each namespace that holds a host for which its record has no room, with the record's key.
+    pub fn overflowing(&self, owners: &HostOwners) -> Vec<(&str, Key)> {
+        let mut overflowing = Vec::new();
+        for (namespace, (_, claims)) in &self.by_namespace {
+            let room = RECORD_BYTES_MAX.saturating_sub(record_bytes(claims));
+            let is_left_out = |host: &String| {
+                host.len() + LINE_BYTES > room
+                    && !claims.contains_key(host)
+                    && owners.holder(host, namespace).is_some()
+            };
+            if room < HOST_BYTES_MAX + LINE_BYTES && owners.holders.keys().any(is_left_out) {
+                let key = Key::new("", "configmaps", NAMESPACE, &format!("{PREFIX}{namespace}"));
+                overflowing.extend(key.ok().map(|it| (namespace.as_str(), it)));
+            }
+        }
+        overflowing
+    }
+
     fn lacks_marker(&self, owners: &HostOwners) -> bool {
         !self.has_marker && !owners.is_empty()
     }
@@ -171,9 +190,8 @@ impl ClaimRecords {
         let (mut sizes, mut next) = (BTreeMap::<&str, usize>::new(), now);
         for (holder, host) in new {
             let claims = desired.entry(holder.namespace.as_str()).or_default();
-            let size = sizes
-                .entry(holder.namespace.as_str())
-                .or_insert_with(|| claims.keys().map(|it| it.len() + LINE_BYTES).sum());
+            let size =
+                sizes.entry(holder.namespace.as_str()).or_insert_with(|| record_bytes(claims));
             *size += host.len() + LINE_BYTES;
             // `holder.since` is after all recorded claims, whatever the clocks of earlier leaders showed.
             next = holder.since.max(Timestamp(next.0.saturating_add(1)));
@@ -213,6 +231,10 @@ impl HostOwners {
         self.holder(host, namespace).is_some_and(|it| it.is_in_use)
             || self.refused.contains(&(namespace.to_owned(), host.to_owned()))
     }
+}
+
+fn record_bytes(claims: &ClaimsByHost) -> usize {
+    claims.keys().map(|it| it.len() + LINE_BYTES).sum()
 }
 
 fn create(name: String, text: &str) -> ObjectWrite {

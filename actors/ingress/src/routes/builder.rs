@@ -286,6 +286,13 @@ impl RouteBuilder {
         &self.shared.tenancy
     }
 
+    /// Returns a message for `kactor status` for each invalid setting.
+    pub fn invalid_settings(&self) -> impl Iterator<Item = String> + '_ {
+        let problems = self.shared.settings.problems.iter();
+        problems
+            .map(|it| format!("correct the ConfigMap kube-system/ingress-settings: {}", it.message))
+    }
+
     /// Returns whether the owners of hosts or their records may have changed since the last call.
     pub fn take_ownership_change(&mut self) -> bool {
         take(&mut self.ownership.has_changed)

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use kactor_cache::events::{EventSeverity, ObjectEvent};
 use kactor_cache::{ClusterCache, Object, ObjectChange};
 use kactor_json::Value;
 use kactor_model::json;
 use kactor_protocol::store::Key;
 
-use super::{RoutingInputs, RoutingObjects, host_claims, ingresses, namespace};
+use super::{RoutingInputs, RoutingObjects, host_claims, ingresses, key_of, namespace};
 use crate::annotations::values::{self, ExpectedFormat, Parsed};
 use crate::annotations::{AnnotationProblem, AnnotationSwitch, IngressOptions, NGINX_PREFIX};
 use crate::host_owners::{ClaimRecords, HostOwners, HostRules, Namespaces, is_record};
@@ -202,6 +203,31 @@ impl Tenancy {
                  kube-system/ingress-settings"
             )
         })
+    }
+
+    /// Returns warnings for the namespaces whose hosts do not fit into their record: one on the record, and one on the
+    /// newest Ingress with such a host, because tenants cannot read the Events of `kube-system`.
+    pub(crate) fn full_record_warnings(&self, objects: &RoutingObjects) -> Vec<ObjectEvent> {
+        let mut warnings = Vec::new();
+        for (owner, record) in self.records.overflowing(&self.owners) {
+            let is_left_out = |host: &str| {
+                !self.records.contains(owner, host) && self.owners.claimed_at(host, owner).is_some()
+            };
+            let mut own =
+                objects.list("ingresses").iter().rev().filter(|it| namespace(it) == owner);
+            let newest = own.find(|it| {
+                host_claims::of_ingress(it, &self.switch).iter().any(|it| is_left_out(&it.host))
+            });
+            let newest = newest.and_then(|it| key_of("networking.k8s.io", "ingresses", it));
+            let message = format!(
+                "the namespace {owner} has more hosts than kactor can record, so another namespace can take its \
+                 newest ones; use a wildcard, or ask an administrator to list their domain in reserved-hosts"
+            );
+            warnings.extend(newest.iter().chain([&record]).map(|it| {
+                ObjectEvent::new(it, EventSeverity::Warning, "TooManyHosts", message.as_str())
+            }));
+        }
+        warnings
     }
 
     /// Whether the change can alter a `Tenancy`, or which pods an EndpointSlice may name. Changes of Services,

@@ -30,6 +30,7 @@ pub(super) struct Output {
     pub served: Vec<Key>,
     pub problems: Vec<ObjectEvent>,
     pub omitted_hosts: BTreeMap<String, BTreeSet<String>>,
+    pub unrouted_hosts: BTreeSet<String>,
     pub resolves_auth_url: bool,
 }
 
@@ -61,6 +62,7 @@ impl Output {
             served: routing.served.difference(&routing.context).cloned().collect(),
             problems: routing.problems,
             omitted_hosts: routing.omitted_hosts,
+            unrouted_hosts: routing.unrouted_hosts,
         };
         (output, base)
     }

@@ -24,7 +24,7 @@ pub(super) struct Tally {
     pub touched: BTreeSet<Key>,
     pub problems: Problems,
     pub n_resolving_auth_urls: usize,
-    /// The outputs that have `omitted_hosts`.
+    /// The outputs that have `omitted_hosts` or `unrouted_hosts`.
     pub omitting: Vec<Arc<Output>>,
     hosts: BTreeMap<String, HostOffers>,
     /// The hosts whose offers have changed since `settle_certificates`.
@@ -58,7 +58,7 @@ impl Tally {
         self.served.extend(output.served.iter().cloned());
         self.problems.add(&output.problems);
         self.n_resolving_auth_urls += usize::from(output.resolves_auth_url);
-        if !output.omitted_hosts.is_empty() {
+        if !output.omitted_hosts.is_empty() || !output.unrouted_hosts.is_empty() {
             self.omitting.push(output.clone());
         }
         for offer in &output.offers {
@@ -81,7 +81,7 @@ impl Tally {
         }
         self.problems.remove(&output.problems);
         self.n_resolving_auth_urls -= usize::from(output.resolves_auth_url);
-        if !output.omitted_hosts.is_empty() {
+        if !output.omitted_hosts.is_empty() || !output.unrouted_hosts.is_empty() {
             self.omitting.retain(|it| !Arc::ptr_eq(it, output));
         }
         for offer in &output.offers {

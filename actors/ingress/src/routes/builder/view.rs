@@ -12,6 +12,7 @@ use super::output::Output;
 use super::tally::Tally;
 use crate::config::snapshot::{ItemSet, SharedRoute};
 use crate::config::{ConfigSnapshot, ProxyConfig};
+use crate::host_owners::routes_to_guard;
 use crate::route_limits::{Demand, RouteTotals};
 use crate::routes::backends::NamespaceSlices;
 use crate::routes::{
@@ -79,6 +80,8 @@ pub(super) struct View {
     /// The output of the Gateway API and of the settings, and the rest of the configuration.
     base: Option<(Arc<Output>, Arc<ProxyConfig>)>,
     others: Arc<OtherGroups>,
+    /// The hosts that need guard routes because the limits left them without their own, and those routes.
+    exposed: (Vec<String>, Vec<SharedRoute>),
 }
 
 /// The state of one pass over the groups.
@@ -242,6 +245,12 @@ impl View {
 
     fn assemble(&mut self, shared: &SharedInputs, guards: &[SharedRoute]) {
         let Some((base, rest)) = &self.base else { return };
+        let unrouted = self.tally.omitting.iter().flat_map(|it| &it.unrouted_hosts);
+        let exposed = shared.tenancy.owners.exposed_without_routes(unrouted);
+        if exposed != self.exposed.0 {
+            let routes = routes_to_guard(&exposed).into_iter().map(Arc::new).collect();
+            self.exposed = (exposed, routes);
+        }
         let routes = Vec::with_capacity(self.config.sets[0].routes.len());
         let mut all =
             ItemSet { routes, certificates: self.tally.certificates(), passthrough: Vec::new() };
@@ -250,6 +259,7 @@ impl View {
             all.passthrough.extend_from_slice(&output.sets[0].passthrough);
         }
         all.routes.extend_from_slice(guards);
+        all.routes.extend_from_slice(&self.exposed.1);
         let mut rest = rest.clone();
         if self.tally.n_resolving_auth_urls > 0 {
             Arc::make_mut(&mut rest).settings.auth_targets = shared.tenancy.targets.clone();

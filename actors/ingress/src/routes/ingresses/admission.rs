@@ -86,7 +86,8 @@ impl IngressBuilder<'_> {
         let mut has_room = cost.check().is_ok() && totals.try_add_claims(namespace, cost);
         if !has_room {
             // Without aliases, the routes' size is proportional to the size of the Ingress.
-            options.aliases.clear();
+            let aliases = std::mem::take(&mut options.aliases);
+            self.routing.unrouted_hosts.extend(aliases);
             has_room = totals.try_add_claims(namespace, route_cost(self.ingress, options));
         }
         if let Some(cause) = cause {
@@ -96,8 +97,9 @@ impl IngressBuilder<'_> {
         if has_room {
             return Admission::Claiming;
         }
+        let hosts = json::list(self.ingress, "/spec/rules").iter().map(rule_host);
+        self.routing.unrouted_hosts.extend(hosts.clone());
         if is_guard && !self.routing.context.contains(self.key) {
-            let hosts = json::list(self.ingress, "/spec/rules").iter().map(rule_host);
             self.routing.omitted_hosts.entry(namespace.to_owned()).or_default().extend(hosts);
         }
         Admission::Omitted

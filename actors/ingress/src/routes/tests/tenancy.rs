@@ -264,6 +264,34 @@ fn www_name_of_a_refused_ingress_does_not_fall_to_a_stranger() {
 }
 
 #[test]
+fn dropped_alias_does_not_fall_to_a_stranger() {
+    let aliases: Vec<String> = (0..2_600).map(|it| format!("h{it}.test")).collect();
+    let mut cluster = TestCluster::new();
+    cluster.ingress("b/shop", "shop.test/", &[("server-alias", &aliases.join(","))]);
+    cluster.record();
+    cluster.ingress("a/all", "/", &[]);
+    for (url, expected) in [("shop.test/", "503"), ("h999.test/", "404"), ("free.test/", "a")] {
+        assert_eq!(cluster.receiver(Https, url), expected, "{url}");
+    }
+}
+
+#[test]
+fn hosts_that_do_not_fit_into_the_record_are_reported() {
+    for (n_aliases, expected) in [(10, vec![]), (1_000, vec!["shop", "ingress-hosts.b"])] {
+        let domain = vec!["x".repeat(60); 3].join(".");
+        let aliases: Vec<String> =
+            (0..n_aliases).map(|it| format!("h{it}.{domain}.example.internal.test")).collect();
+        let mut cluster = TestCluster::new();
+        cluster.ingress("b/shop", "shop.test/", &[("server-alias", &aliases.join(","))]);
+        cluster.record();
+        let mut objects = RoutingObjects::default();
+        objects.put("ingresses", cluster.objects.values().cloned().collect());
+        let warnings = cluster.build().tenancy.full_record_warnings(&objects);
+        assert_eq!(warnings.iter().map(|it| it.object.name()).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
 fn wildcard_owns_the_unclaimed_names_below_it() {
     for (wildcard, host, expected) in [
         ("*.example.test/", "x.example.test/", "b"),
