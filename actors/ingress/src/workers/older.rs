@@ -1,4 +1,4 @@
-//! Converts a configuration for a worker of version 0.2.0 or earlier, which rejects all of it for one unknown field.
+//! Converts a configuration for a worker of version 0.1, which rejects all of it for one unknown field.
 //! Pure.
 //!
 //! What that version served keeps being served as it was. A route that it refused, because ignoring a part of it could
