@@ -2,7 +2,7 @@
 //!
 //! Neither structure holds anything for a tenant or a client that is not using the resource.
 
-pub(crate) use self::queue::FairQueue;
+pub(crate) use self::queue::{FairQueue, QueueTurn};
 pub(crate) use self::slots::{Slot, SlotPool};
 
 mod queue;

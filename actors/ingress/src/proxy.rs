@@ -251,12 +251,26 @@ impl IngressProxy {
         if !is_http1 && !record.admit_stream() {
             request = Err(ProxyError::TOO_MANY_REQUESTS);
         }
+        let mut refusal = None;
         if let Ok(request) = &mut request
             && !is_health_check
         {
             request.headers.entry(&REQUEST_ID).or_insert_with(|| shard.next_request_id());
             if let Some(routes) = routes {
-                active = snippets::start(&routes.table, request, active);
+                let steps_max = snippet_scope::LIGHT_MATCH_STEPS_MAX;
+                if let Some(found) = snippets::start(&routes.table, request, active, steps_max) {
+                    active = found;
+                } else {
+                    let queue = &self.limits.costly_routing;
+                    match Box::pin(costly_routing::start_snippets(
+                        &self.env, queue, routes, request, active,
+                    ))
+                    .await
+                    {
+                        Ok(found) => active = found,
+                        Err(error) => refusal = Some(error),
+                    }
+                }
             }
             // A snippet may have chosen another route, and failures are reported for that one.
             if let Some(active) = active.filter(|_| request.snippets.is_some()) {
@@ -272,6 +286,9 @@ impl IngressProxy {
             record.log = is_logged
                 .unwrap_or(config.settings.has_access_log)
                 .then(|| AccessLogEntry::new(request));
+        }
+        if let Some(error) = refusal {
+            request = Err(error);
         }
         // A request that waits for its backend must hold only its own route.
         let active = active.cloned();

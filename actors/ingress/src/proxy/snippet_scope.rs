@@ -19,7 +19,9 @@ const TEXT_BYTES_MAX: usize = 64 * 1024;
 /// rewrites would hold the thread.
 const WORK_BYTES_MAX: usize = 512 * 1024;
 /// The worst-case work of all regular expressions for one request.
-const MATCH_STEPS_MAX: usize = 8 * LIGHT_STEPS_MAX;
+pub(super) const MATCH_STEPS_MAX: usize = 8 * LIGHT_STEPS_MAX;
+/// A request whose rewrite phase needs more waits for its turn in `costly_routing`.
+pub(super) const LIGHT_MATCH_STEPS_MAX: usize = 2 * LIGHT_STEPS_MAX;
 
 #[derive(Clone)]
 pub(super) struct VariableScope {
@@ -37,7 +39,8 @@ pub(super) struct VariableScope {
     pub custom: BTreeMap<String, String>,
     captures: Vec<String>,
     work_bytes: usize,
-    match_steps: usize,
+    pub match_steps: usize,
+    pub match_steps_max: usize,
 }
 
 fn too_much_work() -> ProxyError {
@@ -68,6 +71,7 @@ impl VariableScope {
             captures: Vec::new(),
             work_bytes: 0,
             match_steps: 0,
+            match_steps_max: MATCH_STEPS_MAX,
         }
     }
 
@@ -80,7 +84,7 @@ impl VariableScope {
     pub fn capture(&mut self, pattern: &Pattern, text: &str) -> Result<bool, ProxyError> {
         // A pattern that was not tried may be a guard, so the request must not go on.
         self.match_steps = self.match_steps.saturating_add(pattern.steps(text));
-        if self.match_steps > MATCH_STEPS_MAX {
+        if self.match_steps > self.match_steps_max {
             return Err(ProxyError::URI_TOO_LONG);
         }
         let Some(groups) = pattern.captures(text) else { return Ok(false) };

@@ -11,7 +11,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::active_config::ActiveRoute;
 use super::request::{ProxyRequest, is_safe_path};
-use super::snippet_scope::VariableScope;
+use super::snippet_scope::{MATCH_STEPS_MAX, VariableScope};
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::route_table::snippets::{
     Comparison, IfCondition, LocationMatch, RewriteFlag, RewriteRule, RewriteStep, SnippetBlock,
@@ -73,15 +73,19 @@ fn owner(route: &Route) -> Option<&str> {
 }
 
 /// Runs the rewrite phase if any snippet applies, and returns the route that then handles the request.
+///
+/// Returns `None`, and leaves the request as it was, if the expressions need more than `steps_max` and a higher limit
+/// could help.
 pub(super) fn start<'a>(
     table: &'a RouteTable<Arc<ActiveRoute>>,
     request: &mut ProxyRequest,
     mut active: RouteRef<'a>,
-) -> RouteRef<'a> {
+    steps_max: usize,
+) -> Option<RouteRef<'a>> {
     let may_apply = table.may_have_server_snippets
         || active.is_some_and(|it| it.route.policies.snippet.is_some());
     if !may_apply || active.is_some_and(|it| it.route.fixed_status.is_some()) {
-        return active;
+        return Some(active);
     }
     // As in ingress-nginx, the oldest server snippet covers the whole host, but here not other namespaces' paths.
     let routes = table.hosts(request.client.entrypoint).lookup(&request.host()).1;
@@ -91,7 +95,7 @@ pub(super) fn start<'a>(
         .filter(|it| active.is_none_or(|active| owner(&active.route) == owner(&it.route)))
         .min_by_key(|it| it.route.created);
     let Some(first) = server.or(active.filter(|it| it.route.policies.snippet.is_some())) else {
-        return active;
+        return Some(active);
     };
     // ingress-nginx would drop a second server snippet, and with it any restriction in it.
     let servers = [server, active].into_iter().flatten();
@@ -115,7 +119,12 @@ pub(super) fn start<'a>(
         let found = found.map_err(|_| ProxyError::URI_TOO_LONG)?;
         Ok(found.filter(|it| owner(&it.route) == owner(&first.route)))
     };
+    run.scope.match_steps_max = steps_max;
     let mut result = run.select_blocks(&mut active, &find);
+    if run.scope.match_steps > steps_max && run.scope.match_steps <= MATCH_STEPS_MAX {
+        return None;
+    }
+    run.scope.match_steps_max = MATCH_STEPS_MAX;
     if result.is_ok() && run.answer.is_none() {
         result = run.edit_input(&mut request.headers);
     }
@@ -125,7 +134,7 @@ pub(super) fn start<'a>(
     // An answer needs a route too, whose HTTPS redirect and client certificate check come first.
     let active = active.or(run.answer.is_some().then_some(first));
     request.snippets = Some(run);
-    active
+    Some(active)
 }
 
 impl SnippetRun {

@@ -309,3 +309,20 @@ fn snippets_cannot_bypass_a_guard_or_grow_without_limit() {
         assert_eq!(response.header("location"), Some("http://groups.test/a"));
     });
 }
+
+#[test]
+fn costly_expression_still_guards_after_waiting_for_its_turn() {
+    run(|env| async move {
+        let mut cluster = Cluster::default();
+        cluster.service("web", &[MockBackend::start(&env, "web").await.port]);
+        let snippet = "if ($uri ~ \"a{1000}c\") { return 403; }";
+        cluster.ingress("web", "a.test/", "web", &[("configuration-snippet", snippet)]);
+        let site = cluster.serve(&env);
+        for (length, end, status) in
+            [(10, "c", 200), (1_000, "c", 403), (1_000, "b", 200), (3_000, "b", 414)]
+        {
+            let url = format!("a.test/{}{end}", "a".repeat(length));
+            assert_eq!(site.get(&url, &[]).await.status(), status, "{length} {end}");
+        }
+    });
+}
