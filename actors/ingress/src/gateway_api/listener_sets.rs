@@ -7,8 +7,8 @@ use kactor_model::json;
 
 use super::fields;
 use super::listeners::{GatewayListener, selects_namespace};
-use super::ports::AllowedPorts;
-use super::translation::{ApiObject, Translation, refers_to};
+use super::ports::{AllowedPorts, PortTenure};
+use super::translation::{ApiObject, Translation, parent_kind, refers_to};
 use crate::conditions::DesiredCondition;
 
 const LISTENERS_PER_GATEWAY_MAX: usize = 1_024;
@@ -64,6 +64,7 @@ pub(super) fn attach<'a>(
 
 /// Rejects both of two conflicting listeners of one object, and the later one if they belong to different objects.
 /// A listener cannot keep another object from a port that it may not use itself. `allowed` is only needed with sets.
+/// A set cannot take a port from another namespace's set by being older, because anybody can edit an old set.
 pub(super) fn reject_conflicts(
     listeners: &mut [GatewayListener<'_>],
     allowed: Option<&AllowedPorts>,
@@ -76,13 +77,21 @@ pub(super) fn reject_conflicts(
         let shares_port = index != other && first.port.is_some() && first.port == second.port;
         shares_port.then(|| conflict(first, second, hosts[index] == hosts[other])).flatten()
     };
+    let tenures: Vec<PortTenure> = listeners.iter().map(PortTenure::of).collect();
+    let yields_to = |index: usize, other: usize| {
+        let (owner, holder) = (listeners[index].owner, listeners[other].owner);
+        tenures[other] > tenures[index]
+            && is_admitted[other]
+            && parent_kind(owner) == "ListenerSet"
+            && owner.key.namespace() != holder.key.namespace()
+    };
     let mut reasons: Vec<Option<&'static str>> = Vec::new();
     for own in listeners.chunk_by(|a, b| a.owner.key == b.owner.key) {
         let range = reasons.len()..reasons.len() + own.len();
         for index in range.clone() {
-            let mut winners =
-                (0..range.start).filter(|it| is_admitted[*it] && reasons[*it].is_none());
-            let reason = winners.find_map(|other| conflict_at(index, other));
+            let earlier = (0..range.start).filter(|it| is_admitted[*it] && reasons[*it].is_none());
+            let holders = (range.end..listeners.len()).filter(|it| yields_to(index, *it));
+            let reason = earlier.chain(holders).find_map(|other| conflict_at(index, other));
             reasons.push(reason);
         }
         // A listener that has lost to an earlier object does not take the others of its own object with it.

@@ -123,6 +123,33 @@ fn has_recorded(listener: &GatewayListener<'_>, port: TransportPort) -> bool {
     conditions.any(|it| it["type"] == PORT_ASSIGNED && it["message"] == port.as_str())
 }
 
+/// How firmly a listener holds its own port, according to its object's status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PortTenure {
+    None,
+    /// The object has the port, but perhaps for another protocol.
+    Object,
+    /// The listener has the port, and the object has not been edited since.
+    Listener,
+}
+
+impl PortTenure {
+    pub fn of(listener: &GatewayListener<'_>) -> Self {
+        let Some(port) = listener.own_port().filter(|it| has_recorded(listener, *it)) else {
+            return Self::None;
+        };
+        let (object, port) = (listener.owner.value, port.to_string());
+        let statuses = json::list(object, "/status/listeners").iter();
+        let own = statuses.filter(|it| it["name"] == listener.name());
+        let is_current = own.flat_map(|it| json::list(it, "/conditions")).any(|it| {
+            it["type"] == PORT_ASSIGNED
+                && it["message"] == port.as_str()
+                && it["observedGeneration"] == object["metadata"]["generation"]
+        });
+        if is_current { Self::Listener } else { Self::Object }
+    }
+}
+
 impl<'a> Assignments<'a> {
     /// The error continues a sentence that starts with the port. It does not name other tenants' objects.
     fn add(

@@ -101,3 +101,22 @@ fn older_set_does_not_block_a_port_that_it_may_not_use() {
     assert_eq!(["older", "newer"].map(|it| problems(status(&output, it))), [NOT_VALID, ""]);
     assert_eq!(output.gateways.ports.len(), 1);
 }
+
+#[test]
+fn edited_older_set_does_not_take_the_port_of_another_namespace() {
+    let tcp = "{name: l, protocol: TCP, port: 9000}";
+    let http = |host: &str| for_host(host).replace("80", "9000");
+    for (before, held) in [(for_host("a.test"), tcp.to_owned()), (http("a.test"), http("b.test"))] {
+        let mut objects =
+            [gateway(HTTP, ALLOW_ALL), set("older", &before), set("shop/holder", &held)];
+        let output = run(&objects);
+        objects[1] = set("older", tcp);
+        for (index, name) in [(1, "older"), (2, "holder")] {
+            objects[index].1["status"] = status(&output, name).clone();
+        }
+        objects[1].1["metadata"]["generation"] = Value::from(8);
+        let output = run(&objects);
+        assert_eq!(problems(status(&output, "holder")), "", "{held}");
+        assert_eq!(status(&output, "g")["attachedListenerSets"], 1, "{held}");
+    }
+}
