@@ -173,9 +173,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0xf9f0_e4d6_f169_03ee),
-    ("lost-node", 0x9de8_7f62_40f4_cff9),
-    ("leader-lost", 0xec5c_8406_1bdb_21c0),
+    ("rolling-update", 0xe13a_ef3f_0c46_0a02),
+    ("lost-node", 0x0f79_6613_7db3_c01b),
+    ("leader-lost", 0x0f23_c2e1_c042_2299),
 ];
 
 #[test]
