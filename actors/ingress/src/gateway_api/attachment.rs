@@ -133,6 +133,7 @@ pub(super) fn attach<'a>(
         if rejection.is_none() {
             listener.n_attached += 1;
             let hosts = common_hosts(route.value, listener.hostname());
+            let hosts = hosts.into_iter().map(|it| (namespace, it));
             match kind {
                 RouteKind::Http => listener.http_hosts.extend(hosts),
                 RouteKind::Grpc => listener.grpc_hosts.extend(hosts),
@@ -191,10 +192,12 @@ fn select_listeners(
     })?;
     let requirement =
         "can accept the route: its hostname conflicts with an older HTTPRoute or GRPCRoute";
+    // Between namespaces, only `check_host` decides. Otherwise a route without hostnames would keep others out.
     narrow("HostnameConflict", requirement, &|it| {
         let taken = if kind == RouteKind::Grpc { &it.http_hosts } else { &it.grpc_hosts };
         let hosts = common_hosts(route.value, it.hostname());
-        !hosts.iter().any(|host| taken.iter().any(|it| intersection(host, it).is_some()))
+        let mut own = taken.iter().filter(|it| it.0 == route.key.namespace());
+        !own.any(|it| hosts.iter().any(|host| intersection(host, it.1).is_some()))
     })?;
     let mut refusal = None;
     selected.retain(|it| {

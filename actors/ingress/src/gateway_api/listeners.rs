@@ -37,9 +37,9 @@ pub(super) struct GatewayListener<'a> {
     pub kinds: Vec<RouteKind>,
     pub client_validation: Option<ClientValidation>,
     pub n_attached: usize,
-    /// The hostnames of the accepted HTTPRoutes and GRPCRoutes.
-    pub http_hosts: BTreeSet<&'a str>,
-    pub grpc_hosts: BTreeSet<&'a str>,
+    /// The namespaces and hostnames of the accepted HTTPRoutes and GRPCRoutes.
+    pub http_hosts: BTreeSet<(&'a str, &'a str)>,
+    pub grpc_hosts: BTreeSet<(&'a str, &'a str)>,
     pub is_dedicated: bool,
     certificates: Vec<(Key, &'a KeyPair)>,
     /// The Accepted and ResolvedRefs conditions, if they are false.

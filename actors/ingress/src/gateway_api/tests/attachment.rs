@@ -161,6 +161,18 @@ fn grant_must_match_in_every_field() {
 }
 
 #[test]
+fn older_grpc_route_does_not_keep_out_the_http_routes_of_another_namespace() {
+    let listener = "{name: l, protocol: HTTP, port: 80, allowedRoutes: {namespaces: {from: All}}}";
+    let output = run(&[
+        gateway(listener, ""),
+        object("grpcroutes", "shop/older", "parentRefs: [{name: g, namespace: default}]"),
+        route("younger", &format!("hostnames: [a.test], rules: [{{{TO_A}}}]")),
+    ]);
+    assert_eq!(status(&output, "g")["listeners"][0]["attachedRoutes"], 2);
+    assert_eq!(route_problems(&output, "younger"), "");
+}
+
+#[test]
 fn older_of_an_http_and_a_grpc_route_keeps_their_common_hostname() {
     let conflict = "Accepted=False/HostnameConflict";
     for (older, younger, hostnames, expected) in [
