@@ -165,28 +165,29 @@ impl Route {
         canonical_path: &str,
         (steps, steps_max): (&Cell<usize>, usize),
     ) -> bool {
-        let may_try = |pattern: Option<&Pattern>, text: &[u8]| {
-            pattern.is_none_or(|it| {
-                let needed = str::from_utf8(text).map_or(0, |text| it.steps(text));
-                steps.set(steps.get().saturating_add(needed));
-                steps.get() <= steps_max
-            })
+        let charge = |needed: usize| {
+            steps.set(steps.get().saturating_add(needed));
+            steps.get() <= steps_max
         };
-        let accepts =
-            |value: &ValueMatch, text: &[u8]| may_try(value.pattern(), text) && value.matches(text);
+        let accepts = |value: &ValueMatch, text: &[u8]| {
+            // Checking the encoding reads the whole text, even if the expression fails at its first byte.
+            let may_try = |it: &Pattern| {
+                charge(text.len()) && charge(str::from_utf8(text).map_or(0, |text| it.steps(text)))
+            };
+            value.pattern().is_none_or(may_try) && value.matches(text)
+        };
         let has_header = |(name, value): &(HeaderName, ValueMatch)| {
             request.headers.get(name).is_some_and(|it| accepts(value, it.as_bytes()))
         };
         let has_parameter = |(name, value): &(String, ValueMatch)| {
             let query = request.uri.query().unwrap_or_default().as_bytes();
-            steps.set(steps.get().saturating_add(query.len()));
-            if steps.get() > steps_max {
+            if !charge(query.len()) {
                 return false;
             }
             let first = form_urlencoded::parse(query).find(|it| it.0 == name.as_str());
             first.is_some_and(|it| accepts(value, it.1.as_bytes()))
         };
-        may_try(self.path.pattern(), canonical_path.as_bytes())
+        self.path.pattern().is_none_or(|it| charge(it.steps(canonical_path)))
             && self.path.matches(canonical_path)
             && self.method.as_ref().is_none_or(|it| it == request.method)
             && self.headers.iter().all(has_header)

@@ -13,6 +13,7 @@ mod nginx;
 mod nginx_class;
 mod ownership;
 mod refusals;
+mod request_cost;
 mod snippets;
 mod tls;
 mod traefik;

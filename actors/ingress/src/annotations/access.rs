@@ -17,6 +17,8 @@ use crate::route_table::{
 use crate::url_template::{self, HostSource};
 
 const BURST_MULTIPLIER_DEFAULT: u32 = 5;
+/// Each name is compared with each header of a request.
+const AUTH_RESPONSE_HEADERS_MAX: usize = 64;
 
 /// Returns whether the Ingress asks for client certificates.
 pub(super) fn apply(
@@ -128,7 +130,10 @@ fn external_auth(reader: &mut Reader<'_>, references: &mut dyn References) -> Op
         method.ok_or(ExpectedFormat("an HTTP method"))
     });
     let response_headers = reader.read_or_block("auth-response-headers", |it| {
-        if it.is_empty() { Ok(Vec::new()) } else { values::list(it, copyable_header) }
+        let names = if it.is_empty() { Vec::new() } else { values::list(it, copyable_header)? };
+        (names.len() <= AUTH_RESPONSE_HEADERS_MAX)
+            .then_some(names)
+            .ok_or(ExpectedFormat("at most 64 headers"))
     });
     let url = reader.read_or_block("auth-url", |it| match url_template::host_source(it) {
         HostSource::Mixed => Err(ExpectedFormat(

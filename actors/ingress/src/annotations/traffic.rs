@@ -16,6 +16,8 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
 const CORS_MAX_AGE_SECONDS: u32 = 1_728_000;
+/// Each request searches or copies the lists.
+const CORS_LIST_BYTES_MAX: usize = 16 * 1024;
 
 /// The proxy has one idle timeout for both directions, so `proxy-read-timeout` overrides `proxy-send-timeout`.
 pub(super) fn timeouts(reader: &mut Reader<'_>) -> Timeouts {
@@ -111,7 +113,9 @@ pub(super) fn cors(reader: &mut Reader<'_>) -> Option<Cors> {
     let valid_origins = valid_origins(reader);
     let mut read_list =
         |name, default: &str, parse: fn(&str) -> Parsed<String>| match reader.has(name) {
-            true => reader.read_or_warn(name, |it| values::list(it, parse)).unwrap_or_default(),
+            true => reader
+                .read_or_warn(name, |it| values::list(cors_list(it)?, parse))
+                .unwrap_or_default(),
             false => values::list(default, parse).unwrap_or_default(),
         };
     let cors = Cors {
@@ -129,9 +133,16 @@ pub(super) fn cors(reader: &mut Reader<'_>) -> Option<Cors> {
     reader.read_or_warn("enable-cors", values::boolean)?.then_some(cors)
 }
 
+fn cors_list(text: &str) -> Parsed<&str> {
+    (text.len() <= CORS_LIST_BYTES_MAX).then_some(text).ok_or(ExpectedFormat("at most 16 KiB"))
+}
+
 /// As in ingress-nginx, an invalid origin does not disable the others.
 fn valid_origins(reader: &mut Reader<'_>) -> Option<Vec<String>> {
-    let text = reader.read_or_warn("cors-allow-origin", Ok)?;
+    reader.peek("cors-allow-origin")?;
+    let Some(text) = reader.read_or_warn("cors-allow-origin", cors_list) else {
+        return Some(Vec::new());
+    };
     let items = text.split(',').map(str::trim).filter(|it| !it.is_empty());
     let valid = items.filter_map(|it| origin(it).ok()).collect();
     if let Err(expected) = values::list(text, origin) {

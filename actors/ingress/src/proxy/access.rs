@@ -10,9 +10,10 @@ use http::header::AUTHORIZATION;
 use super::active_config::{ActiveRoute, GlobalConfig};
 use super::basic_auth::{PasswordVerifier, challenge};
 use super::external_auth::AuthCheck;
-use super::headers::{cgi_name, remove_where};
+use super::headers::{is_same_cgi_name, remove_where};
 use super::request::ProxyRequest;
 use super::response::{ProxyResponse, status_response};
+use super::snippet_scope::LIGHT_MATCH_STEPS_MAX;
 use crate::proxy_error::ProxyError;
 use crate::route_table::{ClientValidationMode, Entrypoint, Policies, is_in_networks};
 use crate::upstreams::Upstreams;
@@ -39,8 +40,11 @@ pub(super) fn check_certificate(
             Entrypoint::Http => Err(ProxyError::FORBIDDEN),
         };
     };
+    // The owner of the Ingress chooses both the expression and, through its CA, the length of the subject.
     if let Some(pattern) = &policies.client_subject
-        && !identity.valid_subject().is_some_and(|it| pattern.matches(it))
+        && !identity
+            .valid_subject()
+            .is_some_and(|it| pattern.steps(it) <= LIGHT_MATCH_STEPS_MAX && pattern.matches(it))
     {
         return Err(ProxyError::FORBIDDEN);
     }
@@ -82,7 +86,9 @@ impl RouteAuthenticator<'_> {
         // request. Only `Authorization` is kept until the checks have read it.
         for name in policies.external_auth.iter().flat_map(|it| &it.response_headers) {
             if name != AUTHORIZATION {
-                remove_where(&mut request.headers, |it| cgi_name(it) == cgi_name(name.as_str()));
+                remove_where(&mut request.headers, |it| {
+                    is_same_cgi_name(it.as_bytes(), name.as_ref())
+                });
             }
         }
         let is_listed = policies

@@ -10,6 +10,9 @@ use http::{HeaderMap, HeaderValue, Method};
 
 use crate::route_table::{Cors, CorsDialect};
 
+/// Enough for a scheme, the longest host name and a port. Each allowed origin with a wildcard reads the whole text.
+const ORIGIN_BYTES_MAX: usize = 300;
+
 pub(super) fn is_preflight(cors: &Cors, method: &Method, request: &HeaderMap) -> bool {
     let has_headers =
         request.contains_key(ORIGIN) && request.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
@@ -66,7 +69,8 @@ fn allowed_origin(cors: &Cors, origin: Option<&HeaderValue>) -> Option<HeaderVal
     }
     let text = origin?.to_str().ok()?.to_ascii_lowercase();
     let matches = |it: &String| matches_origin(&it.to_ascii_lowercase(), &text, cors.dialect);
-    origin.filter(|_| allows_all || cors.allow_origins.iter().any(matches)).cloned()
+    let is_listed = || text.len() <= ORIGIN_BYTES_MAX && cors.allow_origins.iter().any(matches);
+    origin.filter(|_| allows_all || is_listed()).cloned()
 }
 
 fn matches_origin(pattern: &str, origin: &str, dialect: CorsDialect) -> bool {

@@ -36,8 +36,9 @@ pub(super) async fn find_route<'a>(
         request.client.destination,
         STEPS_MAX,
     );
-    // A rewrite matches the path a second time.
-    let is_rewritten = matches!(found, Ok(Some(it)) if it.route.rewritten_path.is_some());
+    // A rewrite or a redirect matches the path a second time.
+    let is_rewritten = matches!(found, Ok(Some(it))
+        if it.route.rewritten_path.is_some() || it.route.policies.url_redirect.is_some());
     let pause = env.monotonic().saturating_sub(started_at) * if is_rewritten { 6 } else { 3 };
     end_turn(env, request, turn, pause);
     found.map_err(|_| ProxyError::URI_TOO_LONG)

@@ -1,14 +1,14 @@
 //! The redirects with which the proxy answers in place of a backend.
 
-use std::collections::BTreeMap;
-
 use http::uri::Authority;
 use http::{StatusCode, Uri};
 
 use super::request::ProxyRequest;
 use super::response::{ProxyResponse, redirect_response};
 use crate::proxy_error::{FailureCause, ProxyError};
-use crate::route_table::{ACME_PATH, EXPANSION_BYTES_MAX, Entrypoint, Redirect, Route};
+use crate::route_table::{
+    ACME_PATH, EXPANSION_BYTES_MAX, Entrypoint, Redirect, Route, canonical_path,
+};
 use crate::url_template::VARIABLES_MAX;
 
 pub(super) fn to_https(route: &Route, request: &ProxyRequest) -> Option<ProxyResponse> {
@@ -54,19 +54,17 @@ fn expand_url(route: &Route, template: &str, request: &ProxyRequest) -> Result<S
     if template.matches('$').count() > VARIABLES_MAX {
         return Err(ProxyError::failed(FailureCause::InvalidTemplate, "it has too many variables"));
     }
-    // Finding a group means matching the path again, so each is found only once.
-    let mut groups = BTreeMap::new();
+    let path = canonical_path(request.uri.path()).unwrap_or_default();
+    let pattern = route.path.pattern().filter(|_| template.as_bytes().windows(2).any(is_group));
+    let groups = pattern.and_then(|it| it.captures(&path));
     let (mut url, mut rest) = (String::new(), template);
     while let Some(start) = rest.as_bytes().windows(2).position(is_group) {
         url += &request.expand(&rest[..start])?;
-        let name = &rest[start..start + 2];
-        let group =
-            groups.entry(name).or_insert_with(|| route.insert_captures(request.uri.path(), name));
-        let group = group
-            .as_deref()
-            .filter(|it| url.len() + it.len() <= EXPANSION_BYTES_MAX)
-            .ok_or(ProxyError::URI_TOO_LONG)?;
-        url += group;
+        let index = usize::from(rest.as_bytes()[start + 1] - b'0');
+        url += groups.as_ref().and_then(|it| it.get(index)).unwrap_or_default();
+        if url.len() > EXPANSION_BYTES_MAX {
+            return Err(ProxyError::URI_TOO_LONG);
+        }
         rest = &rest[start + 2..];
     }
     url += &request.expand(rest)?;

@@ -26,6 +26,8 @@ use crate::route_table::snippets::{
     is_redirect_status,
 };
 
+/// RFC 6838, 4.2. Each `more_*` directive with `-t` reads the header again.
+const MEDIA_TYPE_BYTES_MAX: usize = 255;
 /// The types that nginx gives to the text of a `return`, by the path's extension.
 const MEDIA_TYPES: [(&str, &str); 6] = [
     (".css", "text/css"),
@@ -87,7 +89,8 @@ fn innermost<T>(blocks: &[Arc<SnippetBlock>], list: fn(&SnippetBlock) -> &Vec<T>
 }
 
 fn media_type(headers: &HeaderMap) -> String {
-    let value = headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let value = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+    let value = String::from_utf8_lossy(&value[..value.len().min(MEDIA_TYPE_BYTES_MAX)]);
     value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 

@@ -11,14 +11,15 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::active_config::ActiveRoute;
 use super::request::{ProxyRequest, is_safe_path};
-use super::snippet_scope::{MATCH_STEPS_MAX, VariableScope};
+use super::snippet_scope::{LIGHT_MATCH_STEPS_MAX, MATCH_STEPS_MAX, VariableScope};
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::route_table::snippets::{
     Comparison, IfCondition, LocationMatch, RewriteFlag, RewriteRule, RewriteStep, SnippetBlock,
     SnippetLocation,
 };
 use crate::route_table::{
-    LIGHT_STEPS_MAX, LOCATION_MARKER, PathMatch, Route, RouteRequest, RouteTable, literal_start,
+    LIGHT_STEPS_MAX, LOCATION_MARKER, PathMatch, Route, RouteRequest, RouteTable, canonical_path,
+    literal_start,
 };
 
 /// How often one request may be matched against the routes.
@@ -124,9 +125,13 @@ pub(super) fn start<'a>(
     if run.scope.match_steps > steps_max && run.scope.match_steps <= MATCH_STEPS_MAX {
         return None;
     }
-    run.scope.match_steps_max = MATCH_STEPS_MAX;
+    // What is left is `proxy_redirect`, for which a response cannot wait its turn.
+    run.scope.match_steps_max = run.scope.match_steps.saturating_add(LIGHT_MATCH_STEPS_MAX);
     if result.is_ok() && run.answer.is_none() {
-        result = run.edit_input(&mut request.headers);
+        result = match active.is_some_and(|it| run.makes_groups_costly(&it.route)) {
+            true => Err(ProxyError::URI_TOO_LONG),
+            false => run.edit_input(&mut request.headers),
+        };
     }
     if let Err(error) = result {
         run.answer = Some(Err(error));
@@ -138,6 +143,18 @@ pub(super) fn start<'a>(
 }
 
 impl SnippetRun {
+    /// After a `rewrite`, the route may take its groups from a path that the routing table has not matched against it.
+    fn makes_groups_costly(&self, route: &Route) -> bool {
+        let Some((pattern, target)) = route.path.pattern().zip(self.target.as_ref()) else {
+            return false;
+        };
+        let is_costly = |it: &PathAndQuery| {
+            pattern.steps(&canonical_path(it.path()).unwrap_or_default()) > LIGHT_STEPS_MAX
+        };
+        (route.rewritten_path.is_some() && is_costly(target))
+            || (route.policies.url_redirect.is_some() && is_costly(&self.original_target))
+    }
+
     fn select_blocks<'a>(
         &mut self,
         active: &mut RouteRef<'a>,
