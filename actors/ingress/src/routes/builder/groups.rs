@@ -33,7 +33,15 @@ impl Ord for Age {
         fn rank(key: &Key) -> (bool, &str, &str, &Key) {
             (key.resource() != "ingresses", key.namespace(), key.name(), key)
         }
-        self.0.cmp(&other.0).then_with(|| rank(&self.1).cmp(&rank(&other.1)))
+        self.0.cmp(&other.0).then_with(|| {
+            // Parsing a key is slow. Within one resource and namespace, its text has the order of the names.
+            let (a, b) = (self.1.as_str().as_bytes(), other.1.as_str().as_bytes());
+            let name_start = a.iter().rposition(|it| *it == b'/').map_or(0, |it| it + 1);
+            match b.starts_with(&a[..name_start]) {
+                true => a.cmp(b),
+                false => rank(&self.1).cmp(&rank(&other.1)),
+            }
+        })
     }
 }
 
@@ -56,7 +64,6 @@ pub(super) struct Member {
     layout: OnceLock<Layout>,
 }
 
-#[derive(PartialEq)]
 struct Layout {
     /// `None` for a canary, which affects only its paths.
     shape: Option<String>,
@@ -69,7 +76,8 @@ struct Layout {
 /// Both lists are sorted by age.
 pub(super) struct Group {
     pub members: Vec<Arc<Member>>,
-    /// The Ingresses of other groups whose outlines must be translated too.
+    /// The Ingresses of other groups whose outlines must be translated too. They may be earlier versions with the same
+    /// effect, but never have a path of a member.
     pub context: Vec<Arc<Member>>,
 }
 
@@ -80,11 +88,11 @@ impl Group {
     }
 
     fn is_same(&self, other: &Self) -> bool {
-        let has_outline =
-            |(a, b): (&Arc<Member>, &Arc<Member>)| Arc::ptr_eq(a, b) || a.outline() == b.outline();
+        let has_same_effect =
+            |(a, b): (&Arc<Member>, &Arc<Member>)| Arc::ptr_eq(a, b) || a.has_same_effect(b);
         (self.members.len(), self.context.len()) == (other.members.len(), other.context.len())
             && self.members.iter().zip(&other.members).all(|(a, b)| Arc::ptr_eq(a, b))
-            && self.context.iter().zip(&other.context).all(has_outline)
+            && self.context.iter().zip(&other.context).all(has_same_effect)
     }
 }
 
@@ -144,6 +152,13 @@ impl Member {
 
     pub fn outline(&self) -> &Value {
         &self.layout().outline
+    }
+
+    /// Whether both are versions of one Ingress that mean the same to the groups with which they share no path.
+    fn has_same_effect(&self, other: &Self) -> bool {
+        self.age == other.age
+            && self.layout().shape == other.layout().shape
+            && self.outline()["metadata"] == other.outline()["metadata"]
     }
 }
 
@@ -258,22 +273,30 @@ impl Groups {
 
     /// Replaces a member of a divided group if no other group is affected, which saves dividing again.
     fn replace(&mut self, old: &Arc<Member>, new: &Arc<Member>) -> bool {
-        let is_alike = old.age == new.age
-            && (&old.names, old.n_paths, old.is_special)
-                == (&new.names, new.n_paths, new.is_special)
-            && old.layout.get().is_some_and(|it| it == new.layout());
+        let is_alike = (&old.names, old.is_special) == (&new.names, new.is_special)
+            && old.layout.get().is_some()
+            && old.has_same_effect(new);
         if !is_alike {
             return false;
         }
-        for group in self.groups.values_mut() {
-            if let Some(index) = group.members.iter().position(|it| Arc::ptr_eq(it, old)) {
-                let (mut members, context) = (group.members.clone(), group.context.clone());
-                members[index] = new.clone();
-                *group = Arc::new(Group { members, context });
-                return true;
+        let found = self.groups.values().find_map(|group| {
+            Some((group, group.members.iter().position(|it| Arc::ptr_eq(it, old))?))
+        });
+        let Some((group, index)) = found else { return false };
+        let paths = &new.layout().paths;
+        if *paths != old.layout().paths {
+            // Other paths could split the group, or join it with another one.
+            let neighbors = new.names.iter().flat_map(|it| self.members_of(it));
+            let mut others = neighbors.chain(&group.context).filter(|it| !Arc::ptr_eq(it, old));
+            if group.members.len() > 1 || others.any(|it| !it.layout().paths.is_disjoint(paths)) {
+                return false;
             }
         }
-        false
+        let (mut members, context) = (group.members.clone(), group.context.clone());
+        members[index] = new.clone();
+        let group = Group { members, context };
+        self.groups.insert(group.age().clone(), Arc::new(group));
+        true
     }
 
     pub fn regroup(&mut self) {

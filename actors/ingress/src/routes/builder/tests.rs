@@ -317,6 +317,36 @@ fn change_rebuilds_only_what_it_touches() {
 }
 
 #[test]
+fn new_path_of_the_oldest_ingress_does_not_rebuild_its_host() {
+    let mut world = World::new();
+    world.set_endpoint("team", "web", 1);
+    let set = |world: &mut World, age: usize, path: &str| {
+        world.set_ingress(("team", age), &[], json!({"rules": [rule("one.test", &[path], "web")]}));
+    };
+    for age in 0..10 {
+        set(&mut world, age, &format!("/{age}"));
+    }
+    world.update(false);
+    world.record_claims();
+    world.update(false);
+    for (age, path, n_expected, case) in [
+        (0, "/new", 1, "the oldest Ingress moves"),
+        (5, "/0", 1, "another one takes its old path"),
+        (6, "/new", 2, "another one joins it"),
+        (0, "/newer", 2, "it leaves that one"),
+    ] {
+        set(&mut world, age, path);
+        let n_before = world.builder.n_translated();
+        let expected = world.update(true).unwrap();
+        assert_eq!(world.builder.n_translated() - n_before, n_expected, "{case}");
+        assert_eq!(sorted(world.builder.config().to_config()), sorted(expected.config), "{case}");
+        let problems: BTreeSet<String> =
+            expected.problems.iter().map(ToString::to_string).collect();
+        assert_eq!(world.builder.own.tally.problems.texts(), problems, "{case}");
+    }
+}
+
+#[test]
 fn room_within_the_limits_passes_to_the_next_ingress() {
     let mut world = World::new();
     for age in 0..5 {
