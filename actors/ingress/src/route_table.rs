@@ -230,7 +230,7 @@ impl Route {
         expand_captures(template, |index| captures.as_ref()?.get(index))
     }
 
-    fn rank(&self) -> impl Ord + use<> {
+    fn rank(&self) -> impl Ord + use<'_> {
         (
             self.is_default_backend,
             self.path.rank(),
@@ -238,7 +238,7 @@ impl Route {
             Reverse(self.headers.len()),
             Reverse(self.query.len()),
             self.created,
-            self.source.clone(),
+            self.source.as_str(),
         )
     }
 }
@@ -293,23 +293,20 @@ impl<T: AsRef<Route> + Clone> RouteTable<T> {
     }
 
     /// Removes the routes of `hosts`, and adds `routes`, whose hosts must have no other routes.
-    pub fn replace_hosts(
-        &mut self,
-        hosts: &BTreeSet<HostGroup<'_>>,
-        mut routes: Vec<(Entrypoint, T)>,
-    ) {
+    pub fn replace_hosts(&mut self, hosts: &BTreeSet<HostGroup<'_>>, routes: Vec<(Entrypoint, T)>) {
         for &host in hosts {
             self.http.remove(host);
             self.https.remove(host);
         }
-        routes.sort_by_cached_key(|it| it.1.as_ref().rank()); // The sort is stable.
-        for (entrypoint, route) in routes {
+        let mut ranked: Vec<&(Entrypoint, T)> = routes.iter().collect();
+        ranked.sort_by_cached_key(|&it| it.1.as_ref().rank()); // The sort is stable.
+        for (entrypoint, route) in ranked {
             self.may_have_server_snippets |= route.as_ref().policies.server_snippet.is_some();
             let hosts = match entrypoint {
                 Entrypoint::Http => &mut self.http,
                 Entrypoint::Https => &mut self.https,
             };
-            hosts.push(route.as_ref().host.clone(), route);
+            hosts.push(&route.as_ref().host, route.clone());
         }
     }
 

@@ -48,19 +48,21 @@ impl<T> Default for HostMap<T> {
 
 impl<T> HostMap<T> {
     /// Appends the item to the group of its host.
-    pub fn push(&mut self, host: HostMatch, item: T)
+    pub fn push(&mut self, host: &HostMatch, item: T)
     where
         T: Clone,
     {
-        let is_single_label = matches!(host, HostMatch::SingleLabel(_));
-        let group = match host {
-            HostMatch::Any => &mut self.any,
-            HostMatch::SingleLabel(suffix) | HostMatch::MultiLabel(suffix) => {
-                self.wildcard.entry(suffix.into()).or_default()
-            }
-            HostMatch::Exact(host) => self.exact.entry(host.into()).or_default(),
+        let entry = Entry { is_single_label: matches!(host, HostMatch::SingleLabel(_)), item };
+        let (groups, name) = match HostGroup::of(host) {
+            HostGroup::Any => return Arc::make_mut(&mut self.any).push(entry),
+            HostGroup::Wildcard(suffix) => (&mut self.wildcard, suffix),
+            HostGroup::Exact(host) => (&mut self.exact, host),
         };
-        Arc::make_mut(group).push(Entry { is_single_label, item });
+        // `entry` would allocate the name for each of a host's routes.
+        match groups.get_mut(name) {
+            Some(group) => Arc::make_mut(group).push(entry),
+            None => drop(groups.insert(name.into(), Arc::new(vec![entry]))),
+        }
     }
 
     pub fn remove(&mut self, group: HostGroup<'_>) {

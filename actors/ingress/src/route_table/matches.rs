@@ -251,8 +251,8 @@ impl PathMatch {
     }
 
     /// Exact matches come first, then longer prefixes and patterns.
-    pub(super) fn rank(&self) -> (bool, Reverse<usize>, Option<Reverse<String>>) {
-        let location = self.location().map(|it| Reverse(it.to_owned()));
+    pub(super) fn rank(&self) -> (bool, Reverse<usize>, Option<Reverse<&str>>) {
+        let location = self.location().map(Reverse);
         (!matches!(self, Self::Exact(_)), Reverse(self.as_str().len()), location)
     }
 }

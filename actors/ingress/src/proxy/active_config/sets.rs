@@ -123,7 +123,7 @@ impl Compiler {
             let backend_counters = route.backends.iter().map(|_| counter()).collect();
             let host = route.host.clone();
             let active = ActivePassthrough { route, counter: counter(), backend_counters };
-            passthrough.push(host, Arc::new(active));
+            passthrough.push(&host, Arc::new(active));
         }
         passthrough
     }
