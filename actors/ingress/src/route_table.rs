@@ -16,6 +16,7 @@ use kactor_protocol::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use self::backend::*;
+pub(crate) use self::case_folding::{CASE_FOLDS_MAX, case_folds};
 #[cfg(test)]
 pub(crate) use self::expression::N_COMPILED;
 pub(crate) use self::expression::STEPS_MAX;
@@ -28,6 +29,7 @@ pub use self::policies::*;
 use crate::encoding;
 
 mod backend;
+mod case_folding;
 mod expression;
 mod filters;
 mod hash_key;

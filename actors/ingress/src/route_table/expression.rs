@@ -15,6 +15,7 @@ use regex_automata::nfa::thompson::{self, State};
 use regex_automata::util::primitives::NonMaxUsize;
 use regex_automata::util::syntax;
 
+use super::case_folding::{CASE_FOLDS_MAX, case_folds, may_set_flag};
 use super::matches::PatternScope;
 
 /// Maximum memory of one automaton.
@@ -29,6 +30,8 @@ const VISITED_BYTES_MAX: usize = 32 << 10;
 pub(crate) const STEPS_MAX: usize = 32_000_000;
 /// The memory of an expression apart from its automaton and its text.
 const ENTRY_BYTES: usize = 512;
+/// What each of `case_folds` counts toward the limits, so that they bound that time too.
+const CASE_FOLD_BYTES: usize = 128 << 10;
 /// How much memory the entries of unused expressions may take, in addition to that of the used ones.
 const UNUSED_BYTES_MAX: usize = 4 << 20;
 
@@ -74,8 +77,9 @@ impl KnownExpressions {
     }
 }
 
+/// The automaton, and the `case_folds` that compiling it may have needed.
 #[derive(Debug)]
-pub(super) struct Expression(BoundedBacktracker);
+pub(super) struct Expression(BoundedBacktracker, usize);
 
 /// The text that each group of an expression has matched.
 pub struct Captures<'a> {
@@ -103,10 +107,11 @@ impl Expression {
         }
         let result = Self::compile(text, scope).map(Arc::new);
         // A failure costs time rather than memory, and that must be limited too.
+        let fold_bytes = || case_folds(text, scope).min(CASE_FOLDS_MAX) * CASE_FOLD_BYTES;
         let cost = match &result {
             Ok(it) => it.bytes(),
-            Err(regex::Error::CompiledTooBig(_)) => EXPRESSION_BYTES_MAX,
-            Err(_) => ENTRY_BYTES,
+            Err(regex::Error::CompiledTooBig(_)) => EXPRESSION_BYTES_MAX + fold_bytes(),
+            Err(_) => ENTRY_BYTES + fold_bytes(),
         };
         let expression = result.as_ref().map(Arc::downgrade).map_err(Clone::clone);
         KNOWN.lock().insert(key, Entry { expression, cost });
@@ -130,8 +135,18 @@ impl Expression {
             true => text.to_owned(),
             false => text.replace(r"\w", "[[:word:]]").replace(r"\d", "[[:digit:]]"),
         };
-        let config =
+        let too_large = || regex::Error::CompiledTooBig(EXPRESSION_BYTES_MAX);
+        let mut config =
             syntax::Config::new().case_insensitive(scope == PatternScope::StartIgnoringCase);
+        // Classes of bytes, which nginx has too, ignore case at no cost.
+        let (mut n_folds, bytewise) = (case_folds(text, scope), config.unicode(false).utf8(false));
+        if n_folds > 0 && !may_set_flag(text, 'u') && syntax::parse_with(&source, &bytewise).is_ok()
+        {
+            (n_folds, config) = (0, bytewise);
+        }
+        if n_folds > CASE_FOLDS_MAX {
+            return Err(too_large());
+        }
         let parse = |text: &str| {
             syntax::parse_with(text, &config).map_err(|it| regex::Error::Syntax(it.to_string()))
         };
@@ -142,9 +157,12 @@ impl Expression {
             PatternScope::Anywhere => unanchored,
             _ => parse(&format!("^(?:{source})"))?,
         };
-        let too_large = || regex::Error::CompiledTooBig(EXPRESSION_BYTES_MAX);
         let nfa = thompson::Compiler::new()
-            .configure(thompson::Config::new().nfa_size_limit(Some(EXPRESSION_BYTES_MAX)))
+            .configure(
+                thompson::Config::new()
+                    .utf8(config.get_utf8())
+                    .nfa_size_limit(Some(EXPRESSION_BYTES_MAX)),
+            )
             .build_from_hir(&tree)
             .map_err(|_| too_large())?;
         if nfa.states().len() * nfa.group_info().slot_len() > STATE_SLOTS_MAX {
@@ -153,12 +171,12 @@ impl Expression {
         BoundedBacktracker::builder()
             .configure(backtrack::Config::new().visited_capacity(VISITED_BYTES_MAX))
             .build_from_nfa(nfa)
-            .map(Self)
+            .map(|it| Self(it, n_folds))
             .map_err(|it| regex::Error::Syntax(it.to_string()))
     }
 
     pub fn bytes(&self) -> usize {
-        ENTRY_BYTES + self.0.get_nfa().memory_usage()
+        ENTRY_BYTES + self.0.get_nfa().memory_usage() + self.1 * CASE_FOLD_BYTES
     }
 
     /// Returns an upper bound for the steps that matching `text` takes. It is 0 if the text fails before the
@@ -215,6 +233,28 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn ignoring_case_in_large_classes_is_avoided_or_limited() {
+        let many = |class: &str| format!("(?:{}){{0}}", class.repeat(500));
+        let (path, value) = (PatternScope::StartIgnoringCase, PatternScope::Anywhere);
+        for (text, scope, expected) in [
+            (many(r"[\S]"), path, Some(0)),
+            (many("[b[^a]]"), path, Some(0)),
+            (format!("(?i){}", many(r"[\W]")), value, Some(0)),
+            (many(r"\p{Any}"), value, Some(0)),
+            (many(r"\p{Any}"), path, None),
+            (many(r"(?u:[\S])"), path, None),
+            (format!("(?x)( ?i){}", many(r"\p{Any}")), value, None),
+            (r"/[\p{Greek}]".to_owned(), path, Some(2)),
+        ] {
+            let n_folds = Expression::get(&text, scope).ok().map(|it| it.1);
+            assert_eq!(n_folds, expected, "{text:.30}");
+        }
+        assert!(Expression::cost(r"/[\p{Greek}]", path) > 2 * CASE_FOLD_BYTES);
+        let expression = Expression::get(r"(?i)^/[a-c]/([^/]+)/[\s\S]$", value).unwrap();
+        assert_eq!(expression.captures("/B/é/x").unwrap().get(1), Some("é"));
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]

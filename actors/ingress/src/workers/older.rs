@@ -13,7 +13,9 @@ use regex::RegexBuilder;
 
 use crate::config::ProxyConfig;
 use crate::route_table::snippets::SnippetBlock;
-use crate::route_table::{PathMatch, Pattern, PatternScope, Policies, Route, ValueMatch};
+use crate::route_table::{
+    CASE_FOLDS_MAX, PathMatch, Pattern, PatternScope, Policies, Route, ValueMatch, case_folds,
+};
 
 #[cfg(test)]
 mod tests;
@@ -161,10 +163,16 @@ impl Conversion {
     }
 
     fn can_compile(&mut self, pattern: &Pattern) -> bool {
-        if pattern.bytes() <= SMALL_PATTERN_BYTES_MAX {
+        let (text, scope): (String, PatternScope) = pattern.clone().into();
+        // The older version parses every class as Unicode, so the size here says nothing about those.
+        let n_folds = if pattern.bytes() == 0 { 0 } else { case_folds(&text, scope) };
+        if n_folds > CASE_FOLDS_MAX {
+            return false;
+        }
+        if n_folds == 0 && pattern.bytes() <= SMALL_PATTERN_BYTES_MAX {
             return true;
         }
-        *self.large_patterns.entry(pattern.clone().into()).or_insert_with_key(|(text, scope)| {
+        *self.large_patterns.entry((text, scope)).or_insert_with_key(|(text, scope)| {
             let source = match text.contains(r"\\") {
                 true => text.clone(),
                 false => text.replace(r"\w", "[[:word:]]").replace(r"\d", "[[:digit:]]"),
