@@ -125,10 +125,11 @@ pub(super) fn attach<'a>(
         let gateway = &mut gateways[gateway];
         let listener = &mut gateway.listeners[listener];
         // A refused route keeps its listener too, so that its clients do not reach the backends of a newer route.
-        if matches!(kind, RouteKind::Tcp | RouteKind::Udp) && listener.forwarded.is_none() {
+        if matches!(kind, RouteKind::Tcp | RouteKind::Udp) && listener.prefers(namespace) {
             let source = rules.routes.first().map(|it| it.source.clone()).unwrap_or_default();
             let backends = limited_backends(translation, &route.key, &rules.routes);
             listener.forwarded = Some((source, backends));
+            listener.forwarded_namespace = Some(namespace);
         }
         if rejection.is_none() {
             listener.n_attached += 1;

@@ -19,6 +19,8 @@ use crate::route_table::{Backend, ClientValidation, ClientValidationMode, Entryp
 
 /// The condition whose message records the port that a listener was given, such as `9000/TCP`.
 pub(super) const PORT_ASSIGNED: &str = "kactor.dev/PortAssigned";
+/// The condition whose message records the namespace whose TCPRoute or UDPRoute has the listener.
+const NAMESPACE_ASSIGNED: &str = "kactor.dev/NamespaceAssigned";
 
 pub(super) struct GatewayListener<'a> {
     /// The Gateway or ListenerSet that has the listener.
@@ -32,8 +34,9 @@ pub(super) struct GatewayListener<'a> {
     pub has_port: bool,
     /// The name under which the routes and certificates for `own_port` are kept.
     pub route_set: Option<String>,
-    /// The source and the backends of the oldest TCPRoute or UDPRoute.
+    /// The source and the backends of the TCPRoute or UDPRoute that has the listener, and its namespace.
     pub forwarded: Option<(String, Vec<Backend>)>,
+    pub forwarded_namespace: Option<&'a str>,
     pub kinds: Vec<RouteKind>,
     pub client_validation: Option<ClientValidation>,
     pub n_attached: usize,
@@ -63,6 +66,7 @@ impl<'a> GatewayListener<'a> {
             has_port: false,
             route_set: None,
             forwarded: None,
+            forwarded_namespace: None,
             kinds: Vec::new(),
             client_validation: None,
             n_attached: 0,
@@ -112,6 +116,22 @@ impl<'a> GatewayListener<'a> {
     pub fn own_port(&self) -> Option<TransportPort> {
         let shared = self.entrypoint.map(|it| TransportPort::Tcp(default_port(it)));
         self.port.filter(|it| Some(*it) != shared)
+    }
+
+    /// Whether a TCPRoute or UDPRoute of the namespace gets the listener, rather than an older one. The namespace that
+    /// has it keeps it, because anybody can attach an old route.
+    pub fn prefers(&self, namespace: &str) -> bool {
+        let mut conditions = json::list(self.current_status(), "/conditions").iter();
+        self.forwarded_namespace.is_none_or(|older| {
+            older != namespace
+                && conditions
+                    .any(|it| it["type"] == NAMESPACE_ASSIGNED && it["message"] == namespace)
+        })
+    }
+
+    fn current_status(&self) -> &'a Value {
+        let statuses = json::list(self.owner.value, "/status/listeners");
+        statuses.iter().find(|it| it["name"] == self.name()).unwrap_or(&Value::Null)
     }
 
     pub fn is_accepted(&self) -> bool {
@@ -314,14 +334,16 @@ impl<'a> GatewayListener<'a> {
             message: it.to_string(),
             ..DesiredCondition::satisfied(PORT_ASSIGNED, "PortAssigned")
         }));
-        let current = json::list(self.owner.value, "/status/listeners");
-        let current = current.iter().find(|it| it["name"] == self.name()).unwrap_or(&Value::Null);
+        desired.extend(self.forwarded_namespace.map(|it| DesiredCondition {
+            message: it.to_owned(),
+            ..DesiredCondition::satisfied(NAMESPACE_ASSIGNED, "NamespaceAssigned")
+        }));
         let kinds = self.kinds.iter().map(|it| json!({"group": GROUP, "kind": it.name()}));
         json!({
             "name": self.name(),
             "supportedKinds": kinds.collect::<Value>(),
             "attachedRoutes": self.n_attached,
-            "conditions": translation.conditions(self.owner, current, &desired),
+            "conditions": translation.conditions(self.owner, self.current_status(), &desired),
         })
     }
 }

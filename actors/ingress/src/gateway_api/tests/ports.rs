@@ -84,6 +84,27 @@ fn oldest_route_gets_the_port_and_needs_a_grant_for_another_namespace() {
 }
 
 #[test]
+fn edited_older_route_does_not_take_the_listener_of_another_namespace() {
+    let listener = "protocol: TCP, port: 9000, allowedRoutes: {namespaces: {from: All}}";
+    let spec = "parentRefs: [{name: g, namespace: default}], rules: [{backendRefs: [{name: a, port: 80}]}]";
+    let mut current = Value::Null;
+    for (names, expected) in [
+        (&["shop/holder"][..], "shop/holder"),
+        (&["old", "shop/holder", "shop/newer"][..], "shop/holder"),
+        (&["old", "shop/newer"][..], "shop/newer"),
+        (&["old"][..], "default/old"),
+    ] {
+        let mut objects = vec![with_listener("g", listener)];
+        objects[0].1["status"] = current;
+        objects.extend(names.iter().map(|it| object("tcproutes", it, spec)));
+        let output = run(&objects);
+        let PortAction::Forward { source, .. } = &output.gateways.ports[0].action else { panic!() };
+        assert_eq!(*source, format!("tcproute {expected}"));
+        current = status(&output, "g").clone();
+    }
+}
+
+#[test]
 fn other_ports_and_limited_gateways_share_no_routes_or_certificates() {
     let rules = format!("rules: [{{{TO_A}}}]");
     let output = run(&[gateway(&HTTPS.replace("443", "9000"), ""), route("r", &rules)]);
