@@ -14,7 +14,7 @@ use kactor_protocol::Timestamp;
 pub(crate) use self::record::{ClaimRecords, is_record};
 pub(crate) use self::rules::{HostRules, Namespaces};
 use crate::gateway_api::is_within;
-use crate::route_table::{Entrypoint, HostMatch, PathMatch, Route};
+use crate::route_table::{Entrypoint, GUARD_SOURCE, HostMatch, PathMatch, Route};
 
 mod changes;
 mod record;
@@ -390,7 +390,7 @@ pub(crate) fn routes_to_guard(hosts: &[String]) -> Vec<(Entrypoint, Route)> {
             Some(suffix) => HostMatch::MultiLabel(suffix.to_owned()),
             None => HostMatch::Exact(host.to_owned()),
         };
-        let mut route = Route::new("claimed host", GUARD_CREATED, host, PathMatch::prefix("/"));
+        let mut route = Route::new(GUARD_SOURCE, GUARD_CREATED, host, PathMatch::prefix("/"));
         (route.is_default_backend, route.fixed_status) = (true, Some(StatusCode::NOT_FOUND));
         Entrypoint::ALL.map(|it| (it, route.clone()))
     });

@@ -46,6 +46,9 @@ pub const EXPANSION_BYTES_MAX: usize = 64 * 1024;
 /// Matching that needs at most this many steps takes a few milliseconds in the worst case.
 pub const LIGHT_STEPS_MAX: usize = 256 * 1024;
 
+/// The source of the 404 routes that keep a claimed host's requests from the routes of other namespaces.
+pub(crate) const GUARD_SOURCE: &str = "claimed host";
+
 /// Matching was stopped, because it could take more steps than it was given.
 #[derive(Debug)]
 pub struct MatchTooCostly;

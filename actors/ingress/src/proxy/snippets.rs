@@ -18,8 +18,8 @@ use crate::route_table::snippets::{
     SnippetLocation,
 };
 use crate::route_table::{
-    LIGHT_STEPS_MAX, LOCATION_MARKER, PathMatch, Route, RouteRequest, RouteTable, canonical_path,
-    literal_start,
+    GUARD_SOURCE, LIGHT_STEPS_MAX, LOCATION_MARKER, PathMatch, Route, RouteRequest, RouteTable,
+    canonical_path, literal_start,
 };
 
 /// How often one request may be matched against the routes.
@@ -83,6 +83,10 @@ pub(super) fn start<'a>(
     mut active: RouteRef<'a>,
     steps_max: usize,
 ) -> Option<RouteRef<'a>> {
+    // Any other namespace can cause a guard route, so it must not take requests from the host's server snippet.
+    if table.may_have_server_snippets {
+        active = active.filter(|it| it.route.source != GUARD_SOURCE);
+    }
     let may_apply = table.may_have_server_snippets
         || active.is_some_and(|it| it.route.policies.snippet.is_some());
     if !may_apply || active.is_some_and(|it| it.route.fixed_status.is_some()) {

@@ -7,7 +7,8 @@ use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 
 use super::backend::{Message, MockBackend};
-use super::harness::{Cluster, find_program, has_program, request, run};
+use super::harness::{Cluster, TestProxy, find_program, has_program, request, run};
+use crate::host_owners::routes_to_guard;
 
 /// A server snippet, a configuration snippet, and targets with their results. Each request has `x-test: client`.
 type Case = (&'static str, &'static str, &'static [(&'static str, &'static str)]);
@@ -323,6 +324,26 @@ fn costly_expression_still_guards_after_waiting_for_its_turn() {
         {
             let url = format!("a.test/{}{end}", "a".repeat(length));
             assert_eq!(site.get(&url, &[]).await.status(), status, "{length} {end}");
+        }
+    });
+}
+
+#[test]
+fn guard_route_leaves_unmatched_requests_to_the_server_snippet() {
+    run(|env| async move {
+        let mut cluster = Cluster::default();
+        cluster.service("web", &[MockBackend::start(&env, "web").await.port]);
+        let snippet = ("server-snippet", "location /old { return 301 https://b.test/; }");
+        cluster.ingress("moved", "a.test/", "web", &[snippet])["spec"]["rules"] =
+            kactor_json::json!([{"host": "a.test"}]);
+        cluster.ingress("any", "/", "web", &[]);
+        let mut config = cluster.config();
+        config.routes.extend(routes_to_guard(&["a.test", "guarded.test"].map(str::to_owned)));
+        let site = TestProxy::start(&env, config);
+        for (url, status) in
+            [("a.test/old", 301), ("a.test/", 404), ("guarded.test/old", 404), ("free.test/", 200)]
+        {
+            assert_eq!(site.get(url, &[]).await.status(), status, "{url}");
         }
     });
 }
