@@ -101,7 +101,7 @@ pub(crate) struct RouteTotals {
     pub is_paused: bool,
 }
 
-/// A request for room, and its answer.
+/// A cost to charge against the namespace's and the cluster's limits, and whether it fit.
 #[derive(Debug)]
 pub(crate) struct Demand {
     namespace: String,

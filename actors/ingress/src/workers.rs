@@ -84,7 +84,7 @@ pub enum WorkerReply<C> {
 #[derive(Default)]
 struct WorkerEntry {
     report: WorkerReport,
-    /// Kept apart from the report, because a changed report causes a reconcile.
+    /// Not part of the stored report, because each change of that report causes a reconcile.
     failures: Vec<RouteFailure>,
     polled_at: Duration,
     /// Random, so that versions from different control hosts differ. It is 0 until a configuration is published.

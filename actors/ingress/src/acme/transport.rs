@@ -32,7 +32,7 @@ impl TransportError {
     }
 }
 
-/// What instant-acme does not pass on from a response.
+/// The status code and `Retry-After` of the CA's response, which instant-acme's errors omit.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ResponseHead {
     pub code: u16,

@@ -21,7 +21,7 @@ const PREFIX: &str = "ingress-hosts.";
 const ANNOTATION: &str = "kactor.dev/hosts.v1";
 /// Stands for the empty host name.
 const NO_HOST: &str = "<none>";
-/// Below the API's limit for the annotations of an object.
+/// Maximum size of a namespace's record. It must stay below the API's limit for an object's annotations.
 const RECORD_BYTES_MAX: usize = 250_000;
 /// The size of a line without its host, if it has every field.
 const LINE_BYTES: usize = 50;

@@ -31,7 +31,7 @@ pub(super) type MissingFeatures = BTreeSet<&'static str>;
 #[derive(Default)]
 struct Conversion {
     missing: MissingFeatures,
-    /// Whether the older version can compile each large expression.
+    /// For each large regular expression, whether a worker of 0.1 can compile it.
     large_patterns: BTreeMap<(String, PatternScope), bool>,
 }
 
