@@ -88,7 +88,7 @@ const DEFAULT_PARTS: &[&str] = &[
     "binary",
 ];
 /// These run only if they are named, or with `all`.
-const LONG_PARTS: &[&str] = &["workloads", "churn", "largest"];
+const LONG_PARTS: &[&str] = &["workloads", "churn", "long-churn", "largest"];
 
 fn main() -> ExitCode {
     let parts = [DEFAULT_PARTS, LONG_PARTS].concat();
@@ -150,6 +150,7 @@ async fn run(part: &str) -> Vec<Metric> {
         "binary" => vec![measure_binary()],
         "workloads" => scheduler::measure_all_workloads(),
         "churn" => churn::measure(),
+        "long-churn" => churn::measure_long(),
         "largest" => rollout::measure_largest().await,
         other => unreachable!("unknown benchmark {other}"),
     }

@@ -17,6 +17,8 @@ const PODS_MAX: usize = 110;
 /// Ten pods per second.
 const CHURN_INTERVAL: Duration = Duration::from_millis(100);
 const CHURN_MINUTES: usize = 10;
+/// Events expire after an hour, and the control plane grows until then.
+const LONG_CHURN_MINUTES: usize = 70;
 /// kactor returns freed memory to the operating system every 30 seconds.
 const SETTLE_SECONDS: usize = 35;
 
@@ -42,10 +44,9 @@ pub fn measure() -> Vec<Metric> {
     if !can_run_containers() {
         return Vec::new();
     }
-    let runtime = tokio::runtime::Handle::current();
-    // `TestHosts` moves its thread into a new network namespace.
-    let kactor = std::thread::scope(|scope| {
-        scope.spawn(|| runtime.block_on(churn_kactor())).join().unwrap()
+    let kactor = with_worker("embedded", async |access, pids, hosts| {
+        let all_pids = || hosts.all().iter().flat_map(|it| usage::processes_in(it.dir())).collect();
+        churn(access, pids, all_pids).await
     });
     // Print kactor's results now, so that they are not lost if the kubelet's run fails.
     print!("{}", table(&kactor));
@@ -56,22 +57,56 @@ pub fn measure() -> Vec<Metric> {
     compare(kactor, &peer.unwrap_or_default())
 }
 
-/// Runs the pods on a separate worker host. Like a kubelet, that process contains no control plane.
-async fn churn_kactor() -> Vec<Metric> {
-    let mut hosts = TestHosts::new(2).unwrap();
-    hosts.host(0).spawn_with(&["--node-taint", "control-plane=true:NoSchedule"]);
-    hosts.host(0).wait_ready();
-    hosts.host(1).set_runtime("embedded");
-    hosts.join(1, "worker");
-    let [control, worker] = hosts.all() else { unreachable!("there are two hosts") };
-    let tarball = busybox::tarball(worker.dir());
-    let imported = worker.kactor(&["image", "import", tarball.to_str().unwrap()]);
-    assert!(imported.is_ok(), "{}", imported.combined());
-    let access = ClientAccess::from_kubeconfig(&control.kubeconfig()).unwrap();
-    ready::wait_schedulable(&access, 1).await;
-    let pids = ClusterPids { node: vec![worker.pid()], control_plane: vec![control.pid()] };
-    let all_pids = || [control, worker].map(|it| usage::processes_in(it.dir())).concat();
-    churn(&access, &pids, all_pids).await
+/// Measures the control plane until its memory has stopped growing. A hollow worker makes the same requests as a real
+/// one, and does not occupy the machine for the hour.
+pub fn measure_long() -> Vec<Metric> {
+    with_worker("hollow", async |access, pids, _| {
+        let (mut node, n_pods) = (ChurnedNode::connect(access).await, scaled(PODS_MAX));
+        node.fill(n_pods).await;
+        let n_minutes = setting("KACTOR_BENCH_CHURN_MINUTES", LONG_CHURN_MINUTES);
+        let start = Instant::now();
+        for minute in 1..=n_minutes {
+            churn_window(&mut node, pids, minute).await;
+        }
+        let rate = (node.n_created - n_pods) as f64 / start.elapsed().as_secs_f64();
+        let name = |what| format!("churn for {n_minutes} windows: {what}");
+        let [peak, private] = [usage::peak_mb, usage::private_mb].map(|it| it(&pids.control_plane));
+        vec![
+            Metric::new(name("pods replaced"), rate, Unit::PerSecond),
+            Metric::new(name("control plane's peak memory"), peak, Unit::Megabytes)
+                .goal(Goal::Value(100.0)),
+            Metric::new(name("control plane's private memory"), private, Unit::Megabytes),
+        ]
+    })
+}
+
+/// Starts a control host and a separate worker for the pods. Like a kubelet, that process contains no control plane.
+fn with_worker(
+    node_runtime: &'static str,
+    measure: impl AsyncFnOnce(&ClientAccess, &ClusterPids, &TestHosts) -> Vec<Metric> + Send,
+) -> Vec<Metric> {
+    let runtime = tokio::runtime::Handle::current();
+    let run = || {
+        let mut hosts = TestHosts::new(2).unwrap();
+        hosts.host(0).spawn_with(&["--node-taint", "control-plane=true:NoSchedule"]);
+        hosts.host(0).wait_ready();
+        hosts.host(1).set_runtime(node_runtime);
+        hosts.join(1, "worker");
+        let [control, worker] = hosts.all() else { unreachable!("there are two hosts") };
+        if node_runtime != "hollow" {
+            let tarball = busybox::tarball(worker.dir());
+            let imported = worker.kactor(&["image", "import", tarball.to_str().unwrap()]);
+            assert!(imported.is_ok(), "{}", imported.combined());
+        }
+        let access = ClientAccess::from_kubeconfig(&control.kubeconfig()).unwrap();
+        let pids = ClusterPids { node: vec![worker.pid()], control_plane: vec![control.pid()] };
+        runtime.block_on(async {
+            ready::wait_schedulable(&access, 1).await;
+            measure(&access, &pids, &hosts).await
+        })
+    };
+    // `TestHosts` moves its thread into a new network namespace.
+    std::thread::scope(|scope| scope.spawn(run).join().unwrap())
 }
 
 struct ClusterPids {
@@ -129,9 +164,10 @@ async fn churn_window(node: &mut ChurnedNode, pids: &ClusterPids, number: usize)
     let cpu = (usage::cpu_time(&pids.node) - before) / n_replaced;
     let [memory, control_plane] =
         [&pids.node, &pids.control_plane].map(|it| usage::resident_mb(it));
+    let private = usage::private_mb(&pids.control_plane);
     println!(
         "  window {number}: {rate:.1} pods/s; node: {memory:.0} MB, {cpu:.1?} of CPU time per pod; \
-         control plane: {control_plane:.0} MB"
+         control plane: {control_plane:.0} MB, of which {private:.0} MB are private"
     );
     let name = |what| format!("churn, window {number} of {} s: {what}", window.as_secs());
     [
