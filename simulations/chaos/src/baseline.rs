@@ -80,6 +80,16 @@ impl Baseline {
         }
     }
 
+    /// Does the same for the ID in a fault's target, where a subresource may follow it.
+    pub fn generalize_target(&self, target: &str) -> String {
+        let Some(path) = target.split(' ').find(|it| it.contains('/')) else {
+            return target.to_owned();
+        };
+        let parent = path.rsplit_once('/').map_or(path, |it| it.0);
+        let id = if self.generalize(path) == path { parent } else { path };
+        target.replacen(id, &self.generalize(id), 1)
+    }
+
     fn regroup(&self, objects: &Objects) -> Objects {
         let mut groups = Objects::new();
         for (id, list) in objects {

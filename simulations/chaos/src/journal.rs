@@ -7,8 +7,10 @@ use kactor_api::Resource;
 use kactor_protocol::ids::Revision;
 use serde::{Deserialize, Serialize};
 
-use crate::fault::{Fault, FaultChooser, FaultKind, FaultSource};
+use crate::fault::{Fault, FaultChooser, FaultKind};
 
+const EVENT_FAULTS: [FaultKind; 3] =
+    [FaultKind::SlowWatch, FaultKind::ExpiredWatch, FaultKind::ClosedWatch];
 const STORY_LINES_MAX: usize = 2000;
 const UNCOMPARED_DELETIONS_MAX: usize = 5;
 /// The lines that a short story keeps around each fault, and at the end.
@@ -22,6 +24,13 @@ pub(crate) enum StoryLine {
     Step(String),
     Fault(String),
     Activity(String),
+}
+
+pub(crate) struct OpenWatch {
+    /// The resource, namespace and selectors. Watches that agree in these are equal.
+    pub scope: String,
+    /// How many watches were opened before it.
+    number: u64,
 }
 
 pub(crate) struct Journal {
@@ -46,17 +55,17 @@ pub(crate) struct Journal {
     pub retries: BTreeMap<String, Duration>,
     /// The store's revision before the step.
     pub step_revision: Revision,
-    /// The resources that had events in this step, and those among them whose watches are slow.
-    pub watched_resources: BTreeSet<String>,
-    pub slow_watches: BTreeSet<String>,
-    /// By resource, the oldest revision from which a watch can start.
+    n_watches: u64,
+    /// For each scope that had events in this step, its fault and `n_watches` at the first event.
+    watch_faults: BTreeMap<String, (Option<FaultKind>, u64)>,
+    /// By scope, the oldest revision from which a watch can start.
     pub oldest_revisions: BTreeMap<String, u64>,
 }
 
 impl Journal {
-    pub fn new(source: FaultSource) -> Self {
+    pub fn new(planned: Vec<Fault>) -> Self {
         Self {
-            faults: FaultChooser::new(source),
+            faults: FaultChooser::new(planned),
             story: Vec::new(),
             written: BTreeSet::new(),
             has_written: false,
@@ -69,8 +78,8 @@ impl Journal {
             delayed_until: Duration::ZERO,
             retries: BTreeMap::new(),
             step_revision: Revision::ZERO,
-            watched_resources: BTreeSet::new(),
-            slow_watches: BTreeSet::new(),
+            n_watches: 0,
+            watch_faults: BTreeMap::new(),
             oldest_revisions: BTreeMap::new(),
         }
     }
@@ -78,8 +87,7 @@ impl Journal {
     pub fn begin_step(&mut self, title: String, revision: Revision) {
         self.faults.begin_step();
         self.story.push(StoryLine::Step(title));
-        self.watched_resources.clear();
-        self.slow_watches.clear();
+        self.watch_faults.clear();
         self.step_revision = revision;
     }
 
@@ -114,6 +122,26 @@ impl Journal {
         self.record(fault, now);
         Some(kind)
     }
+
+    pub fn open_watch(&mut self, scope: String) -> OpenWatch {
+        self.n_watches += 1;
+        OpenWatch { scope, number: self.n_watches - 1 }
+    }
+
+    /// Returns the fault for a watch's next events. How events are joined into chunks depends on timing, so there is
+    /// one choice in each step. It applies to all equal watches, whichever of them has the event first.
+    pub fn event_fault(&mut self, watch: &OpenWatch, revision: Revision, now: Duration) -> Option<FaultKind> {
+        if !self.watch_faults.contains_key(&watch.scope) {
+            let kind = self.inject(&format!("events of {}", watch.scope), &EVENT_FAULTS, now);
+            self.watch_faults.insert(watch.scope.clone(), (kind, self.n_watches));
+            if kind == Some(FaultKind::ExpiredWatch) {
+                self.oldest_revisions.insert(watch.scope.clone(), revision.0);
+            }
+        }
+        let (kind, n_opened_before) = *self.watch_faults.get(&watch.scope)?;
+        // A later watch replaces one that has ended, and must work.
+        kind.filter(|it| *it == FaultKind::SlowWatch || watch.number < n_opened_before)
+    }
 }
 
 /// Keeps the steps, the faults, and the activity near a fault, at the end or about `object`.
@@ -143,4 +171,30 @@ pub(crate) fn shorten(story: &[StoryLine], object: &str) -> Vec<String> {
 
 fn is_fault(line: &StoryLine) -> bool {
     matches!(line, StoryLine::Fault(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watches_of_one_resource_get_the_same_faults_in_any_order() {
+        for kind in EVENT_FAULTS {
+            for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+                let target = "events of pods".to_owned();
+                let mut journal = Journal::new(vec![Fault { step: 1, kind, target, nth: 1 }]);
+                journal.begin_step(String::new(), Revision::ZERO);
+                let watches = ["pods", "pods", "pods with a=b"].map(|it| journal.open_watch(it.to_owned()));
+                let mut found = [None; 3];
+                for index in order {
+                    found[index] = journal.event_fault(&watches[index], Revision(7), Duration::ZERO);
+                }
+                assert_eq!(found, [Some(kind), Some(kind), None], "{order:?}");
+                let resumed = journal.open_watch("pods".to_owned());
+                let fault = journal.event_fault(&resumed, Revision(8), Duration::ZERO);
+                assert_eq!(fault.is_some(), kind == FaultKind::SlowWatch);
+                assert_eq!(journal.faults.injected.len(), 1);
+            }
+        }
+    }
 }

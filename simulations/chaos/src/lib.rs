@@ -13,6 +13,7 @@ mod finding;
 mod journal;
 mod normalize;
 mod operator;
+mod plan;
 mod proxy;
 mod run;
 mod scenario;

@@ -82,6 +82,15 @@ fn has_precondition(body: &Value) -> bool {
         || body.as_array().is_some_and(|it| it.iter().any(tests_version))
 }
 
+/// Lists and watches for different owners are different requests. A selector may hold a UID or a generated name.
+pub(crate) fn describe_selectors(query: &Query) -> String {
+    let mut text = String::new();
+    for selector in ["labelSelector", "fieldSelector"].map(|it| query.get_non_empty(it)).iter().flatten() {
+        text = format!("{text} with {}", object_id("", "", selector));
+    }
+    text
+}
+
 /// Returns the request for the same list at exactly `revision`.
 fn at_revision(path: &str, query: &str, revision: u64) -> String {
     let others = query.split('&').filter(|it| !it.starts_with("resourceVersion"));
@@ -169,22 +178,19 @@ impl FaultProxy {
             }
             return self.server.handle_buffered(request, body, connection).await;
         }
-        let mut kinds = Vec::new();
-        if is_write {
-            kinds.extend([FaultKind::Timeout, FaultKind::Kill]);
-            let can_conflict = verb != "create" && has_precondition(&object);
-            kinds.extend(can_conflict.then_some(FaultKind::Conflict));
-        } else if verb == "list" && query.get("resourceVersion") == Some("0") {
-            kinds.push(FaultKind::StaleRead);
-        }
-        kinds.extend(REJECTIONS);
-        let (mut target, id) = self.target(verb, &resource, &name);
-        // Lists for different owners are different requests. A selector may hold a UID or a generated name.
-        for selector in
-            ["labelSelector", "fieldSelector"].map(|it| query.get_non_empty(it)).iter().flatten()
-        {
-            target = format!("{target} with {}", object_id("", "", selector));
-        }
+        // Requests that can get different kinds of faults are counted separately.
+        let (adjective, kinds): (&str, &[FaultKind]) = match verb {
+            "list" if query.get("resourceVersion") == Some("0") => ("cached ", &[FaultKind::StaleRead]),
+            "get" | "list" => ("", &[]),
+            _ if !is_write => ("dry-run ", &[]),
+            _ if verb != "create" && has_precondition(&object) => {
+                ("conditional ", &[FaultKind::Timeout, FaultKind::Kill, FaultKind::Conflict])
+            }
+            _ => ("", &[FaultKind::Timeout, FaultKind::Kill]),
+        };
+        let kinds = [kinds, &REJECTIONS[..]].concat();
+        let (target, id) = self.target(verb, &resource, &name);
+        let target = format!("{adjective}{target}{}", describe_selectors(query));
         let (fault, step_revision) = {
             let mut journal = self.journal.lock();
             journal.retries.remove(&target);

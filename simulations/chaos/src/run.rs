@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::baseline::{Objects, RECREATED, ROTATED, StepState};
 use crate::cluster::{Cluster, is_ready, pod_resource};
 use crate::expectations::ExpectationCheck;
-use crate::fault::{Fault, FaultKind};
+use crate::fault::{Fault, FaultKind, StepTargets};
 use crate::finding::{Finding, FindingKind};
 use crate::journal::StoryLine;
 use crate::normalize::{is_routine, normalize, object_id};
@@ -46,6 +46,7 @@ pub struct RunResult {
     pub(crate) story: Vec<StoryLine>,
     /// Only of the runs that the baseline is learned from.
     pub(crate) steps: Vec<StepState>,
+    pub(crate) targets: Vec<StepTargets>,
     /// What the operator created and the cleanup has left.
     pub(crate) leftovers: BTreeSet<String>,
     pub(crate) has_written: bool,
@@ -119,6 +120,9 @@ impl<'a> Run<'a> {
             new_ids.filter(|it| self.objects.contains_key(it) && !applied.contains(it)).collect();
         let journal = self.proxy.journal.lock();
         (result.faults, result.story) = (journal.faults.injected.clone(), journal.story.clone());
+        if self.proxy.baseline.is_none() {
+            result.targets.clone_from(&journal.faults.targets);
+        }
         result.has_written = journal.has_written;
         result.uncompared_deletions = journal.uncompared_deletions.clone();
         Ok(result)
@@ -379,7 +383,12 @@ impl<'a> Run<'a> {
         victims.retain(|it| is_ready(it) && !json::list(it, "metadata.ownerReferences").is_empty());
         let mut has_failed = false;
         for pod in &victims {
-            let target = self.proxy.target("running", &pod_resource(pod), meta::name(pod)).0;
+            // The hash differs between runs if the template holds a UID or a checksum of a password.
+            let name = match pod["metadata"]["labels"]["pod-template-hash"].as_str() {
+                Some(hash) => meta::name(pod).replace(hash, "*"),
+                None => meta::name(pod).to_owned(),
+            };
+            let target = self.proxy.target("running", &pod_resource(pod), &name).0;
             let kinds = [FaultKind::Pod, FaultKind::Node];
             let fault = self.proxy.journal.lock().inject(&target, &kinds, self.cluster.now());
             has_failed |= fault.is_some();

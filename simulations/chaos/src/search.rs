@@ -11,9 +11,10 @@ use kactor_runtime::env::Env;
 use serde::Serialize;
 
 use crate::baseline::Baseline;
-use crate::fault::{Fault, FaultKind, FaultSource};
+use crate::fault::{Fault, FaultKind, StepTargets};
 use crate::finding::Finding;
 use crate::journal::shorten;
+use crate::plan::{plan_faults, usual_targets};
 use crate::run::RunResult;
 use crate::scenario::{ReplayFile, Scenario};
 use crate::worker::{RunSpec, run_in_worker};
@@ -131,9 +132,9 @@ impl Search<'_> {
     fn run_all<'s>(
         &'s self,
         baseline: Option<&'s Baseline>,
-        sources: Box<dyn Iterator<Item = FaultSource> + 's>,
+        plans: Box<dyn Iterator<Item = Vec<Fault>> + 's>,
     ) -> LocalBoxStream<'s, anyhow::Result<(u64, RunResult)>> {
-        let runs = (0_u64..).zip(sources).map(move |(index, faults)| async move {
+        let runs = (0_u64..).zip(plans).map(move |(index, faults)| async move {
             if baseline.is_none() {
                 self.env.sleep(BASELINE_STAGGER * index as u32).await;
             }
@@ -150,12 +151,12 @@ impl Search<'_> {
         faults: &[Fault],
         n: usize,
     ) -> anyhow::Result<Vec<RunResult>> {
-        let sources = std::iter::repeat_n(FaultSource::List(faults.to_vec()), n);
-        self.run_all(baseline, Box::new(sources)).map_ok(|it| it.1).try_collect().await
+        let plans = std::iter::repeat_n(faults.to_vec(), n);
+        self.run_all(baseline, Box::new(plans)).map_ok(|it| it.1).try_collect().await
     }
 
     /// Returns `None` if the operator fails without faults.
-    async fn learn(&self, report: &mut Report) -> anyhow::Result<Option<Baseline>> {
+    async fn learn(&self, report: &mut Report) -> anyhow::Result<Option<(Baseline, Vec<StepTargets>)>> {
         self.scenario.expectations()?;
         self.scenario.behavior()?;
         (self.progress)(&format!("running {} steps without faults", self.scenario.steps.len()));
@@ -180,7 +181,9 @@ impl Search<'_> {
         report.warnings.extend(baseline.unchecked_ids().iter().map(|it| {
             format!("{it} is not compared in all steps, because its number varies without faults")
         }));
-        Ok(Some(baseline))
+        let runs: Vec<_> = passed.into_iter().map(|it| it.targets).collect();
+        let targets = usual_targets(&runs, &baseline);
+        Ok(Some((baseline, targets)))
     }
 
     pub async fn try_seeds(
@@ -189,9 +192,9 @@ impl Search<'_> {
         kinds: &[FaultKind],
     ) -> anyhow::Result<Report> {
         let (mut report, first) = (Report::default(), *seeds.start());
-        let Some(baseline) = self.learn(&mut report).await? else { return Ok(report) };
-        let sources = seeds.map(|it| FaultSource::Seed(it, kinds.to_vec()));
-        let mut runs = self.run_all(Some(&baseline), Box::new(sources));
+        let Some((baseline, targets)) = self.learn(&mut report).await? else { return Ok(report) };
+        let plans = seeds.map(|it| plan_faults(it, kinds, &targets));
+        let mut runs = self.run_all(Some(&baseline), Box::new(plans));
         let (seed, run) = loop {
             let Some((index, run)) = runs.try_next().await? else {
                 ensure!(
@@ -229,8 +232,7 @@ impl Search<'_> {
         failed: &RunResult,
         candidates: Vec<Vec<Fault>>,
     ) -> anyhow::Result<Option<RunResult>> {
-        let sources = candidates.into_iter().map(FaultSource::List);
-        let mut runs = self.run_all(Some(baseline), Box::new(sources));
+        let mut runs = self.run_all(Some(baseline), Box::new(candidates.into_iter()));
         while let Some((_, run)) = runs.try_next().await? {
             if run.findings.iter().any(|it| failed.findings.iter().any(|old| old.kind == it.kind)) {
                 return Ok(Some(run));
@@ -280,7 +282,7 @@ impl Search<'_> {
 
     pub async fn replay(&self, file: &ReplayFile) -> anyhow::Result<Report> {
         let mut report = Report::default();
-        let Some(baseline) = self.learn(&mut report).await? else { return Ok(report) };
+        let Some((baseline, _)) = self.learn(&mut report).await? else { return Ok(report) };
         (self.progress)(&format!("replaying {} faults", file.faults.len()));
         let runs = self.repeat(Some(&baseline), &file.faults, REPLAYS).await?;
         for fault in &file.faults {
@@ -310,7 +312,7 @@ mod tests {
 
     #[test]
     fn deletion_of_an_object_that_is_not_compared_is_reported_once() {
-        let mut journal = crate::journal::Journal::new(FaultSource::List(Vec::new()));
+        let mut journal = crate::journal::Journal::new(Vec::new());
         journal.written.insert("secrets/a/b".to_owned());
         journal.note_deletion("secrets/a/b".to_owned());
         journal.note_deletion("persistentvolumeclaims/a/b".to_owned());

@@ -18,12 +18,11 @@ use kactor_json::json;
 use kactor_runtime::env::BoxFuture;
 
 use crate::fault::FaultKind;
-use crate::proxy::{FaultProxy, REJECTIONS, Reply, rejection};
+use crate::journal::OpenWatch;
+use crate::proxy::{FaultProxy, REJECTIONS, Reply, describe_selectors, rejection};
 
 const WATCH_DELAY: Duration = Duration::from_secs(1);
 const DELAYED_CHUNKS_MAX: usize = 256;
-const EVENT_FAULTS: [FaultKind; 3] =
-    [FaultKind::SlowWatch, FaultKind::ExpiredWatch, FaultKind::ClosedWatch];
 
 /// kube-apiserver reports an expired revision as the only event of a response with status 200.
 fn expired_event(reply: &Reply, requested: u64, oldest: u64) -> Bytes {
@@ -44,11 +43,13 @@ impl FaultProxy {
         resource: &Resource,
         query: &Query,
     ) -> Reply {
-        let (target, name) = (self.target("watch", resource, "").0, resource.resource.clone());
-        let (fault, oldest) = {
+        let target = self.target("watch", resource, resource.name.as_deref().unwrap_or_default()).0;
+        let target = format!("{target}{}", describe_selectors(query));
+        let (fault, oldest, watch) = {
             let mut journal = self.journal.lock();
-            let oldest = journal.oldest_revisions.get(&name).copied().unwrap_or(0);
-            (journal.inject(&target, &REJECTIONS, self.cluster.now()), oldest)
+            let watch = journal.open_watch(target.trim_start_matches("watch ").to_owned());
+            let oldest = journal.oldest_revisions.get(&watch.scope).copied().unwrap_or(0);
+            (journal.inject(&target, &REJECTIONS, self.cluster.now()), oldest, watch)
         };
         if let Some(status) = fault.and_then(rejection) {
             return error_reply(&status, request.headers());
@@ -63,7 +64,7 @@ impl FaultProxy {
             return reply;
         }
         reply.map(|body| {
-            let chunks = body.into_data_stream().map(move |it| self.pass_events(&name, it));
+            let chunks = body.into_data_stream().map(move |it| self.pass_events(&watch, it));
             let chunks = chunks.buffered(DELAYED_CHUNKS_MAX);
             ReplyBody::try_stream(chunks.take_while(|it| ready(it.is_some())).filter_map(ready))
         })
@@ -72,27 +73,15 @@ impl FaultProxy {
     /// Returns a chunk of whole events when it is due, or `None` to end the watch.
     fn pass_events(
         &self,
-        resource: &str,
+        watch: &OpenWatch,
         chunk: io::Result<Bytes>,
     ) -> BoxFuture<Option<io::Result<Bytes>>> {
         let (now, mut journal) = (self.cluster.now(), self.journal.lock());
-        // How events are joined into chunks depends on timing, so there is one choice in each step.
-        let is_first = journal.watched_resources.insert(resource.to_owned());
-        let target = format!("events of {resource}");
-        let fault = is_first.then(|| journal.inject(&target, &EVENT_FAULTS, now)).flatten();
-        match fault {
-            Some(FaultKind::SlowWatch) => {
-                journal.slow_watches.insert(resource.to_owned());
-            }
-            Some(FaultKind::ExpiredWatch) => {
-                journal.oldest_revisions.insert(resource.to_owned(), self.cluster.revision().0);
-            }
-            _ => {}
+        let fault = journal.event_fault(watch, self.cluster.revision(), now);
+        if fault.is_none() {
+            return ready(Some(chunk)).boxed();
         }
-        let chunk = matches!(fault, None | Some(FaultKind::SlowWatch)).then_some(chunk);
-        if chunk.is_some() && !journal.slow_watches.contains(resource) {
-            return ready(chunk).boxed();
-        }
+        let chunk = (fault == Some(FaultKind::SlowWatch)).then_some(chunk);
         journal.delayed_until = now + WATCH_DELAY;
         self.cluster.0.env().sleep(WATCH_DELAY).map(|()| chunk).boxed()
     }

@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::baseline::Baseline;
 use crate::cluster::Cluster;
-use crate::fault::FaultSource;
+use crate::fault::Fault;
 use crate::journal::Journal;
 use crate::operator::{Operator, UNFILTERED};
 use crate::proxy::FaultProxy;
@@ -37,7 +37,7 @@ const QUOTED_LINES: usize = 10;
 #[derive(Serialize, Deserialize)]
 pub struct RunSpec {
     pub scenario: Scenario,
-    pub(crate) faults: FaultSource,
+    pub(crate) faults: Vec<Fault>,
     pub(crate) baseline: Option<Baseline>,
 }
 
