@@ -243,7 +243,7 @@ impl ObservedChange {
 }
 
 /// No oracle reads `managedFields`.
-fn body_of(object: Option<&StoredObject>) -> Value {
+pub(crate) fn body_of(object: Option<&StoredObject>) -> Value {
     object.and_then(|it| parse_without_managed_fields(&it.value.body)).unwrap_or_default()
 }
 

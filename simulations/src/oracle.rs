@@ -191,7 +191,12 @@ impl OracleRunner {
 
     /// Returns, for each oracle name, whether its invariant has held so far.
     pub fn results(&self) -> BTreeMap<&'static str, bool> {
-        self.lock().oracles.iter().map(|it| (it.oracle.name(), it.invariant_holds)).collect()
+        let mut results = BTreeMap::new();
+        // Each `never fewer than` expectation has its own oracle of the same name.
+        for it in &self.lock().oracles {
+            *results.entry(it.oracle.name()).or_insert(true) &= it.invariant_holds;
+        }
+        results
     }
 
     fn lock(&self) -> MutexGuard<'_, RunnerState> {

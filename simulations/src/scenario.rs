@@ -31,6 +31,7 @@ pub use cluster_state::has_condition;
 pub use from_manifests::is_manifest_text;
 use kinds::ScenarioKinds;
 pub use manifests::Manifest;
+pub use min_ready::pod_selector;
 pub use preflight::check_manifests;
 pub use run::{RunConfig, RunFailure, RunReport, run, run_traced};
 pub use shrink::{ShrinkResult, shrink};

@@ -255,6 +255,36 @@ fn run_with_files(first: &str, second: &str, steps: &str) -> (bool, String) {
 }
 
 #[test]
+fn never_fewer_fails_if_the_number_is_never_reached() {
+    let manifests = format!(
+        "{WEB}---\n{}",
+        "{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {selector: {app: db}, ports: [{port: 80}]}}"
+    );
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("web.yaml"), manifests).unwrap();
+    let scenario = "
+hosts: 1+1
+manifests: [web.yaml]
+faults: [at 10s save snapshot, at 15s restore snapshot on c1, at 40s scale deployment/web to 3]
+expect:
+  - never fewer than 1 ready of service/db
+  - never fewer than 4 ready of deployment/web
+  - never fewer than 3 ready of deployment/web
+  - never fewer than 2 ready of service/web
+";
+    std::fs::write(dir.path().join("s.yaml"), scenario).unwrap();
+    let output = text(&sim(dir.path(), &["run", "s.yaml"]));
+    for (message, is_expected) in [
+        ("service/db never had 1 ready", true),
+        ("deployment/web never had 4 ready", true),
+        ("never had 3 ready", false),
+        ("never had 2 ready", false),
+    ] {
+        assert_eq!(output.contains(message), is_expected, "{message}: {output}");
+    }
+}
+
+#[test]
 fn scenario_takes_crds_and_custom_resources() {
     let second = "{apiVersion: example.com/v1, kind: Cart, metadata: {name: b}}";
     let steps = "faults: [at 1s scale ct/a to 5, at 2s scale cart/a to 6, at 3s apply second.yaml, at 4s delete carts/b]

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use kactor_json::Value;
-use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 use kactor_protocol::ids::Revision;
-use kactor_simulations::scenario::{Expectation, ObjectTarget, has_condition};
+use kactor_simulations::scenario::{Expectation, ObjectTarget, has_condition, pod_selector};
 use kactor_store::StoredObject;
 
 use crate::cluster::{Cluster, is_ready};
@@ -63,7 +62,7 @@ impl ExpectationCheck {
     pub fn observe_pods(&mut self, cluster: &Cluster, revision: Revision) {
         let Expectation::MinReady { n, target } = &self.expectation else { return };
         let Ok(Some(owner)) = find(cluster, target) else { return };
-        let Ok(selector) = LabelSelector::from_object(&owner["spec"]["selector"]) else { return };
+        let selector = pod_selector(&owner);
         let is_counted = |stored: &&StoredObject| {
             let pod = cluster.parse(stored);
             is_ready(&pod) && selector.matches(meta::labels(&pod))

@@ -11,8 +11,20 @@ use kactor_protocol::store::Key;
 
 use super::kinds::ScenarioKinds;
 use super::syntax::ObjectTarget;
-use crate::events::{ObservedEvent, SimEvent};
+use crate::events::{ObservedEvent, SimEvent, body_of};
 use crate::oracle::{EventRef, Oracle, Violation};
+
+/// Returns an object's `spec.selector`. That of a Service or ReplicationController is a plain map of labels.
+pub fn pod_selector(object: &Value) -> LabelSelector {
+    let selector = &object["spec"]["selector"];
+    if selector["matchLabels"].is_object() || selector["matchExpressions"].is_array() {
+        LabelSelector::from_object(selector).unwrap_or(LabelSelector::Nothing)
+    } else if selector.is_object() {
+        LabelSelector::from_map(selector)
+    } else {
+        LabelSelector::Nothing
+    }
+}
 
 /// Tracks the ready pods that one object's selector matches. The check starts once there are `min_ready` of them.
 pub(super) struct MinReadyOracle {
@@ -50,7 +62,7 @@ impl MinReadyOracle {
 
     fn apply_change(&mut self, key: &Key, after: &Value) {
         if self.target_key.as_ref() == Some(key) {
-            self.selector = LabelSelector::from_object(&after["spec"]["selector"]).ok();
+            self.selector = Some(pod_selector(after));
             let pods = std::mem::take(&mut self.pods);
             self.ready =
                 pods.iter().filter(|it| self.is_ready(it.1)).map(|it| it.0.clone()).collect();
@@ -83,11 +95,20 @@ impl Oracle for MinReadyOracle {
         "Once the scenario's number of ready pods is reached, the count never drops below it."
     }
 
+    /// A restore may lower the count, but does not excuse a count that was never reached.
     fn survives_restore(&self) -> bool {
-        false
+        self.reached_at.is_none()
     }
 
     fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        if let SimEvent::Restored(state) = &observed.event {
+            (self.selector, self.last_revision) = (None, state.revision());
+            self.pods.clear();
+            self.ready.clear();
+            for object in state.objects_at("/", None, state.revision()) {
+                self.apply_change(&object.key, &body_of(Some(&*object)));
+            }
+        }
         let SimEvent::EntryApplied(entry) = &observed.event else { return Ok(()) };
         for change in &entry.changes {
             if change.revision() <= self.last_revision {
