@@ -53,7 +53,8 @@ fn settings_from_files(args: &ConfigArgs) -> anyhow::Result<Vec<Setting>> {
     for note in &up.config_notes {
         kactor_host::logging::print_error(note);
     }
-    let checked = check_values(&up, up.runtime.unwrap_or(RuntimeKind::Embedded));
+    let runtime = up.api_only.then_some(RuntimeKind::None).or(up.runtime);
+    let checked = check_values(&up, runtime.unwrap_or(RuntimeKind::Embedded));
     let checked = checked.and_then(|()| cidrs::validate(&up.pod_cidr, &up.service_cidr, &[]));
     checked.map_err(|it| command_line::add_locations(it, &up.settings))?;
     Ok(up.settings)

@@ -130,7 +130,12 @@ impl Journal {
 
     /// Returns the fault for a watch's next events. How events are joined into chunks depends on timing, so there is
     /// one choice in each step. It applies to all equal watches, whichever of them has the event first.
-    pub fn event_fault(&mut self, watch: &OpenWatch, revision: Revision, now: Duration) -> Option<FaultKind> {
+    pub fn event_fault(
+        &mut self,
+        watch: &OpenWatch,
+        revision: Revision,
+        now: Duration,
+    ) -> Option<FaultKind> {
         if !self.watch_faults.contains_key(&watch.scope) {
             let kind = self.inject(&format!("events of {}", watch.scope), &EVENT_FAULTS, now);
             self.watch_faults.insert(watch.scope.clone(), (kind, self.n_watches));
@@ -184,10 +189,12 @@ mod tests {
                 let target = "events of pods".to_owned();
                 let mut journal = Journal::new(vec![Fault { step: 1, kind, target, nth: 1 }]);
                 journal.begin_step(String::new(), Revision::ZERO);
-                let watches = ["pods", "pods", "pods with a=b"].map(|it| journal.open_watch(it.to_owned()));
+                let watches =
+                    ["pods", "pods", "pods with a=b"].map(|it| journal.open_watch(it.to_owned()));
                 let mut found = [None; 3];
                 for index in order {
-                    found[index] = journal.event_fault(&watches[index], Revision(7), Duration::ZERO);
+                    found[index] =
+                        journal.event_fault(&watches[index], Revision(7), Duration::ZERO);
                 }
                 assert_eq!(found, [Some(kind), Some(kind), None], "{order:?}");
                 let resumed = journal.open_watch("pods".to_owned());

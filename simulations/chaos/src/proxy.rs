@@ -85,7 +85,9 @@ fn has_precondition(body: &Value) -> bool {
 /// Lists and watches for different owners are different requests. A selector may hold a UID or a generated name.
 pub(crate) fn describe_selectors(query: &Query) -> String {
     let mut text = String::new();
-    for selector in ["labelSelector", "fieldSelector"].map(|it| query.get_non_empty(it)).iter().flatten() {
+    for selector in
+        ["labelSelector", "fieldSelector"].map(|it| query.get_non_empty(it)).iter().flatten()
+    {
         text = format!("{text} with {}", object_id("", "", selector));
     }
     text
@@ -180,7 +182,9 @@ impl FaultProxy {
         }
         // Requests that can get different kinds of faults are counted separately.
         let (adjective, kinds): (&str, &[FaultKind]) = match verb {
-            "list" if query.get("resourceVersion") == Some("0") => ("cached ", &[FaultKind::StaleRead]),
+            "list" if query.get("resourceVersion") == Some("0") => {
+                ("cached ", &[FaultKind::StaleRead])
+            }
             "get" | "list" => ("", &[]),
             _ if !is_write => ("dry-run ", &[]),
             _ if verb != "create" && has_precondition(&object) => {

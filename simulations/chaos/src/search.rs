@@ -156,7 +156,10 @@ impl Search<'_> {
     }
 
     /// Returns `None` if the operator fails without faults.
-    async fn learn(&self, report: &mut Report) -> anyhow::Result<Option<(Baseline, Vec<StepTargets>)>> {
+    async fn learn(
+        &self,
+        report: &mut Report,
+    ) -> anyhow::Result<Option<(Baseline, Vec<StepTargets>)>> {
         self.scenario.expectations()?;
         self.scenario.behavior()?;
         (self.progress)(&format!("running {} steps without faults", self.scenario.steps.len()));

@@ -58,6 +58,7 @@ fn encodings_give_same_settings_and_wrong_file_changes_nothing() {
         ("load-balancer-pool: 192.0.2", "is neither an IPv4 network"),
         ("node-name: A_B", "lowercase"),
         ("token: abc", "--token"),
+        ("api-only: true\nruntime: hollow", "--api-only runs no node"),
     ] {
         fs::write(&file, format!("\n{entry}")).unwrap();
         let result = process::run(&mut cluster.command(&["config", "--config", path]), "");

@@ -101,6 +101,7 @@ pub(super) fn preflight(args: &UpArgs, dir: &DataDir, options: &JoinOptions) -> 
 
 /// Validates the settings and the files that they name, without a data directory. `kactor config` also calls this.
 pub fn check_values(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
+    super::settings::check_api_only(args, false)?;
     args.node_name.as_deref().map(check_node_name).transpose()?;
     args.token.as_deref().map(str::parse::<Token>).transpose().context("--token")?;
     args.load_balancer_pool.as_deref().map(load_balancer_pool::parse).transpose()?;

@@ -40,6 +40,21 @@ pub(super) fn with_peers(
     Ok(Some(HostIdentity { peers: peers.collect::<anyhow::Result<_>>()?, ..identity }))
 }
 
+pub(super) fn check_api_only(args: &UpArgs, has_other_hosts: bool) -> anyhow::Result<()> {
+    if args.api_only {
+        // As the leader of a real cluster, such a host would stop all its controllers.
+        anyhow::ensure!(
+            args.join.is_none() && !has_other_hosts,
+            "--api-only is for a test cluster with one host; use --runtime none for a control host without a node"
+        );
+        anyhow::ensure!(
+            args.runtime.is_none_or(|it| it == RuntimeKind::None),
+            "--api-only runs no node; remove --runtime, or use --controllers without --api-only"
+        );
+    }
+    Ok(())
+}
+
 /// Determines this host's name, address and runtime from the flags and the saved identity.
 pub(super) fn join_options(
     args: &UpArgs,
@@ -58,17 +73,7 @@ pub(super) fn join_options(
     // A host in a multi-host cluster reuses its saved flags, because the other hosts depend on them.
     let saved = identity.filter(|it| it.reuses_saved_flags());
     let listen = args.listen.or(saved.map(|it| it.listen));
-    if args.api_only {
-        // As the leader of a real cluster, such a host would stop all its controllers.
-        anyhow::ensure!(
-            args.join.is_none() && !identity.is_some_and(HostIdentity::has_other_hosts),
-            "--api-only is for a test cluster with one host; use --runtime none for a control host without a node"
-        );
-        anyhow::ensure!(
-            args.runtime.is_none_or(|it| it == RuntimeKind::None),
-            "--api-only runs no node; remove --runtime, or use --controllers without --api-only"
-        );
-    }
+    check_api_only(args, identity.is_some_and(HostIdentity::has_other_hosts))?;
     let runtime =
         args.api_only.then_some(RuntimeKind::None).or(args.runtime).or(saved.map(|it| it.runtime));
     let runtime = runtime.unwrap_or(RuntimeKind::Embedded);
