@@ -206,6 +206,7 @@ impl WorkerHost {
         let poller = IngressPoller::new(
             env,
             session.clone(),
+            session.current(),
             dataplane.proxy(),
             ingress_listen,
             ingress_problems.clone(),

@@ -122,6 +122,11 @@ impl RemoteSessionClient {
         Self { system, current, failed: actor.recipient(), unhealthy: actor.recipient() }
     }
 
+    /// Changes whenever a session ends or another one is opened.
+    pub fn current(&self) -> watch::Receiver<Option<SessionHandle>> {
+        self.current.clone()
+    }
+
     /// Returns the current session, waiting for one if necessary.
     async fn wait_for_session(&self, deadline: Deadline) -> Result<SessionHandle, NoResponseError> {
         let mut receiver = self.current.clone();

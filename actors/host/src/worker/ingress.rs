@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_agent::ports::ControlPlaneClient;
+use kactor_agent::session_client::SessionHandle;
 use kactor_ingress::{
     IngressListen, IngressProblems, IngressSpec, ListenerStatus, ProxyHandle, TransferError,
     UpdateReceiver, WORKER_CONFIG_ERROR, WORKER_LAG_MAX, WORKER_POLL_TIMEOUT, WorkerPoll,
@@ -16,6 +17,7 @@ use kactor_ingress::{
 use kactor_json::Value;
 use kactor_protocol::node::{ApiReply, ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::env::Env;
+use kactor_runtime::watch;
 use kactor_sessions::internal_calls::INTERNAL_GROUP;
 use serde_json::value::RawValue;
 
@@ -34,6 +36,9 @@ const UNSUPPORTED_DELAY: Duration = Duration::from_secs(30);
 pub(super) struct IngressPoller {
     env: Env,
     session: Arc<dyn ControlPlaneClient>,
+    /// A change ends every wait. If the control host has lost power, the session moves seconds before the poll fails,
+    /// and the proxy would send to that host's pods meanwhile.
+    current_session: watch::Receiver<Option<SessionHandle>>,
     proxy: Arc<dyn ProxyHandle>,
     /// `None` if the ingress is disabled on this worker.
     listen: Option<IngressListen>,
@@ -56,6 +61,7 @@ impl IngressPoller {
     pub fn new(
         env: &Env,
         session: Arc<dyn ControlPlaneClient>,
+        current_session: watch::Receiver<Option<SessionHandle>>,
         proxy: Arc<dyn ProxyHandle>,
         listen: Option<IngressListen>,
         problems: IngressProblems,
@@ -63,6 +69,7 @@ impl IngressPoller {
         Self {
             env: env.clone(),
             session,
+            current_session,
             proxy,
             listen,
             applied: None,
@@ -76,15 +83,23 @@ impl IngressPoller {
     pub async fn run(mut self) {
         loop {
             let call = self.sync_proxy_and_build_poll().await;
+            self.current_session.mark_unchanged();
+            // With its own receiver, a change that ends the poll also ends the delay.
+            let mut session_for_poll = self.current_session.clone();
             let reply = tokio::select! {
                 biased;
+                Ok(()) = session_for_poll.changed() => None,
                 reply = self.session.call(call) => reply.ok(),
                 () = self.env.sleep(REPLY_TIMEOUT) => None,
             };
             let delay = reply.map_or(RETRY_DELAY, |it| self.handle_reply(&it));
             self.sync_proxy().await;
             self.problems.set("worker", self.problem());
-            self.env.sleep(delay).await;
+            tokio::select! {
+                biased;
+                Ok(()) = self.current_session.changed() => {}
+                () = self.env.sleep(delay) => {}
+            }
         }
     }
 
@@ -187,5 +202,58 @@ impl IngressPoller {
             tracing::warn!("this worker {message}");
         }
         self.config_error = Some(message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use futures::FutureExt;
+    use kactor_agent::ports::NoResponseError;
+    use kactor_runtime::env::{BoxFuture, HostRuntime};
+
+    use super::*;
+
+    /// Counts the polls and answers none.
+    #[derive(Default)]
+    struct DeadHost(AtomicU32);
+
+    #[async_trait::async_trait]
+    impl ControlPlaneClient for DeadHost {
+        async fn call(&self, _: CallApi) -> Result<ApiReply, NoResponseError> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            std::future::pending().await
+        }
+    }
+
+    struct ClosedProxy;
+
+    impl ProxyHandle for ClosedProxy {
+        fn sync(&self, _: Option<Arc<IngressSpec>>) -> BoxFuture<ListenerStatus> {
+            Box::pin(std::future::ready(ListenerStatus::default()))
+        }
+
+        fn last_status(&self) -> ListenerStatus {
+            ListenerStatus::default()
+        }
+    }
+
+    #[test]
+    fn polls_again_as_soon_as_the_session_changes() {
+        let (runtime, host) = (HostRuntime::start(), Arc::new(DeadHost::default()));
+        let (sessions, current) = watch::channel(None);
+        let (proxy, problems) = (Arc::new(ClosedProxy), IngressProblems::default());
+        let poller =
+            IngressPoller::new(runtime.env(), host.clone(), current, proxy, None, problems);
+        let check = async {
+            let mut run = Box::pin(poller.run());
+            for n_polls in 1..=2 {
+                assert!(run.as_mut().now_or_never().is_none());
+                assert_eq!(host.0.load(Ordering::Relaxed), n_polls);
+                sessions.send_replace(None);
+            }
+        };
+        runtime.block_on(check).unwrap();
     }
 }
