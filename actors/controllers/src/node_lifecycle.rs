@@ -103,7 +103,11 @@ impl Controller for NodeLifecycleController {
             observed.suspected_at = Some(since);
             // The Lease is ignored here, because the leader renews it up to ten seconds after a heartbeat.
             let by_suspicion = since.plus(self.grace_period.saturating_sub(SUSPICION_DELAY));
-            let by_message = ctx.observations.last_seen.map(|it| it.plus(self.grace_period));
+            // A host that reaches only followers stays suspected, but its heartbeats show that it is up.
+            let by_message = ctx.observations.last_seen.map(|it| {
+                let is_up = it > since.plus(SUSPICION_DELAY);
+                it.plus(if is_up { self.grace_period.max(GRACE_PERIOD) } else { self.grace_period })
+            });
             deadline = deadline.min(by_message.map_or(by_suspicion, |it| it.max(by_suspicion)));
         } else {
             observed.suspected_at = None;
@@ -241,6 +245,13 @@ mod tests {
 
     struct Monitor {
         observed: ObservedHeartbeat,
+        grace_period: Duration,
+    }
+
+    impl Default for Monitor {
+        fn default() -> Self {
+            Self { observed: ObservedHeartbeat::default(), grace_period: GRACE_PERIOD }
+        }
     }
 
     impl Monitor {
@@ -259,7 +270,7 @@ mod tests {
                 observations: &observations,
                 now,
             };
-            NodeLifecycleController { grace_period: GRACE_PERIOD }
+            NodeLifecycleController { grace_period: self.grace_period }
                 .reconcile(&ctx, &mut self.observed)
                 .to_string()
         }
@@ -267,14 +278,14 @@ mod tests {
 
     #[track_caller]
     fn check(cluster: &str, expect: Expect) {
-        let mut monitor = Monitor { observed: ObservedHeartbeat::default() };
+        let mut monitor = Monitor::default();
         expect.assert_eq(&monitor.reconcile_at(&fixture::parse(cluster), 1000, None));
     }
 
     #[test]
     fn new_leader_waits_full_grace_period() {
         let fixture = fixture::parse("node/a ready=True@10 <- subject");
-        let mut monitor = Monitor { observed: ObservedHeartbeat::default() };
+        let mut monitor = Monitor::default();
         assert_eq!(
             monitor.reconcile_at(&fixture, 1000, None),
             "requeue at 1050s\n",
@@ -292,7 +303,7 @@ mod tests {
     fn lease_or_message_counts_as_heartbeat() {
         let mut fixture =
             fixture::parse("node/a ready=True@10 <- subject\nlease/kube-node-lease/a renewed=10");
-        let mut monitor = Monitor { observed: ObservedHeartbeat::default() };
+        let mut monitor = Monitor::default();
         monitor.reconcile_at(&fixture, 1000, None);
         fixture.apply_line("lease/kube-node-lease/a renewed=11");
         assert_eq!(monitor.reconcile_at(&fixture, 1040, None), "requeue at 1090s\n");
@@ -312,10 +323,24 @@ mod tests {
     #[test]
     fn earlier_messages_do_not_shorten_grace_period() {
         let fixture = fixture::parse("node/a ready=True@10 <- subject");
-        let mut monitor = Monitor { observed: ObservedHeartbeat::default() };
+        let mut monitor = Monitor::default();
         assert_eq!(monitor.reconcile_at(&fixture, 1000, Some(700)), "requeue at 1050s\n");
         assert_eq!(monitor.reconcile_at(&fixture, 1040, Some(700)), "requeue at 1050s\n");
         assert!(monitor.reconcile_at(&fixture, 1050, Some(700)).contains("NodeStatusUnknown"));
+    }
+
+    #[test]
+    fn short_grace_period_ends_when_a_suspected_host_keeps_sending_heartbeats() {
+        let fixture = fixture::parse(
+            r#"node/a ready=True@10 .status.nodeInfo={"kubeletVersion":"v1+kactor"} .metadata.annotations={"kactor.dev/suspected-down":""} <- subject"#,
+        );
+        let mut monitor = Monitor { grace_period: Duration::from_secs(6), ..Monitor::default() };
+        for (now, message_at, deadline) in
+            [(1000, 995, 1003), (1003, 1002, 1008), (1008, 1007, 1057)]
+        {
+            let planned = monitor.reconcile_at(&fixture, now, Some(message_at));
+            assert!(planned.contains(&format!("requeue at {deadline}s")), "{planned}");
+        }
     }
 
     #[test]
