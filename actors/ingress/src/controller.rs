@@ -504,7 +504,9 @@ impl IngressController {
         if !self.is_loaded {
             return None;
         }
-        let is_leader = self.config.api.store().leadership().current().local_epoch.is_some();
+        let api = self.config.api.clone();
+        let leader_epoch = api.store().leadership().current().local_epoch;
+        let is_leader = leader_epoch.is_some();
         let (nodes, mut writes) = self.plan_addresses(is_leader);
         if is_leader && self.is_current() {
             let cache = self.config.cache.snapshot();
@@ -533,7 +535,7 @@ impl IngressController {
         };
         let patches = self.plan_patches(addresses);
         let has_writes = !writes.is_empty() || !patches.is_empty();
-        has_writes.then(|| SendWrites { api: self.config.api.clone(), objects: writes, patches })
+        has_writes.then_some(SendWrites { api, leader_epoch, objects: writes, patches })
     }
 
     /// Returns the status patches for the objects in `unchecked`, and removes those that need none from it.

@@ -14,6 +14,7 @@ use kactor_api::{Api, Body, Caller, Operation, Options, PatchType, Request, Reso
 use kactor_cache::{ClusterCache, EndpointSlice, Service};
 use kactor_json::{Value, json};
 use kactor_model::well_known::{ENDPOINT_SLICE_MANAGED_BY_LABEL, SERVICE_NAME_LABEL};
+use kactor_protocol::ids::LeaderEpoch;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, TraceId};
 
@@ -154,11 +155,13 @@ fn build_slice(
 pub(crate) async fn write(
     api: &Api,
     trace: TraceId,
+    leader_epoch: Option<LeaderEpoch>,
     ObjectWrite { resource, operation, name, body }: ObjectWrite,
 ) -> bool {
     let objects = Resource::new(resource.0, "v1", resource.1).in_namespace(NAMESPACE);
+    let caller = Caller::internal(User::api_server(), requests::NAME, trace);
     let request = Request {
-        caller: Caller::internal(User::api_server(), requests::NAME, trace),
+        caller: Caller { leader_epoch, ..caller },
         resource: if operation == Operation::Create { objects } else { objects.named(&name) },
         operation,
         options: Options::default(),

@@ -9,6 +9,7 @@ use kactor_api::{Api, Status};
 use kactor_cache::leader::{BatchItem, LeaderRequest};
 use kactor_json::Value;
 use kactor_protocol::TraceId;
+use kactor_protocol::ids::LeaderEpoch;
 use kactor_protocol::store::Key;
 
 use crate::requests;
@@ -26,6 +27,8 @@ pub(crate) struct StatusPatch {
 /// Writes that are sent one at a time, until `STATUS_WRITE_TIMEOUT`.
 pub(crate) struct SendWrites {
     pub api: Api,
+    /// Fences `objects` if the leader planned them, because its deletions have no precondition.
+    pub leader_epoch: Option<LeaderEpoch>,
     pub objects: Vec<ObjectWrite>,
     pub patches: Vec<StatusPatch>,
 }
@@ -43,7 +46,7 @@ impl SendWrites {
     /// Updates `outcome` at each step, because the timeout can cancel this future.
     async fn write_all(self, trace: TraceId, outcome: &mut WritesFinished) {
         for write in self.objects {
-            if shared_address::write(&self.api, trace, write).await {
+            if shared_address::write(&self.api, trace, self.leader_epoch, write).await {
                 outcome.n_succeeded += 1;
             }
         }
