@@ -108,9 +108,11 @@ impl Saver {
                     ),
                     _ => {}
                 }
-                // After a failure, the other pods wait for the next round instead of running into the same timeout.
+                // After a slow failure, the other pods wait for the next round instead of running into the same
+                // timeout. A quick one may recur forever, as for a deleted ServiceAccount, and must not starve them.
+                let is_quick = self.fetcher.env.monotonic() < now + URGENT_INTERVAL;
                 let n_bytes: usize = self.state.objects.values().flatten().map(String::len).sum();
-                may_read = result.is_ok() && n_bytes <= BYTES_MAX;
+                may_read = (result.is_ok() || is_quick) && n_bytes <= BYTES_MAX;
                 due_at = Some(now + REFRESH_INTERVAL);
                 keys = result.unwrap_or(keys);
             }
