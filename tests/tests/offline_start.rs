@@ -230,3 +230,61 @@ fn pods_start_after_a_reboot_without_a_control_plane() {
         if static_state.exists() { Err("the file exists".to_owned()) } else { Ok(()) }
     });
 }
+
+#[test]
+fn a_removed_worker_kills_the_pods_that_it_started_offline() {
+    let (Some(binary), true) = (kubectl::kubectl_binaries().pop(), busybox::is_available()) else {
+        return skip("this needs kubectl and the package busybox-static");
+    };
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    let out = hosts.all()[1].dir().join("out");
+    fs::create_dir(&out).unwrap();
+    hosts.host(1).set_runtime("embedded");
+    hosts.host(0).spawn_with(&[]);
+    hosts.host(0).wait_ready();
+    let (join_args, flags) = (hosts.join_args("worker"), ["--offline-start"]);
+    let join_args: Vec<&str> = join_args.iter().map(String::as_str).chain(flags).collect();
+    hosts.host(1).spawn_with(&join_args);
+    hosts.host(1).wait_ready();
+    let worker = &hosts.all()[1];
+    let imported =
+        worker.kactor(&["image", "import", busybox::tarball(worker.dir()).to_str().unwrap()]);
+    assert!(imported.is_ok(), "{}", imported.combined());
+    let [state, logs] = ["offline-start.state", "logs/pods"].map(|it| worker.data_dir().join(it));
+
+    // The pod is never ready, and reaches itself through a Service that does not wait for that.
+    let script = "httpd -h /etc; until timeout 2 wget -qO /page http://peer.default.svc.cluster.local/hosts; \
+                  do sleep 0.2; done; echo >>/out/reached";
+    let mut peer = pod("peer", &out, script);
+    peer["spec"]["nodeName"] = json!("host-2");
+    peer["spec"]["readinessGates"] = json!([{"conditionType": "example.com/never"}]);
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": {"name": "peer"},
+        "spec": {"selector": {"app": "peer"}, "ports": [{"port": 80}], "publishNotReadyAddresses": true},
+    });
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": [peer, service]}).to_string();
+    let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
+    wait_until("the write succeeds", || {
+        let result = kubectl.run_with_stdin(&["apply", "--validate=false", "-f", "-"], &list);
+        if result.is_ok() { Ok(()) } else { Err(result.combined()) }
+    });
+    wait_for_starts(&out, &[("reached", 1)]);
+    wait_for_file(&state, |it| {
+        it.contains(r#""Pods","namespace":"default","name":"peer""#)
+            && it.contains(r#"targetRef\":{\"kind\":\"Pod\",\"name\":\"peer"#)
+    });
+
+    power_off(hosts.host(1));
+    let left = hosts.all()[0].kactor(&["leave", "--host", "host-2", "--yes"]);
+    assert!(left.is_ok(), "{}", left.combined());
+    hosts.host(0).kill();
+    hosts.host(1).spawn_with(&flags);
+    wait_for_starts(&out, &[("peer", 2), ("reached", 2)]);
+    hosts.host(0).spawn_with(&[]);
+    wait_until("the pod is removed from the worker", || {
+        match fs::read_dir(&logs).unwrap().next() {
+            Some(entry) => Err(format!("{entry:?}")),
+            None => Ok(()),
+        }
+    });
+}

@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use kactor_agent::offline::OfflineStart;
 use kactor_agent::ports::{ControlPlaneClient, SessionClient};
 use kactor_agent::session_client::RemoteSessionClient;
 use kactor_agent::start;
@@ -85,6 +86,8 @@ pub struct WorkerMembership {
     rejection: watch::Sender<Option<String>>,
     /// Why the responding control hosts do not confirm this host's membership, for example because of a split brain.
     unconfirmed_reason: watch::Sender<Option<String>>,
+    /// Set once the node has started.
+    offline: OnceLock<Option<Arc<OfflineStart>>>,
 }
 
 impl WorkerMembership {
@@ -129,6 +132,9 @@ impl WorkerMembership {
     }
 
     fn remove_offline_state(&self) {
+        if let Some(Some(offline)) = self.offline.get() {
+            offline.set_host_removed();
+        }
         if let Err(error) = offline::remove(&self.dir, None) {
             tracing::warn!(
                 "this host is no longer a member, but keeps its pods' Secrets: {error:#}"
@@ -201,6 +207,7 @@ impl WorkerHost {
         let routes = StreamRoutes { system: system.clone(), local: None };
         let started = startup::start_node(&node, session.clone(), routes, node_dependencies)
             .context("failed to start the node")?;
+        membership.offline.get_or_init(|| started.offline.clone());
         let ingress_listen = dataplane::ingress_listen(config);
         let ingress_problems = kactor_ingress::IngressProblems::default();
         let poller = IngressPoller::new(
@@ -427,6 +434,7 @@ impl LocalWorkerHost {
             is_member: AtomicBool::new(true),
             rejection: watch::Sender::new(None),
             unconfirmed_reason: watch::Sender::new(None),
+            offline: OnceLock::new(),
         })
     }
 

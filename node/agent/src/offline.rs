@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kactor_json::Value;
 use kactor_protocol::node::{NodeWatchChange, NodeWatchKind};
@@ -49,6 +50,7 @@ pub struct OfflineStart {
     objects: Mutex<Option<BTreeMap<String, Option<String>>>>,
     /// The UIDs of the pods that were started offline and are ready.
     pub(crate) ready_pods: Mutex<BTreeSet<String>>,
+    is_host_removed: AtomicBool,
     watches: Mutex<WatchedObjects>,
 }
 
@@ -67,8 +69,18 @@ impl OfflineStart {
             scope,
             objects: Mutex::default(),
             ready_pods: Mutex::default(),
+            is_host_removed: AtomicBool::new(false),
             watches: Mutex::default(),
         }
+    }
+
+    /// Records that the cluster has refused this host as a non-member, so the node will never register.
+    pub fn set_host_removed(&self) {
+        self.is_host_removed.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_host_removed(&self) -> bool {
+        self.is_host_removed.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_offline(&self) -> bool {

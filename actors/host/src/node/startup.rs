@@ -13,6 +13,7 @@ use kactor_agent::downward::NodeValues;
 use kactor_agent::eviction_resource::EvictionResource;
 use kactor_agent::host_addresses::HostAddresses;
 use kactor_agent::node_object::{self, MachineInfo};
+use kactor_agent::offline::OfflineStart;
 use kactor_agent::ports::{
     ControlPlaneClient, HostStatsProvider, NoResponseError, SessionClient, StaticPodSource,
 };
@@ -223,6 +224,7 @@ pub struct StartedNode {
     pub actors: NodeActors,
     /// `None` with simulated pods.
     pub backups: Option<Arc<VolumeBackups>>,
+    pub offline: Option<Arc<OfflineStart>>,
 }
 
 /// Starts a node that uses `session`, which may be local or remote.
@@ -291,7 +293,8 @@ pub fn start_node(
             ));
         }
     }
-    agent_deps.offline = offline::open(config);
+    let offline = offline::open(config);
+    agent_deps.offline.clone_from(&offline);
     if context.kind == NodeKind::Extra && agent_deps.offline.is_none() {
         // A hollow node writes no volumes, and a token would be a twentieth of its pod's memory.
         agent_deps.tokens = Arc::new(TokenCache::without_text());
@@ -334,7 +337,7 @@ pub fn start_node(
     };
     let actors = kactor_agent::start::start_node(system, setup)?;
     backups.iter().for_each(VolumeBackups::start);
-    Ok(StartedNode { kubelet, actors, backups })
+    Ok(StartedNode { kubelet, actors, backups, offline })
 }
 
 /// Whether the agent has registered since this start. The Node object alone may be stale from an earlier run.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use kactor_drivers::status::{SandboxState, SandboxStatus};
 use kactor_json::{Value, json};
 use kactor_model::meta;
-use kactor_model::well_known::MIRROR_POD_ANNOTATION;
+use kactor_model::well_known::{MIRROR_POD_ANNOTATION, SERVICE_NAME_LABEL};
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::{
     ANNOUNCED_BY_ANNOTATION, NodeWatchChange, NodeWatchKind, WatchPosition,
@@ -45,6 +45,10 @@ fn to_change(it: &WatchedObject) -> NodeWatchChange {
 
 fn parse(it: &WatchedObject) -> Value {
     kactor_json::parse(it.json.as_bytes()).unwrap_or_default()
+}
+
+fn is_mirror_pod(pod: &Pod) -> bool {
+    pod.metadata.annotations.contains_key(MIRROR_POD_ANNOTATION)
 }
 
 /// Returns the state to start from, or `None` if the host has not rebooted. Its pods and its network rules then remain
@@ -142,6 +146,8 @@ impl AgentActor {
         ctx: &mut Context<Self>,
     ) {
         let mut local_slices = Vec::new();
+        // The Services with `publishNotReadyAddresses`, by namespace and name. Their endpoints stay as they were saved.
+        let mut always_ready: BTreeSet<(&str, &str)> = BTreeSet::new();
         let kinds = [
             NodeWatchKind::Nodes,
             NodeWatchKind::Policies,
@@ -157,7 +163,14 @@ impl AgentActor {
                     meta::set_annotation(&mut object, ANNOUNCED_BY_ANNOTATION, "");
                 }
                 let node = self.deps.config.node_name.as_str();
-                if kind == NodeWatchKind::EndpointSlices && it.json.contains(node) {
+                if object["spec"]["publishNotReadyAddresses"] == true {
+                    always_ready.insert((it.namespace.as_str(), it.name.as_str()));
+                }
+                let service = meta::label(&object, SERVICE_NAME_LABEL).unwrap_or_default();
+                let follows_readiness = kind == NodeWatchKind::EndpointSlices
+                    && it.json.contains(node)
+                    && !always_ready.contains(&(it.namespace.as_str(), service));
+                if follows_readiness {
                     rules::set_local_readiness(&mut object, node, &BTreeSet::new());
                     local_slices.push(it.clone());
                 }
@@ -169,7 +182,33 @@ impl AgentActor {
         self.sync_offline_endpoints(offline, local_slices, BTreeSet::new(), ctx);
     }
 
-    /// Sends the Services' traffic to this node's pods only while they are ready.
+    /// Kills the pods that started from the saved state. No list will tell a removed host that they have moved.
+    fn kill_saved_pods(&mut self, ctx: &mut Context<Self>) {
+        for change in self.deletions(|it| !is_mirror_pod(it)) {
+            if self.pod_objects.contains_key(change.uid.as_str()) {
+                tracing::warn!(
+                    pod = format!("{}/{}", change.namespace, change.name),
+                    "killing a pod that started offline, because this host is no longer a member"
+                );
+                self.pod_changed(change, ctx);
+            }
+        }
+    }
+
+    /// Returns the changes that delete the selected pods.
+    fn deletions(&self, is_selected: impl Fn(&Pod) -> bool) -> Vec<NodeWatchChange> {
+        let selected = self.pods.iter().filter(|(_, it)| is_selected(&it.pod));
+        let changes = selected.map(|(uid, it)| NodeWatchChange {
+            namespace: it.key.0.clone(),
+            name: it.key.1.clone(),
+            uid: uid.as_str().into(),
+            revision: Revision::default(),
+            object: None,
+        });
+        changes.collect()
+    }
+
+    /// Sends the Services' traffic to this node's pods only while they are ready, and notices the host's removal.
     fn sync_offline_endpoints(
         &mut self,
         offline: Arc<OfflineStart>,
@@ -179,6 +218,9 @@ impl AgentActor {
     ) {
         if self.registered {
             return;
+        }
+        if offline.is_host_removed() {
+            self.kill_saved_pods(ctx);
         }
         let ready_pods = offline.ready_pods.lock().clone();
         for it in slices.iter().filter(|_| ready_pods != applied) {
@@ -206,18 +248,8 @@ impl AgentActor {
         }
         let (files, node) = (source.read(), self.deps.config.node_name.clone());
         self.housekeeping.static_pods.update(&files, &node);
-        let removed = self.pods.iter().filter(|(_, it)| {
-            it.pod.metadata.annotations.contains_key(MIRROR_POD_ANNOTATION)
-                && !self.housekeeping.static_pods.contains(&it.pod)
-        });
-        let removed = removed.map(|(uid, it)| NodeWatchChange {
-            namespace: it.key.0.clone(),
-            name: it.key.1.clone(),
-            uid: uid.as_str().into(),
-            revision: Revision::default(),
-            object: None,
-        });
-        let removed: Vec<NodeWatchChange> = removed.collect();
+        let removed =
+            self.deletions(|it| is_mirror_pod(it) && !self.housekeeping.static_pods.contains(it));
         for change in removed {
             self.pod_changed(change, ctx);
         }
@@ -274,7 +306,7 @@ impl AgentActor {
     ) -> bool {
         let is_offline_static_pod = self.deps.offline.is_some()
             && position == WatchPosition::default()
-            && pod.metadata.annotations.contains_key(MIRROR_POD_ANNOTATION);
+            && is_mirror_pod(pod);
         if is_offline_static_pod && pod.metadata.deletion_timestamp.is_none() {
             let deadline = self.deps.env.wall().plus(pod.spec.grace_period());
             pod.metadata.deletion_timestamp = Some(deadline.to_string());
