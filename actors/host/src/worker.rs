@@ -118,21 +118,25 @@ impl WorkerMembership {
         hosts
     }
 
-    /// Whether no control host is connected, and one has refused this host as a non-member. That is usually all that a
+    /// How many control hosts have refused this host as a non-member, or 0 if one is connected. That is usually all a
     /// removed worker learns. `AdmitError::NotAMember` arrives only as the text of a QUIC close, whose code all
     /// refusals share, so there is nothing to derive a type from. The transport's tests pin the phrase.
-    fn is_refused_as_non_member(&self) -> bool {
+    fn count_refusals(&self) -> usize {
         let mut links = self.connections.status();
         links.retain(|it| {
             it.priority == Priority::Latency && self.control_hosts.borrow().contains(&it.host)
         });
-        let mut errors = links.iter().filter_map(|it| it.last_error.as_deref());
-        links.iter().all(|it| !it.is_live)
-            && errors.any(|it| it.contains("is not a member of the cluster"))
+        if links.iter().any(|it| it.is_live) {
+            return 0;
+        }
+        let errors = links.iter().filter_map(|it| it.last_error.as_deref());
+        errors.filter(|it| it.contains("is not a member of the cluster")).count()
     }
 
-    fn remove_offline_state(&self) {
-        if let Some(Some(offline)) = self.offline.get() {
+    /// One control host's refusal does not prove a removal, because it may have been down since before this host
+    /// joined. The pods that started offline are killed only if it is certain.
+    fn remove_offline_state(&self, is_certain: bool) {
+        if is_certain && let Some(Some(offline)) = self.offline.get() {
             offline.set_host_removed();
         }
         if let Err(error) = offline::remove(&self.dir, None) {
@@ -469,16 +473,18 @@ impl LocalWorkerHost {
             info: Arc::new(host_info),
             control_hosts: Arc::new(move || {
                 // Runs before each announcement, so it also removes a file that the saver wrote after the last round.
-                if saves_state && for_candidates.is_refused_as_non_member() {
-                    for_candidates.remove_offline_state();
+                let hosts = for_candidates.control_hosts_by_preference();
+                let n_refusals = if saves_state { for_candidates.count_refusals() } else { 0 };
+                if n_refusals > 0 {
+                    for_candidates.remove_offline_state(n_refusals > hosts.len() / 2);
                 }
-                for_candidates.control_hosts_by_preference()
+                hosts
             }),
             on_hosts: Arc::new(move |hosts| for_hosts.update_hosts(hosts)),
             on_membership: Arc::new(move |it| {
                 for_membership.is_member.store(it, Ordering::Relaxed);
                 if !it {
-                    for_membership.remove_offline_state();
+                    for_membership.remove_offline_state(true);
                 }
             }),
             on_rejected: Arc::new(move |reason| {
