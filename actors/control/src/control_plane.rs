@@ -207,7 +207,8 @@ struct HeartbeatLiveness {
 impl NodeLiveness for HeartbeatLiveness {
     /// Computed from the heartbeat's monotonic age, so that a wall clock change does not affect it.
     fn last_seen(&self, node: &str) -> Option<Timestamp> {
-        let age = self.env.monotonic().saturating_sub(self.heartbeats.last_heartbeat(node)?);
+        let now = self.env.monotonic();
+        let age = now.saturating_sub(self.heartbeats.silent_since(node, now)?);
         let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         Some(Timestamp(self.env.wall().0.saturating_sub(age_ms)))
     }

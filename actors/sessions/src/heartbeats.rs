@@ -20,6 +20,22 @@ pub struct HeartbeatTracker(Arc<HeartbeatTrackerInner>);
 struct HeartbeatTrackerInner {
     nodes_seen: Mutex<BTreeMap<String, LastHeartbeat>>,
     new_node: Notify,
+    ticks: Mutex<Ticks>,
+}
+
+/// Detects pauses of this process, during which it could receive no heartbeat.
+#[derive(Debug, Default)]
+struct Ticks {
+    last_at: Option<Duration>,
+    resumed_at: Option<Duration>,
+}
+
+impl Ticks {
+    /// After a pause, the reader may run before the next tick.
+    fn resumed_at(&self, now: Duration) -> Option<Duration> {
+        let is_overdue = self.last_at.is_some_and(|it| now >= it + PAUSE_MIN);
+        if is_overdue { Some(now) } else { self.resumed_at }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -33,6 +49,8 @@ struct LastHeartbeat {
 
 /// A node without heartbeats for this long is forgotten. No grace period is longer, and entries must not accumulate.
 const RETENTION: Duration = Duration::from_secs(3600);
+/// A gap between ticks that counts as a pause. A shorter one leaves nodes enough of the grace period to reconnect.
+const PAUSE_MIN: Duration = Duration::from_secs(20);
 
 impl HeartbeatTracker {
     fn nodes_seen(&self) -> MutexGuard<'_, BTreeMap<String, LastHeartbeat>> {
@@ -70,6 +88,19 @@ impl HeartbeatTracker {
 
     pub fn last_heartbeat(&self, node: &str) -> Option<Duration> {
         self.nodes_seen().get(node).map(|it| it.received_at)
+    }
+
+    /// Records that this process runs. Call it every few seconds.
+    pub fn tick(&self, now: Duration) {
+        let mut ticks = self.0.ticks.lock();
+        *ticks = Ticks { last_at: Some(now), resumed_at: ticks.resumed_at(now) };
+    }
+
+    /// The start of the node's grace period: its last heartbeat, or the end of this process's last pause. A cluster's
+    /// only voter is still the leader after a pause, and would otherwise find that every node has been silent.
+    pub fn silent_since(&self, node: &str, now: Duration) -> Option<Duration> {
+        let resumed_at = self.0.ticks.lock().resumed_at(now);
+        self.last_heartbeat(node).max(resumed_at)
     }
 
     /// Returns the nodes with a heartbeat since the last call.
@@ -151,6 +182,18 @@ mod tests {
         heartbeats.requeue(["a", "unknown"]);
         heartbeats.record_forwarded("a", at_second(5));
         assert_eq!(heartbeats.take_unforwarded(9), [("a".to_owned(), at_second(5))]);
+    }
+
+    #[test]
+    fn own_pause_is_not_the_silence_of_a_node() {
+        let heartbeats = HeartbeatTracker::default();
+        heartbeats.record("a", at_second(1));
+        for (now, since) in [(2, 1), (12, 1), (22, 1), (80, 80), (81, 80)] {
+            let expected = Some(at_second(since));
+            assert_eq!(heartbeats.silent_since("a", at_second(now)), expected, "before the tick");
+            heartbeats.tick(at_second(now));
+            assert_eq!(heartbeats.silent_since("a", at_second(now)), expected);
+        }
     }
 
     #[test]

@@ -70,6 +70,7 @@ impl HeartbeatsActor {
     }
 
     fn forward(&mut self, ctx: &mut Context<Self>) {
+        self.heartbeats.tick(self.system.env().monotonic());
         let reschedule = |ctx: &mut Context<Self>| {
             ctx.run_later(FORWARD_INTERVAL, Self::forward);
         };
