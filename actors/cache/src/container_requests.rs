@@ -26,6 +26,9 @@ impl ContainerRequests {
             name: json::text(it, "name").to_owned(),
             requests: Resources::from_json(json::get(it, "resources.requests")),
         };
-        containers.map(parse).collect()
+        // The cache holds this for every pod, and `collect` would reserve space for four.
+        let mut requests = Vec::with_capacity(json::list(spec, "containers").len());
+        requests.extend(containers.map(parse));
+        requests
     }
 }

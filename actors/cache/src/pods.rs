@@ -195,11 +195,9 @@ fn parse_container_port(entry: &Value) -> ContainerPort {
 }
 
 fn pod_ips(body: &Value) -> Vec<String> {
-    let mut ips: Vec<String> = json::list(body, "/status/podIPs")
-        .iter()
-        .filter_map(|it| json::opt_text(it, "/ip"))
-        .map(str::to_owned)
-        .collect();
+    let entries = json::list(body, "/status/podIPs");
+    let mut ips = Vec::with_capacity(entries.len()); // `collect` would reserve space for four.
+    ips.extend(entries.iter().filter_map(|it| json::opt_text(it, "/ip")).map(str::to_owned));
     if let (true, Some(ip)) = (ips.is_empty(), json::opt_text(body, "/status/podIP")) {
         ips.push(ip.to_owned());
     }

@@ -25,7 +25,7 @@ use kactor_protocol::{ActorAddress, ActorName, Deadline, EnvelopeId, MessageType
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
-use crate::env::{BoxFuture, Env, Executor, TaskHandle};
+use crate::env::{BoxFuture, Clock, Executor, TaskHandle};
 use crate::mailbox::{ControlMessage, Envelope, Mailbox, MailboxItem};
 use crate::message::{ScopeGuard, TraceContext, TraceScope, take_annotation};
 use crate::message_history::MessageHistory;
@@ -48,7 +48,7 @@ pub(crate) type RemoteRoute =
     Arc<dyn Fn(Bytes, TraceContext, Deadline) -> BoxFuture<Result<Bytes, Rejection>> + Send + Sync>;
 
 pub(crate) struct ActorCell {
-    pub env: Env,
+    pub clock: Arc<dyn Clock>,
     pub actor_type: TypeId,
     pub info: ActorInfo,
     pub mailbox: Mailbox,
@@ -70,7 +70,7 @@ pub(crate) struct SupervisionSignals {
 
 impl ActorCell {
     pub(crate) fn summary(&self) -> ActorRow {
-        let now = self.env.monotonic();
+        let now = self.clock.monotonic();
         let oldest = self.mailbox.queued_messages(1);
         let oldest_wait =
             oldest.first().map_or(Duration::ZERO, |it| now.saturating_sub(it.queued_at));
@@ -93,7 +93,7 @@ impl ActorCell {
     }
 
     pub(crate) fn queued_messages(&self, limit: usize) -> Vec<MailboxRow> {
-        let now = self.env.monotonic();
+        let now = self.clock.monotonic();
         let waiting = self.mailbox.queued_messages(limit);
         let to_row = |it: crate::mailbox::QueuedMessage| MailboxRow {
             message: it.name.into(),
@@ -242,7 +242,7 @@ impl Future for ActorInstance {
     fn poll(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<ActorExit> {
         let name = self.cell.info.address.name.clone();
         let scope = TraceScope { trace: TraceId::NONE, cause: EnvelopeId::NONE, actor: Some(name) };
-        let started_at = self.cell.env.monotonic();
+        let started_at = self.cell.clock.monotonic();
         let context =
             self.context.as_mut().expect("a finished actor instance must not be polled again");
         let poll_result = catch_unwind(AssertUnwindSafe(|| {
@@ -250,7 +250,7 @@ impl Future for ActorInstance {
             Pin::new(context).poll(cx)
         }));
         // Busy time covers messages, timers and the actor's own futures.
-        let busy = self.cell.env.monotonic().saturating_sub(started_at);
+        let busy = self.cell.clock.monotonic().saturating_sub(started_at);
         self.cell.info.stats().busy += busy;
         match poll_result {
             Ok(Poll::Pending) => Poll::Pending,
@@ -322,7 +322,7 @@ impl<A: Inspect> ActorFuture<A> for MailboxPump {
 
 impl ActorCell {
     fn deliver(&self, envelope: Envelope, actor: &mut dyn Any, ctx: &mut dyn Any) {
-        let started_at = self.env.monotonic();
+        let started_at = self.clock.monotonic();
         if envelope.deadline.is_some_and(|it| it.is_past(started_at)) {
             envelope.payload.reject(Rejection::DeadlineExceeded);
             return;
@@ -356,7 +356,7 @@ impl ActorCell {
         message: &'static str,
         started_at: Duration,
     ) {
-        let now = self.env.wall();
+        let now = self.clock.wall();
         let mut stats = self.info.stats();
         stats.current_message =
             Some(CurrentMessage { message, trace: trace_context.trace, started_at });

@@ -121,22 +121,45 @@ impl ChildSpec {
     }
 }
 
-/// Runs the actor of `cell`, restarting it after failures.
-pub(crate) async fn supervise(
-    mut guard: ShutdownGuard,
-    restart: SupervisionPolicy,
+/// Runs an actor and restarts it after failures.
+pub(crate) struct Supervisor {
     factory: InstanceFactory,
-) {
-    let (system, cell) = (guard.system.clone(), guard.cell.clone());
-    let mut failures = VecDeque::new();
-    guard.reason = loop {
-        let error = match run_instance(&cell, &factory).await {
-            ActorExit::Stopped => break DownReason::Stopped,
-            ActorExit::Failed(error) => error,
+    restart: SupervisionPolicy,
+    /// The times of the failures within the policy's window.
+    failures: VecDeque<Duration>,
+    /// Dropped last, because it reports that the actor is gone.
+    guard: ShutdownGuard,
+}
+
+impl Supervisor {
+    pub(crate) fn new(
+        guard: ShutdownGuard,
+        restart: SupervisionPolicy,
+        factory: InstanceFactory,
+    ) -> Self {
+        Self { factory, restart, failures: VecDeque::new(), guard }
+    }
+
+    /// Every pod has one of these futures, so the rare steps are boxed to keep it small.
+    pub(crate) async fn run(&mut self) {
+        self.guard.reason = loop {
+            let error = match run_instance(&self.guard.cell, &self.factory).await {
+                ActorExit::Stopped => break DownReason::Stopped,
+                ActorExit::Failed(error) => error,
+            };
+            if let Err(reason) = Box::pin(self.prepare_restart(error)).await {
+                break reason;
+            }
         };
-        record_failure(&cell, &error);
+        Box::pin(self.guard.system.stop_children(&self.guard.cell.info.address.name)).await;
+    }
+
+    /// Stops the children and waits for the backoff. Fails if the actor must stay down.
+    async fn prepare_restart(&mut self, error: String) -> Result<(), DownReason> {
+        let Self { restart, failures, guard: ShutdownGuard { system, cell, .. }, .. } = self;
+        record_failure(cell, &error);
         system.stop_children(&cell.info.address.name).await;
-        let now = cell.env.monotonic();
+        let now = cell.clock.monotonic();
         failures.push_back(now);
         while failures.front().is_some_and(|it| now.saturating_sub(*it) > restart.window) {
             failures.pop_front();
@@ -146,14 +169,14 @@ pub(crate) async fn supervise(
             if restart.on_exhausted == ExhaustionPolicy::Escalate {
                 system.escalate(&cell.info, &error);
             }
-            break DownReason::GaveUp { error };
+            return Err(DownReason::GaveUp { error });
         }
-        if !sleep_unless_stopped(&cell, restart.backoff(n_failures)).await {
-            break DownReason::Stopped;
+        if !sleep_unless_stopped(cell, restart.backoff(n_failures)).await {
+            return Err(DownReason::Stopped);
         }
         cell.info.stats().restarts += 1;
-    };
-    system.stop_children(&cell.info.address.name).await;
+        Ok(())
+    }
 }
 
 async fn run_instance(cell: &Arc<ActorCell>, factory: &InstanceFactory) -> ActorExit {
@@ -207,7 +230,7 @@ async fn sleep_unless_stopped(cell: &ActorCell, duration: Duration) -> bool {
     tokio::select! {
         biased;
         () = stopped => false,
-        () = cell.env.sleep(duration) => true,
+        () = cell.clock.sleep_until(cell.clock.monotonic() + duration) => true,
     }
 }
 

@@ -28,7 +28,7 @@ use crate::mailbox::{FIRST_MESSAGE_ID, Mailbox};
 use crate::message::{ActorMessage, MessageOrigin, TraceContext, current_scope, current_trace};
 use crate::recorder::{DeadLetters, TraceEvent, TraceEventLog};
 use crate::remote::Transport;
-use crate::supervise::{ChildSpec, ShutdownGuard, StopOrder, supervise};
+use crate::supervise::{ChildSpec, ShutdownGuard, StopOrder, Supervisor};
 
 /// Maximum number of watches on one actor or one peer.
 pub const WATCHES_MAX: usize = 64;
@@ -223,7 +223,7 @@ impl ActorSystem {
             incarnation: Incarnation((self.0.incarnation.0 << 32) + start_index + 1),
         };
         let cell = Arc::new(ActorCell {
-            env: self.0.env.clone(),
+            clock: self.0.env.clock.clone(),
             actor_type,
             info: ActorInfo::new(address, kind, &child, parent.clone()),
             mailbox: Mailbox::new(child.mailbox_len_max),
@@ -245,7 +245,8 @@ impl ActorSystem {
         }
         let task = self.0.env.spawner.spawn_on(child.executor, {
             let guard = ShutdownGuard::new(self.clone(), cell.clone());
-            Box::new(move || Box::pin(supervise(guard, child.restart, factory)))
+            let mut supervisor = Supervisor::new(guard, child.restart, factory);
+            Box::new(move || Box::pin(async move { supervisor.run().await }))
         });
         *cell.signals.task.lock() = Some(task);
         Ok(cell)

@@ -4,7 +4,7 @@
 //! `node/rules.rs` authorizes requests from it. Reference: Kubernetes plugin/pkg/auth/authorizer/node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use kactor_json::{FieldMask, IncrementalReader, Value};
 use kactor_objects::json;
@@ -48,13 +48,16 @@ pub(super) static NODE_NAME_FIELD: LazyLock<FieldMask> =
 const VOLUME_TYPES_WITH_SECRET_REF: [&str; 7] =
     ["cephfs", "cinder", "flexVolume", "iscsi", "rbd", "scaleIO", "storageos"];
 
+/// A pod's namespace and name, shared by both maps of pods.
+type PodKey = Arc<(Box<str>, Box<str>)>;
+
 /// The pods on each node and the objects that they reference.
 #[derive(Debug, Clone, Default)]
 pub struct NodeGraph {
-    /// Pod (namespace, name) → node.
-    pod_nodes: BTreeMap<(String, String), String>,
-    /// Node → pod (namespace, name) → referenced objects, sorted.
-    nodes: BTreeMap<String, BTreeMap<(String, String), Vec<PodReference>>>,
+    /// Pod → node.
+    pod_nodes: BTreeMap<PodKey, Box<str>>,
+    /// Node → pod → referenced objects, sorted.
+    nodes: BTreeMap<String, BTreeMap<PodKey, Box<[PodReference]>>>,
     /// PersistentVolumes by name.
     volumes: BTreeMap<String, VolumeRefs>,
     /// VolumeAttachment → node.
@@ -93,13 +96,13 @@ pub(crate) enum PodReference {
 impl NodeGraph {
     /// Updates a pod; `None` removes it.
     pub fn set_pod(&mut self, namespace: &str, name: &str, pod: Option<&Value>) {
-        let key = (namespace.to_owned(), name.to_owned());
+        let key: PodKey = Arc::new((namespace.into(), name.into()));
         if let Some(node) = self.pod_nodes.remove(&key)
-            && let Some(pods) = self.nodes.get_mut(&node)
+            && let Some(pods) = self.nodes.get_mut(&*node)
         {
             pods.remove(&key);
             if pods.is_empty() {
-                self.nodes.remove(&node);
+                self.nodes.remove(&*node);
             }
         }
         let node = pod
@@ -109,9 +112,8 @@ impl NodeGraph {
         let (Some(pod), false) = (pod, node.is_empty()) else {
             return;
         };
-        let mut references = Vec::from_iter(pod_references(pod));
-        references.shrink_to_fit();
-        self.pod_nodes.insert(key.clone(), node.to_owned());
+        let references: Box<[PodReference]> = pod_references(pod).into_iter().collect();
+        self.pod_nodes.insert(key.clone(), node.into());
         self.nodes.entry(node.to_owned()).or_default().insert(key, references);
     }
 
@@ -200,13 +202,14 @@ impl NodeGraph {
 
     /// Whether the pod is on the node.
     pub fn has_pod(&self, node: &str, namespace: &str, name: &str) -> bool {
-        self.pod_nodes.get(&(namespace.to_owned(), name.to_owned())).is_some_and(|it| it == node)
+        let key: (Box<str>, Box<str>) = (namespace.into(), name.into());
+        self.pod_nodes.get(&key).is_some_and(|it| **it == *node)
     }
 
     /// Whether a pod on the node references the object.
     fn has_reference(&self, node: &str, namespace: &str, reference: &PodReference) -> bool {
         let pods = self.nodes.get(node).into_iter().flatten();
-        pods.filter(|((ns, _), _)| ns == namespace)
+        pods.filter(|(key, _)| *key.0 == *namespace)
             .any(|(_, names)| names.binary_search(reference).is_ok())
     }
 

@@ -64,7 +64,6 @@ pub(super) struct ContainerRecord {
     /// Shared one by one, because the service account token's volume has a random name.
     mounts: Vec<Interned<Mount>>,
     log_path: PathBuf,
-    runtime_id: String,
     image_id: Interned<String>,
     created: Timestamp,
     pub state: ContainerState,
@@ -72,7 +71,6 @@ pub(super) struct ContainerRecord {
 
 impl ContainerRecord {
     pub fn new(spec: &ContainerSpec, image_id: String, created: Timestamp) -> Self {
-        let id = &spec.id;
         let no_id =
             ContainerId { sandbox: SandboxId(String::new()), name: String::new(), attempt: 0 };
         Self {
@@ -83,10 +81,9 @@ impl ContainerRecord {
                 log_path: PathBuf::new(),
                 ..spec.clone()
             }),
-            id: id.clone(),
+            id: spec.id.clone(),
             mounts: spec.mounts.iter().cloned().map(Interned::new).collect(),
             log_path: spec.log_path.clone(),
-            runtime_id: format!("{}://{}-{}-{}", super::NAME, id.sandbox, id.name, id.attempt),
             image_id: Interned::new(image_id),
             created,
             state: ContainerState::Created,
@@ -103,9 +100,10 @@ impl ContainerRecord {
     }
 
     fn status(&self) -> ContainerStatus {
+        let id = &self.id;
         ContainerStatus {
             spec: self.spec(),
-            runtime_id: self.runtime_id.clone(),
+            runtime_id: format!("{}://{}-{}-{}", super::NAME, id.sandbox, id.name, id.attempt),
             image_id: String::clone(&self.image_id),
             created: self.created,
             state: self.state.clone(),
