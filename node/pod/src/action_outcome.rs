@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use kactor_drivers::interned::Interned;
 use kactor_protocol::time::Timestamp;
 use kactor_volumes::volume_spec::VolumeSource;
 
@@ -224,7 +225,8 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
                 (ObservedSandbox::Absent, SandboxLimits::default())
         }
         ActionOutcome::SandboxResized { limits } => {
-            observed.sandbox_limits = SandboxLimits { applied: Some(limits.clone()), error: None };
+            let applied = Some(Interned::new(limits.clone()));
+observed.sandbox_limits = SandboxLimits { applied, error: None };
         }
         ActionOutcome::SandboxResizeFailed { message } => {
             observed.sandbox_limits.error = Some(message.clone())
@@ -252,7 +254,7 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
             let retry_at = now.plus(CREATE_RETRY_DELAY);
             let state = observed.containers.get_or_insert_default(container);
             state.create_failure =
-                Some(CreateFailure { reason, message: message.clone(), retry_at });
+                Some(Box::new(CreateFailure { reason, message: message.clone(), retry_at }));
             if *reason == CREATE_ERROR {
                 // The cause may be that the image was removed after it was pulled.
                 (state.image, state.image_failure_reason) = (SetupState::Absent, None);
@@ -268,7 +270,7 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
                 // The container is stopped normally, with its preStop hook and grace period. Its restart policy decides
                 // what follows.
                 let kill_reason = "FailedPostStartHook".to_owned();
-                state.kill_request = Some(KillRequest { reason: kill_reason, grace: None });
+                state.kill_request = Some(Box::new(KillRequest { reason: kill_reason, grace: None }));
             }
         }
         ActionOutcome::ContainerStopped { container }

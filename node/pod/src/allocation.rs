@@ -7,7 +7,7 @@ use kactor_json::Value;
 
 use crate::admission::insufficient_resource;
 use crate::requests::{ResourceAmounts, pod_requests};
-use crate::spec::{Container, PendingResize, Pod, ResourceRequirements};
+use crate::spec::{PendingResize, Pod, ResourceRequirements};
 
 /// Returns `desired` unchanged if it fits on the node, otherwise with the resources of `current`. `others` are the
 /// node's other pods.
@@ -95,9 +95,12 @@ pub fn restore_allocation(pod: &Pod, status: &Value) -> Pod {
 fn replace_resources(pod: &mut Pod, resources_for: impl Fn(&str) -> Option<ResourceRequirements>) {
     let containers = pod.spec.init_containers.iter_mut().chain(&mut pod.spec.containers);
     for container in containers {
-        let Container { name, resources, .. } = container;
-        if let Some(it) = resources_for(name) {
-            (resources.limits, resources.requests) = (it.limits, it.requests); // Resource claims are not resizable and stay as they are.
+        let Some(new) = resources_for(&container.name) else { continue };
+        // A write would end the sharing of the container's spec with its replicas.
+        if new.limits != container.resources.limits || new.requests != container.resources.requests {
+            // Resource claims are not resizable and stay as they are.
+            container.resources.limits = new.limits;
+            container.resources.requests = new.requests;
         }
     }
 }

@@ -9,7 +9,7 @@ use kactor_json::Map;
 use kactor_model::field_error::quote;
 use kactor_model::quantity::Quantity;
 
-use crate::spec::{Container, Pod};
+use crate::spec::Pod;
 
 /// Downward API values that only the node knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub fn resource(
     let (kind, name) = resource.split_once('.')?;
     let amount =
         |map: &Map| map.get(name).and_then(|it| kactor_model::quantity::from_json(it).ok());
-    let Container { resources, .. } = container;
+    let resources = &container.resources;
     // A zero limit counts as unset.
     let limit = |limits| amount(limits).filter(|it| !it.is_zero());
     let quantity = match (kind, name) {

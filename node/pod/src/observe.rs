@@ -4,6 +4,7 @@
 //! one see the same state. Restart counts are the runtime's attempt numbers. The number of consecutive failures is
 //! stored in the container's annotations, so backoff survives a restart of kactor.
 
+use kactor_drivers::interned::Interned;
 use kactor_drivers::spec::ContainerId;
 use kactor_drivers::status::{
     ContainerState, ContainerStatus, ExitReason, SandboxState, SandboxStatus,
@@ -49,7 +50,7 @@ fn merge_attempts(
         return;
     };
     merge_sandbox(observed, sandbox);
-    observed.sandbox_limits.applied.get_or_insert_with(|| sandbox.spec.resources.clone());
+    observed.sandbox_limits.applied.get_or_insert_with(|| Interned::new(sandbox.spec.resources.clone()));
     if !crate::state_machine::resize::is_sandbox_outdated(pod, observed) {
         observed.sandbox_limits.error = None;
     }
@@ -93,7 +94,7 @@ fn merge_attempts(
             state,
             older.last().and_then(|it| container_termination(it)),
             previous_termination,
-        );
+        ).map(Box::new);
         if container.startup_probe.is_none() {
             state.startup_passed = true;
         }
@@ -130,7 +131,7 @@ fn detect_spec_changes(
         state.kill_request.get_or_insert_with(|| {
             let reason =
                 format!("Container {} definition changed, will be restarted", container.name);
-            KillRequest { reason, grace: None }
+            Box::new(KillRequest { reason, grace: None })
         });
     }
     // The crashes of one image say nothing about the next.
@@ -148,11 +149,11 @@ fn previous_attempt_termination(
 ) -> Option<ContainerTermination> {
     let Some(mut terminated) = from_runtime else {
         let is_current = |it: &ContainerTermination| matches!(&state.attempt, AttemptState::Terminated(terminated) if terminated.id == it.id);
-        return previous.filter(|it| !is_current(it)).or_else(|| state.last_termination.clone());
+        return previous.filter(|it| !is_current(it)).or_else(|| state.last_termination.as_deref().cloned());
     };
     if terminated.message.is_empty() {
         // The termination message was read at exit; the driver's status does not have it.
-        let recorded = [previous.as_ref(), state.last_termination.as_ref()].into_iter().flatten();
+        let recorded = [previous.as_ref(), state.last_termination.as_deref()].into_iter().flatten();
         let recorded = recorded.into_iter().find(|it| it.id == terminated.id);
         terminated.message = recorded.map(|it| it.message.clone()).unwrap_or_default();
     }
@@ -162,7 +163,7 @@ fn previous_attempt_termination(
 /// Init containers run once per sandbox, because their work may have been lost with the previous one.
 fn reset_init_container(state: &mut ObservedContainer) {
     if let AttemptState::Terminated(terminated) = &state.attempt {
-        state.last_termination = Some(terminated.clone());
+        state.last_termination = Some(Box::new(terminated.clone()));
         state.restarts += 1;
         state.attempt = AttemptState::NotStarted;
     }
@@ -210,7 +211,9 @@ fn merge_container(state: &mut ObservedContainer, status: &ContainerStatus) {
     state.restart_generation = Some(numeric_annotation(RESTART_GENERATION_ANNOTATION));
     state.restarts = status.id().attempt;
     state.attempt_image.clone_from(&status.spec.image);
-    state.image_id = status.image_id.clone();
+    if *state.image_id != status.image_id {
+state.image_id = Interned::new(status.image_id.clone());
+}
     if state.attempt.id() != Some(short_id(status).as_str()) {
         state.needs_replacement = false;
     }
@@ -529,7 +532,7 @@ mod tests {
     fn create_failure_persists_until_next_attempt() {
         let failure = || {
             let reason = "CreateContainerConfigError";
-            Some(CreateFailure { reason, message: String::new(), retry_at: Timestamp(9) })
+            Some(Box::new(CreateFailure { reason, message: String::new(), retry_at: Timestamp(9) }))
         };
         let mut observed = ObservedPod::default();
         let with_exited_container = sandbox(vec![attempt_status(0, 0, exited(1, SHORT_RUN))]);

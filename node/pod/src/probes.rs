@@ -73,7 +73,7 @@ enum ProbeRun {
 /// The probe state of one container attempt, recreated at each start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerProbes {
-    counters: [Option<ProbeCounter>; 3],
+    counters: [Option<Box<ProbeCounter>>; 3],
     pub startup_passed: bool,
 }
 
@@ -105,13 +105,13 @@ impl ContainerProbes {
     /// `now` is monotonic time, and `age` is how long the container has been running.
     pub fn new(container: &Container, now: Duration, age: Duration) -> Self {
         let counters = ProbeKind::ALL.map(|kind| {
-            kind.probe_spec(container).map(|probe| ProbeCounter {
+            kind.probe_spec(container).map(|probe| Box::new(ProbeCounter {
                 passing: kind == ProbeKind::Liveness,
                 n_consecutive: 0,
                 last_was_success: false,
                 run: ProbeRun::Idle,
                 due_at: now + Duration::from_secs(probe.initial_delay_seconds).saturating_sub(age),
-            })
+            }))
         });
         Self { counters, startup_passed: container.startup_probe.is_none() }
     }
@@ -205,11 +205,11 @@ impl ContainerProbes {
     }
 
     fn counter(&self, kind: ProbeKind) -> Option<&ProbeCounter> {
-        self.counters[kind as usize].as_ref()
+        self.counters[kind as usize].as_deref()
     }
 
     fn counter_mut(&mut self, kind: ProbeKind) -> Option<&mut ProbeCounter> {
-        self.counters[kind as usize].as_mut()
+        self.counters[kind as usize].as_deref_mut()
     }
 }
 

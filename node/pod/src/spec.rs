@@ -16,6 +16,7 @@ use serde::de::IgnoredAny;
 mod claims;
 mod restart_rules;
 mod selinux;
+mod shared;
 mod tolerations;
 mod volume_device;
 mod volume_list;
@@ -23,6 +24,7 @@ mod volume_list;
 pub use self::claims::{ContainerResourceClaim, ExtendedResourceClaim, PodResourceClaim};
 pub use self::restart_rules::{ExitCodeOperator, ExitCodes, RestartAction, RestartRule};
 pub use self::selinux::{SeLinuxChangePolicy, SeLinuxOptions};
+pub use self::shared::{Container, PodSpec};
 pub use self::volume_device::VolumeDevice;
 pub use self::volume_list::VolumeList;
 
@@ -53,17 +55,18 @@ pub struct Metadata {
     pub deletion_grace_period_seconds: Option<u64>,
 }
 
+/// The part of a [`PodSpec`] that replicas share. Parsing moves the private fields to the `PodSpec`.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct PodSpec {
+pub struct SharedPodSpec {
     #[serde(default)]
-    pub init_containers: Vec<Container>,
-    pub containers: Vec<Container>,
+    init_containers: Vec<Container>,
+    containers: Vec<Container>,
     /// Added to a running pod (`kubectl debug`). Each is started once.
     #[serde(default)]
     pub ephemeral_containers: Vec<Container>,
     #[serde(default)]
-    pub volumes: VolumeList,
+    volumes: VolumeList,
     #[serde(default)]
     pub resource_claims: Vec<PodResourceClaim>,
     #[serde(default)]
@@ -77,11 +80,11 @@ pub struct PodSpec {
     pub dns_config: Interned<DnsConfig>,
     #[serde(default)]
     pub host_aliases: Vec<HostAlias>,
-    pub hostname: Option<String>,
+    hostname: Option<String>,
     pub subdomain: Option<String>,
     #[serde(default, rename = "setHostnameAsFQDN")]
     pub set_hostname_as_fqdn: bool,
-    pub node_name: Option<String>,
+    node_name: Option<String>,
     #[serde(default, rename = "hostNetwork")]
     pub host_network: bool,
     #[serde(default, rename = "hostPID")]
@@ -296,9 +299,10 @@ pub struct SeccompProfile {
     pub localhost_profile: Option<String>,
 }
 
+/// The part of a [`Container`] that replicas share. Parsing moves `volume_mounts` to the `Container`.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Container {
+pub struct SharedContainer {
     pub name: String,
     #[serde(default)]
     pub image: String,
@@ -318,7 +322,7 @@ pub struct Container {
     #[serde(default)]
     pub resources: ResourceRequirements,
     #[serde(default)]
-    pub volume_mounts: Vec<VolumeMount>,
+    volume_mounts: Vec<VolumeMount>,
     #[serde(default)]
     pub volume_devices: Vec<VolumeDevice>,
     pub liveness_probe: Option<Box<Probe>>,

@@ -109,7 +109,7 @@ fn hide_pending_post_start<'a>(pod: &Pod, observed: &'a ObservedPod) -> Cow<'a, 
             state.attempt = state
                 .last_termination
                 .take()
-                .map_or(AttemptState::NotStarted, AttemptState::Terminated);
+                .map_or(AttemptState::NotStarted, |it| AttemptState::Terminated(*it));
             // The exit that is shown instead must not end the pod.
             state.needs_replacement = state.attempt != AttemptState::NotStarted;
         }
@@ -243,7 +243,7 @@ impl ContainerStatusBuilder<'_> {
         let mut status = json!({
             "name": container.name,
             "image": image,
-            "imageID": it.image_id,
+            "imageID": it.image_id.as_str(),
             "restartCount": it.restarts,
             "ready": !is_ephemeral && is_ready(self.pod, container, it),
             "state": state,

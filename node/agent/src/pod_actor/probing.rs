@@ -134,7 +134,7 @@ impl PodActor {
                 let probe_grace =
                     kind.probe_spec(container).and_then(|it| it.termination_grace_period_seconds);
                 let grace = probe_grace.map(Duration::from_secs);
-                state.kill_request = Some(KillRequest { reason, grace });
+                state.kill_request = Some(Box::new(KillRequest { reason, grace }));
             }
         }
         if !self.is_syncing_new_spec(&pod) {

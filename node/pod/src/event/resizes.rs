@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use kactor_drivers::interned::Interned;
 use kactor_json::{Value, json};
 
 use crate::event::{PodEvent, normal};
@@ -14,7 +15,7 @@ use crate::state_machine::{AttemptState, LifecycleStage, ObservedPod, lifecycle_
 #[derive(Debug, Default)]
 pub(super) struct ResizeTracker {
     /// The last observed generation and its resources as JSON text, which is much smaller than a tree.
-    last_seen: Option<(u64, String)>,
+    last_seen: Option<(u64, Interned<String>)>,
     /// Whether a resize was pending when `last_seen` was recorded.
     was_pending: bool,
     /// While a resize is in progress, the containers that it affects.
@@ -35,7 +36,7 @@ impl ResizeTracker {
         let is_same_generation =
             self.last_seen.as_ref().is_some_and(|(last, _)| *last == generation);
         if !is_same_generation || was_pending != is_pending {
-            let desired = resource_summary(pod).to_string();
+            let desired = Interned::new(resource_summary(pod).to_string());
             let previous = self.last_seen.replace((generation, desired.clone()));
             if previous.is_some_and(|(_, it)| it != desired) {
                 self.in_progress = Some(BTreeSet::new());

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kactor_drivers::interned::Interned;
 use kactor_protocol::time::Timestamp;
 use kactor_volumes::volume_spec::VolumeSource;
 
@@ -93,17 +94,17 @@ pub struct ObservedContainer {
     /// The image of the latest attempt, as the spec named it then. Empty if unknown.
     pub attempt_image: String,
     /// The digest of its image, once known.
-    pub image_id: String,
+    pub image_id: Interned<String>,
     /// The user of the latest attempt, if the container runtime reports it.
     pub user: Option<kactor_drivers::ContainerUser>,
     pub attempt: AttemptState,
     /// How the previous attempt terminated.
-    pub last_termination: Option<ContainerTermination>,
+    pub last_termination: Option<Box<ContainerTermination>>,
     pub restarts: u32,
     /// Number of consecutive exits, which determines the restart backoff.
     pub consecutive_exits: u32,
     /// Why the next attempt could not be created. Cleared when one starts.
-    pub create_failure: Option<CreateFailure>,
+    pub create_failure: Option<Box<CreateFailure>>,
     pub ready: bool,
     /// Whether its startup probe, if any, has succeeded.
     pub startup_passed: bool,
@@ -114,7 +115,7 @@ pub struct ObservedContainer {
     /// The `mountPath`s that are recursively read-only in the latest attempt.
     pub recursive_read_only_mounts: BTreeSet<String>,
     /// Set when a failed probe or hook requires a stop. The restart policy decides whether it starts again.
-    pub kill_request: Option<KillRequest>,
+    pub kill_request: Option<Box<KillRequest>>,
     /// The restart generation of the latest attempt, if the container runtime has reported it.
     pub restart_generation: Option<u32>,
     /// Whether a restart of all containers was triggered after the latest attempt started.

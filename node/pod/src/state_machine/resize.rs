@@ -1,5 +1,6 @@
 //! Whether the limits of the pod cgroup must change after an in-place resize.
 
+use kactor_drivers::interned::Interned;
 use kactor_drivers::spec::CgroupLimits;
 
 use crate::container_spec::pod_cgroup_resources;
@@ -11,7 +12,7 @@ use crate::state_machine::{LifecycleStage, ObservedPod, ObservedSandbox, lifecyc
 pub struct SandboxLimits {
     /// The limits first observed or last set. The driver's status is not compared each time, because not every driver
     /// updates it.
-    pub applied: Option<CgroupLimits>,
+    pub applied: Option<Interned<CgroupLimits>>,
     /// Why the last attempt to change the limits failed.
     pub error: Option<String>,
 }
@@ -24,7 +25,7 @@ pub(crate) fn is_sandbox_outdated(pod: &Pod, observed: &ObservedPod) -> bool {
             .sandbox_limits
             .applied
             .as_ref()
-            .is_some_and(|it| *it != pod_cgroup_resources(pod))
+            .is_some_and(|it| **it != pod_cgroup_resources(pod))
         && lifecycle_stage(pod, observed) == LifecycleStage::Active
 }
 

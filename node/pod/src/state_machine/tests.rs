@@ -159,7 +159,7 @@ fn sidecar_starts_first_and_stops_last() {
 fn create_failed(attempt: AttemptState, retry_at: Timestamp) -> ObservedPod {
     let mut observed = observed(&[("a", attempt)]);
     observed.containers.get_mut("a").unwrap().create_failure =
-        Some(CreateFailure { retry_at, reason: "", message: String::new() });
+        Some(Box::new(CreateFailure { retry_at, reason: "", message: String::new() }));
     observed
 }
 
@@ -236,7 +236,7 @@ fn failed_probe_stops_only_its_container() {
     let pod =
         pod(r#""containers":[{"name":"a"},{"name":"b"}],"terminationGracePeriodSeconds":5"#, "");
     let mut observed = observed(&[("a", running()), ("b", running())]);
-    let mut kill = KillRequest { reason: "liveness".to_owned(), grace: None };
+    let mut kill = Box::new(KillRequest { reason: "liveness".to_owned(), grace: None });
     observed.containers.get_mut("a").unwrap().kill_request = Some(kill.clone());
     check(&pod, &observed, "stop a 5s");
     kill.grace = Some(Duration::from_secs(2));
@@ -269,7 +269,7 @@ fn shortens_but_never_extends_stop_in_progress() {
     let mut unhealthy = observed(&[("a", running())]);
     let grace = Some(Duration::from_secs(2));
     unhealthy.containers.get_mut("a").unwrap().kill_request =
-        Some(KillRequest { reason: String::new(), grace });
+        Some(Box::new(KillRequest { reason: String::new(), grace }));
     check(&pod(long_grace_spec, &deleted(600, 1_600)), &unhealthy, "stop a 600s");
 }
 

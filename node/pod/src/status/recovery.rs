@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use kactor_drivers::interned::Interned;
 use kactor_json::Value;
 use kactor_protocol::time::Timestamp;
 
@@ -117,13 +118,13 @@ fn parse_container_status(container_status: &Value) -> ObservedContainer {
         } else {
             String::new()
         },
-        image_id: string_field(container_status, "imageID"),
+        image_id: Interned::new(string_field(container_status, "imageID")),
         restarts: container_status["restartCount"]
             .as_u64()
             .and_then(|it| u32::try_from(it).ok())
             .unwrap_or(0),
         attempt,
-        last_termination: last,
+        last_termination: last.map(Box::new),
         recursive_read_only_mounts: recursive_read_only_paths(container_status),
         ..ObservedContainer::default()
     }

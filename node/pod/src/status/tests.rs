@@ -116,11 +116,11 @@ fn reports_waiting_reason() {
 /// A container whose next attempt cannot be created.
 fn create_failed(attempt: AttemptState) -> ObservedPod {
     let mut observed = with_container(attempt, 1);
-    observed.containers.get_mut("a").unwrap().create_failure = Some(CreateFailure {
+    observed.containers.get_mut("a").unwrap().create_failure = Some(Box::new(CreateFailure {
         reason: "CreateContainerConfigError",
         message: "configmap \"phase\" not found".to_owned(),
         retry_at: Timestamp(1),
-    });
+    }));
     observed
 }
 
