@@ -359,7 +359,8 @@ impl AgentActor {
             return; // The pod was rejected or terminated before this agent started; only its deletion matters.
         }
         let key = (change.namespace.clone(), change.name.clone());
-        if self.pods.values().any(|it| it.key == key) {
+        let mut others = self.pods.values().map(|it| &it.pod.metadata);
+        if others.any(|it| it.name == key.1 && it.namespace == key.0) {
             self.waiting_for_name.insert(key, change);
             return;
         }
@@ -410,7 +411,7 @@ impl AgentActor {
             move || PodActor::new(deps.clone(), system.clone(), on_finished.clone(), update.get());
         match self.system.start(child, factory) {
             Ok(actor) => {
-                self.pods.insert(uid, PodEntry { key, actor, pod, spec_json, is_terminal, latest });
+                self.pods.insert(uid, PodEntry { actor, pod, spec_json, is_terminal, latest });
             }
             Err(error) => {
                 tracing::error!(
@@ -637,7 +638,7 @@ impl Handler<Tell<PodFinished>> for AgentActor {
             self.pods.clear(); // Frees the B-tree's last node.
         }
         self.retry_pending_resizes(ctx);
-        if let Some(change) = self.waiting_for_name.remove(&finished.key) {
+        if let Some(change) = self.waiting_for_name.remove(&finished.key()) {
             // The actor name becomes free once the old actor has stopped.
             ctx.run_later(Duration::from_millis(20), move |actor, ctx| {
                 // The pod may have been deleted during the delay.

@@ -44,7 +44,7 @@ use crate::dependencies::AgentDependencies;
 use crate::eviction::storage_eviction;
 use crate::pod_actions::perform_action;
 use crate::pod_actor::runtime_status::{PodRuntimeStatus, read_runtime_status};
-use crate::start_limiter::StartPermit;
+use crate::start_limiter::{RefreshPermit, StartPermit};
 use crate::status_json::StatusJson;
 use crate::volumes::setup::refresh_volumes;
 
@@ -125,9 +125,9 @@ pub struct PodActor {
     is_status_write_in_flight: bool,
     final_status: FinalStatus,
     is_condition_reconcile_scheduled: bool,
-    /// Number of volume refreshes in flight.
+    /// Number of volume refreshes that are in flight or wait for a permit.
     n_volume_refreshes: u32,
-    events: PodEventCorrelator,
+    events: Box<PodEventCorrelator>,
     /// Whether an Event has reported that the pod is quarantined: skipped because it repeatedly crashed kactor.
     has_reported_quarantine: bool,
     /// Whether the last sync failed to attach the running pod to the network.
@@ -194,7 +194,7 @@ impl PodActor {
             final_status: FinalStatus::NotSent,
             is_condition_reconcile_scheduled: false,
             n_volume_refreshes: 0,
-            events: PodEventCorrelator::default(),
+            events: Box::default(),
             has_reported_quarantine: false,
             has_reattach_failed: false,
             starting_since,
@@ -212,7 +212,7 @@ impl PodActor {
         ctx.run_interval(VOLUME_REFRESH_INTERVAL, |actor, ctx| {
             // Do not pile up calls to a hung CSI driver.
             if actor.n_volume_refreshes == 0 {
-                actor.refresh_volumes(ctx);
+                actor.refresh_volumes_when_permitted(ctx);
             }
         });
         if self.pod().is_some_and(|it| storage_eviction::has_storage_limit(&it)) {
@@ -535,8 +535,8 @@ impl PodActor {
         self.run_state_machine(&pod, ctx);
     }
 
-    /// Refreshes the pod's volumes from their API objects.
-    fn refresh_volumes(&mut self, ctx: &mut Context<Self>) {
+    /// Refreshes the pod's volumes from their API objects, and holds `permit` until then.
+    fn refresh_volumes(&mut self, permit: Option<RefreshPermit>, ctx: &mut Context<Self>) {
         let Some(pod) = self.pod() else { return };
         let is_mounted = self.observed.volumes == SetupState::Ready;
         if !is_mounted || pod.metadata.deletion_timestamp.is_some() || pod.spec.volumes.is_empty() {
@@ -547,7 +547,8 @@ impl PodActor {
         let work = self.track_for_quarantine(&pod.clone(), async move {
             refresh_volumes(&deps.volume_context(), &pod, &observed).await
         });
-        ctx.spawn(work.into_actor(self).map(|result, actor, _| {
+        ctx.spawn(work.into_actor(self).map(move |result, actor, _| {
+            drop(permit);
             actor.n_volume_refreshes -= 1;
             if let (Err(error), Some(pod)) = (result, actor.pod()) {
                 let reason = ErrorChain(&error);
@@ -599,7 +600,7 @@ impl Handler<Tell<UpdatePod>> for PodActor {
         self.reconcile_conditions(ctx);
         delay_image_restarts(&mut self.observed, &old, &new, self.deps.env.wall());
         if has_projected_metadata_changed(&old, &new) {
-            self.refresh_volumes(ctx);
+            self.refresh_volumes(None, ctx);
         }
         self.sync(ctx);
     }

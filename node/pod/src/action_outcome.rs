@@ -226,7 +226,7 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
         }
         ActionOutcome::SandboxResized { limits } => {
             let applied = Some(Interned::new(limits.clone()));
-observed.sandbox_limits = SandboxLimits { applied, error: None };
+            observed.sandbox_limits = SandboxLimits { applied, error: None };
         }
         ActionOutcome::SandboxResizeFailed { message } => {
             observed.sandbox_limits.error = Some(message.clone())
@@ -270,7 +270,8 @@ observed.sandbox_limits = SandboxLimits { applied, error: None };
                 // The container is stopped normally, with its preStop hook and grace period. Its restart policy decides
                 // what follows.
                 let kill_reason = "FailedPostStartHook".to_owned();
-                state.kill_request = Some(Box::new(KillRequest { reason: kill_reason, grace: None }));
+                state.kill_request =
+                    Some(Box::new(KillRequest { reason: kill_reason, grace: None }));
             }
         }
         ActionOutcome::ContainerStopped { container }

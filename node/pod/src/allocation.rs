@@ -97,7 +97,8 @@ fn replace_resources(pod: &mut Pod, resources_for: impl Fn(&str) -> Option<Resou
     for container in containers {
         let Some(new) = resources_for(&container.name) else { continue };
         // A write would end the sharing of the container's spec with its replicas.
-        if new.limits != container.resources.limits || new.requests != container.resources.requests {
+        if new.limits != container.resources.limits || new.requests != container.resources.requests
+        {
             // Resource claims are not resizable and stay as they are.
             container.resources.limits = new.limits;
             container.resources.requests = new.requests;

@@ -50,7 +50,10 @@ fn merge_attempts(
         return;
     };
     merge_sandbox(observed, sandbox);
-    observed.sandbox_limits.applied.get_or_insert_with(|| Interned::new(sandbox.spec.resources.clone()));
+    observed
+        .sandbox_limits
+        .applied
+        .get_or_insert_with(|| Interned::new(sandbox.spec.resources.clone()));
     if !crate::state_machine::resize::is_sandbox_outdated(pod, observed) {
         observed.sandbox_limits.error = None;
     }
@@ -94,7 +97,8 @@ fn merge_attempts(
             state,
             older.last().and_then(|it| container_termination(it)),
             previous_termination,
-        ).map(Box::new);
+        )
+        .map(Box::new);
         if container.startup_probe.is_none() {
             state.startup_passed = true;
         }
@@ -149,7 +153,9 @@ fn previous_attempt_termination(
 ) -> Option<ContainerTermination> {
     let Some(mut terminated) = from_runtime else {
         let is_current = |it: &ContainerTermination| matches!(&state.attempt, AttemptState::Terminated(terminated) if terminated.id == it.id);
-        return previous.filter(|it| !is_current(it)).or_else(|| state.last_termination.as_deref().cloned());
+        return previous
+            .filter(|it| !is_current(it))
+            .or_else(|| state.last_termination.as_deref().cloned());
     };
     if terminated.message.is_empty() {
         // The termination message was read at exit; the driver's status does not have it.
@@ -212,8 +218,8 @@ fn merge_container(state: &mut ObservedContainer, status: &ContainerStatus) {
     state.restarts = status.id().attempt;
     state.attempt_image.clone_from(&status.spec.image);
     if *state.image_id != status.image_id {
-state.image_id = Interned::new(status.image_id.clone());
-}
+        state.image_id = Interned::new(status.image_id.clone());
+    }
     if state.attempt.id() != Some(short_id(status).as_str()) {
         state.needs_replacement = false;
     }

@@ -105,13 +105,16 @@ impl ContainerProbes {
     /// `now` is monotonic time, and `age` is how long the container has been running.
     pub fn new(container: &Container, now: Duration, age: Duration) -> Self {
         let counters = ProbeKind::ALL.map(|kind| {
-            kind.probe_spec(container).map(|probe| Box::new(ProbeCounter {
-                passing: kind == ProbeKind::Liveness,
-                n_consecutive: 0,
-                last_was_success: false,
-                run: ProbeRun::Idle,
-                due_at: now + Duration::from_secs(probe.initial_delay_seconds).saturating_sub(age),
-            }))
+            kind.probe_spec(container).map(|probe| {
+                Box::new(ProbeCounter {
+                    passing: kind == ProbeKind::Liveness,
+                    n_consecutive: 0,
+                    last_was_success: false,
+                    run: ProbeRun::Idle,
+                    due_at: now
+                        + Duration::from_secs(probe.initial_delay_seconds).saturating_sub(age),
+                })
+            })
         });
         Self { counters, startup_passed: container.startup_probe.is_none() }
     }

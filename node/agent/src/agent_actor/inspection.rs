@@ -29,7 +29,7 @@ impl Inspect for AgentActor {
             // Why the Node could not be registered.
             "unregistered": self.registration_error,
             "not_ready": self.node_state.not_ready_reason,
-            "pods": self.pods.values().map(|it| format!("{}/{}", it.key.0, it.key.1)).collect::<Vec<_>>(),
+            "pods": self.pods.values().map(|it| it.full_name()).collect::<Vec<_>>(),
             // Pods that wait for an older pod with the same name to be removed.
             "waiting_for_their_name": self.waiting_for_name.len(),
             // The state of each watch.
@@ -37,10 +37,8 @@ impl Inspect for AgentActor {
         });
         if self.deps.kubelet_config.static_cpu_policy().is_some() {
             let assignments = self.deps.cpu_manager.assignments().into_iter();
-            let by_pod_name = assignments.filter_map(|(uid, cpus)| {
-                let (namespace, name) = &self.pods.get(&uid)?.key;
-                Some((format!("{namespace}/{name}"), json!(cpus)))
-            });
+            let by_pod_name = assignments
+                .filter_map(|(uid, cpus)| Some((self.pods.get(&uid)?.full_name(), json!(cpus))));
             // The exclusive CPUs of each pod.
             state["own_cpus"] = by_pod_name.collect();
         }

@@ -59,7 +59,7 @@ impl Handler<Ask<BeginShutdown>> for AgentActor {
         let deps_if_unsynced = (!pods_synced).then(|| self.deps.clone());
         let pods = self.pods.iter().map(|(uid, it)| ShutdownPod {
             uid: uid.clone(),
-            name: format!("{}/{}", it.key.0, it.key.1),
+            name: it.full_name(),
             priority: it.pod.spec.priority.unwrap_or(0),
             actor: it.actor.clone(),
         });

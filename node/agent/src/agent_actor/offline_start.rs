@@ -199,8 +199,8 @@ impl AgentActor {
     fn deletions(&self, is_selected: impl Fn(&Pod) -> bool) -> Vec<NodeWatchChange> {
         let selected = self.pods.iter().filter(|(_, it)| is_selected(&it.pod));
         let changes = selected.map(|(uid, it)| NodeWatchChange {
-            namespace: it.key.0.clone(),
-            name: it.key.1.clone(),
+            namespace: it.pod.metadata.namespace.clone(),
+            name: it.pod.metadata.name.clone(),
             uid: uid.as_str().into(),
             revision: Revision::default(),
             object: None,

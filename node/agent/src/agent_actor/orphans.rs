@@ -28,8 +28,8 @@ impl AgentActor {
         for (uid, entry) in &self.pods {
             if !listed.contains(uid) {
                 let change = NodeWatchChange {
-                    namespace: entry.key.0.clone(),
-                    name: entry.key.1.clone(),
+                    namespace: entry.pod.metadata.namespace.clone(),
+                    name: entry.pod.metadata.name.clone(),
                     uid: uid.as_str().into(),
                     revision: Default::default(),
                     object: None,

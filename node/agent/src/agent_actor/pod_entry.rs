@@ -14,8 +14,6 @@ use crate::pod_actor::{PodActor, UpdatePod};
 use crate::status_json::StatusJson;
 
 pub(super) struct PodEntry {
-    /// The pod's namespace and name.
-    pub key: (String, String),
     pub actor: ActorRef<PodActor>,
     pub pod: Arc<Pod>,
     /// The text from which `pod.spec` was parsed.
@@ -23,6 +21,18 @@ pub(super) struct PodEntry {
     /// Whether the API server has a terminal phase for the pod.
     pub is_terminal: bool,
     pub latest: LatestUpdate,
+}
+
+impl PodEntry {
+    /// The pod's namespace and name.
+    pub fn key(&self) -> (String, String) {
+        (self.pod.metadata.namespace.clone(), self.pod.metadata.name.clone())
+    }
+
+    /// `NAMESPACE/NAME`
+    pub fn full_name(&self) -> String {
+        format!("{}/{}", self.pod.metadata.namespace, self.pod.metadata.name)
+    }
 }
 
 /// The last update that was sent to a pod actor. An actor that is restarted after a failure starts from this update.
