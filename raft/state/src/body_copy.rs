@@ -2,6 +2,8 @@
 //!
 //! This is local to one replica. The state stays equal to what it was, and readers keep the buffers that they hold.
 
+use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -12,13 +14,59 @@ use crate::derived::{DamageFlag, DerivedData};
 use crate::object::{DamagedBodyError, KeyHistory, KeyVersion, StoredObject};
 use crate::state::ClusterState;
 
-/// A copy of one version's body in other memory, such as a mapped file.
+/// Memory outside the heap that holds many bodies, such as a mapped file.
+pub struct BodyFile {
+    pub contents: Bytes,
+    pub damage: DamageFlag,
+}
+
+impl BodyFile {
+    /// Returns where `body` starts, if it is a slice of the contents.
+    pub(crate) fn offset_of(&self, body: &[u8]) -> Option<usize> {
+        if body.is_empty() {
+            return Some(0);
+        }
+        let offset = body.as_ptr().addr().checked_sub(self.contents.as_ptr().addr())?;
+        (offset + body.len() <= self.contents.len()).then_some(offset)
+    }
+
+    /// Returns whether the two differ at most in their length.
+    pub(crate) fn is_same_file(&self, other: &Self) -> bool {
+        std::ptr::eq(self.contents.as_ptr(), other.contents.as_ptr())
+            && Arc::ptr_eq(&self.damage, &other.damage)
+    }
+}
+
+/// Omits the contents, which are large and may include Secrets.
+impl std::fmt::Debug for BodyFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "BodyFile({} bytes)", self.contents.len())
+    }
+}
+
+/// A copy of one version's body.
 #[derive(Debug, Clone)]
 pub struct BodyCopy {
     pub key: Key,
     pub revision: Revision,
-    pub body: Bytes,
-    pub damage: DamageFlag,
+    pub file: Arc<BodyFile>,
+    /// The body's place in the file's contents.
+    pub range: Range<usize>,
+}
+
+impl BodyCopy {
+    /// Returns a copy in a file that has no other contents.
+    pub fn standalone(key: Key, revision: Revision, body: Bytes, damage: DamageFlag) -> Self {
+        let range = 0..body.len();
+        Self { key, revision, file: Arc::new(BodyFile { contents: body, damage }), range }
+    }
+
+    fn replace_body_of(self, object: &mut StoredObject) {
+        let body_crc = object.body_crc();
+        object.value.body = self.file.contents.slice(self.range);
+        // This also keeps one `kubectl describe`, which filters all Events, from adding cached data to each of them.
+        object.derived = DerivedData::mapped(body_crc, self.file);
+    }
 }
 
 impl ClusterState {
@@ -58,7 +106,8 @@ impl ClusterState {
         let KeyVersion::Object(object) = version else { return };
         let loaded = object.clone();
         damage.store(true, Ordering::Relaxed);
-        object.derived = DerivedData::mapped(body_crc, damage);
+        let file = BodyFile { contents: object.value.body.clone(), damage };
+        object.derived = DerivedData::mapped(body_crc, Arc::new(file));
         if is_live {
             let marked = object.clone();
             self.update_indexes(Some(&loaded), Some(&marked));
@@ -68,11 +117,14 @@ impl ClusterState {
     /// Does nothing if the version has been compacted. The bytes are not compared, because reading a mapped file would
     /// make it resident.
     pub fn use_body_copy(&mut self, copy: BodyCopy) {
-        if self.packed.use_body_copy(&copy) {
+        if let Some(mut object) = self.packed.get(&copy.key) {
+            if object.modified == copy.revision {
+                copy.replace_body_of(&mut object);
+                assert!(self.packed.insert(&object), "the object still expires and is mapped");
+            }
             return;
         }
         let key = copy.key.clone();
-        self.unpack(&key);
         self.replace_body(copy);
         self.pack(&key);
     }
@@ -85,9 +137,7 @@ impl ClusterState {
             Err(_) => return,
         };
         let KeyVersion::Object(object) = version else { return };
-        // This also keeps one `kubectl describe`, which filters all Events, from adding cached data to each of them.
-        object.derived = DerivedData::mapped(object.body_crc(), copy.damage);
-        object.value.body = copy.body;
+        copy.replace_body_of(object);
         // These were allocated among the short-lived data of a request, where they would keep almost empty pages
         // resident. Allocating them again in a batch packs them together.
         object.value.uid = Uid::from(object.value.uid.as_str());

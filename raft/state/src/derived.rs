@@ -6,6 +6,8 @@ use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
+use crate::body_copy::BodyFile;
+
 /// Data computed on demand from a stored version or a change. Clones share it, and it is freed with the last clone.
 ///
 /// It is not part of the replicated state: it is never stored, sent or checksummed, and all slots compare equal.
@@ -19,7 +21,7 @@ enum Slot {
     /// slot holds what is needed to verify the body instead.
     Mapped {
         body_crc: u32,
-        damage: DamageFlag,
+        file: Arc<BodyFile>,
     },
 }
 
@@ -27,15 +29,15 @@ enum Slot {
 pub type DamageFlag = Arc<AtomicBool>;
 
 impl DerivedData {
-    pub(crate) fn mapped(body_crc: u32, damage: DamageFlag) -> Self {
-        Self(Slot::Mapped { body_crc, damage })
+    pub(crate) fn mapped(body_crc: u32, file: Arc<BodyFile>) -> Self {
+        Self(Slot::Mapped { body_crc, file })
     }
 
-    /// If the body is mapped, returns the CRC-32C that it was written with, and its file's flag.
-    pub(crate) fn mapping(&self) -> Option<(u32, &DamageFlag)> {
+    /// If the body is mapped, returns the CRC-32C that it was written with, and its file.
+    pub(crate) fn mapping(&self) -> Option<(u32, &Arc<BodyFile>)> {
         match &self.0 {
             Slot::Cached(_) => None,
-            Slot::Mapped { body_crc, damage } => Some((*body_crc, damage)),
+            Slot::Mapped { body_crc, file } => Some((*body_crc, file)),
         }
     }
 
@@ -91,7 +93,8 @@ mod tests {
 
     #[test]
     fn uncached_slot_computes_each_time() {
-        let slot = DerivedData::mapped(0, DamageFlag::default());
+        let file = BodyFile { contents: bytes::Bytes::new(), damage: DamageFlag::default() };
+        let slot = DerivedData::mapped(0, Arc::new(file));
         assert_eq!([1, 2].map(|it| *slot.get_or_init(|| it)), [1, 2]);
         assert_eq!(slot, DerivedData::default());
     }

@@ -9,33 +9,27 @@ use kactor_protocol::store::Key;
 use kactor_protocol::time::Timestamp;
 
 use crate::object::{KeyHistory, KeyVersion, StoredObject};
-use crate::packed::PackedObject;
 use crate::state::ClusterState;
 
-#[derive(Clone, Copy)]
 pub(crate) enum KeyEntry<'a> {
     History(&'a Key, &'a KeyHistory),
-    Packed(PackedObject<'a>),
+    Packed(StoredObject),
 }
 
 impl<'a> KeyEntry<'a> {
-    pub fn key(self) -> &'a str {
-        match self {
-            Self::History(key, _) => key.as_str(),
-            Self::Packed(object) => object.key(),
-        }
-    }
-
     /// `revision` must not be compacted.
-    pub fn as_of(self, revision: Revision) -> Option<Cow<'a, StoredObject>> {
+    pub fn into_object_at(self, revision: Revision) -> Option<Cow<'a, StoredObject>> {
         match self {
             Self::History(_, history) => history.as_of(revision).map(Cow::Borrowed),
-            Self::Packed(object) => Some(Cow::Owned(object.unpack())),
+            Self::Packed(object) => Some(Cow::Owned(object)),
         }
     }
+}
 
-    pub fn exists_at(self, revision: Revision) -> bool {
-        matches!(self, Self::Packed(_)) || self.as_of(revision).is_some()
+fn range_start<'a>(prefix: &'a str, after: Option<&'a Key>) -> Bound<&'a str> {
+    match after {
+        Some(key) if key.as_str() >= prefix => Bound::Excluded(key.as_str()),
+        _ => Bound::Included(prefix),
     }
 }
 
@@ -46,20 +40,30 @@ impl ClusterState {
         prefix: &'a str,
         after: Option<&'a Key>,
     ) -> impl Iterator<Item = KeyEntry<'a>> + Clone {
-        let start = match after {
-            Some(key) if key.as_str() >= prefix => Bound::Excluded(key.as_str()),
-            _ => Bound::Included(prefix),
-        };
-        let mut histories = self.keys.range::<str, _>((start, Bound::Unbounded)).peekable();
-        let mut packed = self.packed.iter_from(start).peekable();
-        let merged = std::iter::from_fn(move || {
-            let next_key = histories.peek().map(|(key, _)| key.as_str());
-            match packed.next_if(|it| next_key.is_none_or(|key| it.key() < key)) {
-                Some(object) => Some(KeyEntry::Packed(object)),
-                None => histories.next().map(|(key, history)| KeyEntry::History(key, history)),
+        let mut histories = self.histories(prefix, after).peekable();
+        let mut packed = self.packed.range(prefix, range_start(prefix, after)).peekable();
+        std::iter::from_fn(move || match (packed.peek(), histories.peek()) {
+            (Some(object), next) if next.is_none_or(|it| object.key < *it.0) => {
+                packed.next().map(KeyEntry::Packed)
             }
-        });
-        merged.take_while(move |it| it.key().starts_with(prefix))
+            _ => histories.next().map(|(key, history)| KeyEntry::History(key, history)),
+        })
+    }
+
+    /// Counts the `entries` that have an object at `revision`, which must not be compacted.
+    pub(crate) fn count_at(&self, prefix: &str, after: Option<&Key>, revision: Revision) -> usize {
+        let histories = self.histories(prefix, after).filter(|it| it.1.as_of(revision).is_some());
+        histories.count() + self.packed.count(prefix, range_start(prefix, after))
+    }
+
+    fn histories<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a Key>,
+    ) -> impl Iterator<Item = (&'a Key, &'a KeyHistory)> + Clone {
+        let from_start = self.keys.range::<str, _>((range_start(prefix, after), Bound::Unbounded));
+        let in_range = from_start.take_while(move |it| it.0.as_str().starts_with(prefix));
+        in_range.map(|(key, history)| (key, &**history))
     }
 
     /// Returns all retained versions, ordered by key and then by revision.
@@ -67,7 +71,7 @@ impl ClusterState {
         self.entries("", None).flat_map(|entry| {
             let (history, packed) = match entry {
                 KeyEntry::History(key, history) => (Some((key, history)), None),
-                KeyEntry::Packed(object) => (None, Some(object.unpack())),
+                KeyEntry::Packed(object) => (None, Some(object)),
             };
             let versions = history.into_iter().flat_map(|(key, history)| {
                 history.versions().map(move |it| (key.clone(), Cow::Borrowed(it)))
@@ -112,7 +116,7 @@ impl ClusterState {
     }
 
     fn all_expiring(&self) -> BTreeSet<(Timestamp, Key)> {
-        let packed = self.packed.iter_from(Bound::Unbounded).map(PackedObject::unpack);
+        let packed = self.packed.range("", Bound::Unbounded);
         let packed = packed.filter_map(|it| Some((it.expires_at?, it.key)));
         self.expiring.iter().cloned().chain(packed).collect()
     }

@@ -19,7 +19,7 @@ mod snapshot;
 mod state;
 mod transaction;
 
-pub use body_copy::BodyCopy;
+pub use body_copy::{BodyCopy, BodyFile};
 pub use checksum::{ObjectChecksum, ObjectMismatch, RangeChecksum, first_mismatch};
 pub use command::{
     ApplyResult, Change, Command, CommandOutcome, FEATURE_LEVEL_MAX, LEVEL_ROTATED_KEYS,

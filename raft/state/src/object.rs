@@ -42,8 +42,8 @@ impl StoredObject {
     /// versions can be mapped, so call this before serving or saving their bodies.
     pub fn verify_body(&self) -> Result<(), DamagedBodyError> {
         match self.derived.mapping() {
-            Some((body_crc, damage)) if crc32c::crc32c(&self.value.body) != body_crc => {
-                damage.store(true, Ordering::Relaxed);
+            Some((body_crc, file)) if crc32c::crc32c(&self.value.body) != body_crc => {
+                file.damage.store(true, Ordering::Relaxed);
                 Err(DamagedBodyError { key: self.key.clone(), revision: self.modified })
             }
             _ => Ok(()),

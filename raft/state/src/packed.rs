@@ -8,237 +8,133 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use kactor_protocol::ids::{Revision, Uid};
-use kactor_protocol::store::{Key, StoreValue};
+use kactor_protocol::store::Key;
 use kactor_protocol::time::Timestamp;
 
-use crate::body_copy::BodyCopy;
-use crate::derived::{DamageFlag, DerivedData};
 use crate::object::StoredObject;
 
+mod block;
+mod uuid;
+
+use block::{Block, BlockReader, Entry};
+
+/// Longer blocks take less memory, but a lookup decodes half of a block and a change encodes all of it again.
 const BLOCK_LEN_MAX: usize = 64;
-/// An object with a longer key and UID is not packed.
-const TEXT_BYTES_MAX: usize = 1000;
-const _: () = assert!((BLOCK_LEN_MAX + 1) * TEXT_BYTES_MAX <= u16::MAX as usize);
 
 /// Objects in key order.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PackedObjects {
     /// None is empty. Clones of the state, which snapshots and checkpoints take, share them.
     blocks: Vec<Arc<Block>>,
-    /// The flag of all packed bodies.
-    damage: DamageFlag,
 }
 
-#[derive(Debug, Clone, Default)]
-struct Block {
-    entries: Vec<Entry>,
-    /// The key and the UID of each entry.
-    text: String,
-    first_expiry: Timestamp,
-}
-
-#[derive(Debug, Clone)]
-struct Entry {
-    text_start: u16,
-    key_len: u16,
-    uid_len: u16,
-    storage_version: u16,
-    flags: u32,
-    body_crc: u32,
-    created: Revision,
-    modified: Revision,
-    expires_at: Timestamp,
-    body: Bytes,
-}
-
-#[derive(Clone, Copy)]
-pub(crate) struct PackedObject<'a> {
-    block: &'a Block,
-    entry: &'a Entry,
-    damage: &'a DamageFlag,
-}
-
-impl<'a> PackedObject<'a> {
-    pub fn key(self) -> &'a str {
-        self.block.key_of(self.entry)
-    }
-
-    pub fn unpack(self) -> StoredObject {
-        let Entry { storage_version, flags, created, modified, .. } = *self.entry;
-        let uid_start = usize::from(self.entry.text_start + self.entry.key_len);
-        let uid = Uid::from(&self.block.text[uid_start..][..usize::from(self.entry.uid_len)]);
-        StoredObject {
-            key: Key::parse(self.key()).expect("the text is that of a key"),
-            value: StoreValue { storage_version, flags, uid, body: self.entry.body.clone() },
-            created,
-            modified,
-            expires_at: Some(self.entry.expires_at),
-            derived: DerivedData::mapped(self.entry.body_crc, self.damage.clone()),
-        }
-    }
-}
-
-impl Block {
-    fn key_of(&self, entry: &Entry) -> &str {
-        &self.text[usize::from(entry.text_start)..][..usize::from(entry.key_len)]
-    }
-
-    /// Recomputes what depends on all entries, and frees unused capacity.
-    fn refresh(&mut self) {
-        let mut start = 0;
-        for entry in &mut self.entries {
-            entry.text_start = start;
-            start += entry.key_len + entry.uid_len;
-        }
-        assert_eq!(usize::from(start), self.text.len(), "the text belongs to the entries");
-        self.first_expiry = self.entries.iter().map(|it| it.expires_at).min().unwrap_or_default();
-        self.entries.shrink_to_fit();
-        self.text.shrink_to_fit();
-    }
-
-    fn text_start(&self, nth: usize) -> usize {
-        self.entries.get(nth).map_or(self.text.len(), |it| it.text_start.into())
-    }
-
-    fn split_off(&mut self, nth: usize) -> Self {
-        let text = self.text.split_off(self.text_start(nth));
-        let mut upper = Self { entries: self.entries.split_off(nth), text, ..Self::default() };
-        self.refresh();
-        upper.refresh();
-        upper
+fn is_before(key: &[u8], start: Bound<&str>) -> bool {
+    match start {
+        Bound::Included(start) => key < start.as_bytes(),
+        Bound::Excluded(start) => key <= start.as_bytes(),
+        Bound::Unbounded => false,
     }
 }
 
 impl PackedObjects {
-    /// Returns the block in which `key` belongs, and the result of searching for it there.
-    fn locate(&self, key: &str) -> (usize, Result<usize, usize>) {
-        let index = self.blocks.partition_point(|it| it.key_of(&it.entries[0]) <= key);
-        let index = index.saturating_sub(1);
-        let Some(block) = self.blocks.get(index) else { return (0, Err(0)) };
-        (index, block.entries.binary_search_by(|it| block.key_of(it).cmp(key)))
+    /// Returns the index of a block, and a reader at the first entry that is not skipped. All skipped keys must sort
+    /// before the others.
+    fn seek(&self, is_skipped: impl Fn(&[u8]) -> bool) -> Option<(usize, BlockReader<'_>)> {
+        let index = self.blocks.partition_point(|it| is_skipped(it.last_key()));
+        let mut reader = self.blocks.get(index)?.reader();
+        while reader.advance() && is_skipped(reader.entry().key) {}
+        Some((index, reader))
     }
 
-    fn at(&self, index: usize, nth: usize) -> PackedObject<'_> {
-        let block = &*self.blocks[index];
-        PackedObject { block, entry: &block.entries[nth], damage: &self.damage }
+    fn find(&self, key: &Key) -> Option<(usize, StoredObject)> {
+        let key = key.as_str().as_bytes();
+        let (index, reader) = self.seek(|it| it < key)?;
+        let entry = reader.entry();
+        (entry.key == key).then(|| (index, entry.unpack()))
     }
 
     pub fn get(&self, key: &Key) -> Option<StoredObject> {
-        let (index, nth) = self.locate(key.as_str());
-        Some(self.at(index, nth.ok()?).unpack())
+        self.find(key).map(|(_, object)| object)
     }
 
-    pub fn iter_from<'a>(
+    /// Returns the objects from `start` on, for as long as their keys start with `prefix`.
+    pub fn range<'a>(
         &'a self,
+        prefix: &'a str,
         start: Bound<&str>,
-    ) -> impl Iterator<Item = PackedObject<'a>> + Clone + use<'a> {
-        let (mut index, mut nth) = match start {
-            Bound::Unbounded => (0, 0),
-            Bound::Included(key) | Bound::Excluded(key) => match self.locate(key) {
-                (index, Ok(nth)) if matches!(start, Bound::Excluded(_)) => (index, nth + 1),
-                (index, Ok(nth) | Err(nth)) => (index, nth),
-            },
-        };
+    ) -> impl Iterator<Item = StoredObject> + Clone + use<'a> {
+        let mut position = self.seek(|key| is_before(key, start));
         std::iter::from_fn(move || {
-            while nth == self.blocks.get(index)?.entries.len() {
-                (index, nth) = (index + 1, 0);
+            let (index, reader) = position.as_mut()?;
+            let entry = reader.entry();
+            let object = entry.key.starts_with(prefix.as_bytes()).then(|| entry.unpack())?;
+            if !reader.advance() {
+                let next = *index + 1;
+                position = self.blocks.get(next).map(|it| (next, it.reader_at(0)));
             }
-            nth += 1;
-            Some(self.at(index, nth - 1))
+            Some(object)
         })
     }
 
-    /// Returns `false` if the object does not expire, is not mapped, or does not fit this form.
-    pub fn insert(&mut self, object: &StoredObject) -> bool {
-        let (Some(expires_at), Some((body_crc, damage))) =
-            (object.expires_at, object.derived.mapping())
-        else {
-            return false;
+    /// Counts the objects of `range`, and decodes only its first and last block.
+    pub fn count(&self, prefix: &str, start: Bound<&str>) -> usize {
+        let position = |found: Option<(usize, BlockReader<'_>)>| {
+            found.map_or((self.blocks.len(), 0), |(index, reader)| (index, reader.nth()))
         };
-        if self.blocks.is_empty() {
-            self.damage = damage.clone();
-        }
-        let (key, uid) = (object.key.as_str(), object.value.uid.as_str());
-        if key.len() + uid.len() > TEXT_BYTES_MAX || !Arc::ptr_eq(&self.damage, damage) {
-            return false;
-        }
-        let (index, found) = self.locate(key);
-        let nth = found.expect_err("a key is packed only once");
+        let (first_block, n_before) = position(self.seek(|key| is_before(key, start)));
+        let (last_block, n_in_last) =
+            position(self.seek(|key| is_before(key, start) || key.starts_with(prefix.as_bytes())));
+        let blocks = self.blocks[first_block..last_block].iter();
+        blocks.map(|it| it.n_entries()).sum::<usize>() + n_in_last - n_before
+    }
+
+    /// Adds or replaces an object. Returns `false` if it does not expire or is not mapped.
+    pub fn insert(&mut self, object: &StoredObject) -> bool {
+        let Some(entry) = Entry::pack(object) else { return false };
         if self.blocks.is_empty() {
             self.blocks.push(Arc::default());
         }
-        let entry = Entry {
-            text_start: 0,
-            key_len: key.len() as u16,
-            uid_len: uid.len() as u16,
-            storage_version: object.value.storage_version,
-            flags: object.value.flags,
-            body_crc,
-            created: object.created,
-            modified: object.modified,
-            expires_at,
-            body: object.value.body.clone(),
-        };
-        let block = Arc::make_mut(&mut self.blocks[index]);
-        let start = block.text_start(nth);
-        block.text.reserve_exact(key.len() + uid.len());
-        block.text.insert_str(start, key);
-        block.text.insert_str(start + key.len(), uid);
-        block.entries.reserve_exact(1);
-        block.entries.insert(nth, entry);
-        block.refresh();
-        if block.entries.len() > BLOCK_LEN_MAX {
-            let upper = block.split_off(BLOCK_LEN_MAX / 2);
-            self.blocks.insert(index + 1, Arc::new(upper));
-        }
+        let index = self.blocks.partition_point(|it| it.last_key() < entry.key);
+        self.set_entry(index.min(self.blocks.len() - 1), entry.key, Some(entry));
         true
     }
 
     pub fn remove(&mut self, key: &Key) -> Option<StoredObject> {
-        let (index, found) = self.locate(key.as_str());
-        let nth = found.ok()?;
-        let object = self.at(index, nth).unpack();
-        let block = Arc::make_mut(&mut self.blocks[index]);
-        let text_range = block.text_start(nth)..block.text_start(nth + 1);
-        block.text.replace_range(text_range, "");
-        block.entries.remove(nth);
-        block.refresh();
-        if block.entries.is_empty() {
-            self.blocks.remove(index);
-        }
+        let (index, object) = self.find(key)?;
+        self.set_entry(index, key.as_str().as_bytes(), None);
         Some(object)
     }
 
-    /// Returns `false` if the copy is not that of a packed version, or has another flag.
-    pub fn use_body_copy(&mut self, copy: &BodyCopy) -> bool {
-        let (index, Ok(nth)) = self.locate(copy.key.as_str()) else { return false };
-        let is_usable = self.at(index, nth).entry.modified == copy.revision
-            && Arc::ptr_eq(&self.damage, &copy.damage);
-        if is_usable {
-            Arc::make_mut(&mut self.blocks[index]).entries[nth].body = copy.body.clone();
+    fn set_entry(&mut self, index: usize, key: &[u8], entry: Option<Entry<'_>>) {
+        let block = self.blocks[index].with_entry(key, entry);
+        match block.n_entries() {
+            0 => drop(self.blocks.remove(index)),
+            1..=BLOCK_LEN_MAX => self.blocks[index] = Arc::new(block),
+            _ => drop(self.blocks.splice(index..=index, block.halves().map(Arc::new))),
         }
-        is_usable
     }
 
     pub fn next_expiry(&self) -> Option<Timestamp> {
-        self.blocks.iter().map(|it| it.first_expiry).min()
+        self.blocks.iter().map(|it| it.first_expiry()).min()
     }
 
     /// Returns the first `limit` objects that have expired by `now`, ordered by expiry time and then by key.
     pub fn expired(&self, now: Timestamp, limit: usize) -> impl Iterator<Item = StoredObject> {
         let first_expired = |mut all: Vec<(Timestamp, usize, usize)>| {
-            all.retain(|it| it.0 <= now);
             all.sort_unstable();
             all.into_iter().take(limit)
         };
         // These objects are all in the `limit` blocks that expire first.
-        let blocks = self.blocks.iter().enumerate().map(|(index, it)| (it.first_expiry, index, 0));
-        let entries = first_expired(blocks.collect()).flat_map(|(_, index, _)| {
-            let entries = self.blocks[index].entries.iter().enumerate();
-            entries.map(move |(nth, it)| (it.expires_at, index, nth))
-        });
-        first_expired(entries.collect()).map(move |(_, index, nth)| self.at(index, nth).unpack())
+        let blocks = self.blocks.iter().enumerate().map(|(at, it)| (it.first_expiry(), at, 0));
+        let mut entries = Vec::new();
+        for (_, index, _) in first_expired(blocks.filter(|it| it.0 <= now).collect()) {
+            let mut reader = self.blocks[index].reader();
+            while reader.advance() {
+                let expires_at = reader.entry().expires_at();
+                entries.extend((expires_at <= now).then_some((expires_at, index, reader.nth())));
+            }
+        }
+        first_expired(entries)
+            .map(move |(_, index, nth)| self.blocks[index].reader_at(nth).entry().unpack())
     }
 }

@@ -320,11 +320,11 @@ impl ClusterState {
     ) -> Result<Page, CompactedError> {
         let revision = at_revision.unwrap_or(self.revision);
         self.check_readable(revision)?;
-        let mut entries = self.entries(prefix, after);
-        let objects = entries.by_ref().filter_map(|it| it.as_of(revision));
+        let objects = self.objects_at(prefix, after, revision);
         let items: Vec<StoredObject> = objects.take(limit).map(Cow::into_owned).collect();
-        let rest = entries.filter(|it| it.exists_at(revision));
-        let remaining = if items.len() < limit { 0 } else { rest.count() as u64 };
+        let last = items.last().map(|it| &it.key).or(after);
+        let remaining =
+            if items.len() < limit { 0 } else { self.count_at(prefix, last, revision) as u64 };
         Ok(Page { items, revision, remaining })
     }
 
@@ -335,7 +335,7 @@ impl ClusterState {
         after: Option<&'a Key>,
         revision: Revision,
     ) -> impl Iterator<Item = Cow<'a, StoredObject>> {
-        self.entries(prefix, after).filter_map(move |it| it.as_of(revision))
+        self.entries(prefix, after).filter_map(move |it| it.into_object_at(revision))
     }
 
     /// Returns up to `limit` changes with revisions greater than `after`, in order. An empty result means that there

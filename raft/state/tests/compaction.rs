@@ -146,7 +146,7 @@ fn damaged_body_does_not_affect_the_checksum_after_its_deletion() {
     for (name, revision) in [("a", Revision(1)), ("b", Revision(2))] {
         let key = Key::new("", "configmaps", "default", name).unwrap();
         let (body, damage) = ("bad".into(), Default::default());
-        fixture.state.use_body_copy(BodyCopy { key: key.clone(), revision, body, damage });
+        fixture.state.use_body_copy(BodyCopy::standalone(key.clone(), revision, body, damage));
         let proposal =
             Propose::single_write(Write::Delete { key, precondition: Precondition::None });
         let command = Command::Transact { now: fixture.now, proposal };

@@ -27,12 +27,7 @@ fn mapped_as(body: &'static str) -> (ClusterState, DamageFlag) {
     let body = body.to_owned();
     state.apply(1, command(put(Precondition::Absent, "good")));
     let revision = state.revision();
-    state.use_body_copy(BodyCopy {
-        key: key(),
-        revision,
-        body: body.into(),
-        damage: damage.clone(),
-    });
+    state.use_body_copy(BodyCopy::standalone(key(), revision, body.into(), damage.clone()));
     (state, damage)
 }
 

@@ -2,34 +2,41 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kactor_counting_allocator::HeapUsage;
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
-use kactor_state::{BodyCopy, ClusterState, Command, DamageFlag};
+use kactor_state::{BodyCopy, BodyFile, ClusterState, Command, DamageFlag};
 
 const N_EVENTS: u64 = 10_000;
-const BYTES_PER_EVENT_MAX: i64 = 170;
+const BYTES_PER_EVENT_MAX: i64 = 52;
+const BODY_BYTES: usize = 1000;
 
 /// Creates an Event, and then moves its body out of the heap as a checkpoint does.
-fn add_event(state: &mut ClusterState, nth: u64, damage: &DamageFlag) {
-    let name = format!("web-5d8f7c9b6d-{nth:05}.18a3f0c2d4e6b8a0");
+fn add_event(state: &mut ClusterState, nth: u64, file: &Arc<BodyFile>) {
+    let now = Timestamp(1_800_000_000_000 + nth * 20);
+    let name = format!("web-5d8f7c9b6d-{:05}.{:x}{:04x}", nth / 5, now.0, nth % 5);
     let key = Key::new("", "events", "default", &name).unwrap();
-    let (uid, body) = (Uid::from(format!("{nth:036}").as_str()), Bytes::from_static(b"{}"));
-    let value = StoreValue { storage_version: 1, flags: 0, uid, body: body.clone() };
-    let (now, expires_at) = (Timestamp(nth), Some(Timestamp(nth + 3_600_000)));
+    let uid = Uid::from(format!("{nth:08x}-0000-4000-8000-{nth:012x}"));
+    let range = nth as usize * BODY_BYTES..(nth as usize + 1) * BODY_BYTES;
+    let body = file.contents.slice(range.clone());
+    let value = StoreValue { storage_version: 1, flags: 0, uid, body };
+    let expires_at = Some(Timestamp(now.0 + 3_600_000));
     let write =
         Write::Put { key: key.clone(), precondition: Precondition::Absent, value, expires_at };
     state.apply(nth + 1, Command::Transact { now, proposal: Propose::single_write(write) });
-    state.use_body_copy(BodyCopy { key, revision: state.revision(), body, damage: damage.clone() });
+    state.use_body_copy(BodyCopy { key, revision: state.revision(), file: file.clone(), range });
 }
 
 #[test]
 fn checkpointed_event_takes_little_heap() {
-    let before = HeapUsage::of_this_thread().live_bytes;
-    let (mut state, damage) = (ClusterState::new(), DamageFlag::default());
-    (0..N_EVENTS).for_each(|nth| add_event(&mut state, nth, &damage));
+    let contents = Bytes::from(vec![0; N_EVENTS as usize * BODY_BYTES]);
+    let file = Arc::new(BodyFile { contents, damage: DamageFlag::default() });
+    let (before, mut state) = (HeapUsage::of_this_thread().live_bytes, ClusterState::new());
+    (0..N_EVENTS).for_each(|nth| add_event(&mut state, nth, &file));
     let compact = Command::Compact { now: Timestamp(N_EVENTS), revision: state.revision() };
     state.apply(N_EVENTS + 1, compact);
     assert_eq!(state.n_objects(), N_EVENTS);

@@ -2,20 +2,30 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
-use kactor_state::{BodyCopy, ClusterState, Command, DamageFlag, SnapshotWriter};
+use kactor_state::{BodyCopy, BodyFile, ClusterState, Command, DamageFlag, SnapshotWriter};
 
 const N_KEYS: u64 = 900;
 
 /// Maps the bodies of the expiring objects, as a checkpoint does.
 pub fn map_bodies(state: &mut ClusterState, damage: &DamageFlag) {
-    for record in state.version_records().collect::<Vec<_>>() {
+    let (mut contents, mut places) = (Vec::new(), Vec::new());
+    for record in state.version_records() {
         let Some(object) = record.object.filter(|it| it.expires_at.is_some()) else { continue };
-        let (body, damage) = (Bytes::copy_from_slice(&object.value.body), damage.clone());
-        state.use_body_copy(BodyCopy { key: record.key, revision: record.revision, body, damage });
+        let start = contents.len();
+        contents.extend_from_slice(&object.value.body);
+        places.push((record.key, record.revision, start..contents.len()));
+    }
+    let contents = Bytes::from(contents);
+    for (key, revision, range) in places {
+        // The file grows with every body.
+        let file = BodyFile { contents: contents.slice(..range.end), damage: damage.clone() };
+        state.use_body_copy(BodyCopy { key, revision, file: Arc::new(file), range });
     }
 }
 
@@ -25,12 +35,18 @@ fn key(nth: u64) -> Key {
 
 fn random_write(random: &mut impl FnMut(u64) -> u64, is_shrinking: bool) -> Write {
     let key = key(random(N_KEYS));
-    // Some UIDs are too long to be packed.
-    let uid = Uid::from("ü".repeat([0, 1, 18, 480, 600][random(5) as usize]));
-    let body = Bytes::from(random(3).to_string());
+    let uuid = format!("{:08x}-0000-4abc-8def-{:012x}", random(1 << 31), random(1 << 31));
+    let uid = Uid::from(match random(6) {
+        0 => uuid.to_uppercase(),
+        1 => uuid.replace('-', "0"),
+        2 => "ü".repeat([0, 1, 18, 600][random(4) as usize]),
+        _ => uuid,
+    });
+    let body = Bytes::from(random(3).to_string().repeat(random(3) as usize));
+    let (storage_version, flags) = (random(3).wrapping_sub(1), random(3).wrapping_sub(1));
     let value =
-        StoreValue { storage_version: random(3) as u16, flags: random(3) as u32, uid, body };
-    let expires_at = Some(Timestamp(random(50))).filter(|it| it.0 > 0);
+        StoreValue { storage_version: storage_version as u16, flags: flags as u32, uid, body };
+    let expires_at = Some(Timestamp(random(50).wrapping_sub(1))).filter(|it| it.0 > 0);
     match random(10) {
         0 => Write::Touch { key },
         1 | 2 => Write::Put { key, precondition: Precondition::Absent, value, expires_at },
@@ -73,9 +89,10 @@ fn packing_changes_no_result() {
             let (after, now, oldest) =
                 (key(random(N_KEYS)), Timestamp(random(50)), plain.compacted());
             let prefix = ["", "//events/n1/"][random(2) as usize];
+            let limit = [0, 1, 70][random(3) as usize];
             let read = |it: &ClusterState| {
                 let object = it.get_at(&after, oldest).unwrap().map(|it| it.into_owned());
-                (object, it.range(prefix, Some(&after), 70, Some(oldest)), it.plan_expiry(now))
+                (object, it.range(prefix, Some(&after), limit, Some(oldest)), it.plan_expiry(now))
             };
             assert_eq!(read(&plain), read(&packed));
         }
