@@ -21,9 +21,10 @@ const ENTRIES_RETAINED_WITHOUT_FOLLOWERS: u64 = 8;
 const PURGE_BATCH_MIN: u64 = 256;
 /// Interval between checks whether a follower has caught up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The last writes of a burst stay in memory until a checkpoint covers them. So a checkpoint is followed by another one
-/// after this delay, if at least `TRAILING_BYTES_MIN` are pending by then.
-const TRAILING_CHECKPOINT_DELAY: Duration = Duration::from_secs(15);
+/// Writes stay in memory until a checkpoint covers them. So after a checkpoint, the pending changes are checked a few
+/// times at this interval, and `TRAILING_BYTES_MIN` of them cause another one.
+const TRAILING_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+const TRAILING_CHECKS: usize = 5;
 const TRAILING_BYTES_MIN: u64 = 512 << 10;
 const REWRITE_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -62,11 +63,14 @@ pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
 
 /// Never returns; the caller cancels it at the next checkpoint.
 async fn request_idle_checkpoints(log: &RaftLog) {
-    log.env.sleep(TRAILING_CHECKPOINT_DELAY).await;
-    let checkpoint = log.state_machine.progress.checkpoint(log.env.monotonic());
-    // `age` is `None` until this process has written a checkpoint.
-    if checkpoint.age.is_some() && checkpoint.pending_bytes >= TRAILING_BYTES_MIN {
-        log.state_machine.checkpoint_due.notify_one();
+    for _ in 0..TRAILING_CHECKS {
+        log.env.sleep(TRAILING_CHECK_INTERVAL).await;
+        let checkpoint = log.state_machine.progress.checkpoint(log.env.monotonic());
+        // `age` is `None` until this process has written a checkpoint.
+        if checkpoint.age.is_some() && checkpoint.pending_bytes >= TRAILING_BYTES_MIN {
+            log.state_machine.checkpoint_due.notify_one();
+            break;
+        }
     }
     // Garbage ages and disk space is freed without any write that would trigger a checkpoint.
     loop {
