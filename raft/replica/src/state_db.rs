@@ -209,7 +209,8 @@ pub trait StateDb: Send {
     /// On error nothing changes, and the call may be retried.
     fn replace(&mut self, state: &ClusterState, meta: &CheckpointMeta) -> Result<(), StateDbError>;
 
-    /// Returns copies of rarely read bodies that were written since the last call. The copies need no heap memory.
+    /// Returns the next batch of copies of rarely read bodies, which need no heap memory. An empty batch means that all
+    /// that were written have been returned.
     fn take_cold_bodies(&mut self) -> Vec<BodyCopy> {
         Vec::new()
     }

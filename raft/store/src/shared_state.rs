@@ -175,9 +175,9 @@ impl SharedState {
     }
 
     /// Replaces bodies with identical copies (`ClusterState::use_body_copy`), without blocking readers for long.
-    pub fn use_body_copies(&self, copies: Vec<BodyCopy>) {
-        let mut copies = copies.into_iter();
-        while copies.len() > 0 {
+    pub fn use_body_copies(&self, copies: impl Iterator<Item = BodyCopy>) {
+        let mut copies = copies.peekable();
+        while copies.peek().is_some() {
             // Collecting the batch while unlocked gives waiting threads a chance to take the lock.
             let batch: Vec<BodyCopy> = copies.by_ref().take(BODY_COPIES_PER_LOCK).collect();
             let mut state = self.state.write();

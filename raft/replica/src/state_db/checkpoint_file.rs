@@ -57,7 +57,7 @@ pub(super) struct CheckpointIndex {
 
 pub(super) struct CheckpointFile {
     path: PathBuf,
-    /// The end of the last complete checkpoint.
+    /// The end of the last complete checkpoint, or of the rows from `append_rows`.
     end: FilePosition,
 }
 
@@ -70,7 +70,7 @@ impl CheckpointFile {
         let (path, mut contents) = (dir.join(CHECKPOINT_FILE), Vec::new());
         let mut end = write_header(&mut contents)?;
         if let Some((rows, record)) = checkpoint {
-            end = write_checkpoint(&mut contents, end, rows, record)?;
+            end = write_records(&mut contents, end, rows, Some(record))?;
         }
         durable::replace(&path, &contents, FileAccess::Owner)?;
         Ok(Self { path, end })
@@ -111,6 +111,20 @@ impl CheckpointFile {
 
     /// Durably appends a checkpoint. The versions that it refers to must be durable.
     pub fn append(&mut self, rows: &[IndexRow], record: &CheckpointRecord) -> io::Result<()> {
+        self.append_records(rows, Some(record))
+    }
+
+    /// Durably appends some rows of the checkpoint that the next `append` commits. If that is never called, this file
+    /// must not be written again.
+    pub fn append_rows(&mut self, rows: &[IndexRow]) -> io::Result<()> {
+        self.append_records(rows, None)
+    }
+
+    fn append_records(
+        &mut self,
+        rows: &[IndexRow],
+        commit: Option<&CheckpointRecord>,
+    ) -> io::Result<()> {
         let mut file = File::options().write(true).open(&self.path)?;
         let len = file.metadata()?.len();
         if len < self.end.offset {
@@ -122,7 +136,7 @@ impl CheckpointFile {
         file.seek(SeekFrom::Start(self.end.offset))?;
         let mut writer = BufWriter::new(file);
         let start = if self.end.offset == 0 { write_header(&mut writer)? } else { self.end };
-        let end = write_checkpoint(&mut writer, start, rows, record)?;
+        let end = write_records(&mut writer, start, rows, commit)?;
         writer.into_inner()?.sync_data()?;
         self.end = end;
         Ok(())
@@ -148,14 +162,14 @@ fn write_header(out: &mut dyn Write) -> io::Result<FilePosition> {
     Ok(FilePosition { offset: HEADER_BYTES as u64, crc })
 }
 
-fn write_checkpoint(
+fn write_records(
     out: &mut dyn Write,
     mut position: FilePosition,
     rows: &[IndexRow],
-    record: &CheckpointRecord,
+    commit: Option<&CheckpointRecord>,
 ) -> io::Result<FilePosition> {
     let rows = rows.chunks(ROWS_PER_RECORD).map(|it| FileRecord::Rows(it.to_vec()));
-    for record in rows.chain([FileRecord::Commit(Box::new(record.clone()))]) {
+    for record in rows.chain(commit.map(|it| FileRecord::Commit(Box::new(it.clone())))) {
         let payload = codec::encode(&record).map_err(io::Error::other)?;
         let len = u32::try_from(payload.len()).map_err(io::Error::other)?;
         position.crc = crc32c::crc32c_append(position.crc, &payload);

@@ -12,7 +12,7 @@ use kactor_protocol::store::Key;
 use kactor_state::{BodyCopy, ClusterState, DamageFlag, RangeChecksum, VersionRecord};
 
 use super::checkpoint_file::{CHECKPOINT_FILE, CheckpointFile, CheckpointIndex, IndexRow};
-use super::cold_bodies::ColdBodySelector;
+use super::cold_bodies::{ColdBodySelector, ColdRows};
 use super::generation_dirs::generation_path;
 use super::scrub::ScrubCursor;
 use super::sled_import::ImportedCheckpoint;
@@ -20,8 +20,11 @@ use super::sled_rows::SledRows;
 use super::version_file::{VersionFile, VersionLocation};
 use super::{
     CheckpointMeta, CheckpointRecord, DirtyRows, LoadedCheckpoint, STATE_DB_FORMAT, StateDbError,
-    io_error, verify_checksum,
+    garbage, io_error, verify_checksum,
 };
+
+/// A rewrite holds this many versions in memory at a time, and syncs two files after each batch.
+const REWRITE_BATCH_LEN: usize = 2048;
 
 pub(super) struct Generation {
     pub number: u64,
@@ -33,8 +36,9 @@ pub(super) struct Generation {
     pub sled: Option<SledRows>,
     /// The revision of the last checkpoint.
     revision: Revision,
-    /// The bodies that `take_cold_bodies` has not returned yet.
-    pub cold_bodies: Vec<BodyCopy>,
+    /// The bodies from `write_state` and from `write_changes` that `take_cold_bodies` has not returned yet.
+    cold_rows: ColdRows,
+    cold_bodies: Vec<BodyCopy>,
     scrub_cursor: ScrubCursor,
     #[cfg(test)]
     pub steps_left: Option<u32>,
@@ -61,6 +65,7 @@ impl Generation {
             checkpoints: None,
             sled: None,
             revision: Revision::ZERO,
+            cold_rows: ColdRows::default(),
             cold_bodies: Vec::new(),
             scrub_cursor: ScrubCursor::default(),
             #[cfg(test)]
@@ -157,10 +162,25 @@ impl Generation {
             _ => row.clone(),
         });
         let removed: Vec<_> = rows.iter().filter(|it| it.1.is_none()).map(|it| it.0).collect();
-        self.write_checkpoint(added, &removed, record, None)
+        let locations = self.append_versions(added.clone(), None)?;
+        let (mut cold, mut rows) = (ColdBodySelector::default(), Vec::new());
+        for (version, location) in added.zip(locations) {
+            if let Some(sled) = &mut self.sled
+                && cold.lacks_predecessor(&version)
+                && let Some((revision, at)) = sled.predecessor(&version.key, version.revision)?
+            {
+                cold.push_predecessor(version.key.clone(), revision, at);
+            }
+            cold.push(&version, location);
+            rows.push(self.add_row(version, location, record)?);
+        }
+        self.commit(rows, &removed, record)?;
+        self.cold_bodies.extend(cold.finish(&self.versions));
+        Ok(())
     }
 
-    /// Writes a whole state as the first checkpoint. Some of its bodies may be mapped from `source`.
+    /// Writes a whole state as the first checkpoint. Some of its bodies may be mapped from `source`. After an error,
+    /// the generation must be removed.
     pub fn write_state(
         &mut self,
         state: &ClusterState,
@@ -168,44 +188,73 @@ impl Generation {
         source: &VersionFile,
     ) -> Result<(), StateDbError> {
         let record = checkpoint_record(meta, state.checksum());
-        self.write_checkpoint(state.version_records(), &[], &record, Some((source, state)))
+        self.cold_rows = ColdRows::starting_at(self.checkpoint_file().end());
+        let mut versions = state.version_records().peekable();
+        loop {
+            let batch: Vec<_> = versions.by_ref().take(REWRITE_BATCH_LEN).collect();
+            let locations = self.append_versions(batch.iter().cloned(), Some((source, state)))?;
+            let (mut batch, mut rows) = (batch.into_iter(), Vec::with_capacity(locations.len()));
+            for location in locations {
+                let version = batch.next().expect("each version has a location");
+                self.cold_rows.push(&version, batch.as_slice().first().or(versions.peek()));
+                rows.push(self.add_row(version, location, &record)?);
+            }
+            if versions.peek().is_none() {
+                return self.commit(rows, &[], &record);
+            }
+            self.checkpoint_file().append_rows(&rows).map_err(io_error("writing", &self.path))?;
+            garbage::collect();
+        }
     }
 
-    /// `added` must be ordered by key and then by revision.
-    fn write_checkpoint(
+    /// See `StateDb::take_cold_bodies`.
+    pub fn take_cold_bodies(&mut self) -> Vec<BodyCopy> {
+        match self.cold_rows.take_batch(&self.path, &self.versions) {
+            Ok(copies) if !copies.is_empty() => return copies,
+            Ok(_) => {}
+            // The bodies stay usable where they are. The scrub reports any damage.
+            Err(error) => {
+                tracing::warn!(%error, "failed to read the checkpoint file; old data stays allocated until the next rewrite");
+            }
+        }
+        self.cold_rows = ColdRows::default();
+        std::mem::take(&mut self.cold_bodies)
+    }
+
+    fn checkpoint_file(&mut self) -> &mut CheckpointFile {
+        self.checkpoints.as_mut().expect("a generation is loaded before a write")
+    }
+
+    /// Adds a durable version to sled, and returns its row for the checkpoint file.
+    fn add_row(
         &mut self,
-        added: impl Iterator<Item = VersionRecord> + Clone,
+        version: VersionRecord,
+        location: VersionLocation,
+        record: &CheckpointRecord,
+    ) -> Result<IndexRow, StateDbError> {
+        let state = &record.meta.state;
+        assert!(version.revision <= state.revision, "a checkpoint has no later versions");
+        self.fail_point()?;
+        if let Some(sled) = &mut self.sled {
+            sled.insert(&version, location, state)?;
+        }
+        Ok((version.key, version.revision, Some(location)))
+    }
+
+    /// `rows` are the added ones that are not in the checkpoint file yet.
+    fn commit(
+        &mut self,
+        mut rows: Vec<IndexRow>,
         removed: &[&(Key, Revision)],
         record: &CheckpointRecord,
-        source: Option<(&VersionFile, &ClusterState)>,
     ) -> Result<(), StateDbError> {
-        let state = &record.meta.state;
-        assert!(state.revision >= self.revision, "a checkpoint's revision never decreases");
-        let locations = self.append_versions(added.clone(), source)?;
-        let (mut cold, mut rows) = (ColdBodySelector::default(), Vec::new());
-        for (version, location) in added.zip(locations) {
-            assert!(version.revision <= state.revision, "a checkpoint has no later versions");
-            self.fail_point()?;
-            if let Some(sled) = &mut self.sled {
-                if cold.lacks_predecessor(&version)
-                    && let Some((revision, at)) =
-                        sled.predecessor(&version.key, version.revision)?
-                {
-                    cold.push_predecessor(version.key.clone(), revision, at);
-                }
-                sled.insert(&version, location, state)?;
-            }
-            cold.push(&version, location);
-            rows.push((version.key, version.revision, Some(location)));
-        }
+        let revision = record.meta.state.revision;
+        assert!(revision >= self.revision, "a checkpoint's revision never decreases");
         self.commit_in_sled(removed, record)?;
         rows.extend(removed.iter().map(|(key, revision)| (key.clone(), *revision, None)));
         self.fail_point()?;
-        let checkpoints = self.checkpoints.as_mut().expect("a generation is loaded before a write");
-        checkpoints.append(&rows, record).map_err(io_error("writing", &self.path))?;
-        drop(rows); // In a rewrite, this has a row for every object.
-        self.revision = state.revision;
-        self.cold_bodies.extend(cold.finish(&self.versions));
+        self.checkpoint_file().append(&rows, record).map_err(io_error("writing", &self.path))?;
+        self.revision = revision;
         Ok(())
     }
 

@@ -174,7 +174,7 @@ impl StateDb for SledStateDb {
     }
 
     fn take_cold_bodies(&mut self) -> Vec<BodyCopy> {
-        std::mem::take(&mut self.generation.cold_bodies)
+        self.generation.take_cold_bodies()
     }
 
     fn prefers_replace(&self) -> bool {

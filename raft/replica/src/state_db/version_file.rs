@@ -14,7 +14,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_protocol::codec;
-use kactor_state::{ClusterState, DamageFlag, VersionRecord};
+use kactor_protocol::ids::Revision;
+use kactor_protocol::store::Key;
+use kactor_state::{BodyCopy, BodyFile, ClusterState, DamageFlag, VersionRecord};
 use serde::{Deserialize, Serialize};
 
 use super::file_mapping::FileMapping;
@@ -47,12 +49,11 @@ pub(super) struct VersionFile {
     path: PathBuf,
     /// The directory of all generations.
     database_dir: PathBuf,
-    damage: DamageFlag,
     len: u64,
     /// Each mapping is at least twice as large as the one before it.
     mappings: Vec<Arc<FileMapping>>,
-    /// The mapped contents. They are shorter than the file if it could not be mapped.
-    contents: Bytes,
+    /// Its contents are shorter than the file if that could not be mapped.
+    mapped: Arc<BodyFile>,
 }
 
 impl VersionFile {
@@ -63,21 +64,14 @@ impl VersionFile {
         File::open(dir)?.sync_all()?;
         let len = file.metadata()?.len();
         let database_dir = dir.parent().unwrap_or(dir).to_owned();
-        let mut versions = Self {
-            file,
-            path,
-            database_dir,
-            damage,
-            len,
-            mappings: Vec::new(),
-            contents: Bytes::new(),
-        };
+        let mapped = Arc::new(BodyFile { contents: Bytes::new(), damage });
+        let mut versions = Self { file, path, database_dir, len, mappings: Vec::new(), mapped };
         versions.map_contents();
         Ok(versions)
     }
 
     pub fn damage_flag(&self) -> &DamageFlag {
-        &self.damage
+        &self.mapped.damage
     }
 
     /// Durably appends the records. In a rewrite, `source` is the old file and the state that the records are from.
@@ -156,10 +150,12 @@ impl VersionFile {
         Some((record, body_crc))
     }
 
-    /// Returns a body without reading it, or `None` if it is not mapped.
-    pub fn mapped_body(&self, location: VersionLocation) -> Option<Bytes> {
-        (location.end() <= self.contents.len() as u64)
-            .then(|| self.contents.slice(location.body_offset() as usize..location.end() as usize))
+    /// Returns a version's body without reading it, or `None` if it is not mapped.
+    pub fn body_copy(&self, key: Key, revision: Revision, at: VersionLocation) -> Option<BodyCopy> {
+        (at.end() <= self.mapped.contents.len() as u64).then(|| {
+            let range = at.body_offset() as usize..at.end() as usize;
+            BodyCopy { key, revision, file: self.mapped.clone(), range }
+        })
     }
 
     /// Returns the offset of `body`, if it is mapped from this file.
@@ -180,7 +176,8 @@ impl VersionFile {
         }
         if let Some(mapping) = self.mappings.last() {
             // SAFETY: the file has `len` bytes and is only appended to. The directory's lock excludes other processes.
-            self.contents = unsafe { mapping.prefix(len) };
+            let contents = unsafe { mapping.prefix(len) };
+            self.mapped = Arc::new(BodyFile { contents, damage: self.damage_flag().clone() });
         }
     }
 }

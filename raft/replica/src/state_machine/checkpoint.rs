@@ -89,7 +89,8 @@ impl PendingCheckpoint {
             if is_latest() {
                 write(store)?;
                 // This is part of the disk job, so that no snapshot can be installed in between.
-                shared_state.use_body_copies(store.take_cold_bodies());
+                let batches = std::iter::repeat_with(|| store.take_cold_bodies());
+                shared_state.use_body_copies(batches.take_while(|it| !it.is_empty()).flatten());
             }
             Ok(())
         };

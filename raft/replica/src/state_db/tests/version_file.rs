@@ -41,7 +41,7 @@ fn cold_bodies_leave_the_heap_after_checkpoint_rewrite_and_load() {
         if round % 4 == 2 {
             store.replace(workload.state(), &workload.meta()).unwrap();
         }
-        workload.use_body_copies(store.take_cold_bodies());
+        workload.use_cold_bodies(&mut store);
         assert!(assert_cold_bodies_are_mapped(&store, workload.state()) > 0);
         earlier_states.push((workload.log().len(), workload.state().clone()));
     }
@@ -54,6 +54,41 @@ fn cold_bodies_leave_the_heap_after_checkpoint_rewrite_and_load() {
     for (index, state) in earlier_states {
         assert!(state == *workload.resumed_at(index).state(), "the state at {index} differs");
     }
+}
+
+#[test]
+fn large_rewrite_is_written_and_mapped_in_batches() {
+    let temp = tempfile::tempdir().unwrap();
+    // Keys have three versions, so some span two batches. In the middle, no version is cold.
+    let records = (0..6000_u64).map(|nth| {
+        let name = format!("{:04}", if (1500..4000).contains(&nth) { nth } else { nth / 3 * 3 });
+        let key = Key::new("", "events", "default", &name).unwrap();
+        let body = Bytes::from(nth.to_string());
+        let object = StoredObject {
+            key: key.clone(),
+            value: StoreValue { storage_version: 1, flags: 0, uid: "u".into(), body },
+            created: Revision(1),
+            modified: Revision(nth + 1),
+            expires_at: (nth > 5000).then_some(Timestamp(70_000)),
+            derived: DerivedData::default(),
+        };
+        VersionRecord::new(key, object.modified, Some(&object))
+    });
+    let mut meta = Workload::with_format(1, 3).meta();
+    meta.state.revision = Revision(6000);
+    let written = ClusterState::from_records(meta.state.clone(), records).unwrap();
+    let dir = temp.path().join("store");
+    let (mut store, mut state) = (SledStateDb::open(&dir).unwrap(), written.clone());
+    store.replace(&state, &meta).unwrap();
+    for batch in std::iter::repeat_with(|| store.take_cold_bodies()).take_while(|it| !it.is_empty())
+    {
+        assert!(batch.len() <= 1024, "{} copies at once", batch.len());
+        batch.into_iter().for_each(|it| state.use_body_copy(it));
+    }
+    assert_cold_bodies_are_mapped(&store, &state);
+    let loaded = open_crash_copy(&dir, &temp.path().join("copy")).1.unwrap();
+    let imported = load_from_sled(&dir, &temp.path().join("sled")).unwrap();
+    assert!([state, loaded.state, imported.state].iter().all(|it| *it == written));
 }
 
 #[test]
@@ -109,7 +144,7 @@ fn rewrite_detects_damage_to_mapped_bodies() {
     let dir = temp.path().join("store");
     let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::with_format(1, 3));
     checkpoint(&mut store, &mut workload, 30);
-    workload.use_body_copies(store.take_cold_bodies());
+    workload.use_cold_bodies(&mut store);
     let path = dir.join("generation-1").join(VERSION_FILE);
     let file = fs::File::options().write(true).open(path).unwrap();
     file.write_all_at(&vec![0; file.metadata().unwrap().len() as usize], 0).unwrap();

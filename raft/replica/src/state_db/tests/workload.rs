@@ -7,14 +7,12 @@ use bytes::Bytes;
 use kactor_protocol::ids::{ReplicaId, TraceId, Uid};
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
-use kactor_state::{
-    ApplyResult, BodyCopy, ClusterState, Command, LEVEL_VERSION_FILE, VersionRecord,
-};
+use kactor_state::{ApplyResult, ClusterState, Command, LEVEL_VERSION_FILE, VersionRecord};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::record::{LogIdRecord, MembershipRecord};
-use crate::state_db::{CheckpointMeta, DirtyRows};
+use crate::state_db::{CheckpointMeta, DirtyRows, StateDb};
 
 pub struct Workload {
     rng: StdRng,
@@ -46,8 +44,10 @@ impl Workload {
         self.apply(Command::SetFeatureLevel { now: Timestamp(0), level });
     }
 
-    pub fn use_body_copies(&mut self, copies: Vec<BodyCopy>) {
-        copies.into_iter().for_each(|it| self.state.use_body_copy(it));
+    pub fn use_cold_bodies(&mut self, store: &mut dyn StateDb) {
+        let batches = std::iter::repeat_with(|| store.take_cold_bodies());
+        let copies = batches.take_while(|it| !it.is_empty()).flatten();
+        copies.for_each(|it| self.state.use_body_copy(it));
     }
 
     pub fn state(&self) -> &ClusterState {
