@@ -51,7 +51,7 @@ pub struct TraceEventLog {
 
 #[derive(Default, Clone)]
 struct TraceEventLogState {
-    by_key: BTreeMap<String, (u64, VecDeque<TraceEvent>)>,
+    by_key: BTreeMap<String, ObjectEvents>,
     /// LRU index: sequence number of an object's last event → key.
     by_sequence: BTreeMap<u64, String>,
     sequence: u64,
@@ -63,6 +63,68 @@ struct TraceEventLogState {
 impl TraceEventLogState {
     fn rejections(&self) -> impl Iterator<Item = &TraceEvent> {
         self.rejections.values().flat_map(|it| &it.1)
+    }
+}
+
+/// The events about one object, oldest first. They take two allocations, instead of three for each event.
+#[derive(Default, Clone)]
+struct ObjectEvents {
+    last_sequence: u64,
+    headers: Vec<EventHeader>,
+    /// The actor and the text of each event.
+    strings: String,
+}
+
+#[derive(Clone, Copy)]
+struct EventHeader {
+    at: Timestamp,
+    trace: TraceId,
+    cause: EnvelopeId,
+    actor_len: u32,
+    text_len: u32,
+}
+
+impl EventHeader {
+    fn strings_len(self) -> usize {
+        self.actor_len as usize + self.text_len as usize
+    }
+}
+
+impl ObjectEvents {
+    fn push(&mut self, event: &TraceEvent) {
+        let TraceEvent { at, trace, cause, ref actor, ref text, .. } = *event;
+        let (actor_len, text_len) = (actor.len() as u32, text.len() as u32);
+        let header = EventHeader { at, trace, cause, actor_len, text_len };
+        if let Some(last) = self.headers.last_mut()
+            && (last.actor_len, last.text_len) == (actor_len, text_len)
+            && self.strings.strip_suffix(text.as_str()).is_some_and(|it| it.ends_with(actor.as_str()))
+        {
+            *last = header;
+            return;
+        }
+        if self.headers.len() == TRACE_EVENTS_PER_KEY_MAX {
+            self.strings.replace_range(..self.headers.remove(0).strings_len(), "");
+        }
+        self.headers.push(header);
+        self.strings.reserve(header.strings_len());
+        self.strings.push_str(actor);
+        self.strings.push_str(text);
+    }
+
+    /// Returns the events of `trace`, or all.
+    fn unpack(&self, key: &str, trace: Option<TraceId>) -> Vec<TraceEvent> {
+        let (mut events, mut rest) = (Vec::new(), self.strings.as_str());
+        for header in &self.headers {
+            let strings;
+            (strings, rest) = rest.split_at(header.strings_len());
+            if trace.is_none_or(|it| it == header.trace) {
+                let EventHeader { at, trace, cause, .. } = *header;
+                let (actor, text) = strings.split_at(header.actor_len as usize);
+                let [actor, key, text] = [actor, key, text].map(str::to_owned);
+                events.push(TraceEvent { at, actor, key, trace, cause, text });
+            }
+        }
+        events
     }
 }
 
@@ -80,28 +142,17 @@ impl TraceEventLog {
         let mut state = self.lock();
         state.sequence += 1;
         let (sequence, state) = (state.sequence, &mut *state);
-        // Many objects have only one event.
-        let no_events = || (0, VecDeque::with_capacity(1));
-        let (last_sequence, events) =
-            state.by_key.entry(event.key.clone()).or_insert_with(no_events);
-        let key = state.by_sequence.remove(last_sequence).unwrap_or_else(|| event.key.clone());
-        *last_sequence = sequence;
+        let events = state.by_key.entry(event.key.clone()).or_default();
+        let n_before = events.headers.len();
+        events.push(&event);
+        state.n_events += events.headers.len() - n_before;
+        let key = state.by_sequence.remove(&events.last_sequence).unwrap_or(event.key);
+        events.last_sequence = sequence;
         state.by_sequence.insert(sequence, key);
-        match events.back_mut() {
-            Some(last) if last.text == event.text && last.actor == event.actor => *last = event,
-            _ => {
-                events.push_back(event);
-                state.n_events += 1;
-            }
-        }
-        if events.len() > TRACE_EVENTS_PER_KEY_MAX {
-            events.pop_front();
-            state.n_events -= 1;
-        }
         while state.n_events > TRACE_EVENTS_MAX {
             let (_, oldest) = state.by_sequence.pop_first().expect("every event belongs to a key");
             let (_, evicted) = state.by_key.remove(&oldest).expect("both maps have the same keys");
-            state.n_events -= evicted.len();
+            state.n_events -= evicted.headers.len();
         }
     }
 
@@ -130,7 +181,7 @@ impl TraceEventLog {
     pub fn for_key(&self, key: &str) -> Vec<TraceEvent> {
         let state = self.lock();
         let mut events: Vec<TraceEvent> =
-            state.by_key.get(key).map_or_else(Vec::new, |it| it.1.iter().cloned().collect());
+            state.by_key.get(key).map_or_else(Vec::new, |it| it.unpack(key, None));
         for rejection in state.rejections().filter(|it| it.key == key) {
             let after = events.iter().rposition(|it| it.at <= rejection.at);
             events.insert(after.map_or(0, |it| it + 1), rejection.clone());
@@ -141,8 +192,9 @@ impl TraceEventLog {
     /// Returns the events of one trace, oldest first.
     pub fn for_trace(&self, trace: TraceId) -> Vec<TraceEvent> {
         let state = self.lock();
-        let all = state.by_key.values().flat_map(|it| &it.1).chain(state.rejections());
-        let mut events: Vec<TraceEvent> = all.filter(|it| it.trace == trace).cloned().collect();
+        let about_objects = state.by_key.iter().flat_map(|(key, it)| it.unpack(key, Some(trace)));
+        let rejections = state.rejections().filter(|it| it.trace == trace).cloned();
+        let mut events: Vec<TraceEvent> = about_objects.chain(rejections).collect();
         events.sort_by_key(|it| it.at);
         events
     }
