@@ -202,6 +202,12 @@ impl EventCorrelator {
         }
     }
 
+    /// Forgets the objects that no longer exist. Replaced pods would otherwise fill the caches.
+    pub fn forget_deleted_objects(&mut self, exists: impl Fn(&Key) -> bool) {
+        self.groups.retain(|(object, ..), _| exists(object));
+        self.buckets.retain(|object, _| exists(object));
+    }
+
     pub fn n_dropped(&self) -> u64 {
         self.n_dropped
     }
@@ -312,6 +318,16 @@ mod tests {
     fn record(correlator: &mut EventCorrelator, message: &str, seconds: u64) -> Option<EventWrite> {
         let event = ObjectEvent::new(&key_of("pod/a"), EventSeverity::Normal, "Pulled", message);
         correlator.record("me", &event, &involved_object(), Timestamp::from_seconds(seconds))
+    }
+
+    #[test]
+    fn only_deleted_objects_are_forgotten() {
+        let mut correlator = EventCorrelator::default();
+        record(&mut correlator, "x", 1);
+        for (exists, n_entries) in [(true, 1), (false, 0)] {
+            correlator.forget_deleted_objects(|_| exists);
+            assert_eq!((correlator.groups.len(), correlator.buckets.len()), (n_entries, n_entries));
+        }
     }
 
     #[test]

@@ -14,6 +14,8 @@ use super::{EventCorrelator, EventSeverity, EventWrite, InvolvedObject, ObjectEv
 use crate::reflector::SharedCache;
 
 const QUEUE_LEN_MAX: usize = 1024;
+/// The correlator forgets deleted objects each time it has seen this many events.
+const EVENTS_PER_SWEEP: u64 = 256;
 
 /// The result of an Event write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +49,7 @@ impl EventWriter {
     /// Spawns the writer task, which exits when the last clone is dropped.
     pub fn start(env: &Env, cache: SharedCache, write: EventWriteFn) -> Self {
         let (queue, receiver) = mpsc::channel(QUEUE_LEN_MAX);
-        env.spawn(Executor::Api, write_events(env.clone(), receiver, write));
+        env.spawn(Executor::Api, write_events(env.clone(), cache.clone(), receiver, write));
         Self { cache, queue, n_dropped: Arc::default() }
     }
 
@@ -85,13 +87,18 @@ impl EventWriter {
     }
 }
 
-async fn write_events(env: Env, mut receiver: mpsc::Receiver<QueuedEvent>, write: EventWriteFn) {
-    let mut correlator = EventCorrelator::default();
+async fn write_events(env: Env, cache: SharedCache, mut receiver: mpsc::Receiver<QueuedEvent>, write: EventWriteFn) {
+    let (mut correlator, mut n_seen) = (EventCorrelator::default(), 0_u64);
     while let Some(QueuedEvent { reporter, event, regarding, is_unique }) = receiver.recv().await {
         if is_unique {
             let event_write = correlator.record_unique(&reporter, &event, &regarding, env.wall());
             write(reporter, event_write).await;
             continue;
+        }
+        n_seen += 1;
+        if n_seen.is_multiple_of(EVENTS_PER_SWEEP) {
+            let objects = cache.snapshot();
+            correlator.forget_deleted_objects(|key| objects.meta(key).is_some());
         }
         let Some(event_write) = correlator.record(&reporter, &event, &regarding, env.wall()) else {
             continue;
