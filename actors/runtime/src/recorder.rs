@@ -97,7 +97,10 @@ impl ObjectEvents {
         let header = EventHeader { at, trace, cause, actor_len, text_len };
         if let Some(last) = self.headers.last_mut()
             && (last.actor_len, last.text_len) == (actor_len, text_len)
-            && self.strings.strip_suffix(text.as_str()).is_some_and(|it| it.ends_with(actor.as_str()))
+            && self
+                .strings
+                .strip_suffix(text.as_str())
+                .is_some_and(|it| it.ends_with(actor.as_str()))
         {
             *last = header;
             return;

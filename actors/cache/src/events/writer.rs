@@ -87,7 +87,12 @@ impl EventWriter {
     }
 }
 
-async fn write_events(env: Env, cache: SharedCache, mut receiver: mpsc::Receiver<QueuedEvent>, write: EventWriteFn) {
+async fn write_events(
+    env: Env,
+    cache: SharedCache,
+    mut receiver: mpsc::Receiver<QueuedEvent>,
+    write: EventWriteFn,
+) {
     let (mut correlator, mut n_seen) = (EventCorrelator::default(), 0_u64);
     while let Some(QueuedEvent { reporter, event, regarding, is_unique }) = receiver.recv().await {
         if is_unique {

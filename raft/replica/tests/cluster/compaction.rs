@@ -38,7 +38,7 @@ fn writes_after_the_last_checkpoint_of_a_burst_are_checkpointed() {
         for name in ["a", "b", "c"] {
             cluster.write(1, name, &vec![b'a'; 200_000]).await.unwrap();
         }
-        cluster.world.sleep(Duration::from_secs(10)).await;
+        cluster.world.sleep(Duration::from_secs(1)).await;
         let pending_bytes = || cluster.store(1).status().checkpoint.pending_bytes;
         assert!(pending_bytes() > 0, "the writes themselves triggered a checkpoint");
         cluster.wait_until("the last writes are checkpointed", || pending_bytes() == 0).await;
