@@ -1,18 +1,56 @@
-//! A task that returns free memory to the kernel after bursts of work.
+//! Tasks that return free memory to the kernel: after bursts of work, and during steady light work.
 //!
-//! mimalloc releases memory only while a thread keeps allocating, so an idle thread never does.
+//! mimalloc releases memory only while a thread keeps allocating, so an idle thread never does. A working thread reuses
+//! empty pages before they are released, and such a page stays fully resident however little of it is used again.
 
 use std::convert::Infallible;
+use std::ops::Range;
 use std::time::Duration;
 
+use kactor_allocator::PurgeDelay;
 use kactor_runtime::env::{Env, Executor};
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike;
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 /// `Executor::Blocking` passes tasks to its four threads in turn. A thread that is missed is trimmed in a later round.
 const BLOCKING_EXECUTORS: [Executor; 4] = [Executor::Blocking; 4];
 
+/// The range of CPU use, in cores, in which empty pages are released at once. Above it, the page faults would cost
+/// throughput. Below it, trimming is enough, and the load is checked less often.
+const LIGHT_LOAD: Range<f64> = 0.005..0.4;
+const LOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_LOAD_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Must run on the main thread, whose heap no executor can trim.
-pub async fn trim_periodically(env: &Env) -> Infallible {
+pub async fn release_free_memory(env: &Env) -> Infallible {
+    tokio::select! {
+        biased;
+        never = trim_periodically(env) => never,
+        never = adapt_purge_delay(env) => never,
+    }
+}
+
+async fn adapt_purge_delay(env: &Env) -> Infallible {
+    let (default_delay, mut interval) = (PurgeDelay::current(), IDLE_LOAD_CHECK_INTERVAL);
+    loop {
+        let before = cpu_seconds();
+        env.sleep(interval).await;
+        let load = (cpu_seconds() - before) / interval.as_secs_f64();
+        let delay = if LIGHT_LOAD.contains(&load) { PurgeDelay::NONE } else { default_delay };
+        delay.set();
+        interval =
+            if load < LIGHT_LOAD.start { IDLE_LOAD_CHECK_INTERVAL } else { LOAD_CHECK_INTERVAL };
+    }
+}
+
+/// Returns the CPU time that the process has used.
+fn cpu_seconds() -> f64 {
+    let usage = getrusage(UsageWho::RUSAGE_SELF);
+    usage.map_or(0.0, |it| (it.user_time() + it.system_time()).num_microseconds() as f64 / 1e6)
+}
+
+async fn trim_periodically(env: &Env) -> Infallible {
     loop {
         env.sleep(TRIM_INTERVAL).await;
         trim_all_heaps(env).await;

@@ -151,7 +151,7 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
         tokio::select! {
             biased;
             action = run_host => action,
-            never = heap::trim_periodically(&env) => match never {},
+            never = heap::release_free_memory(&env) => match never {},
         }
     };
     let action = runtime.block_on(run_and_trim).context("failed to start the async runtime")??;
