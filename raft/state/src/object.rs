@@ -114,6 +114,10 @@ impl KeyHistory {
 
     pub fn push(&mut self, version: KeyVersion) {
         assert!(version.revision() > self.newest.revision(), "a key's revisions must increase");
+        // A deleted key rarely gets further versions, and most are Events that had only one.
+        if version.object().is_none() {
+            self.older.reserve_exact(1);
+        }
         self.older.push(std::mem::replace(&mut self.newest, version));
     }
 
