@@ -29,7 +29,9 @@ use super::{CheckpointRecord, StateDbError, io_error, row_key, row_revision};
 const FORMAT_INLINE: u32 = 2;
 /// The format whose rows refer to the version file.
 pub(super) const FORMAT_VERSION_FILE: u32 = 3;
-const CACHE_BYTES: u64 = 1 << 20;
+/// sled counts the encoded size of a page, and needs several times as much. A checkpoint writes its rows in key order,
+/// so it hardly returns to a page.
+const CACHE_BYTES: u64 = 256 << 10;
 const SEGMENT_BYTES: usize = 256 << 10;
 /// The tree name and key of the checkpoint record.
 pub(super) const CHECKPOINT_KEY: &[u8] = b"checkpoint";
