@@ -213,9 +213,10 @@ impl<T: BatchSink> NodeWatchTask<T> {
         let restore_epoch = restore_epoch(&self.api);
         let request = self.request(restore_epoch);
         let is_relist = request.resource_version.is_none();
-        let mut watch = self.api.watch(request).await?;
+        // Each node has several of these futures, so the steps that run only once are boxed.
+        let mut watch = Box::pin(self.api.watch(request)).await?;
         if is_relist
-            && let Some(watch_end) = self.send_initial_events(&mut watch, restore_epoch).await
+            && let Some(watch_end) = Box::pin(self.send_initial_events(&mut watch, restore_epoch)).await
         {
             return Ok(watch_end);
         }

@@ -5,12 +5,12 @@
 //! therefore renewed as soon as it is due by either clock. Upstream: the kubelet's token manager (refresh at 80% of the
 //! lifetime, or after 24 hours).
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kactor_drivers::interned::Interned;
 use kactor_pod::references::TokenSpec;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
@@ -35,7 +35,9 @@ impl ClockReading {
 
 #[derive(Debug)]
 struct CachedToken {
-    token: String,
+    pod_uid: Box<str>,
+    spec: Interned<TokenSpec>,
+    token: Box<str>,
     monotonic_deadline: Duration,
     /// The wall clock range in which the token is used. It starts at the time of the request, because the token is not
     /// valid yet if the clock is set back before that.
@@ -43,6 +45,10 @@ struct CachedToken {
 }
 
 impl CachedToken {
+    fn is_for(&self, uid: &str, spec: &TokenSpec) -> bool {
+        *self.pod_uid == *uid && *self.spec == *spec
+    }
+
     fn is_fresh(&self, now: ClockReading) -> bool {
         now.monotonic < self.monotonic_deadline && self.wall_range.contains(&now.wall)
     }
@@ -50,8 +56,8 @@ impl CachedToken {
 
 #[derive(Debug, Default)]
 pub struct TokenCache {
-    /// By pod UID and request.
-    tokens: Mutex<BTreeMap<(String, TokenSpec), CachedToken>>,
+    /// A list, because a node has few tokens and a B-tree would be half empty.
+    tokens: Mutex<Vec<CachedToken>>,
     discards_text: bool,
 }
 
@@ -63,8 +69,8 @@ impl TokenCache {
 
     pub fn get(&self, uid: &str, spec: &TokenSpec, now: ClockReading) -> Option<String> {
         let tokens = self.tokens.lock();
-        let cached = tokens.get(&(uid.to_owned(), spec.clone()))?;
-        cached.is_fresh(now).then(|| cached.token.clone())
+        let cached = tokens.iter().find(|it| it.is_for(uid, spec))?;
+        cached.is_fresh(now).then(|| cached.token.to_string())
     }
 
     pub fn put(&self, uid: &str, spec: &TokenSpec, token: String, now: ClockReading) {
@@ -77,25 +83,28 @@ impl TokenCache {
             wall_end = wall_end.min(Timestamp(expiry.0.saturating_sub(margin_ms)));
         }
         let cached = CachedToken {
-            token: if self.discards_text { String::new() } else { token },
+            pod_uid: uid.into(),
+            spec: Interned::new(spec.clone()),
+            token: if self.discards_text { Box::default() } else { token.into() },
             monotonic_deadline: now.monotonic + lifetime,
             wall_range: now.wall..wall_end,
         };
         let mut tokens = self.tokens.lock();
+        tokens.retain(|it| !it.is_for(uid, spec));
         if tokens.len() >= TOKENS_LEN_MAX {
-            tokens.retain(|_, it| it.is_fresh(now));
+            tokens.retain(|it| it.is_fresh(now));
         }
         if tokens.len() < TOKENS_LEN_MAX {
-            tokens.insert((uid.to_owned(), spec.clone()), cached);
+            tokens.push(cached);
         }
     }
 
     /// Drops the tokens of a deleted pod.
     pub fn remove_pod(&self, uid: &str) {
         let mut tokens = self.tokens.lock();
-        tokens.retain(|(pod_uid, _), _| pod_uid != uid);
+        tokens.retain(|it| *it.pod_uid != *uid);
         if tokens.is_empty() {
-            tokens.clear(); // Frees the B-tree's last node.
+            tokens.shrink_to_fit();
         }
     }
 }

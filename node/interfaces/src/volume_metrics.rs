@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kactor_drivers::interned::Interned;
 use kactor_json::SmolStr;
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
 use parking_lot::{Mutex, MutexGuard};
@@ -19,7 +20,7 @@ pub struct VolumeMetrics(Mutex<VolumeCounters>);
 
 struct VolumeCounters {
     /// By pod UID: the plugin of each volume, and whether the volumes are mounted.
-    pods: BTreeMap<String, (Vec<String>, bool)>,
+    pods: BTreeMap<Box<str>, (Interned<Vec<String>>, bool)>,
     series: Vec<OperationSeries>,
 }
 
@@ -45,7 +46,7 @@ impl VolumeMetrics {
     /// Sets the plugin of each volume that the pod needs. They are counted until an unmount succeeds.
     pub fn set_desired(&self, pod_uid: &str, plugins: Vec<String>) {
         if !plugins.is_empty() {
-            self.lock().pods.insert(pod_uid.to_owned(), (plugins, false));
+            self.lock().pods.insert(pod_uid.into(), (Interned::new(plugins), false));
         }
     }
 
@@ -79,7 +80,7 @@ impl VolumeMetrics {
         let VolumeCounters { pods, series } = &*self.lock();
         let mut counts = BTreeMap::<_, u32>::new();
         for (plugins, is_mounted) in pods.values() {
-            for plugin in plugins {
+            for plugin in plugins.iter() {
                 *counts.entry((plugin, "desired_state_of_world")).or_default() += 1;
                 *counts.entry((plugin, "actual_state_of_world")).or_default() +=
                     u32::from(*is_mounted);
