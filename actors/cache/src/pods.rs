@@ -226,3 +226,18 @@ impl Projected for Pod {
         claims.chain(templates).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_of_a_typical_pod_have_no_spare_capacity() {
+        let pod = serde_json::json!({
+            "spec": { "containers": [{ "name": "app" }] },
+            "status": { "podIPs": [{ "ip": "10.0.0.1" }] },
+        });
+        assert_eq!(ContainerRequests::parse_all(&pod).capacity(), 1);
+        assert_eq!(pod_ips(&pod).capacity(), 1);
+    }
+}

@@ -216,6 +216,9 @@ impl ActorSystem {
     ) -> Result<Arc<ActorCell>, ActorStartError> {
         let name = parse_actor_name(&child.name)?;
         let parent = child.parent.as_deref().map(parse_actor_name).transpose()?;
+        // All children share the text of the parent's name.
+        let parent =
+            parent.map(|name| self.entry(&name).map_or(name, |it| it.info.address.name.clone()));
         let start_index = self.0.n_started.fetch_add(1, Ordering::Relaxed);
         let address = ActorAddress {
             host: self.0.host.clone(),

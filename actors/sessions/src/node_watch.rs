@@ -216,7 +216,8 @@ impl<T: BatchSink> NodeWatchTask<T> {
         // Each node has several of these futures, so the steps that run only once are boxed.
         let mut watch = Box::pin(self.api.watch(request)).await?;
         if is_relist
-            && let Some(watch_end) = Box::pin(self.send_initial_events(&mut watch, restore_epoch)).await
+            && let Some(watch_end) =
+                Box::pin(self.send_initial_events(&mut watch, restore_epoch)).await
         {
             return Ok(watch_end);
         }
