@@ -154,7 +154,7 @@ impl TraceEventLog {
         state.by_sequence.insert(sequence, key);
         while state.n_events > TRACE_EVENTS_MAX {
             let (_, oldest) = state.by_sequence.pop_first().expect("every event belongs to a key");
-            let (_, evicted) = state.by_key.remove(&oldest).expect("both maps have the same keys");
+            let evicted = state.by_key.remove(&oldest).expect("both maps have the same keys");
             state.n_events -= evicted.headers.len();
         }
     }
