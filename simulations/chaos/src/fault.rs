@@ -116,6 +116,17 @@ impl FaultChooser {
         self.occurrences.clear();
     }
 
+    /// Whether a fault of this step makes the operator list or watch again, and so perhaps repeat all of its work.
+    pub fn has_interrupted_operator(&self) -> bool {
+        let mut faults = self.injected.iter().filter(|it| it.step == self.targets.len());
+        faults.any(|it| it.restarts_operator() || it.breaks_watch())
+    }
+
+    pub fn plans_pod_failure(&self) -> bool {
+        let mut faults = self.planned.iter().filter(|it| it.step == self.targets.len());
+        faults.any(|it| matches!(it.kind, FaultKind::Pod | FaultKind::Node))
+    }
+
     /// Counts an occurrence of `target`, and returns its fault, which is of one of the `possible` kinds.
     pub fn choose(&mut self, target: &str, possible: &[FaultKind]) -> Option<Fault> {
         self.targets.last_mut()?.insert(target.to_owned(), possible.to_vec());
@@ -130,6 +141,26 @@ impl FaultChooser {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_step_of_a_fault_waits_for_its_effect() {
+        for (kind, expected) in [
+            (FaultKind::Kill, (true, false)),
+            (FaultKind::ExpiredWatch, (true, false)),
+            (FaultKind::Node, (false, true)),
+            (FaultKind::Timeout, (false, false)),
+        ] {
+            let fault = Fault { step: 2, kind, target: "a".to_owned(), nth: 1 };
+            let mut chooser = FaultChooser::new(vec![fault]);
+            for expected in [(false, false), expected, (false, false)] {
+                chooser.begin_step();
+                let fault = chooser.choose("a", &[kind]);
+                chooser.injected.extend(fault);
+                let found = (chooser.has_interrupted_operator(), chooser.plans_pod_failure());
+                assert_eq!(found, expected, "{kind:?}");
+            }
+        }
+    }
 
     #[test]
     fn names_agree_with_the_replay_file() {

@@ -44,6 +44,7 @@ pub(crate) struct Journal {
     pub uncompared_deletions: BTreeSet<String>,
     /// The operator's writes by target, since the compared objects last changed.
     pub write_counts: BTreeMap<String, u32>,
+    pub last_write_at: Duration,
     pub leases: Vec<Resource>,
     /// When the operator's current process sent its first and its last request.
     pub requested: Option<(Duration, Duration)>,
@@ -71,6 +72,7 @@ impl Journal {
             has_written: false,
             uncompared_deletions: BTreeSet::new(),
             write_counts: BTreeMap::new(),
+            last_write_at: Duration::ZERO,
             leases: Vec::new(),
             requested: None,
             has_watched: false,

@@ -45,10 +45,9 @@ pub(crate) fn is_routine(group: &str, resource: &str) -> bool {
     ROUTINE_RESOURCES.contains(&(group, resource)) || resource.ends_with("kopfpeerings")
 }
 
-/// Returns `RESOURCE[/NAMESPACE][/NAME]`, with `*` for a generated suffix.
-pub(crate) fn object_id(resource: &str, namespace: &str, name: &str) -> String {
+fn mask_generated(name: &str) -> String {
     let name = VARYING_TEXT.replace_all(name, "*");
-    let name = match name.split_at_checked(name.len().saturating_sub(SUFFIX_LEN)) {
+    match name.split_at_checked(name.len().saturating_sub(SUFFIX_LEN)) {
         Some((prefix, suffix))
             if !prefix.is_empty()
                 && suffix.chars().all(|it| GENERATED_SUFFIX_ALPHABET.contains(it)) =>
@@ -56,8 +55,14 @@ pub(crate) fn object_id(resource: &str, namespace: &str, name: &str) -> String {
             format!("{prefix}*")
         }
         _ => name.to_string(),
-    };
-    let parts = [resource, namespace, &name].into_iter().filter(|it| !it.is_empty());
+    }
+}
+
+/// Returns `RESOURCE[/NAMESPACE][/NAME]`, with `*` for a UID or a generated suffix.
+pub(crate) fn object_id(resource: &str, namespace: &str, name: &str) -> String {
+    let (namespace, name) = (mask_generated(namespace), mask_generated(name));
+    let parts =
+        [resource, namespace.as_str(), name.as_str()].into_iter().filter(|it| !it.is_empty());
     parts.collect::<Vec<_>>().join("/")
 }
 
@@ -123,6 +128,7 @@ mod tests {
         ] {
             assert_eq!(object_id("pods", "a", name), expected);
         }
+        assert_eq!(object_id("secrets", "tenant-x7k2p", "a"), "secrets/tenant-*/a");
     }
 
     #[test]

@@ -182,7 +182,11 @@ impl FaultProxy {
         }
         // Requests that can get different kinds of faults are counted separately.
         let (adjective, kinds): (&str, &[FaultKind]) = match verb {
-            "list" if query.get("resourceVersion") == Some("0") => {
+            // A later page has the revision of the first, and the server refuses another one.
+            "list"
+                if query.get("resourceVersion") == Some("0")
+                    && query.get_non_empty("continue").is_none() =>
+            {
                 ("cached ", &[FaultKind::StaleRead])
             }
             "get" | "list" => ("", &[]),
@@ -226,6 +230,7 @@ impl FaultProxy {
         }
         if is_write {
             let mut journal = self.journal.lock();
+            journal.last_write_at = self.cluster.now();
             *journal.write_counts.entry(target.clone()).or_default() += 1;
             // A client that disconnects cancels this function, but perhaps not the write.
             if self.baseline.is_none() || (verb == "create" && resource.name.is_none()) {

@@ -299,7 +299,6 @@ impl<'a> Run<'a> {
     async fn settle(&mut self, index: usize) -> anyhow::Result<Vec<Finding>> {
         let is_cleanup = index + 1 == self.scenario.steps.len();
         let pause_max = Duration::from_millis(self.scenario.settle_millis.into());
-        let settle_time = if self.proxy.baseline.is_some() { QUIET_TIME } else { pause_max };
         let mut started_at = self.cluster.now();
         let (mut changed_at, mut changed_id) = (started_at, String::new());
         let mut findings = None;
@@ -332,20 +331,27 @@ impl<'a> Run<'a> {
             };
             started_at = started_at.max(first_request).max(journal.last_fault_at);
             let active_at = self.written_at.max(journal.delayed_until).max(started_at);
+            // The result may be right only because the operator has not yet repeated its work.
+            let may_pause =
+                self.proxy.baseline.is_none() || journal.faults.has_interrupted_operator();
+            let settle_time = if may_pause { pause_max } else { QUIET_TIME };
             let is_quiet = now >= active_at + settle_time
                 && now >= (last_request + QUIET_TIME).min(active_at + POLLING_TIME)
                 && journal.retries.values().all(|it| now >= *it + pause_max + QUIET_TIME);
             let busiest = journal.write_counts.iter().max_by_key(|it| it.1);
             let (target, n_writes) = busiest.map(|it| (it.0.clone(), *it.1)).unwrap_or_default();
+            let idle_time = now.saturating_sub(changed_at.max(started_at));
+            let is_frequent = u64::from(n_writes) > LOOP_WRITES_PER_SECOND * idle_time.as_secs();
+            // Writes that fail or change nothing do not reach the store. Only an operator that polls needs them.
+            let is_repeating =
+                is_frequent && journal.has_watched && now < journal.last_write_at + QUIET_TIME;
             drop(journal);
-            if is_quiet && findings.is_empty() && !self.awaits_pods() {
+            if is_quiet && !is_repeating && findings.is_empty() && !self.awaits_pods() {
                 return Ok(Vec::new());
             }
             let is_unmet = findings.iter().any(|it| it.kind == FindingKind::UnmetExpectation);
             let limits = self.expectations.iter().filter(|_| is_unmet).map(|it| it.time_limit());
             let timeout = limits.fold(self.timeout().max(pause_max + QUIET_TIME), Duration::max);
-            let idle_time = now.saturating_sub(changed_at.max(started_at));
-            let is_frequent = u64::from(n_writes) > LOOP_WRITES_PER_SECOND * idle_time.as_secs();
             let seconds = now.saturating_sub(started_at).as_secs();
             let (object, message) = if n_writes >= LOOP_WRITES
                 || (idle_time > timeout && is_frequent)
@@ -366,12 +372,16 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// A scripted pod may start or finish after a pause, and only the baseline does not know the result.
+    /// A scripted pod may start or finish after a pause. The baseline does not know the result before that, only a
+    /// ready pod can fail, and an expectation must see the whole rollout.
     fn awaits_pods(&self) -> bool {
         let is_done = |it: &Value| {
             is_finished(it) || (is_ready(it) && it["spec"]["restartPolicy"] == "Always")
         };
-        self.proxy.baseline.is_none()
+        let needs_pods = self.proxy.baseline.is_none()
+            || !self.expectations.is_empty()
+            || self.proxy.journal.lock().faults.plans_pod_failure();
+        needs_pods
             && self.scenario.programs.is_some()
             && !self.cluster.pods_after(self.first_revision).iter().all(is_done)
     }
