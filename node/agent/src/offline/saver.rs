@@ -46,15 +46,7 @@ pub(crate) async fn run(offline: Arc<OfflineStart>, fetcher: ReferenceFetcher, n
     let state = offline.host.read().and_then(|it| SavedState::decode(&it, &node));
     let state = SavedState { node, is_in_use: false, ..state.unwrap_or_default() };
     let env = fetcher.env.clone();
-    let mut saver = Saver {
-        offline,
-        fetcher,
-        state,
-        refresh_at: BTreeMap::new(),
-        fresh: BTreeSet::new(),
-        written_hash: None,
-        has_failed: false,
-    };
+    let mut saver = Saver::new(offline, fetcher, state);
     let mut due_at = Duration::ZERO;
     loop {
         env.sleep(URGENT_INTERVAL).await;
@@ -71,6 +63,18 @@ fn cluster_target(group: &str, resource: &str, name: &str) -> ApiTarget {
 }
 
 impl Saver {
+    fn new(offline: Arc<OfflineStart>, fetcher: ReferenceFetcher, state: SavedState) -> Self {
+        Self {
+            offline,
+            fetcher,
+            state,
+            refresh_at: BTreeMap::new(),
+            fresh: BTreeSet::new(),
+            written_hash: None,
+            has_failed: false,
+        }
+    }
+
     async fn update_pods(&mut self, watched: &[(NodeWatchKind, NodeWatchChange)]) {
         let saves_all = self.offline.scope == OfflineScope::AllPods;
         let mut pods: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -275,5 +279,94 @@ impl Saver {
             self.written_hash = hash;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+    use kactor_interfaces::{ControlPlaneClient, NoResponseError};
+    use kactor_protocol::Revision;
+    use kactor_protocol::node::{ApiReply, CallApi};
+    use kactor_runtime::env::Env;
+    use kactor_sim_world::SimWorld;
+
+    use super::*;
+    use crate::offline::OfflineHost;
+
+    struct NoDisk;
+
+    impl OfflineHost for NoDisk {
+        fn read(&self) -> io::Result<Vec<u8>> {
+            Err(io::ErrorKind::NotFound.into())
+        }
+
+        fn write(&self, _: &[u8]) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn remove(&self) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn default_and_validate(&self, _: &mut Value) -> Result<(), String> {
+            Ok(())
+        }
+    }
+
+    /// Refuses to return the object `bad`, after `delay`.
+    struct FailingApi {
+        env: Env,
+        delay: Duration,
+    }
+
+    #[async_trait]
+    impl ControlPlaneClient for FailingApi {
+        async fn call(&self, call: CallApi) -> Result<ApiReply, NoResponseError> {
+            let is_bad = call.target.name.as_deref() == Some("bad");
+            if is_bad {
+                self.env.sleep(self.delay).await;
+            }
+            Ok(ApiReply { code: if is_bad { 403 } else { 200 }, body: "{}".into() })
+        }
+    }
+
+    /// A running pod that needs the Secret with its own name.
+    fn pod(name: &str) -> (NodeWatchKind, NodeWatchChange) {
+        let pod = json!({
+            "metadata": { "namespace": "d", "name": name, "uid": name },
+            "spec": { "containers": [], "imagePullSecrets": [{ "name": name }] },
+            "status": { "phase": "Running" },
+        });
+        let change = NodeWatchChange {
+            namespace: "d".to_owned(),
+            name: name.to_owned(),
+            uid: name.into(),
+            revision: Revision::default(),
+            object: Some(pod.to_vec().into()),
+        };
+        (NodeWatchKind::Pods, change)
+    }
+
+    #[test]
+    fn only_a_slow_failure_postpones_the_other_pods() {
+        SimWorld::run(1, async |world| {
+            let env = world.host("n").env().clone();
+            for (delay, n_rounds) in [(Duration::ZERO, 1), (SAVE_INTERVAL, 2)] {
+                let offline = Arc::new(OfflineStart::new(Box::new(NoDisk), OfflineScope::AllPods));
+                let fetcher = ReferenceFetcher {
+                    env: env.clone(),
+                    control_plane: Arc::new(FailingApi { env: env.clone(), delay }),
+                    tokens: Arc::default(),
+                };
+                let mut saver = Saver::new(offline, fetcher, SavedState::default());
+                for _ in 0..n_rounds {
+                    assert!(saver.state.pods.is_empty(), "{delay:?}");
+                    saver.update_pods(&[pod("bad"), pod("good")]).await;
+                }
+                assert_eq!(Vec::from_iter(saver.state.pods.keys()), ["good"], "{delay:?}");
+                assert_eq!(Vec::from_iter(saver.state.objects.keys()), ["secrets/d/good"]);
+            }
+        });
     }
 }
