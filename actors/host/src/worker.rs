@@ -38,6 +38,7 @@ use parking_lot::Mutex;
 use self::admin::WorkerAdminHandler;
 use self::ca_files::WorkerCas;
 use self::ingress::IngressPoller;
+use self::refusals::{Refusals, Removal};
 use crate::ca_sync::CaSync;
 use crate::ca_sync_actor::CaSyncActor;
 use crate::config::{HostConfig, LOCAL_DELIVERY, config_summary};
@@ -61,6 +62,7 @@ use crate::{host_facts, open_files, release};
 mod admin;
 mod ca_files;
 mod ingress;
+mod refusals;
 
 /// The running components of a worker.
 pub struct WorkerHost {
@@ -133,10 +135,11 @@ impl WorkerMembership {
         errors.filter(|it| it.contains("is not a member of the cluster")).count()
     }
 
-    /// One control host's refusal does not prove a removal, because it may have been down since before this host
-    /// joined. The pods that started offline are killed only if it is certain.
-    fn remove_offline_state(&self, is_certain: bool) {
-        if is_certain && let Some(Some(offline)) = self.offline.get() {
+    /// The pods that started offline are killed only if the removal is certain.
+    fn remove_offline_state(&self, removal: Removal) {
+        if removal == Removal::Certain
+            && let Some(Some(offline)) = self.offline.get()
+        {
             offline.set_host_removed();
         }
         if let Err(error) = offline::remove(&self.dir, None) {
@@ -469,14 +472,16 @@ impl LocalWorkerHost {
             (membership.clone(), membership.clone(), membership.clone());
         let for_rejection = membership.clone();
         let saves_state = offline::scope(config).is_some();
+        let (env, refusals) = (self.system.env().clone(), Mutex::new(Refusals::default()));
         let hooks = WorkerCallbacks {
             info: Arc::new(host_info),
             control_hosts: Arc::new(move || {
                 // Runs before each announcement, so it also removes a file that the saver wrote after the last round.
                 let hosts = for_candidates.control_hosts_by_preference();
                 let n_refusals = if saves_state { for_candidates.count_refusals() } else { 0 };
-                if n_refusals > 0 {
-                    for_candidates.remove_offline_state(n_refusals > hosts.len() / 2);
+                let removal = refusals.lock().observe(n_refusals, hosts.len(), env.monotonic());
+                if let Some(removal) = removal {
+                    for_candidates.remove_offline_state(removal);
                 }
                 hosts
             }),
@@ -484,7 +489,7 @@ impl LocalWorkerHost {
             on_membership: Arc::new(move |it| {
                 for_membership.is_member.store(it, Ordering::Relaxed);
                 if !it {
-                    for_membership.remove_offline_state(true);
+                    for_membership.remove_offline_state(Removal::Certain);
                 }
             }),
             on_rejected: Arc::new(move |reason| {
