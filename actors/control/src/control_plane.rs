@@ -163,6 +163,7 @@ impl ControlPlane {
             node_cache,
             policies,
             internal_calls: Default::default(),
+            has_quorum: Default::default(),
             write_limits: Default::default(),
         };
         let child = ChildSpec::new(sessions_actor::NAME, Executor::Control);

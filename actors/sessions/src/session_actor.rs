@@ -36,6 +36,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The recipient of a node's watch batches, set once the node's agent has started.
 pub type AgentSlot = Arc<OnceLock<RequestSender<ObjectsChanged>>>;
 
+/// Tells whether this control host can reach a quorum. The host sets it once its components have started.
+pub type QuorumSlot = Arc<OnceLock<Box<dyn Fn() -> bool + Send + Sync>>>;
+
 /// What all sessions of a control host share.
 #[derive(Clone)]
 pub struct SessionContext {
@@ -44,6 +47,7 @@ pub struct SessionContext {
     pub node_cache: NodeCache,
     pub policies: PolicyPublisher,
     pub internal_calls: InternalCallSlot,
+    pub has_quorum: QuorumSlot,
     pub write_limits: HostWriteLimits,
 }
 

@@ -225,7 +225,14 @@ impl Handler<Ask<OpenSession>> for SessionsActor {
             Ok(host) => host,
             Err(rejection) => return reply.reply(Err(rejection)),
         };
-        if let Some(opened) = self.existing_session(&request) {
+        let existing = self.existing_session(&request);
+        // A follower that is cut off remembers its leader, but receives no changes and cannot forward heartbeats. An
+        // existing session stays open, for a node that finds no better host.
+        if self.context.has_quorum.get().is_some_and(|has_quorum| !has_quorum()) {
+            let reason = "the host cannot reach a quorum".to_owned();
+            return reply.reply(Err(OpenSessionError::NotServing { reason }));
+        }
+        if let Some(opened) = existing {
             return reply.reply(Ok(opened));
         }
         annotate(format!("{} incarnation {}", request.node, request.incarnation));

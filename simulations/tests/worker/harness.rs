@@ -165,6 +165,7 @@ impl WorkerCluster {
                 node_cache,
                 policies,
                 internal_calls: Default::default(),
+                has_quorum: Default::default(),
                 write_limits: Default::default(),
             };
             let system = system.clone();

@@ -165,6 +165,23 @@ fn session_of(hosts: &TestHosts, worker: usize) -> usize {
     })
 }
 
+/// On such a host, the worker's Services would stay stale and its Node would become `NotReady`.
+fn assert_worker_leaves_follower_without_quorum(hosts: &TestHosts) {
+    let leader = hosts.leader();
+    // Leave the worker only the followers.
+    hosts.block_traffic(leader, 3);
+    let cut_off = wait_until("the worker uses a follower", || {
+        Some(session_of(hosts, 3)).filter(|it| *it != leader).ok_or_else(|| "leader".to_owned())
+    });
+    for other in (0..3).filter(|it| *it != cut_off) {
+        hosts.block_traffic(other, cut_off);
+        hosts.block_traffic(cut_off, other);
+    }
+    wait_until("the worker has moved", || {
+        Some(session_of(hosts, 3)).filter(|it| *it != cut_off).ok_or_else(|| "stays".to_owned())
+    });
+}
+
 #[test]
 fn pods_created_during_session_loss_start_exactly_once() {
     let Some(mut hosts) = TestHosts::new(5) else { return };
@@ -219,4 +236,5 @@ fn pods_created_during_session_loss_start_exactly_once() {
     }
     let started_twice: Vec<_> = starts.iter().filter(|(_, n)| **n > 1).collect();
     assert!(started_twice.is_empty(), "started more than once: {started_twice:?}");
+    assert_worker_leaves_follower_without_quorum(&hosts);
 }

@@ -23,6 +23,7 @@ use kactor_store::MembershipControl;
 
 use super::certificates::host_membership;
 use super::manifest_sync::{ManifestProblems, ManifestSync};
+use super::quorum::QuorumProbe;
 use super::{identity_lease, ingress_polls, role_label, scheduler_config, shared_settings};
 use crate::access::admission_files::AdmissionFiles;
 use crate::config::HostConfig;
@@ -53,6 +54,7 @@ pub(super) struct PostBootstrap {
     pub endpoints: ApiEndpoints,
     pub network: Arc<dyn HostNetwork>,
     pub members: Arc<dyn MembershipControl>,
+    pub quorum: QuorumProbe,
     pub observer: ControlPlaneObserver,
     pub dataplane: Dataplane,
     /// The node's components and its kubelet API server.
@@ -107,6 +109,8 @@ impl PostBootstrap {
         let cluster = self.endpoints.records.cluster();
         let calls = super::volume_backups::handler(&self.api, cluster, ingress_polls);
         let _ = sessions.internal_calls.set(calls); // The control plane starts only once.
+        let quorum = self.quorum.clone();
+        let _ = sessions.has_quorum.set(Box::new(move || quorum.failure().is_none()));
         let transfers =
             super::volume_transfers::run(self.api.clone(), Arc::new(self.streams.clone()));
         self.system.env().spawn(Executor::Control, transfers);

@@ -1,4 +1,4 @@
-//! Checks that this control host can still reach a quorum, for `/readyz` and `kactor status`.
+//! Checks that this control host can still reach a quorum, for `/readyz`, `kactor status` and workers' sessions.
 //!
 //! Knowing a leader does not prove this, because a partitioned host remembers its last leader. Only a successful
 //! linearizable read proves it.

@@ -76,7 +76,7 @@ impl ControlHost {
         let api_server = host.create_api_server(&services);
         let root_ca = share_cas_with_api(&host.pki, &api, &api_server);
         let (listener, ipv6_listener, rejoin) = host.serve(socket, &api, &api_server)?;
-        let OpenHost { pki, local_host, replica, records, addresses, .. } = host;
+        let OpenHost { pki, local_host, replica, records, addresses, quorum, .. } = host;
         let kubeconfig_issuer =
             AdminKubeconfigIssuer::new(env, &pki, listener.address(), CERTIFICATE_LIFETIME);
         let kubelet_server = kubelet_socket
@@ -118,6 +118,7 @@ impl ControlHost {
             },
             network: Arc::new(super::host_network::RealHostNetwork(connections.clone())),
             members: replica.members(),
+            quorum,
             observer: services.observer,
             node: services.node.zip(kubelet_server),
             early_node: None,
