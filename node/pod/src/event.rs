@@ -97,6 +97,7 @@ impl PodEventCorrelator {
         let recorded =
             RecordedEvent { fingerprint, name_suffix, count: 1, first_seen: now, last_sent: now };
         let name = recorded.name(pod);
+        self.recorded.reserve_exact(1); // Most pods never have more than three.
         self.recorded.push(recorded);
         EventRequest::Create(build_event(pod, node, event, now, &name))
     }

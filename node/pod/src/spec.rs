@@ -24,7 +24,7 @@ mod volume_list;
 pub use self::claims::{ContainerResourceClaim, ExtendedResourceClaim, PodResourceClaim};
 pub use self::restart_rules::{ExitCodeOperator, ExitCodes, RestartAction, RestartRule};
 pub use self::selinux::{SeLinuxChangePolicy, SeLinuxOptions};
-pub use self::shared::{Container, PodSpec};
+pub use self::shared::{Container, PodSpec, VolumeMount};
 pub use self::volume_device::VolumeDevice;
 pub use self::volume_list::VolumeList;
 
@@ -483,10 +483,11 @@ impl ResourceRequirements {
     }
 }
 
+/// The part of a [`VolumeMount`] that replicas share. Parsing moves `name` to the `VolumeMount`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct VolumeMount {
-    pub name: String,
+pub struct SharedVolumeMount {
+    name: String,
     pub mount_path: String,
     #[serde(default)]
     pub read_only: bool,

@@ -1,6 +1,6 @@
-//! `PodSpec` and `Container`, which hold the fields that differ between replicas and share all others.
+//! `PodSpec`, `Container` and `VolumeMount`, which hold the fields that differ between replicas and share all others.
 //!
-//! Both dereference to their shared part, so every field is read in the same way. Writing a shared field copies that
+//! Each dereferences to its shared part, so every field is read in the same way. Writing a shared field copies that
 //! part first. The shared structs declare all fields, because serde cannot reject unknown fields of a split struct.
 
 use std::mem::take;
@@ -9,7 +9,7 @@ use std::ops::{Deref, DerefMut};
 use kactor_drivers::interned::Interned;
 use serde::Deserialize;
 
-use super::{SharedContainer, SharedPodSpec, VolumeList, VolumeMount};
+use super::{SharedContainer, SharedPodSpec, SharedVolumeMount, VolumeList};
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(from = "SharedPodSpec")]
@@ -53,7 +53,6 @@ impl DerefMut for PodSpec {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(from = "SharedContainer")]
 pub struct Container {
-    /// The service account token's volume has a random name.
     pub volume_mounts: Vec<VolumeMount>,
     shared: Interned<SharedContainer>,
 }
@@ -78,6 +77,28 @@ impl DerefMut for Container {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(from = "SharedVolumeMount")]
+pub struct VolumeMount {
+    /// The service account token's volume has a random name.
+    pub name: String,
+    shared: Interned<SharedVolumeMount>,
+}
+
+impl From<SharedVolumeMount> for VolumeMount {
+    fn from(mut all: SharedVolumeMount) -> Self {
+        Self { name: take(&mut all.name), shared: Interned::new(all) }
+    }
+}
+
+impl Deref for VolumeMount {
+    type Target = SharedVolumeMount;
+
+    fn deref(&self) -> &SharedVolumeMount {
+        &self.shared
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use kactor_json::json;
@@ -95,7 +116,9 @@ mod tests {
         assert!(std::ptr::eq(&*a.shared, &*b.shared));
         assert!(std::ptr::eq(&*a.containers[0].shared, &*b.containers[0].shared));
         assert_eq!(b.node_name.as_deref(), Some("b"));
-        assert_eq!(b.containers[0].volume_mounts[0].name, "b");
+        let [mount_a, mount_b] = [&a, &b].map(|it| &it.containers[0].volume_mounts[0]);
+        assert!(std::ptr::eq(&*mount_a.shared, &*mount_b.shared));
+        assert_eq!(mount_b.name, "b");
         b.containers[0].tty = true;
         assert!(!a.containers[0].tty);
     }
