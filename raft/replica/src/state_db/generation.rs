@@ -32,7 +32,7 @@ pub(super) struct Generation {
     pub versions: VersionFile,
     /// `None` until an existing generation is loaded.
     checkpoints: Option<CheckpointFile>,
-    /// `None` if an earlier process created the generation.
+    /// `None` if an earlier process created the generation, or if it is about to be replaced.
     pub sled: Option<SledRows>,
     /// The revision of the last checkpoint.
     revision: Revision,

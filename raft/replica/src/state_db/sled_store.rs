@@ -21,6 +21,9 @@ use super::{
     CheckpointMeta, DirtyRows, LoadedCheckpoint, StateDb, StateDbError, garbage, io_error,
 };
 
+/// From this number of objects on, a rewrite does not keep two sled databases open.
+const LARGE_STATE_OBJECTS_MIN: u64 = 2048;
+
 pub struct SledStateDb {
     dir: PathBuf,
     generation: Generation,
@@ -161,7 +164,10 @@ impl StateDb for SledStateDb {
     fn replace(&mut self, state: &ClusterState, meta: &CheckpointMeta) -> Result<(), StateDbError> {
         let next = match self.prepared.take_if(|it| it.0 == *meta) {
             Some((_, next)) => next,
-            None => self.write_generation(state, meta)?,
+            None => {
+                self.close_sled_before_rewrite(state)?;
+                self.write_generation(state, meta)?
+            }
         };
         if let Err(error) = write_current(&self.dir, next.number) {
             self.prepared = Some((meta.clone(), next));
@@ -195,6 +201,19 @@ impl StateDb for SledStateDb {
 }
 
 impl SledStateDb {
+    /// sled keeps memory for each of its pages, which the next database can reuse. The closed one's files still hold
+    /// the last checkpoint. They stay current, because only a rewrite that finds a damaged body is followed by a
+    /// further checkpoint in this generation, and that is ruled out first.
+    fn close_sled_before_rewrite(&mut self, state: &ClusterState) -> Result<(), StateDbError> {
+        let Generation { sled, versions, path, .. } = &mut self.generation;
+        if sled.is_some() && state.n_objects() >= LARGE_STATE_OBJECTS_MIN {
+            versions.verify_bodies(state).map_err(io_error("verifying", path))?;
+            *sled = None;
+            garbage::collect();
+        }
+        Ok(())
+    }
+
     /// Durably writes the state as a new generation, without switching `current` to it.
     fn write_generation(
         &mut self,

@@ -91,17 +91,10 @@ impl VersionFile {
         let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &self.file);
         let mut locations = Vec::new();
         for mut record in records {
-            let body = record.object.as_mut().map(|it| std::mem::take(&mut it.value.body));
-            let mut body = body.unwrap_or_default();
-            if let Some((source, state)) = source {
-                let body_offset = source.offset_of(&body).map(|it| it as u64);
-                if let Some(body_offset) = body_offset {
-                    body = read_bytes(&source.file, body_offset, body.len())?.into();
-                }
-                if !state.is_body_intact(&record.key, record.revision, &body) {
-                    return Err(corruption_error(body_offset.unwrap_or(0)));
-                }
-            }
+            let body = match source {
+                Some((source, state)) => source.take_verified_body(&mut record, state)?,
+                None => take_body(&mut record),
+            };
             let header = codec::encode(&record).map_err(io::Error::other)?;
             writer.write_all(&header)?;
             writer.write_all(&body)?;
@@ -119,6 +112,28 @@ impl VersionFile {
         self.mappings.iter().for_each(|it| it.release_pages());
         self.map_contents();
         Ok(locations)
+    }
+
+    /// Checks the bodies of a state as a rewrite with this file as its `source` would.
+    pub fn verify_bodies(&self, state: &ClusterState) -> io::Result<()> {
+        let mut records = state.version_records();
+        records.try_for_each(|mut it| self.take_verified_body(&mut it, state).map(drop))
+    }
+
+    fn take_verified_body(
+        &self,
+        record: &mut VersionRecord,
+        state: &ClusterState,
+    ) -> io::Result<Bytes> {
+        let mut body = take_body(record);
+        let body_offset = self.offset_of(&body).map(|it| it as u64);
+        if let Some(body_offset) = body_offset {
+            body = read_bytes(&self.file, body_offset, body.len())?.into();
+        }
+        match state.is_body_intact(&record.key, record.revision, &body) {
+            true => Ok(body),
+            false => Err(corruption_error(body_offset.unwrap_or(0))),
+        }
     }
 
     /// Reads a version into the heap and verifies it.
@@ -180,6 +195,10 @@ impl VersionFile {
             self.mapped = Arc::new(BodyFile { contents, damage: self.damage_flag().clone() });
         }
     }
+}
+
+fn take_body(record: &mut VersionRecord) -> Bytes {
+    record.object.as_mut().map(|it| std::mem::take(&mut it.value.body)).unwrap_or_default()
 }
 
 /// Reads a version's header and body from a version file.

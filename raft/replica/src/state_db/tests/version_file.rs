@@ -88,7 +88,23 @@ fn large_rewrite_is_written_and_mapped_in_batches() {
     assert_cold_bodies_are_mapped(&store, &state);
     let loaded = open_crash_copy(&dir, &temp.path().join("copy")).1.unwrap();
     let imported = load_from_sled(&dir, &temp.path().join("sled")).unwrap();
-    assert!([state, loaded.state, imported.state].iter().all(|it| *it == written));
+    assert!([&state, &loaded.state, &imported.state].iter().all(|it| **it == written));
+
+    // The next rewrite closes the old sled database first, unless it is going to find damage.
+    let path = dir.join("generation-2").join(VERSION_FILE);
+    let intact = fs::read(&path).unwrap();
+    let file = fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(b"x", intact.len() as u64 - 1).unwrap();
+    assert!(store.replace(&state, &meta).unwrap_err().is_corruption());
+    assert!(!store.prefers_replace());
+    file.write_all_at(&intact, 0).unwrap();
+    store.fail_next_generation_at(3000);
+    store.replace(&state, &meta).unwrap_err();
+    assert!(store.prefers_replace());
+    assert!(load_from_sled(&dir, &temp.path().join("closed")).unwrap().state == written);
+    store.fail_next_generation_at(u32::MAX);
+    store.replace(&state, &meta).unwrap();
+    assert!(!store.prefers_replace());
 }
 
 #[test]
