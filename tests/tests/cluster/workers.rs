@@ -167,19 +167,25 @@ fn session_of(hosts: &TestHosts, worker: usize) -> usize {
 
 /// On such a host, the worker's Services would stay stale and its Node would become `NotReady`.
 fn assert_worker_leaves_follower_without_quorum(hosts: &TestHosts) {
+    // Unlike `kactor status`, this sends no request through the session. Failed requests would move the worker too.
+    let wait_for_session_except = |excluded: usize| {
+        wait_until("the worker has moved its session", || {
+            let state = hosts.all()[3].kactor(&["inspect", "uplink"]).combined();
+            let is_used =
+                |it: usize| state.contains(&format!("\"session\": \"{}\"", hosts.all()[it].name()));
+            let found = (0..3).find(|it| *it != excluded && is_used(*it));
+            found.ok_or(state)
+        })
+    };
     let leader = hosts.leader();
     // Leave the worker only the followers.
     hosts.block_traffic(leader, 3);
-    let cut_off = wait_until("the worker uses a follower", || {
-        Some(session_of(hosts, 3)).filter(|it| *it != leader).ok_or_else(|| "leader".to_owned())
-    });
+    let cut_off = wait_for_session_except(leader);
     for other in (0..3).filter(|it| *it != cut_off) {
         hosts.block_traffic(other, cut_off);
         hosts.block_traffic(cut_off, other);
     }
-    wait_until("the worker has moved", || {
-        Some(session_of(hosts, 3)).filter(|it| *it != cut_off).ok_or_else(|| "stays".to_owned())
-    });
+    wait_for_session_except(cut_off);
 }
 
 #[test]
