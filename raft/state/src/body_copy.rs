@@ -10,39 +10,10 @@ use bytes::Bytes;
 use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::Key;
 
-use crate::derived::{DamageFlag, DerivedData};
+use crate::body_file::{BodyFile, DamageFlag};
+use crate::derived::DerivedData;
 use crate::object::{DamagedBodyError, KeyHistory, KeyVersion, StoredObject};
 use crate::state::ClusterState;
-
-/// Memory outside the heap that holds many bodies, such as a mapped file.
-pub struct BodyFile {
-    pub contents: Bytes,
-    pub damage: DamageFlag,
-}
-
-impl BodyFile {
-    /// Returns where `body` starts, if it is a slice of the contents.
-    pub(crate) fn offset_of(&self, body: &[u8]) -> Option<usize> {
-        if body.is_empty() {
-            return Some(0);
-        }
-        let offset = body.as_ptr().addr().checked_sub(self.contents.as_ptr().addr())?;
-        (offset + body.len() <= self.contents.len()).then_some(offset)
-    }
-
-    /// Returns whether the two differ at most in their length.
-    pub(crate) fn is_same_file(&self, other: &Self) -> bool {
-        std::ptr::eq(self.contents.as_ptr(), other.contents.as_ptr())
-            && Arc::ptr_eq(&self.damage, &other.damage)
-    }
-}
-
-/// Omits the contents, which are large and may include Secrets.
-impl std::fmt::Debug for BodyFile {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "BodyFile({} bytes)", self.contents.len())
-    }
-}
 
 /// A copy of one version's body.
 #[derive(Debug, Clone)]

@@ -3,10 +3,9 @@
 use std::any::Any;
 use std::borrow::Cow;
 use std::fmt;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
-use crate::body_copy::BodyFile;
+use crate::body_file::BodyFile;
 
 /// Data computed on demand from a stored version or a change. Clones share it, and it is freed with the last clone.
 ///
@@ -24,9 +23,6 @@ enum Slot {
         file: Arc<BodyFile>,
     },
 }
-
-/// Set once a reader has found a damaged body. All bodies of one file share it.
-pub type DamageFlag = Arc<AtomicBool>;
 
 impl DerivedData {
     pub(crate) fn mapped(body_crc: u32, file: Arc<BodyFile>) -> Self {
@@ -93,7 +89,7 @@ mod tests {
 
     #[test]
     fn uncached_slot_computes_each_time() {
-        let file = BodyFile { contents: bytes::Bytes::new(), damage: DamageFlag::default() };
+        let file = BodyFile { contents: bytes::Bytes::new(), damage: Arc::default() };
         let slot = DerivedData::mapped(0, Arc::new(file));
         assert_eq!([1, 2].map(|it| *slot.get_or_init(|| it)), [1, 2]);
         assert_eq!(slot, DerivedData::default());

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod body_copy;
+mod body_file;
 mod checksum;
 mod command;
 mod compaction;
@@ -19,14 +20,15 @@ mod snapshot;
 mod state;
 mod transaction;
 
-pub use body_copy::{BodyCopy, BodyFile};
+pub use body_copy::BodyCopy;
+pub use body_file::{BodyFile, DamageFlag};
 pub use checksum::{ObjectChecksum, ObjectMismatch, RangeChecksum, first_mismatch};
 pub use command::{
     ApplyResult, Change, Command, CommandOutcome, FEATURE_LEVEL_MAX, LEVEL_ROTATED_KEYS,
     LEVEL_VERSION_FILE,
 };
 pub use compaction::{CompactionPolicy, EXPIRY_BATCH_LEN_MAX};
-pub use derived::{DamageFlag, DerivedData};
+pub use derived::DerivedData;
 pub use object::{DamagedBodyError, StoredObject, parse_counter};
 pub use record::{MetaRecord, StateRecordError, VersionRecord};
 pub use scan::ScanPage;

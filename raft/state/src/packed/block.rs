@@ -19,7 +19,7 @@ use kactor_protocol::store::{Key, StoreValue};
 use kactor_protocol::time::Timestamp;
 
 use super::uuid::{self, Uuid};
-use crate::body_copy::BodyFile;
+use crate::body_file::BodyFile;
 use crate::derived::DerivedData;
 use crate::object::StoredObject;
 
