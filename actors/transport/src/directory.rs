@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kactor_protocol::HostId;
 use kactor_protocol::message::{PeerIdentity, PeerRole};
@@ -24,7 +25,10 @@ pub struct HostEntry {
 
 /// The cluster's hosts. Clones share one list, and readers always see a consistent snapshot of it.
 #[derive(Clone)]
-pub struct HostDirectory(watch::Sender<Arc<BTreeMap<HostId, DirectoryHost>>>);
+pub struct HostDirectory {
+    hosts: watch::Sender<Arc<BTreeMap<HostId, DirectoryHost>>>,
+    is_loaded: Arc<AtomicBool>,
+}
 
 /// An entry with its precomputed `PeerIdentity`, so that one is not built for every frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +46,7 @@ impl Default for HostDirectory {
 impl HostDirectory {
     /// Creates an empty directory, which allows no connections.
     pub fn new() -> Self {
-        Self(watch::channel(Arc::default()).0)
+        Self { hosts: watch::channel(Arc::default()).0, is_loaded: Arc::default() }
     }
 
     /// Replaces the list. Hosts that were removed or whose key changed are disconnected.
@@ -52,30 +56,36 @@ impl HostDirectory {
             (host, DirectoryHost { entry, peer })
         };
         let hosts: BTreeMap<_, _> = hosts.into_iter().map(with_identity).collect();
-        self.0.send_if_modified(|it| {
+        self.hosts.send_if_modified(|it| {
             let changed = **it != hosts;
             if changed {
                 *it = Arc::new(hosts);
             }
             changed
         });
+        self.is_loaded.store(true, Ordering::Release);
+    }
+
+    /// Whether a list has been set. Until then, the absence of a host says nothing about its membership.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.is_loaded.load(Ordering::Acquire)
     }
 
     pub fn get(&self, host: &HostId) -> Option<HostEntry> {
-        self.0.borrow().get(host).map(|it| it.entry.clone())
+        self.hosts.borrow().get(host).map(|it| it.entry.clone())
     }
 
     pub fn snapshot(&self) -> BTreeMap<HostId, HostEntry> {
-        self.0.borrow().iter().map(|(host, it)| (host.clone(), it.entry.clone())).collect()
+        self.hosts.borrow().iter().map(|(host, it)| (host.clone(), it.entry.clone())).collect()
     }
 
     /// Subscribes to all later changes.
     pub fn subscribe(&self) -> DirectoryChanges {
-        DirectoryChanges(self.0.subscribe())
+        DirectoryChanges(self.hosts.subscribe())
     }
 
     pub(crate) fn hosts(&self) -> Arc<BTreeMap<HostId, DirectoryHost>> {
-        self.0.borrow().clone()
+        self.hosts.borrow().clone()
     }
 }
 

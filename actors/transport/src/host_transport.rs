@@ -320,7 +320,7 @@ impl FrameDispatcher {
 
 impl PeerHandler for FrameDispatcher {
     fn admit(&self, peer: &CertifiedIdentity) -> Result<(), AdmitError> {
-        if self.system().is_none() {
+        if self.system().is_none() || !self.directory.is_loaded() {
             return Err(AdmitError::NotRunning);
         }
         Self::authorize(&self.directory.hosts(), peer).map(drop)

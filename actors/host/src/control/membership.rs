@@ -104,8 +104,10 @@ impl LocalControlHost {
             .context("failed to issue this host's certificate")?;
         ProtectedFile::HostCertificate.write(&config.dir, certificate.pem.as_bytes())?;
         let directory = HostDirectory::new();
-        let saved_hosts = config.identity.iter().flat_map(|it| &it.hosts);
-        directory.set(directory_entries(saved_hosts, &host));
+        // Without a saved list, as after a restore, peers hear that this host is starting until its store has loaded.
+        if let Some(identity) = config.identity.as_ref().filter(|it| !it.hosts.is_empty()) {
+            directory.set(directory_entries(identity.hosts.iter(), &host));
+        }
         let started_at = env.wall();
         let connections_config = HostTransportConfig {
             host: host.clone(),

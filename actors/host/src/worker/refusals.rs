@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// When a majority must still refuse. A control host that was restored from a snapshot into an empty data
-/// directory refuses every worker until it has loaded its store.
+/// When a majority must still refuse. A control host with an earlier version of kactor that was restored into an empty
+/// data directory refuses every worker until it has loaded its store.
 const CERTAIN_AFTER: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

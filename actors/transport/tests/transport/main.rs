@@ -134,6 +134,8 @@ fn rejects_unknown_host_until_added_to_directory() {
             let a = TestHost::start(runtime.env(), &ca, "a").await;
             let b = TestHost::start(runtime.env(), &ca, "b").await;
             set_peers(&a, &[(&b, &[PeerRole::Control])]);
+            a.wait_for_error("this host is starting").await;
+            set_peers(&b, &[]);
             a.wait_for_error("host a is not a member of the cluster").await;
             assert!(b.connected_hosts().is_empty());
             set_peers(&b, &[(&a, &[PeerRole::Control])]);
