@@ -3,7 +3,7 @@
 //! Simulated containers end with the process, so after a restart all pods start again. Thousands of nodes share one
 //! executor. Without a limit, each step of each pod would wait for a step of all the others, until heartbeats and
 //! requests time out and their retries add to the load. Each pod also refreshes its volumes once a minute, and a
-//! refresh in flight takes about 9 kB, so on a busy host these would take a quarter of the memory.
+//! refresh in flight takes about 9 kB, and they would pile up on a busy host.
 
 use std::sync::Arc;
 use std::time::Duration;

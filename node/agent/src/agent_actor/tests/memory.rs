@@ -6,7 +6,7 @@ use super::*;
 
 const N_PODS: i64 = 100;
 /// Covers the agent, the pod's actor, its trace events, and the hollow driver with its log file.
-const BYTES_PER_POD_MAX: i64 = 13_000;
+const BYTES_PER_POD_MAX: i64 = 10_500;
 
 /// A pod with a volume of the same shape as the service account token's.
 fn typical_pod(name: &str) -> Value {
