@@ -12,11 +12,18 @@ const TEST_NAME: &str = "chaos::finds_and_replays_a_duplicate_and_passes_the_cor
 /// Makes the test act as the operator. The value is the field with which it names its ConfigMap.
 const NAME_FIELD: &str = "CHAOS_OPERATOR_NAME_FIELD";
 
-/// Retries a create until the object exists, which is a bug if its name is generated.
+/// Takes a Lease. Then retries a create until the object exists, which is a bug if its name is generated.
 async fn operate(name_field: &str) {
     let kubeconfig = std::env::var("KUBECONFIG").unwrap();
     let access = ClientAccess::from_kubeconfig(Path::new(&kubeconfig)).unwrap();
     let connect = async || RestConnection::open(&access).await.unwrap();
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+    let lease = json!({"metadata": {"name": "leader"}, "spec": {"holderIdentity": "old"}});
+    if connect().await.send(&RestRequest::post(leases, &lease)).await.unwrap().code == 409 {
+        let get = RestRequest::get(&format!("{leases}/leader"));
+        let lease = connect().await.send(&get).await.unwrap().json();
+        assert_eq!(lease["spec"]["holderIdentity"], "");
+    }
     let path = "/api/v1/namespaces/default/configmaps";
     let create = RestRequest::post(path, &json!({"metadata": {name_field: "child"}}));
     while ![201, 409].contains(&connect().await.send(&create).await.unwrap().code) {}

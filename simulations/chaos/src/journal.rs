@@ -42,8 +42,8 @@ pub(crate) struct Journal {
     pub has_written: bool,
     /// What the operator has deleted although it is not compared.
     pub uncompared_deletions: BTreeSet<String>,
-    /// The operator's writes by target, since the compared objects last changed.
-    pub write_counts: BTreeMap<String, u32>,
+    /// The operator's writes by target and path, since the compared objects last changed.
+    pub write_counts: BTreeMap<(String, String), u32>,
     pub last_write_at: Duration,
     pub leases: Vec<Resource>,
     /// When the operator's current process sent its first and its last request.
@@ -97,6 +97,18 @@ impl Journal {
         if self.story.len() < STORY_LINES_MAX {
             self.story.push(StoryLine::Activity(activity));
         }
+    }
+
+    /// Objects with generated names share a target, but writing each of them once repeats nothing.
+    pub fn count_write(&mut self, target: &str, path: &str, now: Duration) {
+        self.last_write_at = now;
+        *self.write_counts.entry((target.to_owned(), path.to_owned())).or_default() += 1;
+    }
+
+    /// Returns the target of the write that was sent most often, and how often.
+    pub fn busiest_write(&self) -> (String, u32) {
+        let busiest = self.write_counts.iter().max_by_key(|it| it.1);
+        busiest.map(|((target, _), n_writes)| (target.clone(), *n_writes)).unwrap_or_default()
     }
 
     pub fn note_deletion(&mut self, id: String) {
@@ -183,6 +195,15 @@ fn is_fault(line: &StoryLine) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn writes_to_objects_with_generated_names_are_counted_separately() {
+        let mut journal = Journal::new(Vec::new());
+        for path in ["pods/web-x7k2p", "pods/web-b4c5d", "pods/web-x7k2p"] {
+            journal.count_write("patch pods/web-*", path, Duration::ZERO);
+        }
+        assert_eq!(journal.busiest_write(), ("patch pods/web-*".to_owned(), 2));
+    }
 
     #[test]
     fn watches_of_one_resource_get_the_same_faults_in_any_order() {

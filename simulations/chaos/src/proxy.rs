@@ -230,8 +230,7 @@ impl FaultProxy {
         }
         if is_write {
             let mut journal = self.journal.lock();
-            journal.last_write_at = self.cluster.now();
-            *journal.write_counts.entry(target.clone()).or_default() += 1;
+            journal.count_write(&target, request.uri().path(), self.cluster.now());
             // A client that disconnects cancels this function, but perhaps not the write.
             if self.baseline.is_none() || (verb == "create" && resource.name.is_none()) {
                 journal.written.insert(id.clone());

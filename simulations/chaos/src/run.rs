@@ -214,9 +214,15 @@ impl<'a> Run<'a> {
             }
             std::mem::take(&mut journal.leases)
         };
-        // The new process would otherwise wait for the Lease of the old one to expire.
+        // The new process would otherwise wait for the Lease of the old one to expire. client-go releases one with
+        // an empty holder. kube-leader-election fails without that field, and takes only a Lease that has expired.
         for lease in leases {
-            self.cluster.patch(lease, json!({"spec": {"holderIdentity": Value::Null}})).await?;
+            let spec = json!({
+                "holderIdentity": "",
+                "leaseDurationSeconds": 1,
+                "renewTime": "2000-01-01T00:00:00.000000Z"
+            });
+            self.cluster.patch(lease, json!({"spec": spec})).await?;
         }
         proxy.operator.start().await
     }
@@ -338,8 +344,7 @@ impl<'a> Run<'a> {
             let is_quiet = now >= active_at + settle_time
                 && now >= (last_request + QUIET_TIME).min(active_at + POLLING_TIME)
                 && journal.retries.values().all(|it| now >= *it + pause_max + QUIET_TIME);
-            let busiest = journal.write_counts.iter().max_by_key(|it| it.1);
-            let (target, n_writes) = busiest.map(|it| (it.0.clone(), *it.1)).unwrap_or_default();
+            let (target, n_writes) = journal.busiest_write();
             let idle_time = now.saturating_sub(changed_at.max(started_at));
             let is_frequent = u64::from(n_writes) > LOOP_WRITES_PER_SECOND * idle_time.as_secs();
             // Writes that fail or change nothing do not reach the store. Only an operator that polls needs them.
