@@ -7,7 +7,8 @@ qemu_system=aarch64 qemu_package=qemu-system-arm console=ttyAMA0 strip=aarch64-l
 triple=aarch64-unknown-linux-gnu
 debug_dir=$PWD/target/$triple/debug
 kernel_dir=$cache/linux-$flavor
-# The processors of the Raspberry Pi 4 and 5. The first has only ARMv8.0 instructions, and no 16 KiB pages.
+# The processors of the Raspberry Pi 4 and 5. The first has only ARMv8.0 instructions, and no 16 KiB pages. Neither
+# has pointer authentication or SVE, which QEMU emulates very slowly.
 if [ "$flavor" = arm64 ]; then cpu=cortex-a72 page_bytes=4096; else cpu=cortex-a76 page_bytes=16384; fi
 
 install_tools() {
@@ -100,8 +101,9 @@ make_base_system() {
   mv "$root" "$cache/base"
 }
 
+# Each instruction takes 1 ns, half as long as on amd64: periodic work then costs less, and a debug build has more time.
 boot() {
-  timeout 3600 "${qemu[@]}" -accel tcg -machine virt -cpu "$cpu" -icount shift=1,sleep=off -rtc clock=vm \
+  timeout 3600 "${qemu[@]}" -accel tcg -machine virt -cpu "$cpu" -icount shift=0,sleep=off -rtc clock=vm \
     -m 3072 -nodefaults -display none -nic none -serial "file:$2" -no-reboot \
     -kernel "$kernel_dir/vmlinuz" -initrd "$kernel_dir/initrd.cpio" \
     -append "console=$console loglevel=4 mitigations=off panic=-1 cryptomgr.notests" \

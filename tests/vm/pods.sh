@@ -3,6 +3,8 @@
 
 prints() { diff <(echo "$1") <("${@:2}"); }
 in_app() { kubectl exec app -- sh -ec "$1"; }
+# Validation would make the emulated kubectl parse the OpenAPI documents.
+create() { kubectl create --validate=false -f -; }
 
 has_memory_limit() {
   local page
@@ -12,7 +14,7 @@ has_memory_limit() {
 
 # No memory limit is a multiple of a page size, so the kernel rounds each one.
 start_pods() {
-  kubectl apply -f - <<'YAML' || return
+  create <<'YAML' || return
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: app}
@@ -84,7 +86,7 @@ app_reaches_web() { in_app 'timeout 5 wget -qO- http://web' | grep -x hello; }
 app_is_blocked() { in_app '! timeout 5 wget -qO- http://web'; }
 
 policy_blocks_app() {
-  app_reaches_web && kubectl create -f - <<'YAML' &&
+  app_reaches_web && create <<'YAML' &&
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: deny}
