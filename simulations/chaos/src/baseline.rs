@@ -151,14 +151,46 @@ fn merge(pattern: &Value, other: &Value) -> Value {
     }
 }
 
-/// Objects with generated names are in no particular order, so each side must only find a match on the other.
+/// Finds an object for a pattern. It may take that of another pattern, if that one finds another object.
+/// `owners` has the pattern of each object, and `tried` the objects that cannot be taken.
+fn assign(
+    pattern: usize,
+    matches: &dyn Fn(usize, usize) -> bool,
+    owners: &mut [Option<usize>],
+    tried: &mut BTreeSet<usize>,
+) -> bool {
+    let mut objects = 0..owners.len();
+    let free = objects.clone().find(|it| owners[*it].is_none() && matches(pattern, *it));
+    let object = free.or_else(|| {
+        objects.find(|it| {
+            let Some(owner) = owners[*it] else { return false };
+            !tried.contains(it)
+                && matches(pattern, *it)
+                && tried.insert(*it)
+                && assign(owner, matches, owners, tried)
+        })
+    });
+    let Some(object) = object else { return false };
+    owners[object] = Some(pattern);
+    true
+}
+
+/// Objects with generated names are in no particular order. Each pattern needs one of its own, or two primaries and a
+/// replica would pass for a primary and two replicas.
 fn group_difference(patterns: &[Value], found: &[Value], is_secret: bool) -> Option<String> {
-    let matches = |pattern: &Value, it: &Value| difference(pattern, it, "").is_none();
-    let pattern = patterns.iter().find(|pattern| !found.iter().any(|it| matches(pattern, it)));
-    let object = found.iter().find(|it| !patterns.iter().any(|pattern| matches(pattern, it)));
-    pattern.or(object)?;
-    let (pattern, object) = (pattern.or(patterns.first())?, object.or(found.first())?);
-    let (path, expected, actual) = difference(pattern, object, "")?;
+    let matches =
+        |pattern: usize, object: usize| difference(&patterns[pattern], &found[object], "").is_none();
+    let mut owners: Vec<Option<usize>> = vec![None; found.len()];
+    let (mut tried, mut unmatched) = (BTreeSet::new(), None);
+    for (index, pattern) in patterns.iter().enumerate() {
+        if assign(index, &matches, &mut owners, &mut tried) {
+            tried.clear();
+        } else {
+            unmatched = unmatched.or(Some(pattern));
+        }
+    }
+    let object = &found[owners.iter().position(Option::is_none)?];
+    let (path, expected, actual) = difference(unmatched?, object, "")?;
     let show = |value: &Value| match value {
         Value::Null => "unset".to_owned(),
         _ if *value == ANY => "set".to_owned(),
@@ -249,6 +281,20 @@ mod tests {
         ] {
             let findings = baseline.compare(0, &state(&objects).objects);
             assert_eq!(findings.iter().map(Finding::describe).collect::<String>(), expected);
+        }
+    }
+
+    #[test]
+    fn each_pattern_needs_an_object_of_its_own() {
+        let group = |roles: [&str; 3]| roles.map(|it| json!({"role": it}));
+        for (patterns, found, expected) in [
+            (["a", "b", "b"], ["b", "a", "b"], None),
+            (["a", "b", "b"], ["a", "a", "b"], Some(r#"role is "a", but "b" without faults"#)),
+            ([ANY, "a", "b"], ["a", "b", "c"], None),
+            ([ANY, "a", "a"], ["a", "b", "c"], Some(r#"role is "c", but "a" without faults"#)),
+        ] {
+            let message = group_difference(&group(patterns), &group(found), false);
+            assert_eq!(message.as_deref(), expected, "{found:?}");
         }
     }
 
