@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
@@ -100,6 +100,16 @@ fn at_revision(path: &str, query: &str, revision: u64) -> String {
     format!("{path}?resourceVersion={revision}&resourceVersionMatch=Exact{others}")
 }
 
+/// Returns the request that lists, as plain JSON, what `deletion` of a collection selects.
+fn as_list(deletion: &Request<()>) -> Request<()> {
+    let mut list = Request::new(());
+    *list.uri_mut() = deletion.uri().clone();
+    *list.headers_mut() = deletion.headers().clone();
+    list.headers_mut().remove(ACCEPT);
+    list.headers_mut().remove(ACCEPT_ENCODING);
+    list
+}
+
 impl FaultProxy {
     async fn handle(
         self: Arc<Self>,
@@ -146,6 +156,19 @@ impl FaultProxy {
         };
         target.extend(resource.subresource.iter().flat_map(|it| ["/", it.as_str()]));
         (target, id)
+    }
+
+    async fn list_ids(
+        &self,
+        list: Request<()>,
+        connection: Arc<ConnectionInfo>,
+        resource: &str,
+    ) -> Vec<String> {
+        let reply = self.server.handle_buffered(list, Bytes::new(), connection).await;
+        let Ok(body) = BodyExt::collect(reply.into_body()).await else { return Vec::new() };
+        let list: Value = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
+        let id = |it: &Value| object_id(resource, meta::namespace(it), meta::name(it));
+        json::list(&list, "items").iter().map(id).collect()
     }
 
     async fn forward(
@@ -228,12 +251,18 @@ impl FaultProxy {
             *request.uri_mut() = uri;
             record_fault();
         }
+        let ids = if is_write && verb == "delete" && resource.name.is_none() {
+            let list = as_list(&request);
+            self.list_ids(list, connection.clone(), &resource.resource).await
+        } else {
+            vec![id]
+        };
         if is_write {
             let mut journal = self.journal.lock();
             journal.count_write(&target, request.uri().path(), self.cluster.now());
             // A client that disconnects cancels this function, but perhaps not the write.
             if self.baseline.is_none() || (verb == "create" && resource.name.is_none()) {
-                journal.written.insert(id.clone());
+                journal.written.extend(ids.iter().cloned());
             }
         }
         let reply = self.server.handle_buffered(request, body, connection).await;
@@ -244,9 +273,11 @@ impl FaultProxy {
             let mut journal = self.journal.lock();
             journal.has_written = true;
             if reply.status() == StatusCode::CREATED && resource.subresource.is_none() {
-                journal.written.insert(id);
-            } else if verb == "delete" && resource.name.is_some() && resource.resource != "pods" {
-                journal.note_deletion(id);
+                journal.written.extend(ids);
+            } else if verb == "delete" && resource.resource != "pods" {
+                for id in ids {
+                    journal.note_deletion(id);
+                }
             }
         }
         if !reply.status().is_success()
@@ -282,6 +313,20 @@ mod tests {
         ] {
             assert_eq!(has_precondition(&body), expected, "{body}");
         }
+    }
+
+    #[test]
+    fn deleted_collection_is_listed_with_its_selector_as_plain_json() {
+        let uri = "/api/v1/namespaces/a/secrets?labelSelector=a%3Db";
+        let deletion = Request::delete(uri)
+            .header(ACCEPT, kactor_protobuf::MEDIA_TYPE)
+            .header(ACCEPT_ENCODING, "gzip")
+            .header("authorization", "Bearer a");
+        let list = as_list(&deletion.body(()).unwrap());
+        assert_eq!(list.method().as_str(), "GET");
+        assert_eq!(list.uri().to_string(), uri);
+        let headers: Vec<&str> = list.headers().keys().map(|it| it.as_str()).collect();
+        assert_eq!(headers, ["authorization"]);
     }
 
     #[test]
