@@ -115,6 +115,11 @@ impl Cluster {
         self.patch(Resource::new("", "v1", "nodes").named(name).subresource("status"), patch).await
     }
 
+    pub fn is_cordoned(&self, name: &str) -> bool {
+        let node = Key::new("", "nodes", "", name).ok().and_then(|it| self.0.store().get(&it));
+        node.is_some_and(|it| kactor_model::json::is_true(&self.parse(&it), "spec.unschedulable"))
+    }
+
     pub async fn cordon(&self, name: &str, is_cordoned: bool) -> anyhow::Result<()> {
         let patch = json!({"spec": {"unschedulable": is_cordoned}});
         self.patch(Resource::new("", "v1", "nodes").named(name), patch).await

@@ -419,6 +419,8 @@ impl<'a> Run<'a> {
     async fn fail_node(&self, node: &str, victims: &[Value]) -> anyhow::Result<()> {
         let is_here = |it: &&Value| it["spec"]["nodeName"] == node && !is_finished(it);
         let is_victim = |pod: &Value| victims.iter().any(|it| meta::uid(it) == meta::uid(pod));
+        // The operator may have cordoned it, and need not expect that anybody undoes that.
+        let was_cordoned = self.cluster.is_cordoned(node);
         self.cluster.cordon(node, true).await?;
         // A spared pod would be marked as not ready for good.
         if self.cluster.pods_after(Revision::ZERO).iter().filter(is_here).all(is_victim) {
@@ -429,6 +431,6 @@ impl<'a> Run<'a> {
         }
         self.pause(NODE_OUTAGE).await;
         self.cluster.set_node_ready(node, true).await?;
-        self.cluster.cordon(node, false).await
+        self.cluster.cordon(node, was_cordoned).await
     }
 }
