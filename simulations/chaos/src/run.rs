@@ -67,6 +67,7 @@ pub(crate) struct Run<'a> {
     objects: Objects,
     operator_started_at: Option<Duration>,
     n_exits: usize,
+    has_exited_in_step: bool,
 }
 
 fn stored_id(stored: &StoredObject) -> String {
@@ -90,6 +91,7 @@ impl<'a> Run<'a> {
             objects: Objects::new(),
             operator_started_at: None,
             n_exits: 0,
+            has_exited_in_step: false,
             scenario,
             proxy,
             cluster,
@@ -143,6 +145,7 @@ impl<'a> Run<'a> {
         applied: &mut BTreeSet<String>,
     ) -> anyhow::Result<()> {
         let started_at = self.cluster.now();
+        self.has_exited_in_step = false;
         let all = self.cluster.list("/", None).into_iter();
         self.before_step = all.map(|it| (it.key.clone(), it)).collect();
         let is_down = {
@@ -197,6 +200,7 @@ impl<'a> Run<'a> {
                 "the operator exited without any fault ({status}); if it listens on a fixed port, pass --jobs 1"
             );
             self.n_exits += 1;
+            self.has_exited_in_step = true;
             proxy.journal.lock().note(format!("the operator exits ({status})"));
         }
         if proxy.operator.is_running() {
@@ -338,8 +342,9 @@ impl<'a> Run<'a> {
             started_at = started_at.max(first_request).max(journal.last_fault_at);
             let active_at = self.written_at.max(journal.delayed_until).max(started_at);
             // The result may be right only because the operator has not yet repeated its work.
-            let may_pause =
-                self.proxy.baseline.is_none() || journal.faults.has_interrupted_operator();
+            let may_pause = self.proxy.baseline.is_none()
+                || self.has_exited_in_step
+                || journal.faults.has_interrupted_operator();
             let settle_time = if may_pause { pause_max } else { QUIET_TIME };
             let is_quiet = now >= active_at + settle_time
                 && now >= (last_request + QUIET_TIME).min(active_at + POLLING_TIME)
