@@ -178,8 +178,9 @@ fn assign(
 /// Objects with generated names are in no particular order. Each pattern needs one of its own, or two primaries and a
 /// replica would pass for a primary and two replicas.
 fn group_difference(patterns: &[Value], found: &[Value], is_secret: bool) -> Option<String> {
-    let matches =
-        |pattern: usize, object: usize| difference(&patterns[pattern], &found[object], "").is_none();
+    let matches = |pattern: usize, object: usize| {
+        difference(&patterns[pattern], &found[object], "").is_none()
+    };
     let mut owners: Vec<Option<usize>> = vec![None; found.len()];
     let (mut tried, mut unmatched) = (BTreeSet::new(), None);
     for (index, pattern) in patterns.iter().enumerate() {
