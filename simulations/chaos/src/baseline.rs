@@ -2,6 +2,7 @@
 //!
 //! What differs between those runs, such as a random password or name, is not compared.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_json::{Map, Value};
@@ -16,6 +17,8 @@ pub(crate) const RECREATED: &str = "(recreated)";
 /// Marks a Secret whose data has changed during the step.
 pub(crate) const ROTATED: &str = "(rotated)";
 const VALUE_CHARS_MAX: usize = 80;
+/// How many items are tried as the partner of a pattern, so that a large group takes no quadratic time.
+const PARTNERS_MAX: usize = 64;
 
 /// Normalized objects by their ID. Objects with generated names share an ID.
 pub(crate) type Objects = BTreeMap<String, Vec<Value>>;
@@ -62,8 +65,8 @@ impl Baseline {
                 let mut patterns = first.clone();
                 for state in &states {
                     let others = state.get(id).filter(|it| it.len() == patterns.len());
-                    let pairs = patterns.iter().zip(others.into_iter().flatten());
-                    patterns = pairs.map(|(pattern, it)| merge(pattern, it)).collect();
+                    patterns =
+                        others.map(|it| merge_unordered(&patterns, it, "")).unwrap_or_default();
                 }
                 objects.insert(id.clone(), patterns);
             }
@@ -130,14 +133,48 @@ impl Baseline {
     }
 }
 
+/// `normalize` sorts these lists, but a random value in the items still makes their order random.
+fn is_unordered(path: &str) -> bool {
+    path.starts_with(".status.") || path.starts_with(".metadata.")
+}
+
+fn count_equal_fields(pattern: &Value, value: &Value) -> usize {
+    match (pattern, value) {
+        (Value::Object(fields), Value::Object(_)) => {
+            fields.iter().map(|(name, it)| count_equal_fields(it, &value[name.as_str()])).sum()
+        }
+        (Value::Array(items), Value::Array(others)) => {
+            items.iter().zip(others).map(|(it, other)| count_equal_fields(it, other)).sum()
+        }
+        _ => usize::from(pattern == value),
+    }
+}
+
+/// Merges each pattern with the most similar item. Otherwise a random password would decide on the pairs, and what
+/// tells a primary from a replica would look random too.
+fn merge_unordered(patterns: &[Value], others: &[Value], path: &str) -> Vec<Value> {
+    let mut free: Vec<&Value> = others.iter().collect();
+    let mut merged = Vec::new();
+    for pattern in patterns {
+        let candidates = 0..free.len().min(PARTNERS_MAX);
+        let best = candidates.min_by_key(|it| Reverse(count_equal_fields(pattern, free[*it])));
+        if let Some(index) = best {
+            merged.push(merge(pattern, free.remove(index), path));
+        }
+    }
+    merged
+}
+
 /// Returns a pattern that matches both.
-fn merge(pattern: &Value, other: &Value) -> Value {
+fn merge(pattern: &Value, other: &Value, path: &str) -> Value {
     match (pattern, other) {
         _ if pattern == other => pattern.clone(),
         (Value::Object(fields), Value::Object(others)) => {
             let shared = fields.iter().filter(|it| others.contains_key(it.0));
             let mut merged: Map = shared
-                .map(|(name, it)| (name.clone(), merge(it, &others[name.as_str()])))
+                .map(|(name, it)| {
+                    (name.clone(), merge(it, &others[name.as_str()], &format!("{path}.{name}")))
+                })
                 .collect();
             if merged.len() < fields.len().max(others.len()) {
                 merged.insert(ANY, ANY.into());
@@ -145,7 +182,11 @@ fn merge(pattern: &Value, other: &Value) -> Value {
             Value::Object(merged)
         }
         (Value::Array(items), Value::Array(others)) if items.len() == others.len() => {
-            Value::Array(items.iter().zip(others).map(|(it, other)| merge(it, other)).collect())
+            if is_unordered(path) {
+                return Value::Array(merge_unordered(items, others, path));
+            }
+            let pairs = items.iter().zip(others);
+            Value::Array(pairs.map(|(it, other)| merge(it, other, path)).collect())
         }
         _ => ANY.into(),
     }
@@ -175,14 +216,18 @@ fn assign(
     true
 }
 
-/// Objects with generated names are in no particular order. Each pattern needs one of its own, or two primaries and a
-/// replica would pass for a primary and two replicas.
-fn group_difference(patterns: &[Value], found: &[Value], is_secret: bool) -> Option<String> {
+/// Returns a pattern and an index in `found` that have no partner, in any order. Each pattern needs one of its own, or
+/// two primaries and a replica would pass for a primary and two replicas.
+fn find_unmatched<'a>(
+    patterns: &'a [Value],
+    found: &[Value],
+    path: &str,
+) -> Option<(&'a Value, usize)> {
     let matches = |pattern: usize, object: usize| {
-        difference(&patterns[pattern], &found[object], "").is_none()
+        difference(&patterns[pattern], &found[object], path).is_none()
     };
     let mut owners: Vec<Option<usize>> = vec![None; found.len()];
-    let (mut tried, mut unmatched) = (BTreeSet::new(), None);
+    let (mut tried, mut unmatched) = (BTreeSet::new(), None::<&Value>);
     for (index, pattern) in patterns.iter().enumerate() {
         if assign(index, &matches, &mut owners, &mut tried) {
             tried.clear();
@@ -190,8 +235,13 @@ fn group_difference(patterns: &[Value], found: &[Value], is_secret: bool) -> Opt
             unmatched = unmatched.or(Some(pattern));
         }
     }
-    let object = &found[owners.iter().position(Option::is_none)?];
-    let (path, expected, actual) = difference(unmatched?, object, "")?;
+    unmatched.zip(owners.iter().position(Option::is_none))
+}
+
+/// Objects with generated names are in no particular order.
+fn group_difference(patterns: &[Value], found: &[Value], is_secret: bool) -> Option<String> {
+    let (pattern, index) = find_unmatched(patterns, found, "")?;
+    let (path, expected, actual) = difference(pattern, &found[index], "")?;
     let show = |value: &Value| match value {
         Value::Null => "unset".to_owned(),
         _ if *value == ANY => "set".to_owned(),
@@ -227,6 +277,10 @@ fn difference<'a>(
             others.iter().find_map(|(name, it)| difference(pattern, it, &format!("{path}.{name}")))
         }
         (Value::Array(items), Value::Array(others)) if items.len() == others.len() => {
+            if is_unordered(path) {
+                let (item, index) = find_unmatched(items, others, path)?;
+                return difference(item, &others[index], &format!("{path}[{index}]"));
+            }
             let mut pairs = items.iter().zip(others).enumerate();
             pairs.find_map(|(index, it)| difference(it.0, it.1, &format!("{path}[{index}]")))
         }
@@ -296,6 +350,25 @@ mod tests {
         ] {
             let message = group_difference(&group(patterns), &group(found), false);
             assert_eq!(message.as_deref(), expected, "{found:?}");
+        }
+    }
+
+    #[test]
+    fn random_values_do_not_decide_which_items_are_compared() {
+        type Members = [(&'static str, &'static str); 2];
+        let items = |members: Members| members.map(|it| json!({"id": it.0, "role": it.1}));
+        for is_status in [false, true] {
+            let state_of = |members: Members| match is_status {
+                true => state(&[("a/b", json!({"status": {"members": items(members).to_vec()}}))]),
+                false => state(&items(members).map(|it| ("a/b-*", it))),
+            };
+            for second in [[("3", "x"), ("4", "y")], [("3", "y"), ("4", "x")]] {
+                let runs = [[("1", "x"), ("2", "y")], second].map(|it| vec![state_of(it)]);
+                let baseline = Baseline::learn(&runs);
+                let n_findings = |it: Members| baseline.compare(0, &state_of(it).objects).len();
+                assert_eq!(n_findings([("5", "y"), ("6", "x")]), 0);
+                assert_eq!(n_findings([("5", "x"), ("6", "x")]), 1);
+            }
         }
     }
 
