@@ -115,6 +115,12 @@ impl Cluster {
         self.patch(Resource::new("", "v1", "nodes").named(name).subresource("status"), patch).await
     }
 
+    pub fn exists(&self, resource: &Resource, name: &str) -> bool {
+        let namespace = resource.namespace.as_deref().unwrap_or_default();
+        let key = Key::new(&resource.group, &resource.resource, namespace, name);
+        key.is_ok_and(|it| self.0.store().get(&it).is_some())
+    }
+
     pub fn is_cordoned(&self, name: &str) -> bool {
         let node = Key::new("", "nodes", "", name).ok().and_then(|it| self.0.store().get(&it));
         node.is_some_and(|it| kactor_model::json::is_true(&self.parse(&it), "spec.unschedulable"))

@@ -258,10 +258,14 @@ impl FaultProxy {
             vec![id]
         };
         if is_write {
+            // An object that was there before is not leaked by an attempt to create it.
+            let may_create = verb == "create"
+                && resource.name.is_none()
+                && !self.cluster.exists(&resource, &name);
             let mut journal = self.journal.lock();
             journal.count_write(&target, request.uri().path(), self.cluster.now());
             // A client that disconnects cancels this function, but perhaps not the write.
-            if self.baseline.is_none() || (verb == "create" && resource.name.is_none()) {
+            if self.baseline.is_none() || may_create {
                 journal.written.extend(ids.iter().cloned());
             }
         }
