@@ -30,6 +30,8 @@ use crate::operator::Operator;
 /// The server generates a name from at most this much of `generateName`.
 const NAME_PREFIX_MAX: usize = 58;
 const STREAM_SUBRESOURCES: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
+/// Creating one of their kinds asks a question, and stores nothing.
+const REVIEW_GROUPS: [&str; 2] = ["authentication.k8s.io", "authorization.k8s.io"];
 pub(crate) const REJECTIONS: [FaultKind; 2] = [FaultKind::Unavailable, FaultKind::Throttle];
 
 pub(crate) type Reply = Response<ReplyBody>;
@@ -187,8 +189,14 @@ impl FaultProxy {
             _ if resource.name.is_some() => "get",
             _ => "list",
         };
-        let is_write = !["get", "list"].contains(&verb) && query.get("dryRun").is_none();
-        let object = if is_write { decode(&request, &body) } else { Value::Null };
+        let is_review = REVIEW_GROUPS.iter().any(|it| resource.group == *it);
+        let may_write =
+            !["get", "list"].contains(&verb) && !is_review && query.get("dryRun").is_none();
+        let object = if may_write { decode(&request, &body) } else { Value::Null };
+        // client-go and kube-rs send the options of a deletion in its body.
+        let is_dry_deletion =
+            verb == "delete" && object["dryRun"].as_array().is_some_and(|it| !it.is_empty());
+        let is_write = may_write && !is_dry_deletion;
         let name = match (&resource.name, meta::name(&object), meta::generate_name(&object)) {
             (Some(name), ..) => name.clone(),
             (None, "", "") => String::new(),
@@ -213,6 +221,7 @@ impl FaultProxy {
                 ("cached ", &[FaultKind::StaleRead])
             }
             "get" | "list" => ("", &[]),
+            _ if is_review => ("", &[]),
             _ if !is_write => ("dry-run ", &[]),
             _ if verb != "create" && has_precondition(&object) => {
                 ("conditional ", &[FaultKind::Timeout, FaultKind::Kill, FaultKind::Conflict])
