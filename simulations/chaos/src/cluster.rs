@@ -131,6 +131,13 @@ impl Cluster {
         self.patch(Resource::new("", "v1", "nodes").named(name), patch).await
     }
 
+    pub async fn skip_revisions(&self, count: u64) {
+        let namespace = Resource::new("", "v1", "namespaces").named("default");
+        for _ in 0..count {
+            self.rewrite(&namespace).await;
+        }
+    }
+
     /// Stores an object again, as a storage migration does. Only its resourceVersion changes.
     pub async fn rewrite(&self, resource: &Resource) -> Option<()> {
         let namespace = resource.namespace.as_deref().unwrap_or_default();

@@ -22,6 +22,8 @@ use crate::worker::{RunSpec, run_in_worker};
 const BASELINE_RUNS: u32 = 3;
 /// Runs that start in the same second would agree on a time in a format that is not recognized.
 const BASELINE_STAGGER: Duration = Duration::from_millis(600);
+/// They would also agree on a resourceVersion that the operator copies into a field of its own, or hashes.
+const BASELINE_REVISION_STAGGER: u64 = 40;
 const REPLAYS: usize = 5;
 /// No new round of shrinking starts after this many times `--timeout`.
 const SHRINK_TIMEOUTS: u32 = 6;
@@ -135,11 +137,14 @@ impl Search<'_> {
         plans: Box<dyn Iterator<Item = Vec<Fault>> + 's>,
     ) -> LocalBoxStream<'s, anyhow::Result<(u64, RunResult)>> {
         let runs = (0_u64..).zip(plans).map(move |(index, faults)| async move {
+            let mut n_skipped_revisions = 0;
             if baseline.is_none() {
+                n_skipped_revisions = BASELINE_REVISION_STAGGER * index;
                 self.env.sleep(BASELINE_STAGGER * index as u32).await;
             }
             let (scenario, baseline) = (self.scenario.clone(), baseline.cloned());
-            let run = run_in_worker(RunSpec { scenario, faults, baseline }, self.command).await?;
+            let spec = RunSpec { scenario, faults, baseline, n_skipped_revisions };
+            let run = run_in_worker(spec, self.command).await?;
             Ok((index, run))
         });
         stream::iter(runs).buffer_unordered(self.jobs).boxed_local()

@@ -39,6 +39,8 @@ pub struct RunSpec {
     pub scenario: Scenario,
     pub(crate) faults: Vec<Fault>,
     pub(crate) baseline: Option<Baseline>,
+    /// How many revisions are used up before the first step.
+    pub(crate) n_skipped_revisions: u64,
 }
 
 impl RunSpec {
@@ -88,7 +90,9 @@ pub fn run_worker(spec: RunSpec, setup: WorkerSetup) -> anyhow::Result<RunResult
         })
         .await?;
         std::fs::write(&kubeconfig_file, to_yaml(&fork.kubeconfig))?;
-        let run = Run::new(&spec.scenario, proxy.context("the API has no proxy")?)?;
+        let proxy: Arc<FaultProxy> = proxy.context("the API has no proxy")?;
+        proxy.cluster.skip_revisions(spec.n_skipped_revisions).await;
+        let run = Run::new(&spec.scenario, proxy)?;
         tokio::select! {
             biased;
             _ = stdin.read_u8() => Err(anyhow!("interrupted")),
