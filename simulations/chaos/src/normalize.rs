@@ -1,5 +1,6 @@
 //! Removes from names and objects what differs between any two runs. `baseline` learns the rest.
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use kactor_json::Value;
@@ -19,13 +20,13 @@ const DROPPED_FIELDS: [&str; 12] = [
     "metadata.generation",
     "metadata.managedFields",
     "metadata.annotations.deployment.kubernetes.io/revision",
+    "metadata.annotations.deprecated.daemonset.template.generation",
     "metadata.annotations.kubectl.kubernetes.io/last-applied-configuration",
     "metadata.annotations.volume.kubernetes.io/selected-node",
     "spec.clusterIP",
     "spec.clusterIPs",
     "spec.nodeName",
     "spec.ports.nodePort",
-    "status.conditions.message",
     "status.kopf",
 ];
 /// kopf counts a handler's retries in annotations, which would look like progress.
@@ -66,25 +67,34 @@ pub(crate) fn object_id(resource: &str, namespace: &str, name: &str) -> String {
     parts.collect::<Vec<_>>().join("/")
 }
 
-/// `ignored` are the user's field paths. A path has no list indexes.
-pub(crate) fn normalize(object: &Value, ignored: &[&str]) -> Value {
+/// `ignored` are the user's field paths. A path has no list indexes. `nodes` are the names of the nodes, which follow
+/// no pattern in a snapshot.
+pub(crate) fn normalize(object: &Value, ignored: &[&str], nodes: &BTreeSet<String>) -> Value {
     let mut dropped = [&DROPPED_FIELDS[..], ignored].concat();
     if is_built_in(object) && !["Service", "Ingress"].contains(&meta::kind(object)) {
         dropped.push("status");
     }
-    normalize_field(object, "", &dropped, meta::generation(object))
+    normalize_field(object, "", &dropped, meta::generation(object), nodes)
 }
 
-fn normalize_field(value: &Value, path: &str, dropped: &[&str], generation: i64) -> Value {
+fn normalize_field(
+    value: &Value,
+    path: &str,
+    dropped: &[&str],
+    generation: i64,
+    nodes: &BTreeSet<String>,
+) -> Value {
     match value {
         _ if path.ends_with("esourceVersion") => "*".into(),
+        _ if value.as_str().is_some_and(|it| nodes.contains(it)) => "*".into(),
         Value::Number(_) if path.ends_with(".observedGeneration") => {
             // Without a status subresource, writing this field increments the generation.
             (generation - value.as_i64().unwrap_or(0)).into()
         }
         Value::String(text) => VARYING_TEXT.replace_all(text, "*").into_owned().into(),
         Value::Array(items) => {
-            let items = items.iter().map(|it| normalize_field(it, path, dropped, generation));
+            let items =
+                items.iter().map(|it| normalize_field(it, path, dropped, generation, nodes));
             let mut items: Vec<Value> = items.collect();
             if path.starts_with("status.") || path.starts_with("metadata.") {
                 items.sort_by_cached_key(|it| format!("{}{it}", it["type"]));
@@ -98,10 +108,12 @@ fn normalize_field(value: &Value, path: &str, dropped: &[&str], generation: i64)
                 let is_retry_state = path
                     .strip_prefix(KOPF_ANNOTATIONS)
                     .is_some_and(|it| it != "last-handled-configuration");
-                if is_retry_state || dropped.contains(&path.as_str()) {
+                let is_message =
+                    path.starts_with("status.") && path.ends_with(".conditions.message");
+                if is_retry_state || is_message || dropped.contains(&path.as_str()) {
                     return None;
                 }
-                let it = normalize_field(it, &path, dropped, generation);
+                let it = normalize_field(it, &path, dropped, generation, nodes);
                 let is_empty = it.is_null() || it.as_object().is_some_and(|it| it.is_empty());
                 (!is_empty).then(|| (name.clone(), it))
             });
@@ -149,6 +161,15 @@ mod tests {
             "spec": {"args": ["b", "a"], "listen": "0.0.0.0"},
             "status": {"observedGeneration": 0, "at": "*"},
         });
-        assert_eq!(normalize(&widget, &["status.n"]), expected);
+        assert_eq!(normalize(&widget, &["status.n"], &BTreeSet::new()), expected);
+    }
+
+    #[test]
+    fn nodes_of_a_snapshot_and_nested_messages_are_removed() {
+        let member = json!({"node": "rack1", "conditions": [{"type": "A", "message": "b"}]});
+        let widget = json!({"status": {"primary": member}});
+        let member = json!({"node": "*", "conditions": [{"type": "A"}]});
+        let nodes = BTreeSet::from(["rack1".to_owned()]);
+        assert_eq!(normalize(&widget, &[], &nodes), json!({"status": {"primary": member}}));
     }
 }

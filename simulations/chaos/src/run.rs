@@ -258,6 +258,8 @@ impl<'a> Run<'a> {
         let (written, mut objects) = (self.proxy.journal.lock().written.clone(), Objects::new());
         let resources: BTreeSet<&str> =
             written.iter().filter_map(|it| it.split('/').next()).collect();
+        let nodes = self.cluster.list("//nodes/", None);
+        let nodes: BTreeSet<String> = nodes.iter().map(|it| it.key.name().to_owned()).collect();
         for stored in self.cluster.list("/", None) {
             let resource = stored.key.resource();
             if !resources.contains(resource) || self.scenario.ignore.iter().any(|it| it == resource)
@@ -279,7 +281,8 @@ impl<'a> Run<'a> {
                     object[ROTATED] = true.into();
                 }
             }
-            objects.entry(id).or_default().push(normalize(&object, &ignored.collect::<Vec<_>>()));
+            let object = normalize(&object, &ignored.collect::<Vec<_>>(), &nodes);
+            objects.entry(id).or_default().push(object);
         }
         objects
     }
