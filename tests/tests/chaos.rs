@@ -11,6 +11,8 @@ use serde_json::{Value, json};
 const TEST_NAME: &str = "chaos::finds_and_replays_a_duplicate_and_passes_the_corrected_operator";
 /// Makes the test act as the operator. The value is the field with which it names its ConfigMap.
 const NAME_FIELD: &str = "CHAOS_OPERATOR_NAME_FIELD";
+/// Makes the operator also update its ConfigMap once, and ignore an error.
+const UPDATES: &str = "CHAOS_OPERATOR_UPDATES";
 
 /// Takes a Lease. Then retries a create until the object exists, which is a bug if its name is generated.
 async fn operate(name_field: &str) {
@@ -27,6 +29,12 @@ async fn operate(name_field: &str) {
     let path = "/api/v1/namespaces/default/configmaps";
     let create = RestRequest::post(path, &json!({"metadata": {name_field: "child"}}));
     while ![201, 409].contains(&connect().await.send(&create).await.unwrap().code) {}
+    if std::env::var(UPDATES).is_ok() {
+        let path = format!("{path}/child");
+        let mut child = connect().await.send(&RestRequest::get(&path)).await.unwrap().json();
+        child["data"] = json!({"a": "b"});
+        connect().await.send(&RestRequest::put(&path, &child)).await.unwrap();
+    }
     let _watch = connect().await.watch(&format!("{path}?watch=1")).await;
     std::future::pending::<()>().await;
 }
@@ -66,6 +74,12 @@ fn finds_and_replays_a_duplicate_and_passes_the_corrected_operator() {
     let (code, output) =
         chaos(&format!("--jobs 5 --replay {}", output["replayFile"].as_str().unwrap()), &buggy);
     assert_eq!(code, 1, "{output}");
+
+    let updates = format!("{UPDATES}=1");
+    let careless = [&["env", updates.as_str()][..], &corrected[..]].concat();
+    let (code, output) =
+        chaos("-f a.yaml --faults conflict --settle 1s --timeout 2s --jobs 5", &careless);
+    assert!(code == 1 && output.to_string().contains("409 Conflict"), "{output}");
 
     let (code, output) = chaos("-f a.yaml --seeds 1..3 --settle 1s", &corrected);
     assert_eq!((code, &output["report"]["passedRuns"]), (0, &json!(3)), "{output}");

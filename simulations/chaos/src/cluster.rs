@@ -8,7 +8,7 @@ use kactor_control::what_if::{Applier, ApplyQuery};
 use kactor_json::{Value, json};
 use kactor_model::meta;
 use kactor_protocol::ids::Revision;
-use kactor_protocol::store::{Key, Precondition, Propose, Write};
+use kactor_protocol::store::{Guard, Key, Propose, Write};
 use kactor_protocol::{Deadline, TraceId};
 use kactor_store::StoredObject;
 
@@ -143,9 +143,9 @@ impl Cluster {
         let namespace = resource.namespace.as_deref().unwrap_or_default();
         let name = resource.name.as_deref()?;
         let key = Key::new(&resource.group, &resource.resource, namespace, name).ok()?;
-        let StoredObject { value, modified, expires_at, .. } = self.0.store().get(&key)?;
-        let precondition = Precondition::Revision(modified);
-        let write = Propose::single_write(Write::Put { key, precondition, value, expires_at });
+        // The store ignores a `Put` of the same bytes. Without the guard, `Touch` would create a missing key.
+        let guards = vec![Guard::Present { key: key.clone() }];
+        let write = Propose { guards, ..Propose::single_write(Write::Touch { key }) };
         let deadline = Deadline::after(self.now(), REQUEST_TIMEOUT);
         self.0.store().propose(write, deadline).await.ok().map(drop)
     }
