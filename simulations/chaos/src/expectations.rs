@@ -10,6 +10,7 @@ use kactor_store::StoredObject;
 
 use crate::cluster::{Cluster, is_ready};
 use crate::finding::{Finding, FindingKind};
+use crate::scenario::is_built_in;
 
 /// No chain of owners is longer.
 const OWNERS_MAX: usize = 8;
@@ -44,6 +45,15 @@ fn has_pending_pod(cluster: &Cluster, owner: &Value) -> bool {
         let chain = std::iter::successors(Some(pod), |it| Some(cluster.parse(parent(it)?)));
         chain.take(OWNERS_MAX).any(|it| meta::uid(&it) == meta::uid(owner))
     })
+}
+
+/// For `Available`, the simulator also compares `spec.replicas` with `status.availableReplicas`, which a custom
+/// resource need not have.
+fn check_condition(mut object: Value, condition: &str) -> Result<(), String> {
+    if !is_built_in(&object) {
+        object["spec"] = Value::Null;
+    }
+    has_condition(&object, condition)
 }
 
 impl ExpectationCheck {
@@ -85,7 +95,7 @@ impl ExpectationCheck {
                 object().and_then(|it| it.map_or(Ok(()), |_| Err("it still exists".to_owned())))
             }
             (Expectation::Condition { condition, .. }, 1, _) => {
-                existing().and_then(|it| has_condition(&it, condition))
+                existing().and_then(|it| check_condition(it, condition))
             }
             // It would otherwise hold for an object that selects no pod, such as most custom resources.
             (Expectation::MinReady { n, .. }, 1, _) if !self.was_reached && *n > 0 => existing()
@@ -98,5 +108,30 @@ impl ExpectationCheck {
         };
         let sentence = self.expectation.to_string();
         result.err().map(|it| Finding::new(FindingKind::UnmetExpectation, &sentence, it))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_built_in_kind_must_count_its_available_replicas() {
+        for (version, status, expected) in [
+            ("example.com/v1", "True", true),
+            ("example.com/v1", "False", false),
+            ("apps/v1", "True", false),
+        ] {
+            let object = json!({
+                "apiVersion": version,
+                "kind": "Deployment",
+                "spec": {"replicas": 1},
+                "status": {"conditions": [{"type": "Available", "status": status}]},
+            });
+            let is_met = check_condition(object, "Available").is_ok();
+            assert_eq!(is_met, expected, "{version} {status}");
+        }
     }
 }
