@@ -22,6 +22,7 @@ mod logging;
 mod print;
 mod progress;
 mod prompt;
+mod shell;
 mod signals;
 mod upgrade_trial;
 

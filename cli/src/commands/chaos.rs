@@ -21,6 +21,7 @@ use super::snapshot::source;
 use super::try_change::{NO_VERDICT, child, format_json, isolation, write_stdout};
 use crate::flags::OutputFormat;
 use crate::flags::chaos::ChaosArgs;
+use crate::shell::shell_quote;
 use crate::signals::StopSignals;
 
 /// A run mostly waits.
@@ -158,9 +159,10 @@ fn print_report(args: &ChaosArgs, scenario: &Scenario, mut report: Report) -> an
             "logFile": log_file,
         })),
         OutputFormat::Text => {
-            let (mut lines, command) = (report.lines(), args.command.join(" "));
+            let command: Vec<String> = args.command.iter().map(|it| shell_quote(it)).collect();
+            let (mut lines, command) = (report.lines(), command.join(" "));
             lines.extend(log_file.map(|it| format!("the operator's output: {it}")));
-            let replay_file = replay_file.filter(|_| !has_passed);
+            let replay_file = replay_file.filter(|_| !has_passed).map(|it| shell_quote(&it));
             lines.extend(
                 replay_file.map(|it| format!("to replay: kactor chaos --replay {it} -- {command}")),
             );

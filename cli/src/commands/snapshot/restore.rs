@@ -38,6 +38,7 @@ use kactor_state::ClusterState;
 
 use crate::flags::{SnapshotRestoreArgs, UpArgs};
 use crate::prompt::confirm;
+use crate::shell::shell_quote;
 
 /// The entries of the data directory that make up a cluster. Everything else in it belongs to the node and is kept.
 /// The last four record an operation on the old cluster, and would stop the restored one or replace its store.
@@ -382,15 +383,6 @@ fn start_command(
     let arguments: String =
         arguments.map(|(flag, it)| format!(" {flag} {}", shell_quote(&it))).collect();
     format!("kactor up --data-dir {}{arguments}", shell_quote(&dir.root().display().to_string()))
-}
-
-/// Quotes an argument for the shell.
-fn shell_quote(arg: &str) -> String {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-:,@%+=".contains(it);
-    match !arg.is_empty() && arg.chars().all(is_plain) {
-        true => arg.to_owned(),
-        false => format!("'{}'", arg.replace('\'', r"'\''")),
-    }
 }
 
 #[cfg(test)]
