@@ -73,8 +73,10 @@ impl Scenario {
                 );
                 let id = identity(object);
                 let is_first = named.is_empty() || named.contains(&id);
+                // An operator of Namespaces must see each version of one. A mere repetition needs no step.
+                let can_join = |old: &Value| is_setup(old) && (identity(old) != id || old == object);
                 let mut step = match steps.pop_if(|it| {
-                    !is_first || (it.delete.is_empty() && it.apply.iter().all(is_setup))
+                    !is_first || (it.delete.is_empty() && it.apply.iter().all(can_join))
                 }) {
                     Some(step) => step,
                     None => {
@@ -170,6 +172,21 @@ mod tests {
         let sizes = scenario.steps.iter().map(|it| (it.apply.len(), it.delete.len()));
         assert_eq!(sizes.collect::<Vec<_>>(), [(4, 0), (1, 0), (0, 1), (0, 1)]);
         assert!(scenario.set_steps(vec![(String::new(), vec![json!({"a": 1})])]).is_err());
+    }
+
+    #[test]
+    fn changed_namespace_starts_a_step() {
+        let namespace = |team: &str| {
+            let metadata = json!({"name": "a", "labels": {"team": team}});
+            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
+        };
+        let mut deleted = namespace("b");
+        meta::set_annotation(&mut deleted, DELETE_ANNOTATION, "true");
+        let objects = vec![namespace("a"), namespace("a"), namespace("b"), deleted];
+        let mut scenario = Scenario::default();
+        scenario.set_steps(vec![(String::new(), objects)]).unwrap();
+        let sizes = scenario.steps.iter().map(|it| (it.apply.len(), it.delete.len()));
+        assert_eq!(sizes.collect::<Vec<_>>(), [(2, 0), (1, 0), (0, 1), (0, 0)]);
     }
 
     #[test]
