@@ -105,6 +105,7 @@ impl<'a> Run<'a> {
             self.begin_step(index, step, &mut applied).await?;
             result.findings = self.settle(index).await?;
             let is_cleanup = index + 1 == self.scenario.steps.len();
+            self.forget_kept_pods();
             if result.findings.is_empty() && !is_cleanup && self.fail_pods().await? {
                 result.findings = self.settle(index).await?;
             }
@@ -274,7 +275,7 @@ impl<'a> Run<'a> {
             let ignored = ignored.filter_map(|it| it.strip_prefix(resource)?.strip_prefix(':'));
             let mut object = self.cluster.parse(&stored);
             if let Some(old) = self.before_step.get(&stored.key) {
-                if resource != "pods" && old.created != stored.created {
+                if old.created != stored.created {
                     object[RECREATED] = true.into();
                 }
                 if resource == "secrets" && self.cluster.parse(old)["data"] != object["data"] {
@@ -397,6 +398,15 @@ impl<'a> Run<'a> {
         needs_pods
             && self.scenario.programs.is_some()
             && !self.cluster.pods_after(self.first_revision).iter().all(is_done)
+    }
+
+    /// A pod that the step has kept may be replaced after a `pod` or `node` fault, which must not mark it as recreated.
+    fn forget_kept_pods(&mut self) {
+        for pod in self.cluster.list("//pods/", None) {
+            if self.before_step.get(&pod.key).is_some_and(|it| it.created == pod.created) {
+                self.before_step.remove(&pod.key);
+            }
+        }
     }
 
     /// Returns whether a pod or node has failed. Nobody would replace a pod that has no owner, or whose owner is a

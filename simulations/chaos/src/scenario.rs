@@ -74,7 +74,8 @@ impl Scenario {
                 let id = identity(object);
                 let is_first = named.is_empty() || named.contains(&id);
                 // An operator of Namespaces must see each version of one. A mere repetition needs no step.
-                let can_join = |old: &Value| is_setup(old) && (identity(old) != id || old == object);
+                let can_join =
+                    |old: &Value| is_setup(old) && (identity(old) != id || old == object);
                 let mut step = match steps.pop_if(|it| {
                     !is_first || (it.delete.is_empty() && it.apply.iter().all(can_join))
                 }) {
