@@ -78,6 +78,10 @@ fn is_finished(pod: &Value) -> bool {
     matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
 }
 
+fn is_owned_by_pod(object: &Value) -> bool {
+    json::list(object, "metadata.ownerReferences").iter().any(|it| it["kind"] == "Pod")
+}
+
 impl<'a> Run<'a> {
     pub fn new(scenario: &'a Scenario, proxy: Arc<FaultProxy>) -> anyhow::Result<Self> {
         let cluster = proxy.cluster.clone();
@@ -400,11 +404,21 @@ impl<'a> Run<'a> {
             && !self.cluster.pods_after(self.first_revision).iter().all(is_done)
     }
 
-    /// A pod that the step has kept may be replaced after a `pod` or `node` fault, which must not mark it as recreated.
+    /// A pod that the step has kept may be replaced after a `pod` or `node` fault, together with what it owns. That
+    /// must not mark them as recreated.
     fn forget_kept_pods(&mut self) {
-        for pod in self.cluster.list("//pods/", None) {
-            if self.before_step.get(&pod.key).is_some_and(|it| it.created == pod.created) {
-                self.before_step.remove(&pod.key);
+        if !self.proxy.journal.lock().faults.plans_pod_failure() {
+            return;
+        }
+        for stored in self.cluster.list("/", None) {
+            let Some(old) = self.before_step.get(&stored.key) else { continue };
+            let object = self.cluster.parse(&stored);
+            // A Secret whose data the step has changed must keep that mark.
+            let is_kept = old.created == stored.created
+                && (stored.key.resource() != "secrets"
+                    || self.cluster.parse(old)["data"] == object["data"]);
+            if is_kept && (stored.key.resource() == "pods" || is_owned_by_pod(&object)) {
+                self.before_step.remove(&stored.key);
             }
         }
     }
