@@ -182,7 +182,7 @@ impl AgentActor {
         self.sync_offline_endpoints(offline, local_slices, BTreeSet::new(), ctx);
     }
 
-    /// Kills the pods that started from the saved state. No list will tell a removed host that they have moved.
+    /// Kills the pods that started from the saved state. A removed host gets no pod list that would end them.
     fn kill_saved_pods(&mut self, ctx: &mut Context<Self>) {
         for change in self.deletions(|it| !is_mirror_pod(it)) {
             if self.pod_objects.contains_key(change.uid.as_str()) {

@@ -45,7 +45,7 @@ const UID_IS_UUID: u64 = u64::MAX;
 pub(super) struct Block {
     bytes: Box<[u8]>,
     last_key: Box<[u8]>,
-    /// The files of the bodies. Usually there is one.
+    /// The mapped files that hold the bodies of the entries. Usually there is one.
     files: Box<[Arc<BodyFile>]>,
     n_entries: usize,
     first_expiry: Timestamp,
