@@ -1,5 +1,8 @@
 //! One run: applies each step, keeps the operator running, waits until the cluster has settled, and checks it.
 
+mod objects;
+mod pods;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,19 +10,19 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use kactor_api::INTERNAL_GROUP;
 use kactor_json::{Value, json};
-use kactor_model::{json, meta};
+use kactor_model::meta;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use kactor_store::StoredObject;
 use serde::{Deserialize, Serialize};
 
-use crate::baseline::{Objects, RECREATED, ROTATED, StepState};
-use crate::cluster::{Cluster, is_ready, pod_resource};
+use crate::baseline::{Objects, StepState};
+use crate::cluster::Cluster;
 use crate::expectations::ExpectationCheck;
 use crate::fault::{Fault, FaultKind, StepTargets};
 use crate::finding::{Finding, FindingKind};
 use crate::journal::StoryLine;
-use crate::normalize::{is_routine, normalize, object_id};
+use crate::normalize::{is_routine, object_id};
 use crate::proxy::FaultProxy;
 use crate::scenario::{Scenario, Step};
 
@@ -30,7 +33,6 @@ const QUIET_TIME: Duration = Duration::from_millis(300);
 const POLLING_TIME: Duration = Duration::from_secs(2);
 /// Long enough for `go run` or `cargo run` to link.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-const NODE_OUTAGE: Duration = Duration::from_millis(700);
 /// Beyond one for each fault, because exiting after an error is a correct way to retry.
 const EXITS_MAX: usize = 10;
 /// Writing one object this often, or this often per second, without a change to the result is a loop.
@@ -72,14 +74,6 @@ pub(crate) struct Run<'a> {
 
 fn stored_id(stored: &StoredObject) -> String {
     object_id(stored.key.resource(), stored.key.namespace(), stored.key.name())
-}
-
-fn is_finished(pod: &Value) -> bool {
-    matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
-}
-
-fn is_owned_by_pod(object: &Value) -> bool {
-    json::list(object, "metadata.ownerReferences").iter().any(|it| it["kind"] == "Pod")
 }
 
 impl<'a> Run<'a> {
@@ -259,60 +253,6 @@ impl<'a> Run<'a> {
         has_changed
     }
 
-    fn read_objects(&self) -> Objects {
-        let (written, mut objects) = (self.proxy.journal.lock().written.clone(), Objects::new());
-        let resources: BTreeSet<&str> =
-            written.iter().filter_map(|it| it.split('/').next()).collect();
-        let nodes = self.cluster.list("//nodes/", None);
-        let nodes: BTreeSet<String> = nodes.iter().map(|it| it.key.name().to_owned()).collect();
-        for stored in self.cluster.list("/", None) {
-            let resource = stored.key.resource();
-            if !resources.contains(resource) || self.scenario.ignore.iter().any(|it| it == resource)
-            {
-                continue;
-            }
-            let id = stored_id(&stored);
-            if !written.contains(&id) {
-                continue;
-            }
-            let ignored = self.scenario.ignore.iter();
-            let ignored = ignored.filter_map(|it| it.strip_prefix(resource)?.strip_prefix(':'));
-            let mut object = self.cluster.parse(&stored);
-            if let Some(old) = self.before_step.get(&stored.key) {
-                if old.created != stored.created {
-                    object[RECREATED] = true.into();
-                }
-                if resource == "secrets" && self.cluster.parse(old)["data"] != object["data"] {
-                    object[ROTATED] = true.into();
-                }
-            }
-            let object = normalize(&object, &ignored.collect::<Vec<_>>(), &nodes);
-            objects.entry(id).or_default().push(object);
-        }
-        objects
-    }
-
-    fn check(&self, index: usize) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        for (id, group) in &self.objects {
-            let stuck = group.iter().find(|it| it["metadata"]["deletionTimestamp"].is_string());
-            if let Some(object) = stuck {
-                let finalizers = meta::finalizers(object).join(", ");
-                let message = format!("it is still terminating, with finalizers [{finalizers}]");
-                findings.push(Finding::new(FindingKind::StuckFinalizer, id, message));
-            }
-        }
-        if let Some(baseline) = &self.proxy.baseline {
-            let mut differences = baseline.compare(index, &self.objects);
-            differences.retain(|it| findings.iter().all(|stuck| stuck.object != it.object));
-            findings.append(&mut differences);
-        }
-        let steps_left = self.scenario.steps.len() - index - 1;
-        findings
-            .extend(self.expectations.iter().filter_map(|it| it.check(&self.cluster, steps_left)));
-        findings
-    }
-
     /// Returns at once when the result is the expected one, and otherwise allows for the operator's backoff.
     async fn settle(&mut self, index: usize) -> anyhow::Result<Vec<Finding>> {
         let is_cleanup = index + 1 == self.scenario.steps.len();
@@ -388,81 +328,5 @@ impl<'a> Run<'a> {
                 .chain([Finding::new(FindingKind::EndlessLoop, &object, message)])
                 .collect());
         }
-    }
-
-    /// A scripted pod may start or finish after a pause. The baseline does not know the result before that, only a
-    /// ready pod can fail, and an expectation must see the whole rollout.
-    fn awaits_pods(&self) -> bool {
-        let is_done = |it: &Value| {
-            is_finished(it) || (is_ready(it) && it["spec"]["restartPolicy"] == "Always")
-        };
-        let needs_pods = self.proxy.baseline.is_none()
-            || !self.expectations.is_empty()
-            || self.proxy.journal.lock().faults.plans_pod_failure();
-        needs_pods
-            && self.scenario.programs.is_some()
-            && !self.cluster.pods_after(self.first_revision).iter().all(is_done)
-    }
-
-    /// A pod that the step has kept may be replaced after a `pod` or `node` fault, together with what it owns. That
-    /// must not mark them as recreated.
-    fn forget_kept_pods(&mut self) {
-        if !self.proxy.journal.lock().faults.plans_pod_failure() {
-            return;
-        }
-        for stored in self.cluster.list("/", None) {
-            let Some(old) = self.before_step.get(&stored.key) else { continue };
-            let object = self.cluster.parse(&stored);
-            // A Secret whose data the step has changed must keep that mark.
-            let is_kept = old.created == stored.created
-                && (stored.key.resource() != "secrets"
-                    || self.cluster.parse(old)["data"] == object["data"]);
-            if is_kept && (stored.key.resource() == "pods" || is_owned_by_pod(&object)) {
-                self.before_step.remove(&stored.key);
-            }
-        }
-    }
-
-    /// Returns whether a pod or node has failed. Nobody would replace a pod that has no owner, or whose owner is a
-    /// snapshot's other operator, so those are spared.
-    async fn fail_pods(&self) -> anyhow::Result<bool> {
-        let mut victims = self.cluster.pods_after(self.first_revision);
-        victims.retain(|it| is_ready(it) && !json::list(it, "metadata.ownerReferences").is_empty());
-        let mut has_failed = false;
-        for pod in &victims {
-            // The hash differs between runs if the template holds a UID or a checksum of a password.
-            let name = match pod["metadata"]["labels"]["pod-template-hash"].as_str() {
-                Some(hash) => meta::name(pod).replace(hash, "*"),
-                None => meta::name(pod).to_owned(),
-            };
-            let target = self.proxy.target("running", &pod_resource(pod), &name).0;
-            let kinds = [FaultKind::Pod, FaultKind::Node];
-            let fault = self.proxy.journal.lock().inject(&target, &kinds, self.cluster.now());
-            has_failed |= fault.is_some();
-            match fault {
-                Some(FaultKind::Pod) => self.cluster.delete(pod_resource(pod), None).await?,
-                Some(_) => self.fail_node(json::text(pod, "spec.nodeName"), &victims).await?,
-                None => {}
-            }
-        }
-        Ok(has_failed)
-    }
-
-    async fn fail_node(&self, node: &str, victims: &[Value]) -> anyhow::Result<()> {
-        let is_here = |it: &&Value| it["spec"]["nodeName"] == node && !is_finished(it);
-        let is_victim = |pod: &Value| victims.iter().any(|it| meta::uid(it) == meta::uid(pod));
-        // The operator may have cordoned it, and need not expect that anybody undoes that.
-        let was_cordoned = self.cluster.is_cordoned(node);
-        self.cluster.cordon(node, true).await?;
-        // A spared pod would be marked as not ready for good.
-        if self.cluster.pods_after(Revision::ZERO).iter().filter(is_here).all(is_victim) {
-            self.cluster.set_node_ready(node, false).await?;
-        }
-        for pod in victims.iter().filter(is_here) {
-            self.cluster.delete(pod_resource(pod), Some(0)).await?;
-        }
-        self.pause(NODE_OUTAGE).await;
-        self.cluster.set_node_ready(node, true).await?;
-        self.cluster.cordon(node, was_cordoned).await
     }
 }

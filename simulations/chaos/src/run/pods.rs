@@ -1,0 +1,99 @@
+//! Waits for a run's scripted pods, and injects the faults of pods and nodes.
+
+use std::time::Duration;
+
+use kactor_json::Value;
+use kactor_model::{json, meta};
+use kactor_protocol::ids::Revision;
+
+use super::Run;
+use crate::cluster::{is_ready, pod_resource};
+use crate::fault::FaultKind;
+
+const NODE_OUTAGE: Duration = Duration::from_millis(700);
+
+fn is_finished(pod: &Value) -> bool {
+    matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
+}
+
+fn is_owned_by_pod(object: &Value) -> bool {
+    json::list(object, "metadata.ownerReferences").iter().any(|it| it["kind"] == "Pod")
+}
+
+impl Run<'_> {
+    /// A scripted pod may start or finish after a pause. The baseline does not know the result before that, only a
+    /// ready pod can fail, and an expectation must see the whole rollout.
+    pub(super) fn awaits_pods(&self) -> bool {
+        let is_done = |it: &Value| {
+            is_finished(it) || (is_ready(it) && it["spec"]["restartPolicy"] == "Always")
+        };
+        let needs_pods = self.proxy.baseline.is_none()
+            || !self.expectations.is_empty()
+            || self.proxy.journal.lock().faults.plans_pod_failure();
+        needs_pods
+            && self.scenario.programs.is_some()
+            && !self.cluster.pods_after(self.first_revision).iter().all(is_done)
+    }
+
+    /// A pod that the step has kept may be replaced after a `pod` or `node` fault, together with what it owns. That
+    /// must not mark them as recreated.
+    pub(super) fn forget_kept_pods(&mut self) {
+        if !self.proxy.journal.lock().faults.plans_pod_failure() {
+            return;
+        }
+        for stored in self.cluster.list("/", None) {
+            let Some(old) = self.before_step.get(&stored.key) else { continue };
+            let object = self.cluster.parse(&stored);
+            // A Secret whose data the step has changed must keep that mark.
+            let is_kept = old.created == stored.created
+                && (stored.key.resource() != "secrets"
+                    || self.cluster.parse(old)["data"] == object["data"]);
+            if is_kept && (stored.key.resource() == "pods" || is_owned_by_pod(&object)) {
+                self.before_step.remove(&stored.key);
+            }
+        }
+    }
+
+    /// Returns whether a pod or node has failed. Nobody would replace a pod that has no owner, or whose owner is a
+    /// snapshot's other operator, so those are spared.
+    pub(super) async fn fail_pods(&self) -> anyhow::Result<bool> {
+        let mut victims = self.cluster.pods_after(self.first_revision);
+        victims.retain(|it| is_ready(it) && !json::list(it, "metadata.ownerReferences").is_empty());
+        let mut has_failed = false;
+        for pod in &victims {
+            // The hash differs between runs if the template holds a UID or a checksum of a password.
+            let name = match pod["metadata"]["labels"]["pod-template-hash"].as_str() {
+                Some(hash) => meta::name(pod).replace(hash, "*"),
+                None => meta::name(pod).to_owned(),
+            };
+            let target = self.proxy.target("running", &pod_resource(pod), &name).0;
+            let kinds = [FaultKind::Pod, FaultKind::Node];
+            let fault = self.proxy.journal.lock().inject(&target, &kinds, self.cluster.now());
+            has_failed |= fault.is_some();
+            match fault {
+                Some(FaultKind::Pod) => self.cluster.delete(pod_resource(pod), None).await?,
+                Some(_) => self.fail_node(json::text(pod, "spec.nodeName"), &victims).await?,
+                None => {}
+            }
+        }
+        Ok(has_failed)
+    }
+
+    async fn fail_node(&self, node: &str, victims: &[Value]) -> anyhow::Result<()> {
+        let is_here = |it: &&Value| it["spec"]["nodeName"] == node && !is_finished(it);
+        let is_victim = |pod: &Value| victims.iter().any(|it| meta::uid(it) == meta::uid(pod));
+        // The operator may have cordoned it, and need not expect that anybody undoes that.
+        let was_cordoned = self.cluster.is_cordoned(node);
+        self.cluster.cordon(node, true).await?;
+        // A spared pod would be marked as not ready for good.
+        if self.cluster.pods_after(Revision::ZERO).iter().filter(is_here).all(is_victim) {
+            self.cluster.set_node_ready(node, false).await?;
+        }
+        for pod in victims.iter().filter(is_here) {
+            self.cluster.delete(pod_resource(pod), Some(0)).await?;
+        }
+        self.pause(NODE_OUTAGE).await;
+        self.cluster.set_node_ready(node, true).await?;
+        self.cluster.cordon(node, was_cordoned).await
+    }
+}
