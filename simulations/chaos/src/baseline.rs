@@ -14,7 +14,7 @@ use crate::finding::{Finding, FindingKind};
 const ANY: &str = "\u{0}any";
 /// Marks an object that had another UID before the step.
 pub(crate) const RECREATED: &str = "(recreated)";
-/// Marks a Secret whose data has changed during the step.
+/// Has the keys of a Secret whose values were replaced during the step.
 pub(crate) const ROTATED: &str = "(rotated)";
 const VALUE_CHARS_MAX: usize = 80;
 /// How many items are tried as the partner of a pattern, so that a large group takes no quadratic time.
@@ -135,7 +135,7 @@ impl Baseline {
 
 /// `normalize` sorts these lists, but a random value in the items still makes their order random.
 fn is_unordered(path: &str) -> bool {
-    path.starts_with(".status.") || path.starts_with(".metadata.")
+    path.starts_with(".status.") || path.starts_with(".metadata.") || path.contains('*')
 }
 
 fn count_equal_fields(pattern: &Value, value: &Value) -> usize {
@@ -252,7 +252,10 @@ fn group_difference(patterns: &[Value], found: &[Value], is_secret: bool) -> Opt
         RECREATED => {
             format!("it {is} deleted and created again in this step; without faults {but}")
         }
-        ROTATED => format!("its data {is} changed in this step; without faults {but}"),
+        path if path.starts_with(ROTATED) => {
+            let field = path.replacen(ROTATED, "data", 1);
+            format!("{field} {is} changed in this step; without faults {but}")
+        }
         path if is_secret => format!("{path} is not as without faults"),
         path => format!("{path} is {}, but {} without faults", show(actual), show(expected)),
     })

@@ -1,11 +1,12 @@
 //! Removes from names and objects what differs between any two runs. `baseline` learns the rest.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use kactor_json::Value;
-use kactor_model::meta;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use kactor_json::{Map, Value};
 use kactor_model::names::GENERATED_SUFFIX_ALPHABET;
+use kactor_model::{json, meta};
 use regex::Regex;
 
 use crate::scenario::is_built_in;
@@ -23,8 +24,8 @@ const DROPPED_FIELDS: [&str; 12] = [
     "metadata.annotations.deprecated.daemonset.template.generation",
     "metadata.annotations.kubectl.kubernetes.io/last-applied-configuration",
     "metadata.annotations.volume.kubernetes.io/selected-node",
-    "spec.clusterIP",
     "spec.clusterIPs",
+    "spec.healthCheckNodePort",
     "spec.nodeName",
     "spec.ports.nodePort",
     "status.kopf",
@@ -32,14 +33,19 @@ const DROPPED_FIELDS: [&str; 12] = [
 /// kopf counts a handler's retries in annotations, which would look like progress.
 const KOPF_ANNOTATIONS: &str = "metadata.annotations.kopf.zalando.org/";
 
-/// UIDs, times, the addresses of pods and Services, and the names of the nodes.
+/// The addresses of pods, Services and nodes, a pod's DNS label, and the names of the nodes.
+const ADDRESS_PATTERN: &str =
+    r"10\.(244|96)\.[0-9]+\.[0-9]+|192\.0\.2\.[0-9]+|10-244-[0-9]+-[0-9]+|hollow-[0-9]";
+static ADDRESS: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(ADDRESS_PATTERN).expect("the pattern is valid"));
+/// UIDs, times and addresses.
 static VARYING_TEXT: LazyLock<Regex> = LazyLock::new(|| {
-    let pattern = concat!(
+    let patterns = [
         "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}",
-        "|[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9:.]{8,}Z?",
-        r"|10\.(244|96)\.[0-9]+\.[0-9]+|192\.0\.2\.[0-9]+|hollow-[0-9]",
-    );
-    Regex::new(pattern).expect("the pattern is valid")
+        "[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9:.]{8,}Z?",
+        ADDRESS_PATTERN,
+    ];
+    Regex::new(&patterns.join("|")).expect("the pattern is valid")
 });
 
 pub(crate) fn is_routine(group: &str, resource: &str) -> bool {
@@ -67,6 +73,43 @@ pub(crate) fn object_id(resource: &str, namespace: &str, name: &str) -> String {
     parts.collect::<Vec<_>>().join("/")
 }
 
+/// Decodes the values of a Secret that are text, and masks the addresses in them. A UUID stays, because it may be a
+/// password whose replacement must be noticed.
+pub(crate) fn secret_data(secret: &Value, nodes: &BTreeSet<String>) -> Map {
+    let decode = |value: &Value| -> Option<Value> {
+        let text = String::from_utf8(BASE64_STANDARD.decode(value.as_str()?).ok()?).ok()?;
+        let text = if nodes.contains(&text) { "*" } else { &text };
+        Some(ADDRESS.replace_all(text, "*").into_owned().into())
+    };
+    let mut data = Map::default();
+    for (key, value) in json::entries(secret, "data") {
+        data.insert(key.to_string(), decode(value).unwrap_or_else(|| value.clone()));
+    }
+    data
+}
+
+fn mask_text(text: &str, nodes: &BTreeSet<String>) -> String {
+    VARYING_TEXT.replace_all(if nodes.contains(text) { "*" } else { text }, "*").into_owned()
+}
+
+/// Masks keys such as a node's name. Several keys can then be equal, so their values become a list.
+fn mask_keys(mut fields: Map, nodes: &BTreeSet<String>) -> Map {
+    let mut masked = BTreeMap::<String, Vec<Value>>::new();
+    fields.retain(|name, value| {
+        let key = mask_text(name, nodes);
+        let is_unchanged = key == name.as_str();
+        if !is_unchanged {
+            masked.entry(key).or_default().push(value.take());
+        }
+        is_unchanged
+    });
+    for (key, mut values) in masked {
+        values.sort_by_cached_key(Value::to_string);
+        fields.insert(key, Value::Array(values));
+    }
+    fields
+}
+
 /// `ignored` are the user's field paths. A path has no list indexes. `nodes` are the names of the nodes, which follow
 /// no pattern in a snapshot.
 pub(crate) fn normalize(object: &Value, ignored: &[&str], nodes: &BTreeSet<String>) -> Value {
@@ -86,12 +129,12 @@ fn normalize_field(
 ) -> Value {
     match value {
         _ if path.ends_with("esourceVersion") => "*".into(),
-        _ if value.as_str().is_some_and(|it| nodes.contains(it)) => "*".into(),
+        _ if path == "spec.clusterIP" && *value != "None" => "*".into(),
         Value::Number(_) if path.ends_with(".observedGeneration") => {
             // Without a status subresource, writing this field increments the generation.
             (generation - value.as_i64().unwrap_or(0)).into()
         }
-        Value::String(text) => VARYING_TEXT.replace_all(text, "*").into_owned().into(),
+        Value::String(text) => mask_text(text, nodes).into(),
         Value::Array(items) => {
             let items =
                 items.iter().map(|it| normalize_field(it, path, dropped, generation, nodes));
@@ -103,8 +146,8 @@ fn normalize_field(
         }
         Value::Object(fields) => {
             let fields = fields.iter().filter_map(|(name, it)| {
-                let path =
-                    if path.is_empty() { name.to_string() } else { format!("{path}.{name}") };
+                let key = mask_text(name, nodes);
+                let path = if path.is_empty() { key } else { format!("{path}.{key}") };
                 let is_retry_state = path
                     .strip_prefix(KOPF_ANNOTATIONS)
                     .is_some_and(|it| it != "last-handled-configuration");
@@ -114,10 +157,12 @@ fn normalize_field(
                     return None;
                 }
                 let it = normalize_field(it, &path, dropped, generation, nodes);
-                let is_empty = it.is_null() || it.as_object().is_some_and(|it| it.is_empty());
+                let is_empty = it.is_null()
+                    || it.as_object().is_some_and(Map::is_empty)
+                    || it.as_array().is_some_and(Vec::is_empty);
                 (!is_empty).then(|| (name.clone(), it))
             });
-            Value::Object(fields.collect())
+            Value::Object(mask_keys(fields.collect(), nodes))
         }
         _ => value.clone(),
     }
@@ -171,5 +216,21 @@ mod tests {
         let member = json!({"node": "*", "conditions": [{"type": "A"}]});
         let nodes = BTreeSet::from(["rack1".to_owned()]);
         assert_eq!(normalize(&widget, &[], &nodes), json!({"status": {"primary": member}}));
+    }
+
+    #[test]
+    fn placement_and_allocated_addresses_make_no_difference() {
+        for (first, second, is_equal) in [
+            (json!({"hollow-1": 1, "hollow-2": 2}), json!({"hollow-2": 2, "hollow-3": 1}), true),
+            (json!({"10.244.0.2": 1}), json!({"10.244.0.2": 1, "10.244.1.2": 1}), false),
+            (json!({"dns": "10-244-0-2.a.pod"}), json!({"dns": "10-244-1-7.a.pod"}), true),
+            (json!({"errors": []}), json!({}), true),
+            (json!({"clusterIP": "10.43.0.5"}), json!({"clusterIP": "10.43.0.6"}), true),
+            (json!({"clusterIP": "10.43.0.5"}), json!({"clusterIP": "None"}), false),
+        ] {
+            let [first, second] =
+                [first, second].map(|it| normalize(&json!({"spec": it}), &[], &BTreeSet::new()));
+            assert_eq!(first == second, is_equal, "{first} {second}");
+        }
     }
 }

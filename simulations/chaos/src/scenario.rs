@@ -107,6 +107,13 @@ impl Scenario {
         Ok(())
     }
 
+    /// Returns the paths of `--ignore` for a resource. List indexes, as a report prints them, are removed.
+    pub(crate) fn ignored_fields(&self, resource: &str) -> Vec<String> {
+        let paths =
+            self.ignore.iter().filter_map(|it| it.strip_prefix(resource)?.strip_prefix(':'));
+        paths.map(|it| it.split(['[', ']']).step_by(2).collect()).collect()
+    }
+
     pub(crate) fn expectations(&self) -> anyhow::Result<Vec<Expectation>> {
         let parse = |text: &String| {
             Expectation::parse(text).map_err(|it| anyhow!("invalid --expect {text:?}: {it}"))
@@ -195,5 +202,12 @@ mod tests {
         let text = include_str!("formats/replay.1.json");
         assert_eq!(ReplayFile::parse(text).unwrap().to_json(), text);
         assert!(ReplayFile::parse(&text.replace("\"version\": 1", "\"version\": 2")).is_err());
+    }
+
+    #[test]
+    fn ignored_path_can_be_copied_from_a_report() {
+        let ignore = ["pods:status.a[0][12].b", "podsets:spec", "pods"].map(str::to_owned).into();
+        let scenario = Scenario { ignore, ..Scenario::default() };
+        assert_eq!(scenario.ignored_fields("pods"), ["status.a.b"]);
     }
 }

@@ -2,12 +2,25 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::Value;
 use kactor_model::meta;
 
+use super::pods::is_owned_by_pod;
 use super::{Run, stored_id};
 use crate::baseline::{Objects, RECREATED, ROTATED};
 use crate::finding::{Finding, FindingKind};
-use crate::normalize::normalize;
+use crate::normalize::{normalize, secret_data};
+
+/// Returns an object with the keys whose values differ between two versions of a Secret.
+fn rotated_keys(old: &Value, new: &Value, ignored: &[&str], nodes: &BTreeSet<String>) -> Value {
+    let (old, mut keys) = (secret_data(old, nodes), secret_data(new, nodes));
+    keys.retain(|key, value| {
+        let value = std::mem::replace(value, true.into());
+        let is_ignored = |it: &&str| *it == "data" || it.strip_prefix("data.") == Some(key);
+        old.get(key).is_some_and(|it| *it != value) && !ignored.iter().any(is_ignored)
+    });
+    Value::Object(keys)
+}
 
 impl Run<'_> {
     pub(super) fn read_objects(&self) -> Objects {
@@ -26,18 +39,22 @@ impl Run<'_> {
             if !written.contains(&id) {
                 continue;
             }
-            let ignored = self.scenario.ignore.iter();
-            let ignored = ignored.filter_map(|it| it.strip_prefix(resource)?.strip_prefix(':'));
+            let ignored = self.scenario.ignored_fields(resource);
+            let ignored: Vec<&str> = ignored.iter().map(String::as_str).collect();
             let mut object = self.cluster.parse(&stored);
-            if let Some(old) = self.before_step.get(&stored.key) {
-                if old.created != stored.created {
-                    object[RECREATED] = true.into();
-                }
-                if resource == "secrets" && self.cluster.parse(old)["data"] != object["data"] {
-                    object[ROTATED] = true.into();
-                }
+            let old = self.before_step.get(&stored.key);
+            if old.is_some_and(|it| it.created != stored.created) {
+                object[RECREATED] = true.into();
             }
-            let object = normalize(&object, &ignored.collect::<Vec<_>>(), &nodes);
+            if resource == "secrets" && stored.key.group().is_empty() {
+                // A fault may replace a pod, and with it the pod's Secret.
+                if let Some(old) = old.filter(|_| !is_owned_by_pod(&object)) {
+                    object[ROTATED] =
+                        rotated_keys(&self.cluster.parse(old), &object, &ignored, &nodes);
+                }
+                object["data"] = Value::Object(secret_data(&object, &nodes));
+            }
+            let object = normalize(&object, &ignored, &nodes);
             objects.entry(id).or_default().push(object);
         }
         objects
@@ -62,5 +79,29 @@ impl Run<'_> {
         findings
             .extend(self.expectations.iter().filter_map(|it| it.check(&self.cluster, steps_left)));
         findings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    use kactor_json::json;
+
+    use super::*;
+
+    #[test]
+    fn new_password_is_a_rotation_but_a_new_address_is_not() {
+        let secret = |it: &str| json!({"data": {"a.b": BASE64_STANDARD.encode(it), "c": "/w=="}});
+        let uuids = [1, 2].map(|it| format!("0b9f8a3c-1111-4222-8333-123456789ab{it}"));
+        for (old, new, ignored, is_rotated) in [
+            (uuids[0].as_str(), uuids[1].as_str(), "", true),
+            ("db://a:old@10.244.0.2", "db://a:new@10.244.0.2", "data.c", true),
+            ("db://a:old@10.244.0.2", "db://a:old@10.244.1.3", "", false),
+            ("old", "new", "data.a.b", false),
+            ("old", "new", "data", false),
+        ] {
+            let found = rotated_keys(&secret(old), &secret(new), &[ignored], &BTreeSet::new());
+            assert_eq!(found, if is_rotated { json!({"a.b": true}) } else { json!({}) }, "{new}");
+        }
     }
 }

@@ -16,7 +16,7 @@ fn is_finished(pod: &Value) -> bool {
     matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
 }
 
-fn is_owned_by_pod(object: &Value) -> bool {
+pub(super) fn is_owned_by_pod(object: &Value) -> bool {
     json::list(object, "metadata.ownerReferences").iter().any(|it| it["kind"] == "Pod")
 }
 
@@ -44,10 +44,7 @@ impl Run<'_> {
         for stored in self.cluster.list("/", None) {
             let Some(old) = self.before_step.get(&stored.key) else { continue };
             let object = self.cluster.parse(&stored);
-            // A Secret whose data the step has changed must keep that mark.
-            let is_kept = old.created == stored.created
-                && (stored.key.resource() != "secrets"
-                    || self.cluster.parse(old)["data"] == object["data"]);
+            let is_kept = old.created == stored.created;
             if is_kept && (stored.key.resource() == "pods" || is_owned_by_pod(&object)) {
                 self.before_step.remove(&stored.key);
             }
