@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use kactor_api::{Api, Body, Caller, Operation, Options, PatchType, Request, Resource, User};
+use kactor_api::{
+    Api, Body, Caller, DeletionPropagation, Operation, Options, PatchType, Request, Resource, User,
+};
 use kactor_control::what_if::{Applier, ApplyQuery};
 use kactor_json::{Value, json};
 use kactor_model::meta;
@@ -70,6 +72,13 @@ impl Cluster {
         })
     }
 
+    /// Whether the kind and the namespace of a manifest's object exist.
+    pub fn can_hold(&self, object: &Value) -> bool {
+        let namespaces = Resource::new("", "v1", "namespaces");
+        self.locate(object)
+            .is_ok_and(|it| it.namespace.is_none_or(|it| self.exists(&namespaces, &it)))
+    }
+
     /// Applies a manifest as `kubectl apply` does.
     pub async fn apply(&self, object: &Value) -> anyhow::Result<Resource> {
         let resource = self.locate(object)?;
@@ -83,7 +92,7 @@ impl Cluster {
         result.error.map_or(Ok(resource), |it| Err(anyhow!(it)))
     }
 
-    /// An object that does not exist is not an error.
+    /// An object that does not exist, or that has another UID than required, is not an error.
     async fn send(
         &self,
         operation: Operation,
@@ -92,16 +101,27 @@ impl Cluster {
         body: Option<Value>,
     ) -> anyhow::Result<()> {
         let (body, deadline) = (body.map(Body::Json), Deadline::after(self.now(), REQUEST_TIMEOUT));
+        let requires_uid = options.preconditions.uid.is_some();
         let request = Request { caller: caller(), resource, operation, options, body, deadline };
         match self.0.handle(request).await {
+            Err(status) if status.code == 409 && requires_uid => Ok(()),
             Err(status) if status.code != 404 => Err(anyhow!(status.message)),
             _ => Ok(()),
         }
     }
 
-    pub async fn delete(&self, resource: Resource, grace: Option<i64>) -> anyhow::Result<()> {
-        let options = Options { grace_period_seconds: grace, ..Options::default() };
+    pub async fn delete(&self, resource: Resource) -> anyhow::Result<()> {
+        // As kubectl does. By default, the API would orphan a Job's pods.
+        let options =
+            Options { propagation: Some(DeletionPropagation::Background), ..Options::default() };
         self.send(Operation::Delete, resource, options, None).await
+    }
+
+    /// Spares a replacement that has the same name.
+    pub async fn delete_pod(&self, pod: &Value, grace: Option<i64>) -> anyhow::Result<()> {
+        let mut options = Options { grace_period_seconds: grace, ..Options::default() };
+        options.preconditions.uid = Some(meta::uid(pod).to_owned());
+        self.send(Operation::Delete, pod_resource(pod), options, None).await
     }
 
     pub async fn patch(&self, resource: Resource, patch: Value) -> anyhow::Result<()> {
@@ -111,7 +131,9 @@ impl Cluster {
 
     pub async fn set_node_ready(&self, name: &str, is_ready: bool) -> anyhow::Result<()> {
         let status = if is_ready { "True" } else { "False" };
-        let patch = json!({"status": {"conditions": [{"type": "Ready", "status": status}]}});
+        let now = self.0.env().wall().rfc3339();
+        let condition = json!({"type": "Ready", "status": status, "lastTransitionTime": now});
+        let patch = json!({"status": {"conditions": [condition]}});
         self.patch(Resource::new("", "v1", "nodes").named(name).subresource("status"), patch).await
     }
 

@@ -68,6 +68,12 @@ impl ExpectationCheck {
         self.expectation.within()
     }
 
+    /// Fails if the cluster does not have the expectation's resource type.
+    pub fn check_kind(&self, cluster: &Cluster) -> anyhow::Result<()> {
+        let found = find(cluster, self.expectation.target()).map(drop);
+        found.map_err(|it| anyhow::anyhow!("invalid --expect \"{}\": {it}", self.expectation))
+    }
+
     /// Must be called for each revision that changes a pod, until the cleanup begins.
     pub fn observe_pods(&mut self, cluster: &Cluster, revision: Revision) {
         let Expectation::MinReady { n, target } = &self.expectation else { return };

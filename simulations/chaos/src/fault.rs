@@ -37,7 +37,7 @@ const KINDS: [(FaultKind, &str, &str); 12] = [
     (FaultKind::ExpiredWatch, "expired-watch", "the watch ends, and cannot resume (410 Gone)"),
     (FaultKind::ClosedWatch, "closed-watch", "the watch ends before it has sent them"),
     (FaultKind::Downtime, "downtime", "it is down while this step is applied"),
-    (FaultKind::Pod, "pod", "the pod is evicted"),
+    (FaultKind::Pod, "pod", "the pod is deleted"),
     (FaultKind::Node, "node", "its node fails, and the pods there are deleted"),
 ];
 
@@ -120,6 +120,17 @@ impl FaultChooser {
     pub fn has_interrupted_operator(&self) -> bool {
         let mut faults = self.injected.iter().filter(|it| it.step == self.targets.len());
         faults.any(|it| it.restarts_operator() || it.breaks_watch())
+    }
+
+    /// Whether this step has hidden from the operator that it created an object with a generated name. The result then
+    /// looks right until the operator retries.
+    pub fn has_hidden_generated_name(&self) -> bool {
+        let mut faults = self.injected.iter().filter(|it| it.step == self.targets.len());
+        faults.any(|it| {
+            it.kind == FaultKind::Timeout
+                && it.target.starts_with("create ")
+                && it.target.ends_with('*')
+        })
     }
 
     pub fn plans_pod_failure(&self) -> bool {

@@ -8,11 +8,12 @@ use kactor_protocol::ids::Revision;
 use serde::{Deserialize, Serialize};
 
 use crate::fault::{Fault, FaultChooser, FaultKind};
+use crate::settle::RecentWrites;
 
 const EVENT_FAULTS: [FaultKind; 3] =
     [FaultKind::SlowWatch, FaultKind::ExpiredWatch, FaultKind::ClosedWatch];
 const STORY_LINES_MAX: usize = 2000;
-const UNCOMPARED_DELETIONS_MAX: usize = 5;
+const WARNINGS_MAX: usize = 5;
 /// The lines that a short story keeps around each fault, and at the end.
 const LINES_BEFORE: usize = 1;
 const LINES_AFTER: usize = 3;
@@ -40,11 +41,9 @@ pub(crate) struct Journal {
     pub written: BTreeSet<String>,
     /// Whether the server has accepted a write of the operator.
     pub has_written: bool,
-    /// What the operator has deleted although it is not compared.
-    pub uncompared_deletions: BTreeSet<String>,
-    /// The operator's writes by target and path, since the compared objects last changed.
-    pub write_counts: BTreeMap<(String, String), u32>,
-    pub last_write_at: Duration,
+    pub warnings: BTreeSet<String>,
+    /// Since the step last made progress.
+    pub recent_writes: RecentWrites,
     pub leases: Vec<Resource>,
     /// When the operator's current process sent its first and its last request.
     pub requested: Option<(Duration, Duration)>,
@@ -56,6 +55,8 @@ pub(crate) struct Journal {
     pub retries: BTreeMap<String, Duration>,
     /// The store's revision before the step.
     pub step_revision: Revision,
+    /// The scopes whose watch a fault has ended or refused in this step, and that have no new one yet.
+    pub broken_watches: BTreeSet<String>,
     n_watches: u64,
     /// For each scope that had events in this step, its fault and `n_watches` at the first event.
     watch_faults: BTreeMap<String, (Option<FaultKind>, u64)>,
@@ -70,9 +71,8 @@ impl Journal {
             story: Vec::new(),
             written: BTreeSet::new(),
             has_written: false,
-            uncompared_deletions: BTreeSet::new(),
-            write_counts: BTreeMap::new(),
-            last_write_at: Duration::ZERO,
+            warnings: BTreeSet::new(),
+            recent_writes: RecentWrites::default(),
             leases: Vec::new(),
             requested: None,
             has_watched: false,
@@ -80,6 +80,7 @@ impl Journal {
             delayed_until: Duration::ZERO,
             retries: BTreeMap::new(),
             step_revision: Revision::ZERO,
+            broken_watches: BTreeSet::new(),
             n_watches: 0,
             watch_faults: BTreeMap::new(),
             oldest_revisions: BTreeMap::new(),
@@ -90,6 +91,7 @@ impl Journal {
         self.faults.begin_step();
         self.story.push(StoryLine::Step(title));
         self.watch_faults.clear();
+        self.broken_watches.clear();
         self.step_revision = revision;
     }
 
@@ -99,22 +101,17 @@ impl Journal {
         }
     }
 
-    /// Objects with generated names share a target, but writing each of them once repeats nothing.
-    pub fn count_write(&mut self, target: &str, path: &str, now: Duration) {
-        self.last_write_at = now;
-        *self.write_counts.entry((target.to_owned(), path.to_owned())).or_default() += 1;
+    pub fn warn(&mut self, warning: String) {
+        if self.warnings.len() < WARNINGS_MAX {
+            self.warnings.insert(warning);
+        }
     }
 
-    /// Returns the target of the write that was sent most often, and how often.
-    pub fn busiest_write(&self) -> (String, u32) {
-        let busiest = self.write_counts.iter().max_by_key(|it| it.1);
-        busiest.map(|((target, _), n_writes)| (target.clone(), *n_writes)).unwrap_or_default()
-    }
-
-    pub fn note_deletion(&mut self, id: String) {
-        if !self.written.contains(&id) && self.uncompared_deletions.len() < UNCOMPARED_DELETIONS_MAX
-        {
-            self.uncompared_deletions.insert(id);
+    pub fn note_deletion(&mut self, id: &str) {
+        if !self.written.contains(id) {
+            self.warn(format!(
+                "the operator deleted {id}, which it does not touch in that step without faults"
+            ));
         }
     }
 
@@ -142,6 +139,13 @@ impl Journal {
         OpenWatch { scope, number: self.n_watches - 1 }
     }
 
+    /// The fault of a watch lasts until the client has a working one again.
+    pub fn confirm_watch(&mut self, watch: &OpenWatch, now: Duration) {
+        if self.broken_watches.remove(&watch.scope) {
+            self.last_fault_at = now;
+        }
+    }
+
     /// Returns the fault for a watch's next events. How events are joined into chunks depends on timing, so there is
     /// one choice in each step. It applies to all equal watches, whichever of them has the event first.
     pub fn event_fault(
@@ -153,6 +157,9 @@ impl Journal {
         if !self.watch_faults.contains_key(&watch.scope) {
             let kind = self.inject(&format!("events of {}", watch.scope), &EVENT_FAULTS, now);
             self.watch_faults.insert(watch.scope.clone(), (kind, self.n_watches));
+            if kind.is_some_and(|it| it != FaultKind::SlowWatch) {
+                self.broken_watches.insert(watch.scope.clone());
+            }
             if kind == Some(FaultKind::ExpiredWatch) {
                 self.oldest_revisions.insert(watch.scope.clone(), revision.0);
             }
@@ -197,15 +204,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_to_objects_with_generated_names_are_counted_separately() {
-        let mut journal = Journal::new(Vec::new());
-        for path in ["pods/web-x7k2p", "pods/web-b4c5d", "pods/web-x7k2p"] {
-            journal.count_write("patch pods/web-*", path, Duration::ZERO);
-        }
-        assert_eq!(journal.busiest_write(), ("patch pods/web-*".to_owned(), 2));
-    }
-
-    #[test]
     fn watches_of_one_resource_get_the_same_faults_in_any_order() {
         for kind in EVENT_FAULTS {
             for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
@@ -221,6 +219,9 @@ mod tests {
                 }
                 assert_eq!(found, [Some(kind), Some(kind), None], "{order:?}");
                 let resumed = journal.open_watch("pods".to_owned());
+                assert_eq!(journal.broken_watches.is_empty(), kind == FaultKind::SlowWatch);
+                journal.confirm_watch(&resumed, Duration::ZERO);
+                assert!(journal.broken_watches.is_empty());
                 let fault = journal.event_fault(&resumed, Revision(8), Duration::ZERO);
                 assert_eq!(fault.is_some(), kind == FaultKind::SlowWatch);
                 assert_eq!(journal.faults.injected.len(), 1);

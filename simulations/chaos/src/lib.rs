@@ -18,6 +18,7 @@ mod proxy;
 mod run;
 mod scenario;
 mod search;
+mod settle;
 mod watch;
 mod worker;
 

@@ -160,6 +160,12 @@ impl FaultProxy {
         (target, id)
     }
 
+    /// Returns the oldest revision that can be listed and then watched.
+    fn oldest_revision(&self, scope: &str) -> u64 {
+        let expired = self.journal.lock().oldest_revisions.get(scope).copied();
+        self.cluster.0.store().compacted().0.max(expired.unwrap_or(0))
+    }
+
     async fn list_ids(
         &self,
         list: Request<()>,
@@ -254,7 +260,7 @@ impl FaultProxy {
         }
         let (path, text) = (request.uri().path(), request.uri().query().unwrap_or_default());
         if kind == Some(FaultKind::StaleRead)
-            && self.cluster.0.store().compacted().0 <= step_revision
+            && self.oldest_revision(target.trim_start_matches("cached list ")) <= step_revision
             && let Ok(uri) = at_revision(path, text, step_revision).parse()
         {
             *request.uri_mut() = uri;
@@ -272,11 +278,12 @@ impl FaultProxy {
                 && resource.name.is_none()
                 && !self.cluster.exists(&resource, &name);
             let mut journal = self.journal.lock();
-            journal.count_write(&target, request.uri().path(), self.cluster.now());
+            journal.recent_writes.record(&target, request.uri().path(), self.cluster.now());
             // A client that disconnects cancels this function, but perhaps not the write.
-            if self.baseline.is_none() || may_create {
-                journal.written.extend(ids.iter().cloned());
-            }
+            let is_compared = |id: &&String| {
+                may_create || self.baseline.as_ref().is_none_or(|it| it.generalize(id) != **id)
+            };
+            journal.written.extend(ids.iter().filter(is_compared).cloned());
         }
         let reply = self.server.handle_buffered(request, body, connection).await;
         if !is_write {
@@ -289,7 +296,7 @@ impl FaultProxy {
                 journal.written.extend(ids);
             } else if verb == "delete" && resource.resource != "pods" {
                 for id in ids {
-                    journal.note_deletion(id);
+                    journal.note_deletion(&id);
                 }
             }
         }

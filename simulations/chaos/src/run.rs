@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use kactor_api::INTERNAL_GROUP;
 use kactor_json::{Value, json};
 use kactor_model::meta;
@@ -25,21 +25,13 @@ use crate::journal::StoryLine;
 use crate::normalize::{is_routine, object_id};
 use crate::proxy::FaultProxy;
 use crate::scenario::{Scenario, Step};
+use crate::settle::{POLLING_TIME, QUIET_TIME, RecentWrites, StepActivity, StepEnd};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
-/// How long nothing must happen before a step with the expected result ends.
-const QUIET_TIME: Duration = Duration::from_millis(300);
-/// An operator that polls never opens a watch and never stops reading. It gets this long instead.
-const POLLING_TIME: Duration = Duration::from_secs(2);
 /// Long enough for `go run` or `cargo run` to link.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Beyond one for each fault, because exiting after an error is a correct way to retry.
 const EXITS_MAX: usize = 10;
-/// Writing one object this often, or this often per second, without a change to the result is a loop.
-const LOOP_WRITES: u32 = 200;
-const LOOP_WRITES_PER_SECOND: u64 = 2;
-/// A result that keeps changing for this many times `--timeout` is a loop.
-const LOOP_TIMEOUTS: u32 = 4;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct RunResult {
@@ -52,7 +44,9 @@ pub struct RunResult {
     /// What the operator created and the cleanup has left.
     pub(crate) leftovers: BTreeSet<String>,
     pub(crate) has_written: bool,
-    pub(crate) uncompared_deletions: BTreeSet<String>,
+    pub(crate) warnings: BTreeSet<String>,
+    /// The index of the step in which the run ended.
+    pub(crate) last_step: usize,
     pub(crate) log: String,
 }
 
@@ -67,6 +61,9 @@ pub(crate) struct Run<'a> {
     written_at: Duration,
     before_step: BTreeMap<Key, StoredObject>,
     objects: Objects,
+    /// The UIDs of the scripted pods that have become ready or finished.
+    done_pods: BTreeSet<String>,
+    prolonged_step: Option<usize>,
     operator_started_at: Option<Duration>,
     n_exits: usize,
     has_exited_in_step: bool,
@@ -77,7 +74,11 @@ fn stored_id(stored: &StoredObject) -> String {
 }
 
 impl<'a> Run<'a> {
-    pub fn new(scenario: &'a Scenario, proxy: Arc<FaultProxy>) -> anyhow::Result<Self> {
+    pub fn new(
+        scenario: &'a Scenario,
+        prolonged_step: Option<usize>,
+        proxy: Arc<FaultProxy>,
+    ) -> anyhow::Result<Self> {
         let cluster = proxy.cluster.clone();
         let expectations = scenario.expectations()?.into_iter();
         Ok(Self {
@@ -87,6 +88,8 @@ impl<'a> Run<'a> {
             written_at: cluster.now(),
             before_step: BTreeMap::new(),
             objects: Objects::new(),
+            done_pods: BTreeSet::new(),
+            prolonged_step,
             operator_started_at: None,
             n_exits: 0,
             has_exited_in_step: false,
@@ -100,6 +103,7 @@ impl<'a> Run<'a> {
     pub async fn execute(mut self) -> anyhow::Result<RunResult> {
         let (mut result, mut applied) = (RunResult::default(), BTreeSet::new());
         for (index, step) in self.scenario.steps.iter().enumerate() {
+            result.last_step = index;
             self.begin_step(index, step, &mut applied).await?;
             result.findings = self.settle(index).await?;
             let is_cleanup = index + 1 == self.scenario.steps.len();
@@ -107,7 +111,7 @@ impl<'a> Run<'a> {
             if result.findings.is_empty() && !is_cleanup && self.fail_pods().await? {
                 result.findings = self.settle(index).await?;
             }
-            if !result.findings.is_empty() {
+            if !result.findings.is_empty() || self.prolonged_step == Some(index) {
                 break;
             }
             if self.proxy.baseline.is_none() {
@@ -125,7 +129,7 @@ impl<'a> Run<'a> {
             result.targets.clone_from(&journal.faults.targets);
         }
         result.has_written = journal.has_written;
-        result.uncompared_deletions = journal.uncompared_deletions.clone();
+        result.warnings = journal.warnings.clone();
         Ok(result)
     }
 
@@ -161,15 +165,14 @@ impl<'a> Run<'a> {
         }
         let context = |it: &Value| format!("{}: {} {}", step.name, meta::kind(it), meta::name(it));
         for object in &step.apply {
-            let (is_unknown, first_tried_at) =
-                (self.cluster.locate(object).is_err(), self.cluster.now());
+            let (is_early, first_tried_at) = (!self.cluster.can_hold(object), self.cluster.now());
             let resource = loop {
-                // A CRD may not be established yet, or the operator may install it.
+                // A CRD may not be established yet, or the operator may create the CRD or the namespace.
                 let waited = self.cluster.now() - first_tried_at;
                 match self.cluster.apply(object).await {
                     Ok(resource) => break resource,
                     Err(_) if waited <= POLLING_TIME => {}
-                    Err(_) if is_unknown && waited <= self.timeout() => self.supervise().await?,
+                    Err(_) if is_early && waited <= self.timeout() => self.supervise().await?,
                     Err(error) => return Err(error.context(context(object))),
                 }
                 self.pause(POLL_INTERVAL).await;
@@ -181,10 +184,14 @@ impl<'a> Run<'a> {
             }
         }
         for object in &step.delete {
-            let resource = self.cluster.locate(object).with_context(|| context(object))?;
+            let resource = match self.cluster.locate(object) {
+                // An earlier step has deleted the CRD.
+                Err(_) if index + 1 == self.scenario.steps.len() => continue,
+                located => located.with_context(|| context(object))?,
+            };
             let id = self.proxy.target("", &resource, meta::name(object)).1;
             self.proxy.journal.lock().written.insert(id);
-            self.cluster.delete(resource, None).await.with_context(|| context(object))?;
+            self.cluster.delete(resource).await.with_context(|| context(object))?;
         }
         Ok(())
     }
@@ -200,13 +207,13 @@ impl<'a> Run<'a> {
             );
             self.n_exits += 1;
             self.has_exited_in_step = true;
-            proxy.journal.lock().note(format!("the operator exits ({status})"));
+            let mut journal = proxy.journal.lock();
+            journal.note(format!("the operator exits ({status})"));
+            let step = journal.faults.targets.len();
+            journal
+                .warn(format!("the operator exited in step {step} ({status}), and was restarted"));
         }
         if proxy.operator.is_running() {
-            let waited = self.operator_started_at.map(|it| now - it).unwrap_or_default();
-            if waited > START_TIMEOUT && proxy.journal.lock().requested.is_none() {
-                bail!("the operator sent no request within two minutes; it must use $KUBECONFIG");
-            }
             return Ok(());
         }
         let leases = {
@@ -253,80 +260,139 @@ impl<'a> Run<'a> {
         has_changed
     }
 
+    /// Returns a finding if the operator keeps exiting, or does not come back after a restart.
+    fn check_process(&self) -> anyhow::Result<Option<Finding>> {
+        let (now, journal) = (self.cluster.now(), self.proxy.journal.lock());
+        let n_faults = journal.faults.injected.len();
+        let is_late = self.operator_started_at.is_some_and(|it| now > it + START_TIMEOUT);
+        let message = if self.n_exits > EXITS_MAX + n_faults {
+            format!("it exited {} times", self.n_exits)
+        } else if is_late && journal.requested.is_none() {
+            ensure!(
+                n_faults > 0,
+                "the operator sent no request within two minutes; it must use $KUBECONFIG"
+            );
+            "it sent no request within two minutes of its restart".to_owned()
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(Finding::new(FindingKind::CrashLoop, "operator", message)))
+    }
+
+    /// Reads the objects again. Returns the ID of one that has made progress.
+    fn refresh(&mut self) -> Option<String> {
+        let objects = self.read_objects();
+        let mut ids = objects.keys().chain(self.objects.keys());
+        let changed = ids.find(|it| objects.get(*it) != self.objects.get(*it)).cloned();
+        (self.objects, self.written_at) = (objects, self.cluster.now());
+        changed.or(self.track_scripted_pods())
+    }
+
+    /// Returns `None` while the operator is starting.
+    fn activity(
+        &self,
+        index: usize,
+        started_at: Duration,
+        progress_at: Duration,
+        findings: &[Finding],
+    ) -> Option<StepActivity> {
+        let settle = Duration::from_millis(self.scenario.settle_millis.into());
+        let (is_running, awaits_pods) = (self.proxy.operator.is_running(), self.awaits_pods());
+        let (now, mut journal) = (self.cluster.now(), self.proxy.journal.lock());
+        let has_watch = journal.has_watched;
+        let (first_request, requested_at) = journal
+            .requested
+            .filter(|it| is_running && (has_watch || now >= it.0 + POLLING_TIME))?;
+        // The result may be right only because the operator has not yet repeated its work.
+        let may_pause = self.proxy.baseline.is_none()
+            || self.has_exited_in_step
+            || journal.faults.has_interrupted_operator();
+        let awaits_operator = self.prolonged_step == Some(index)
+            || !journal.broken_watches.is_empty()
+            || journal.faults.has_hidden_generated_name()
+            || journal.retries.values().any(|it| now < *it + settle + QUIET_TIME);
+        let is_unmet = findings.iter().any(|it| it.kind == FindingKind::UnmetExpectation);
+        let limits = self.expectations.iter().filter(|_| is_unmet).map(|it| it.time_limit());
+        Some(StepActivity {
+            started_at: started_at.max(first_request).max(journal.last_fault_at),
+            progress_at,
+            written_at: self.written_at.max(journal.delayed_until),
+            requested_at,
+            pause_max: if may_pause { settle } else { QUIET_TIME },
+            timeout: limits.fold(self.timeout().max(settle + QUIET_TIME), Duration::max),
+            is_complete: findings.is_empty() && !awaits_operator && !awaits_pods,
+            repeated_write: journal.recent_writes.find_loop(has_watch, now),
+        })
+    }
+
     /// Returns at once when the result is the expected one, and otherwise allows for the operator's backoff.
     async fn settle(&mut self, index: usize) -> anyhow::Result<Vec<Finding>> {
         let is_cleanup = index + 1 == self.scenario.steps.len();
-        let pause_max = Duration::from_millis(self.scenario.settle_millis.into());
-        let mut started_at = self.cluster.now();
-        let (mut changed_at, mut changed_id) = (started_at, String::new());
-        let mut findings = None;
-        loop {
+        let started_at = self.cluster.now();
+        let (mut progress_at, mut changed_id) = (started_at, String::new());
+        let (mut findings, mut n_compared) = (Vec::new(), None);
+        let end = loop {
             self.supervise().await?;
-            let n_faults = self.proxy.journal.lock().faults.injected.len();
-            if self.n_exits > EXITS_MAX + n_faults {
-                let message = format!("it exited {} times", self.n_exits);
-                return Ok(vec![Finding::new(FindingKind::CrashLoop, "operator", message)]);
+            if let Some(finding) = self.check_process()? {
+                return Ok(vec![finding]);
             }
             self.pause(POLL_INTERVAL).await;
-            let now = self.cluster.now();
-            if self.observe(is_cleanup) || findings.is_none() {
-                let objects = self.read_objects();
-                let mut ids = objects.keys().chain(self.objects.keys());
-                if let Some(id) = ids.find(|it| objects.get(*it) != self.objects.get(*it)) {
-                    (changed_at, changed_id) = (now, id.clone());
-                    self.proxy.journal.lock().write_counts.clear();
+            // The proxy learns of some objects only after they are stored.
+            let (now, n_written) = (self.cluster.now(), self.proxy.journal.lock().written.len());
+            if self.observe(is_cleanup) || n_compared != Some(n_written) {
+                if let Some(id) = self.refresh() {
+                    (progress_at, changed_id) = (now, id);
+                    self.proxy.journal.lock().recent_writes = RecentWrites::default();
                 }
-                (self.objects, self.written_at) = (objects, now);
-                findings = Some(self.check(index));
+                (findings, n_compared) = (self.check(index), Some(n_written));
             }
-            let findings = findings.as_deref().unwrap_or_default();
-            let journal = self.proxy.journal.lock();
-            let requested = journal.requested.filter(|_| self.proxy.operator.is_running());
-            let Some((first_request, last_request)) =
-                requested.filter(|it| journal.has_watched || now >= it.0 + POLLING_TIME)
-            else {
-                continue;
-            };
-            started_at = started_at.max(first_request).max(journal.last_fault_at);
-            let active_at = self.written_at.max(journal.delayed_until).max(started_at);
-            // The result may be right only because the operator has not yet repeated its work.
-            let may_pause = self.proxy.baseline.is_none()
-                || self.has_exited_in_step
-                || journal.faults.has_interrupted_operator();
-            let settle_time = if may_pause { pause_max } else { QUIET_TIME };
-            let is_quiet = now >= active_at + settle_time
-                && now >= (last_request + QUIET_TIME).min(active_at + POLLING_TIME)
-                && journal.retries.values().all(|it| now >= *it + pause_max + QUIET_TIME);
-            let (target, n_writes) = journal.busiest_write();
-            let idle_time = now.saturating_sub(changed_at.max(started_at));
-            let is_frequent = u64::from(n_writes) > LOOP_WRITES_PER_SECOND * idle_time.as_secs();
-            // Writes that fail or change nothing do not reach the store. Only an operator that polls needs them.
-            let is_repeating =
-                is_frequent && journal.has_watched && now < journal.last_write_at + QUIET_TIME;
-            drop(journal);
-            if is_quiet && !is_repeating && findings.is_empty() && !self.awaits_pods() {
-                return Ok(Vec::new());
+            let activity = self.activity(index, started_at, progress_at, &findings);
+            if let Some(end) = activity.and_then(|it| it.end(now)) {
+                break end;
             }
-            let is_unmet = findings.iter().any(|it| it.kind == FindingKind::UnmetExpectation);
-            let limits = self.expectations.iter().filter(|_| is_unmet).map(|it| it.time_limit());
-            let timeout = limits.fold(self.timeout().max(pause_max + QUIET_TIME), Duration::max);
-            let seconds = now.saturating_sub(started_at).as_secs();
-            let (object, message) = if n_writes >= LOOP_WRITES
-                || (idle_time > timeout && is_frequent)
-            {
-                (target, format!("the operator sent this {n_writes} times without making progress"))
-            } else if idle_time > timeout {
-                return Ok(findings.to_vec());
-            } else if now > started_at + timeout * LOOP_TIMEOUTS {
-                (changed_id, format!("it still changes after {seconds} s"))
-            } else {
-                continue;
-            };
-            let stuck =
-                findings.iter().filter(|it| it.kind == FindingKind::StuckFinalizer).cloned();
-            return Ok(stuck
-                .chain([Finding::new(FindingKind::EndlessLoop, &object, message)])
-                .collect());
+        };
+        match end {
+            StepEnd::TimedOut if self.proxy.baseline.is_none() => {
+                self.learn_unfinished_step(index, &mut findings)?;
+            }
+            StepEnd::Settled | StepEnd::TimedOut => {}
+            StepEnd::RepeatsWrite(it) => {
+                let message =
+                    format!("the operator sent this {} times without making progress", it.n_writes);
+                findings.insert(0, Finding::new(FindingKind::EndlessLoop, &it.target, message));
+            }
+            StepEnd::KeepsChanging => {
+                let seconds = (self.cluster.now() - started_at).as_secs();
+                let message = format!(
+                    "it still changes after {seconds} s; if the step needs longer, raise --timeout"
+                );
+                findings.insert(0, Finding::new(FindingKind::EndlessLoop, &changed_id, message));
+            }
         }
+        Ok(findings)
+    }
+
+    /// Without faults, a step may leave a pod unready or a deletion blocked on purpose, until a later step.
+    fn learn_unfinished_step(
+        &self,
+        index: usize,
+        findings: &mut Vec<Finding>,
+    ) -> anyhow::Result<()> {
+        if findings.iter().any(|it| it.kind == FindingKind::UnmetExpectation) {
+            self.expectations.iter().try_for_each(|it| it.check_kind(&self.cluster))?;
+        }
+        let (step, awaits_pods) = (index + 1, self.awaits_pods());
+        let mut journal = self.proxy.journal.lock();
+        if awaits_pods {
+            journal.warn(format!(
+                "step {step} ends before all pods are ready or finished; if they need longer, raise --timeout"
+            ));
+        }
+        if step < self.scenario.steps.len() {
+            for it in findings.extract_if(.., |it| it.kind == FindingKind::StuckFinalizer) {
+                journal.warn(format!("{} is still terminating after step {step}", it.object));
+            }
+        }
+        Ok(())
     }
 }

@@ -19,16 +19,14 @@ use crate::run::RunResult;
 use crate::scenario::{ReplayFile, Scenario};
 use crate::worker::{RunSpec, run_in_worker};
 
-const BASELINE_RUNS: u32 = 3;
-/// Runs that start in the same second would agree on a time in a format that is not recognized.
-const BASELINE_STAGGER: Duration = Duration::from_millis(600);
-/// They would also agree on a resourceVersion that the operator copies into a field of its own, or hashes.
+const BASELINE_RUNS: u64 = 3;
+/// Otherwise the runs would agree on a resourceVersion that the operator copies into a field of its own, or hashes.
 const BASELINE_REVISION_STAGGER: u64 = 40;
 const REPLAYS: usize = 5;
 /// No new round of shrinking starts after this many times `--timeout`.
 const SHRINK_TIMEOUTS: u32 = 6;
 const FINDINGS_SHOWN: usize = 10;
-const DELETION_WARNINGS_MAX: usize = 10;
+const RUN_WARNINGS_MAX: usize = 10;
 
 pub struct Search<'a> {
     pub env: Env,
@@ -46,9 +44,9 @@ pub struct Report {
     pub injected_faults: BTreeMap<&'static str, u64>,
     pub warnings: Vec<String>,
     pub failure: Option<Failure>,
-    /// Those that `warnings` already names.
+    /// The warnings of single runs that `warnings` already has.
     #[serde(skip)]
-    uncompared_deletions: BTreeSet<String>,
+    run_warnings: BTreeSet<String>,
 }
 
 #[derive(Default, Serialize)]
@@ -85,13 +83,15 @@ impl Report {
         for fault in &run.faults {
             *self.injected_faults.entry(fault.kind.name()).or_default() += 1;
         }
-        for id in &run.uncompared_deletions {
-            if self.uncompared_deletions.len() < DELETION_WARNINGS_MAX
-                && self.uncompared_deletions.insert(id.clone())
+        self.add_warnings(&format!("with seed {seed}"), run);
+    }
+
+    fn add_warnings(&mut self, prefix: &str, run: &RunResult) {
+        for warning in &run.warnings {
+            if self.run_warnings.len() < RUN_WARNINGS_MAX
+                && self.run_warnings.insert(warning.clone())
             {
-                self.warnings.push(format!(
-                    "with seed {seed}, the operator deleted {id}, which it does not touch in that step without faults"
-                ));
+                self.warnings.push(format!("{prefix}, {warning}"));
             }
         }
     }
@@ -119,6 +119,22 @@ impl Report {
     }
 }
 
+/// Returns a warning for each `--ignore` whose resource is not compared anyway, because it may be misspelled.
+fn unused_ignores(ignores: &[String], baseline: &Baseline) -> Vec<String> {
+    let ids = baseline.steps.iter().flat_map(|it| &it.written);
+    let resources: BTreeSet<&str> = ids.filter_map(|it| it.split('/').next()).collect();
+    let names = resources.iter().copied().collect::<Vec<_>>().join(", ");
+    let unused =
+        ignores.iter().filter(|it| !resources.contains(it.split(':').next().unwrap_or(it)));
+    unused
+        .map(|it| {
+            format!(
+                "--ignore {it} names none of the resources that are written without faults: {names}"
+            )
+        })
+        .collect()
+}
+
 /// Returns the list without each of its parts.
 fn complements(faults: &[Fault], n_parts: usize) -> Vec<Vec<Fault>> {
     let n_parts = n_parts.min(faults.len());
@@ -130,34 +146,26 @@ fn complements(faults: &[Fault], n_parts: usize) -> Vec<Vec<Fault>> {
 }
 
 impl Search<'_> {
+    fn spec(&self, baseline: Option<&Baseline>, faults: Vec<Fault>) -> RunSpec {
+        let (scenario, baseline) = (self.scenario.clone(), baseline.cloned());
+        RunSpec { scenario, faults, baseline, ..RunSpec::default() }
+    }
+
     /// Yields each run with its index when it ends.
     fn run_all<'s>(
         &'s self,
-        baseline: Option<&'s Baseline>,
-        plans: Box<dyn Iterator<Item = Vec<Fault>> + 's>,
+        specs: Box<dyn Iterator<Item = RunSpec> + 's>,
     ) -> LocalBoxStream<'s, anyhow::Result<(u64, RunResult)>> {
-        let runs = (0_u64..).zip(plans).map(move |(index, faults)| async move {
-            let mut n_skipped_revisions = 0;
-            if baseline.is_none() {
-                n_skipped_revisions = BASELINE_REVISION_STAGGER * index;
-                self.env.sleep(BASELINE_STAGGER * index as u32).await;
-            }
-            let (scenario, baseline) = (self.scenario.clone(), baseline.cloned());
-            let spec = RunSpec { scenario, faults, baseline, n_skipped_revisions };
-            let run = run_in_worker(spec, self.command).await?;
-            Ok((index, run))
+        let runs = (0_u64..).zip(specs).map(move |(index, spec)| async move {
+            Ok((index, run_in_worker(spec, self.command).await?))
         });
         stream::iter(runs).buffer_unordered(self.jobs).boxed_local()
     }
 
-    async fn repeat(
-        &self,
-        baseline: Option<&Baseline>,
-        faults: &[Fault],
-        n: usize,
-    ) -> anyhow::Result<Vec<RunResult>> {
-        let plans = std::iter::repeat_n(faults.to_vec(), n);
-        self.run_all(baseline, Box::new(plans)).map_ok(|it| it.1).try_collect().await
+    /// Returns the results in the order of `specs`.
+    async fn collect(&self, specs: Vec<RunSpec>) -> anyhow::Result<Vec<RunResult>> {
+        let runs: BTreeMap<_, _> = self.run_all(Box::new(specs.into_iter())).try_collect().await?;
+        Ok(runs.into_values().collect())
     }
 
     /// Returns `None` if the operator fails without faults.
@@ -168,7 +176,14 @@ impl Search<'_> {
         self.scenario.expectations()?;
         self.scenario.behavior()?;
         (self.progress)(&format!("running {} steps without faults", self.scenario.steps.len()));
-        let runs = self.repeat(None, &[], BASELINE_RUNS as usize).await?;
+        let spec = |index| RunSpec {
+            n_skipped_revisions: BASELINE_REVISION_STAGGER * index,
+            ..self.spec(None, Vec::new())
+        };
+        // Runs in the same second would agree on a time in a format that is not recognized.
+        let mut runs = self.collect(vec![spec(0)]).await?;
+        runs.extend(self.collect((1..BASELINE_RUNS).map(spec).collect()).await?);
+        runs.iter().for_each(|it| report.add_warnings("without faults", it));
         let (failed, passed): (Vec<_>, Vec<_>) =
             runs.into_iter().partition(|it| !it.findings.is_empty());
         let (replays, failed_replays) = (failed.len() + passed.len(), failed.len());
@@ -189,6 +204,7 @@ impl Search<'_> {
         report.warnings.extend(baseline.unchecked_ids().iter().map(|it| {
             format!("{it} is not compared in all steps, because its number varies without faults")
         }));
+        report.warnings.extend(unused_ignores(&self.scenario.ignore, &baseline));
         let runs: Vec<_> = passed.into_iter().map(|it| it.targets).collect();
         let targets = usual_targets(&runs, &baseline);
         Ok(Some((baseline, targets)))
@@ -201,9 +217,9 @@ impl Search<'_> {
     ) -> anyhow::Result<Report> {
         let (mut report, first) = (Report::default(), *seeds.start());
         let Some((baseline, targets)) = self.learn(&mut report).await? else { return Ok(report) };
-        let plans = seeds.map(|it| plan_faults(it, kinds, &targets));
-        let mut runs = self.run_all(Some(&baseline), Box::new(plans));
-        let (seed, run) = loop {
+        let specs = seeds.map(|it| self.spec(Some(&baseline), plan_faults(it, kinds, &targets)));
+        let mut runs = self.run_all(Box::new(specs));
+        let (seed, mut run) = loop {
             let Some((index, run)) = runs.try_next().await? else {
                 ensure!(
                     !report.injected_faults.is_empty(),
@@ -221,16 +237,44 @@ impl Search<'_> {
         };
         drop(runs);
         let faults_before_shrinking = run.faults.len();
-        let run = self.shrink(&baseline, run).await?;
-        (self.progress)(&format!("replaying {} faults", run.faults.len()));
-        let replays = self.repeat(Some(&baseline), &run.faults, REPLAYS).await?;
+        // An error from here on must not discard the failure.
+        match self.shrink(&baseline, run.clone()).await {
+            Ok(shrunk) => run = shrunk,
+            Err(error) => report.warnings.push(format!("failed to shrink the faults: {error:#}")),
+        }
+        let replays = self.confirm(&baseline, &run, &mut report).await.unwrap_or_else(|error| {
+            report.warnings.push(format!("failed to replay the faults: {error:#}"));
+            Vec::new()
+        });
         report.failure = Some(Failure {
             faults_before_shrinking,
-            replays: REPLAYS,
+            replays: replays.len(),
             failed_replays: replays.iter().filter(|it| !it.findings.is_empty()).count(),
             ..Failure::new(Some(seed), run)
         });
         Ok(report)
+    }
+
+    /// Returns the replays of a failure. One more run checks whether the mere passing of time causes a failure too.
+    async fn confirm(
+        &self,
+        baseline: &Baseline,
+        failed: &RunResult,
+        report: &mut Report,
+    ) -> anyhow::Result<Vec<RunResult>> {
+        (self.progress)(&format!("replaying {} faults", failed.faults.len()));
+        let mut specs = vec![self.spec(Some(baseline), failed.faults.clone()); REPLAYS];
+        let prolonged_step = Some(failed.last_step);
+        specs.push(RunSpec { prolonged_step, ..self.spec(Some(baseline), Vec::new()) });
+        let mut runs = self.collect(specs).await?;
+        if let Some(finding) = runs.pop().and_then(|it| it.findings.into_iter().next()) {
+            report.warnings.push(format!(
+                "the faults may not be the cause, because a longer run without them fails too ({}); \
+                 raise --settle if the operator was not done, or --ignore what depends on time or chance",
+                finding.describe()
+            ));
+        }
+        Ok(runs)
     }
 
     /// Returns the first of these runs that has a finding of the same kind as `failed`.
@@ -240,7 +284,8 @@ impl Search<'_> {
         failed: &RunResult,
         candidates: Vec<Vec<Fault>>,
     ) -> anyhow::Result<Option<RunResult>> {
-        let mut runs = self.run_all(Some(baseline), Box::new(candidates.into_iter()));
+        let specs = candidates.into_iter().map(|it| self.spec(Some(baseline), it));
+        let mut runs = self.run_all(Box::new(specs));
         while let Some((_, run)) = runs.try_next().await? {
             if run.findings.iter().any(|it| failed.findings.iter().any(|old| old.kind == it.kind)) {
                 return Ok(Some(run));
@@ -292,7 +337,8 @@ impl Search<'_> {
         let mut report = Report::default();
         let Some((baseline, _)) = self.learn(&mut report).await? else { return Ok(report) };
         (self.progress)(&format!("replaying {} faults", file.faults.len()));
-        let runs = self.repeat(Some(&baseline), &file.faults, REPLAYS).await?;
+        let runs =
+            self.collect(vec![self.spec(Some(&baseline), file.faults.clone()); REPLAYS]).await?;
         for fault in &file.faults {
             if !runs.iter().any(|it| it.faults.contains(fault)) {
                 let (step, target) = (fault.step, &fault.target);
@@ -322,11 +368,10 @@ mod tests {
     fn deletion_of_an_object_that_is_not_compared_is_reported_once() {
         let mut journal = crate::journal::Journal::new(Vec::new());
         journal.written.insert("secrets/a/b".to_owned());
-        journal.note_deletion("secrets/a/b".to_owned());
-        journal.note_deletion("persistentvolumeclaims/a/b".to_owned());
-        let uncompared_deletions = journal.uncompared_deletions;
+        journal.note_deletion("secrets/a/b");
+        journal.note_deletion("persistentvolumeclaims/a/b");
         let (run, mut report) =
-            (RunResult { uncompared_deletions, ..RunResult::default() }, Report::default());
+            (RunResult { warnings: journal.warnings, ..RunResult::default() }, Report::default());
         report.count(1, &run);
         report.count(2, &run);
         assert_eq!(report.warnings.len(), 1);

@@ -52,6 +52,7 @@ impl FaultProxy {
             (journal.inject(&target, &REJECTIONS, self.cluster.now()), oldest, watch)
         };
         if let Some(status) = fault.and_then(rejection) {
+            self.journal.lock().broken_watches.insert(watch.scope);
             return error_reply(&status, request.headers());
         }
         let mut reply = self.server.clone().handle_http(request, connection).await;
@@ -63,6 +64,7 @@ impl FaultProxy {
             *reply.body_mut() = ReplyBody::from_chunks([expired_event(&reply, requested, oldest)]);
             return reply;
         }
+        self.journal.lock().confirm_watch(&watch, self.cluster.now());
         reply.map(|body| {
             let chunks = body.into_data_stream().map(move |it| self.pass_events(&watch, it));
             let chunks = chunks.buffered(DELAYED_CHUNKS_MAX);

@@ -34,13 +34,15 @@ const N_NODES: u8 = 3;
 /// How much of the operator's output an error quotes.
 const QUOTED_LINES: usize = 10;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct RunSpec {
     pub scenario: Scenario,
     pub(crate) faults: Vec<Fault>,
     pub(crate) baseline: Option<Baseline>,
     /// How many revisions are used up before the first step.
     pub(crate) n_skipped_revisions: u64,
+    /// The index of a step that waits for `--timeout`, as a failing one does, and then ends the run.
+    pub(crate) prolonged_step: Option<usize>,
 }
 
 impl RunSpec {
@@ -92,7 +94,7 @@ pub fn run_worker(spec: RunSpec, setup: WorkerSetup) -> anyhow::Result<RunResult
         std::fs::write(&kubeconfig_file, to_yaml(&fork.kubeconfig))?;
         let proxy: Arc<FaultProxy> = proxy.context("the API has no proxy")?;
         proxy.cluster.skip_revisions(spec.n_skipped_revisions).await;
-        let run = Run::new(&spec.scenario, proxy)?;
+        let run = Run::new(&spec.scenario, spec.prolonged_step, proxy)?;
         tokio::select! {
             biased;
             _ = stdin.read_u8() => Err(anyhow!("interrupted")),

@@ -61,7 +61,7 @@ impl Run<'_> {
     }
 
     pub(super) fn check(&self, index: usize) -> Vec<Finding> {
-        let mut findings = Vec::new();
+        let (mut findings, steps_left) = (Vec::new(), self.scenario.steps.len() - index - 1);
         for (id, group) in &self.objects {
             let stuck = group.iter().find(|it| it["metadata"]["deletionTimestamp"].is_string());
             if let Some(object) = stuck {
@@ -72,10 +72,14 @@ impl Run<'_> {
         }
         if let Some(baseline) = &self.proxy.baseline {
             let mut differences = baseline.compare(index, &self.objects);
+            // Before the cleanup, the deletion may be blocked without faults too.
+            findings.retain(|stuck| {
+                let id = baseline.generalize(&stuck.object);
+                steps_left == 0 || differences.iter().any(|it| it.object == id)
+            });
             differences.retain(|it| findings.iter().all(|stuck| stuck.object != it.object));
             findings.append(&mut differences);
         }
-        let steps_left = self.scenario.steps.len() - index - 1;
         findings
             .extend(self.expectations.iter().filter_map(|it| it.check(&self.cluster, steps_left)));
         findings

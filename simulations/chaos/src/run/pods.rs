@@ -9,11 +9,16 @@ use kactor_protocol::ids::Revision;
 use super::Run;
 use crate::cluster::{is_ready, pod_resource};
 use crate::fault::FaultKind;
+use crate::normalize::object_id;
 
 const NODE_OUTAGE: Duration = Duration::from_millis(700);
 
 fn is_finished(pod: &Value) -> bool {
     matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
+}
+
+fn is_done(pod: &Value) -> bool {
+    is_finished(pod) || (is_ready(pod) && pod["spec"]["restartPolicy"] == "Always")
 }
 
 pub(super) fn is_owned_by_pod(object: &Value) -> bool {
@@ -24,15 +29,21 @@ impl Run<'_> {
     /// A scripted pod may start or finish after a pause. The baseline does not know the result before that, only a
     /// ready pod can fail, and an expectation must see the whole rollout.
     pub(super) fn awaits_pods(&self) -> bool {
-        let is_done = |it: &Value| {
-            is_finished(it) || (is_ready(it) && it["spec"]["restartPolicy"] == "Always")
-        };
         let needs_pods = self.proxy.baseline.is_none()
             || !self.expectations.is_empty()
             || self.proxy.journal.lock().faults.plans_pod_failure();
         needs_pods
             && self.scenario.programs.is_some()
             && !self.cluster.pods_after(self.first_revision).iter().all(is_done)
+    }
+
+    /// Returns the ID of a scripted pod that has just become ready or finished. A slow rollout may show no other
+    /// progress.
+    pub(super) fn track_scripted_pods(&mut self) -> Option<String> {
+        self.scenario.programs.as_ref()?;
+        let mut pods = self.cluster.pods_after(self.first_revision);
+        pods.retain(|it| is_done(it) && self.done_pods.insert(meta::uid(it).to_owned()));
+        pods.first().map(|it| object_id("pods", meta::namespace(it), meta::name(it)))
     }
 
     /// A pod that the step has kept may be replaced after a `pod` or `node` fault, together with what it owns. That
@@ -68,7 +79,7 @@ impl Run<'_> {
             let fault = self.proxy.journal.lock().inject(&target, &kinds, self.cluster.now());
             has_failed |= fault.is_some();
             match fault {
-                Some(FaultKind::Pod) => self.cluster.delete(pod_resource(pod), None).await?,
+                Some(FaultKind::Pod) => self.cluster.delete_pod(pod, None).await?,
                 Some(_) => self.fail_node(json::text(pod, "spec.nodeName"), &victims).await?,
                 None => {}
             }
@@ -87,7 +98,7 @@ impl Run<'_> {
             self.cluster.set_node_ready(node, false).await?;
         }
         for pod in victims.iter().filter(is_here) {
-            self.cluster.delete(pod_resource(pod), Some(0)).await?;
+            self.cluster.delete_pod(pod, Some(0)).await?;
         }
         self.pause(NODE_OUTAGE).await;
         self.cluster.set_node_ready(node, true).await?;
