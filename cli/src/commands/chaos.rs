@@ -55,6 +55,7 @@ fn read_scenario(args: &ChaosArgs) -> anyhow::Result<Scenario> {
                 it.extension().is_some_and(|it| it == "yaml" || it == "yml" || it == "json")
             };
             paths = entries.flatten().map(|it| it.path()).filter(is_manifest).collect();
+            ensure!(!paths.is_empty(), "{} has no .yaml, .yml or .json file", path.display());
             paths.sort();
         }
         for path in paths {
@@ -195,16 +196,21 @@ pub fn worker_main(argv: &[String]) -> ExitCode {
         let command = Box::new(move || {
             let mut command = Command::new(&program);
             isolation::set_environment(command.args(&arguments), &operator_dir);
+            // A killed `go run` leaves its binary behind.
+            command.env(
+                "GOTMPDIR",
+                std::env::var_os("GOTMPDIR").unwrap_or(operator_dir.clone().into()),
+            );
             let die_with_worker = || Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?);
             // SAFETY: the closure makes one system call and does not allocate.
             unsafe { command.pre_exec(die_with_worker) };
             command
         });
         let (kubeconfig_file, log_file) = (dir.join(isolation::KUBECONFIG_FILE), dir.join("log"));
-        let outside = outside.clone();
+        let (outside, kill_orphans) = (outside.clone(), child::kill_orphans);
         kactor_chaos::run_worker(
             spec,
-            WorkerSetup { outside, source, command, kubeconfig_file, log_file },
+            WorkerSetup { outside, source, command, kill_orphans, kubeconfig_file, log_file },
         )
     });
     child::kill_orphans();

@@ -21,6 +21,7 @@ pub(crate) const UNFILTERED: Executor = Executor::Node;
 pub(crate) struct Operator {
     pub outside: Env,
     pub command: Box<dyn Fn() -> Command + Send + Sync>,
+    pub kill_orphans: fn(),
     pub log: PathBuf,
     pub child: Mutex<Option<Child>>,
 }
@@ -45,6 +46,7 @@ impl Operator {
             let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
             let _ = child.kill();
             let _ = child.wait();
+            (self.kill_orphans)();
         }
     }
 

@@ -42,7 +42,13 @@ pub struct Scenario {
 
 fn identity(object: &Value) -> String {
     let namespace = Some(meta::namespace(object)).filter(|it| !it.is_empty());
-    format!("{}/{}/{}", meta::kind(object), namespace.unwrap_or("default"), meta::name(object))
+    let group = meta::api_version(object).split_once('/').map_or("", |it| it.0);
+    format!(
+        "{group}/{}/{}/{}",
+        meta::kind(object),
+        namespace.unwrap_or("default"),
+        meta::name(object)
+    )
 }
 
 pub(crate) fn is_built_in(object: &Value) -> bool {

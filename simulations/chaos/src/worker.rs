@@ -59,13 +59,16 @@ pub struct WorkerSetup {
     /// `None` for a new cluster.
     pub source: Option<SourceCluster>,
     pub command: Box<dyn Fn() -> Command + Send + Sync>,
+    /// Kills what is left of the operator outside its process group, as behind `timeout` in a script.
+    pub kill_orphans: fn(),
     pub kubeconfig_file: PathBuf,
     pub log_file: PathBuf,
 }
 
 /// The calling thread cannot open sockets afterwards.
 pub fn run_worker(spec: RunSpec, setup: WorkerSetup) -> anyhow::Result<RunResult> {
-    let WorkerSetup { outside, source, command, kubeconfig_file, log_file: log } = setup;
+    let WorkerSetup { outside, source, command, kill_orphans, kubeconfig_file, log_file: log } =
+        setup;
     let mut source = source.map_or_else(|| SourceCluster::with_nodes(N_NODES), Ok)?;
     source.programs = spec.scenario.behavior()?;
     let socket =
@@ -73,7 +76,8 @@ pub fn run_worker(spec: RunSpec, setup: WorkerSetup) -> anyhow::Result<RunResult
     futures::executor::block_on(outside.run_on(UNFILTERED, async {}));
     forbid_connections_in_new_threads()
         .context("failed to isolate the cluster; it needs a kernel with seccomp")?;
-    let operator = Arc::new(Operator { outside, command, log, child: Mutex::default() });
+    let operator =
+        Arc::new(Operator { outside, command, kill_orphans, log, child: Mutex::default() });
     let runtime = HostRuntime::with_http_executors(1);
     let result = runtime.block_on(async {
         let mut stdin = Receiver::from_owned_fd(std::io::stdin().as_fd().try_clone_to_owned()?)?;

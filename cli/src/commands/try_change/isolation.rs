@@ -26,10 +26,19 @@ const CLUSTER_VARIABLES: [&str; 8] = [
     "ARGOCD_",
     "KACTOR_",
 ];
+const CLIENT_GO_FEATURE_PREFIX: &str = "KUBE_FEATURE_";
 const CONTEXT_FLAGS: [&str; 3] = ["--context", "--kube-context", "--cluster"];
 /// Go's `flag` package, which controller-runtime uses, also takes a single dash.
-const SERVER_FLAGS: [&str; 5] =
-    ["--kubeconfig", "-kubeconfig", "--server", "--kube-apiserver", "--data-dir"];
+const SERVER_FLAGS: [&str; 8] = [
+    "--kubeconfig",
+    "-kubeconfig",
+    "--kube-config",
+    "--master",
+    "-master",
+    "--server",
+    "--kube-apiserver",
+    "--data-dir",
+];
 /// These run their command without this environment.
 const ESCAPING_PROGRAMS: [&str; 4] = ["sudo", "doas", "su", "ssh"];
 /// These take the name of another program as mere text.
@@ -41,6 +50,7 @@ const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ash", "ksh", "zsh"];
 
 fn selects_cluster(variable: &str) -> bool {
     CLUSTER_VARIABLES.iter().any(|it| variable.starts_with(it))
+        && !variable.starts_with(CLIENT_GO_FEATURE_PREFIX)
 }
 
 /// `dir` is going to hold the two files.
@@ -220,6 +230,7 @@ mod tests {
             ("sh -c if true; then echo ssh; kustomize build apps/ssh; fi", true),
             ("sudo kubectl apply", false),
             ("bin/manager -kubeconfig=a", false),
+            ("controller --master=http://127.0.0.1:8001", false),
             ("kactor down --data-dir /var/lib/kactor", false),
         ] {
             let argv: Vec<String> = line.splitn(3, ' ').map(str::to_owned).collect();
@@ -227,5 +238,10 @@ mod tests {
         }
         let error = check_command("time env -i kubectl apply").unwrap_err().to_string();
         assert!(error.starts_with("refusing to run `env` with `-i`,"), "{error}");
+    }
+
+    #[test]
+    fn feature_gates_of_client_go_are_kept() {
+        assert!(!selects_cluster("KUBE_FEATURE_WatchListClient") && selects_cluster("KUBE_HOST"));
     }
 }
