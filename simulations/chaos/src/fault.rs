@@ -92,7 +92,7 @@ impl Fault {
         matches!(self.kind, FaultKind::Kill | FaultKind::Downtime)
     }
 
-    /// Whether the client only sees old data, and so has no reason to back off.
+    /// Whether the client only sees old data, and gets no error from the proxy.
     pub(crate) fn only_delays(&self) -> bool {
         matches!(self.kind, FaultKind::StaleRead | FaultKind::SlowWatch)
     }

@@ -12,6 +12,7 @@ use crate::settle::RecentWrites;
 
 const EVENT_FAULTS: [FaultKind; 3] =
     [FaultKind::SlowWatch, FaultKind::ExpiredWatch, FaultKind::ClosedWatch];
+const UNDELAYED_CONFLICTS_MAX: u32 = 3;
 const STORY_LINES_MAX: usize = 2000;
 const WARNINGS_MAX: usize = 5;
 /// The lines that a short story keeps around each fault, and at the end.
@@ -57,6 +58,8 @@ pub(crate) struct Journal {
     pub step_revision: Revision,
     /// The scopes whose watch a fault has ended or refused in this step, and that have no new one yet.
     pub broken_watches: BTreeSet<String>,
+    /// By target, the Conflicts of this step that may be due to a stale cache.
+    stale_conflicts: BTreeMap<String, u32>,
     n_watches: u64,
     /// For each scope that had events in this step, its fault and `n_watches` at the first event.
     watch_faults: BTreeMap<String, (Option<FaultKind>, u64)>,
@@ -81,6 +84,7 @@ impl Journal {
             retries: BTreeMap::new(),
             step_revision: Revision::ZERO,
             broken_watches: BTreeSet::new(),
+            stale_conflicts: BTreeMap::new(),
             n_watches: 0,
             watch_faults: BTreeMap::new(),
             oldest_revisions: BTreeMap::new(),
@@ -91,6 +95,7 @@ impl Journal {
         self.faults.begin_step();
         self.story.push(StoryLine::Step(title));
         self.watch_faults.clear();
+        self.stale_conflicts.clear();
         self.broken_watches.clear();
         self.step_revision = revision;
     }
@@ -137,6 +142,16 @@ impl Journal {
     pub fn open_watch(&mut self, scope: String) -> OpenWatch {
         self.n_watches += 1;
         OpenWatch { scope, number: self.n_watches - 1 }
+    }
+
+    /// Counts a Conflict. Returns whether its response should wait for the operator's cache.
+    pub fn count_conflict(&mut self, target: &str, now: Duration) -> bool {
+        if now >= self.delayed_until && self.broken_watches.is_empty() {
+            return false;
+        }
+        let count = self.stale_conflicts.entry(target.to_owned()).or_default();
+        *count += 1;
+        *count > UNDELAYED_CONFLICTS_MAX
     }
 
     /// The fault of a watch lasts until the client has a working one again.
@@ -227,5 +242,16 @@ mod tests {
                 assert_eq!(journal.faults.injected.len(), 1);
             }
         }
+    }
+
+    #[test]
+    fn only_repeated_conflicts_with_a_stale_cache_are_delayed() {
+        let mut journal = Journal::new(Vec::new());
+        journal.delayed_until = Duration::from_secs(1);
+        let conflicts = [("a", 0), ("a", 0), ("a", 0), ("b", 0), ("a", 0), ("a", 1)];
+        let delayed = conflicts.map(|it| journal.count_conflict(it.0, Duration::from_secs(it.1)));
+        assert_eq!(delayed, [false, false, false, false, true, false]);
+        journal.broken_watches.insert("pods".to_owned());
+        assert!(journal.count_conflict("a", Duration::from_secs(2)));
     }
 }

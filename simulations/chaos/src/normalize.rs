@@ -132,7 +132,10 @@ fn normalize_field(
         _ if path == "spec.clusterIP" && *value != "None" => "*".into(),
         Value::Number(_) if path.ends_with(".observedGeneration") => {
             // Without a status subresource, writing this field increments the generation.
-            (generation - value.as_i64().unwrap_or(0)).into()
+            match generation.saturating_sub(value.as_i64().unwrap_or(0)) {
+                0 => "current".into(),
+                lag => format!("{lag} behind").into(),
+            }
         }
         Value::String(text) => mask_text(text, nodes).into(),
         Value::Array(items) => {
@@ -204,7 +207,7 @@ mod tests {
         let expected = json!({
             "metadata": {"finalizers": ["a", "b"]},
             "spec": {"args": ["b", "a"], "listen": "0.0.0.0"},
-            "status": {"observedGeneration": 0, "at": "*"},
+            "status": {"observedGeneration": "current", "at": "*"},
         });
         assert_eq!(normalize(&widget, &["status.n"], &BTreeSet::new()), expected);
     }

@@ -2,6 +2,7 @@
 //!
 //! It passes bodies and responses on unchanged, so it works with every encoding and HTTP version of the server.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,6 +30,8 @@ use crate::operator::Operator;
 
 /// The server generates a name from at most this much of `generateName`.
 const NAME_PREFIX_MAX: usize = 58;
+const STATUS_WORDS_MAX: usize = 16;
+const STATUS_WORD_LEN_MAX: usize = 64;
 const STREAM_SUBRESOURCES: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
 /// Creating one of their kinds asks a question, and stores nothing.
 const REVIEW_GROUPS: [&str; 2] = ["authentication.k8s.io", "authorization.k8s.io"];
@@ -93,6 +96,19 @@ pub(crate) fn describe_selectors(query: &Query) -> String {
         text = format!("{text} with {}", object_id("", "", selector));
     }
     text
+}
+
+/// A rollout writes a status many times. The write that reports a new phase or condition is the one that matters, so it
+/// is a request of its own.
+fn describe_status(body: &Value) -> String {
+    let conditions =
+        json::list(body, "status.conditions").iter().filter(|it| it["status"] == "True");
+    let words =
+        conditions.map(|it| json::text(it, "type")).chain([json::text(body, "status.phase")]);
+    let words: BTreeSet<&str> =
+        words.filter(|it| (1..=STATUS_WORD_LEN_MAX).contains(&it.len())).collect();
+    let words: Vec<&str> = words.into_iter().take(STATUS_WORDS_MAX).collect();
+    if words.is_empty() { String::new() } else { format!(" to {}", words.join(", ")) }
 }
 
 /// Returns the request for the same list at exactly `revision`.
@@ -236,10 +252,14 @@ impl FaultProxy {
         };
         let kinds = [kinds, &REJECTIONS[..]].concat();
         let (target, id) = self.target(verb, &resource, &name);
-        let target = format!("{adjective}{target}{}", describe_selectors(query));
+        let any_status = format!("{adjective}{target}{}", describe_selectors(query));
+        let target = match resource.subresource.as_deref() {
+            Some("status") => format!("{any_status}{}", describe_status(&object)),
+            _ => any_status.clone(),
+        };
         let (fault, step_revision) = {
             let mut journal = self.journal.lock();
-            journal.retries.remove(&target);
+            journal.retries.remove(&any_status);
             (journal.faults.choose(&target, &kinds), journal.step_revision.0)
         };
         let kind = fault.as_ref().map(|it| it.kind);
@@ -247,7 +267,7 @@ impl FaultProxy {
             let (now, mut journal) = (self.cluster.now(), self.journal.lock());
             fault.iter().for_each(|it| journal.record(it.clone(), now));
             if !matches!(kind, Some(FaultKind::StaleRead | FaultKind::Kill)) {
-                journal.retries.insert(target.clone(), now);
+                journal.retries.insert(any_status.clone(), now);
             }
         };
         let headers = request.headers().clone();
@@ -278,7 +298,7 @@ impl FaultProxy {
                 && resource.name.is_none()
                 && !self.cluster.exists(&resource, &name);
             let mut journal = self.journal.lock();
-            journal.recent_writes.record(&target, request.uri().path(), self.cluster.now());
+            journal.recent_writes.record(&any_status, request.uri().path(), self.cluster.now());
             // A client that disconnects cancels this function, but perhaps not the write.
             let is_compared = |id: &&String| {
                 may_create || self.baseline.as_ref().is_none_or(|it| it.generalize(id) != **id)
@@ -304,6 +324,9 @@ impl FaultProxy {
             || !matches!(kind, Some(FaultKind::Timeout | FaultKind::Kill))
         {
             self.journal.lock().note(format!("{target}: {}", reply.status()));
+            if reply.status() == StatusCode::CONFLICT {
+                self.delay_conflict(&any_status).await;
+            }
             return reply;
         }
         record_fault();
@@ -355,5 +378,17 @@ mod tests {
             at_revision("/a", "limit=5&resourceVersion=0&resourceVersionMatch=NotOlderThan", 7),
             "/a?resourceVersion=7&resourceVersionMatch=Exact&limit=5"
         );
+    }
+
+    #[test]
+    fn status_is_known_by_its_phase_and_its_true_conditions() {
+        let conditions =
+            json!([{"type": "Ready", "status": "True"}, {"type": "Degraded", "status": "False"}]);
+        for (status, expected) in [
+            (json!({"replicas": 2}), ""),
+            (json!({"phase": "Active", "conditions": conditions}), " to Active, Ready"),
+        ] {
+            assert_eq!(describe_status(&json!({"status": status})), expected);
+        }
     }
 }

@@ -341,10 +341,10 @@ impl Search<'_> {
             self.collect(vec![self.spec(Some(&baseline), file.faults.clone()); REPLAYS]).await?;
         for fault in &file.faults {
             if !runs.iter().any(|it| it.faults.contains(fault)) {
-                let (step, target) = (fault.step, &fault.target);
-                report
-                    .warnings
-                    .push(format!("the fault at `{target}` in step {step} never occurred"));
+                let Fault { step, target, nth, .. } = fault;
+                report.warnings.push(format!(
+                    "the fault at `{target}` (number {nth} in step {step}) never occurred"
+                ));
             }
         }
         let (failed, passed): (Vec<_>, Vec<_>) =

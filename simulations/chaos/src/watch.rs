@@ -22,6 +22,9 @@ use crate::journal::OpenWatch;
 use crate::proxy::{FaultProxy, REJECTIONS, Reply, describe_selectors, rejection};
 
 const WATCH_DELAY: Duration = Duration::from_secs(1);
+/// Exceeds client-go's backoff after three broken watches.
+const CONFLICT_DELAY_MAX: Duration = Duration::from_secs(8);
+const CONFLICT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const DELAYED_CHUNKS_MAX: usize = 256;
 
 /// kube-apiserver reports an expired revision as the only event of a response with status 200.
@@ -70,6 +73,28 @@ impl FaultProxy {
             let chunks = chunks.buffered(DELAYED_CHUNKS_MAX);
             ReplyBody::try_stream(chunks.take_while(|it| ready(it.is_some())).filter_map(ready))
         })
+    }
+
+    /// Holds back a repeated Conflict until the operator's cache can be current. Every event of another watch would
+    /// otherwise cause one more failed reconcile, and controller-runtime would double its backoff up to 1,000 s.
+    pub(crate) async fn delay_conflict(&self, target: &str) {
+        let started_at = self.cluster.now();
+        if !self.journal.lock().count_conflict(target, started_at) {
+            return;
+        }
+        let delivered_at = self.journal.lock().delayed_until;
+        loop {
+            let now = self.cluster.now();
+            if now > started_at + CONFLICT_DELAY_MAX {
+                // The operator does not need that watch, or opens it only after this write.
+                return self.journal.lock().broken_watches.clear();
+            }
+            let is_current = now >= delivered_at && self.journal.lock().broken_watches.is_empty();
+            self.cluster.0.env().sleep(CONFLICT_POLL_INTERVAL).await;
+            if is_current {
+                return;
+            }
+        }
     }
 
     /// Returns a chunk of whole events when it is due, or `None` to end the watch.
