@@ -36,15 +36,15 @@ const KOPF_ANNOTATIONS: &str = "metadata.annotations.kopf.zalando.org/";
 /// The addresses of pods, Services and nodes, a pod's DNS label, and the names of the nodes.
 const ADDRESS_PATTERN: &str =
     r"10\.(244|96)\.[0-9]+\.[0-9]+|192\.0\.2\.[0-9]+|10-244-[0-9]+-[0-9]+|hollow-[0-9]";
-static ADDRESS: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(ADDRESS_PATTERN).expect("the pattern is valid"));
+const TIME_PATTERN: &str = "[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9:.]{8,}Z?";
+/// Times, addresses and the suffixes of generated names. A UUID may be a password whose replacement must be noticed.
+static VARYING_SECRET_TEXT: LazyLock<Regex> = LazyLock::new(|| {
+    let suffix = format!(r"-[{GENERATED_SUFFIX_ALPHABET}]{{{SUFFIX_LEN}}}(?-u:\b)");
+    Regex::new(&[TIME_PATTERN, ADDRESS_PATTERN, &suffix].join("|")).expect("the pattern is valid")
+});
 /// UIDs, times and addresses.
 static VARYING_TEXT: LazyLock<Regex> = LazyLock::new(|| {
-    let patterns = [
-        "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}",
-        "[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9:.]{8,}Z?",
-        ADDRESS_PATTERN,
-    ];
+    let patterns = ["[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", TIME_PATTERN, ADDRESS_PATTERN];
     Regex::new(&patterns.join("|")).expect("the pattern is valid")
 });
 
@@ -73,13 +73,12 @@ pub(crate) fn object_id(resource: &str, namespace: &str, name: &str) -> String {
     parts.collect::<Vec<_>>().join("/")
 }
 
-/// Decodes the values of a Secret that are text, and masks the addresses in them. A UUID stays, because it may be a
-/// password whose replacement must be noticed.
+/// Decodes the values of a Secret that are text, and masks what a replaced pod changes in them.
 pub(crate) fn secret_data(secret: &Value, nodes: &BTreeSet<String>) -> Map {
     let decode = |value: &Value| -> Option<Value> {
         let text = String::from_utf8(BASE64_STANDARD.decode(value.as_str()?).ok()?).ok()?;
         let text = if nodes.contains(&text) { "*" } else { &text };
-        Some(ADDRESS.replace_all(text, "*").into_owned().into())
+        Some(VARYING_SECRET_TEXT.replace_all(text, "*").into_owned().into())
     };
     let mut data = Map::default();
     for (key, value) in json::entries(secret, "data") {

@@ -61,7 +61,7 @@ pub(crate) struct Run<'a> {
     written_at: Duration,
     before_step: BTreeMap<Key, StoredObject>,
     objects: Objects,
-    /// The UIDs of the scripted pods that have become ready or finished.
+    /// The UIDs of the pods that have become ready or finished.
     done_pods: BTreeSet<String>,
     prolonged_step: Option<usize>,
     operator_started_at: Option<Duration>,
@@ -285,7 +285,7 @@ impl<'a> Run<'a> {
         let mut ids = objects.keys().chain(self.objects.keys());
         let changed = ids.find(|it| objects.get(*it) != self.objects.get(*it)).cloned();
         (self.objects, self.written_at) = (objects, self.cluster.now());
-        changed.or(self.track_scripted_pods())
+        changed.or(self.track_pods())
     }
 
     /// Returns `None` while the operator is starting.
@@ -385,7 +385,7 @@ impl<'a> Run<'a> {
         let mut journal = self.proxy.journal.lock();
         if awaits_pods {
             journal.warn(format!(
-                "step {step} ends before all pods are ready or finished; if they need longer, raise --timeout"
+                "step {step} ends before all pods and Jobs are available or finished; if they need longer, raise --timeout"
             ));
         }
         if step < self.scenario.steps.len() {

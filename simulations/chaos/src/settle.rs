@@ -53,7 +53,7 @@ impl RecentWrites {
 pub(crate) struct StepActivity {
     /// The latest of the step's start, the operator's start and the last fault.
     pub started_at: Duration,
-    /// When a compared object last changed, or a scripted pod became ready or finished.
+    /// When a compared object last changed, or a pod became ready or finished.
     pub progress_at: Duration,
     /// When anything was last stored, or the proxy releases its last event.
     pub written_at: Duration,

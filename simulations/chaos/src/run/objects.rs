@@ -101,6 +101,7 @@ mod tests {
             (uuids[0].as_str(), uuids[1].as_str(), "", true),
             ("db://a:old@10.244.0.2", "db://a:new@10.244.0.2", "data.c", true),
             ("db://a:old@10.244.0.2", "db://a:old@10.244.1.3", "", false),
+            ("web-x7k2p 2026-01-02T03:04:05Z", "web-b4c5d 2026-01-02T03:04:09Z", "", false),
             ("old", "new", "data.a.b", false),
             ("old", "new", "data", false),
         ] {

@@ -1,4 +1,4 @@
-//! Waits for a run's scripted pods, and injects the faults of pods and nodes.
+//! Waits for a run's pods, and injects the faults of pods and nodes.
 
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ use crate::cluster::{is_ready, pod_resource};
 use crate::fault::FaultKind;
 use crate::normalize::object_id;
 
+const WORKLOAD_PREFIXES: [&str; 3] =
+    ["/apps/replicasets/", "/apps/statefulsets/", "/apps/daemonsets/"];
 const NODE_OUTAGE: Duration = Duration::from_millis(700);
 
 fn is_finished(pod: &Value) -> bool {
@@ -21,26 +23,45 @@ fn is_done(pod: &Value) -> bool {
     is_finished(pod) || (is_ready(pod) && pod["spec"]["restartPolicy"] == "Always")
 }
 
+/// Whether a Job has no pod at the moment, but will start another.
+fn is_backing_off(job: &Value) -> bool {
+    let has_stopped = |it: &Value| {
+        it["status"] == "True"
+            && matches!(json::text(it, "type"), "Complete" | "Failed" | "Suspended")
+    };
+    json::integer(job, "status.active").unwrap_or(0) == 0
+        && !json::list(job, "status.conditions").iter().any(has_stopped)
+}
+
+fn awaits_min_ready_seconds(workload: &Value) -> bool {
+    let count = |name: &str| workload["status"][name].as_i64().unwrap_or(0);
+    count("readyReplicas") > count("availableReplicas")
+        || count("numberReady") > count("numberAvailable")
+}
+
 pub(super) fn is_owned_by_pod(object: &Value) -> bool {
     json::list(object, "metadata.ownerReferences").iter().any(|it| it["kind"] == "Pod")
 }
 
 impl Run<'_> {
-    /// A scripted pod may start or finish after a pause. The baseline does not know the result before that, only a
-    /// ready pod can fail, and an expectation must see the whole rollout.
+    /// Whether a built-in controller or a scripted pod will continue after a pause. Every run must wait for that, or
+    /// its next step would start from another state.
     pub(super) fn awaits_pods(&self) -> bool {
-        let needs_pods = self.proxy.baseline.is_none()
-            || !self.expectations.is_empty()
-            || self.proxy.journal.lock().faults.plans_pod_failure();
-        needs_pods
-            && self.scenario.programs.is_some()
-            && !self.cluster.pods_after(self.first_revision).iter().all(is_done)
+        let any = |prefix: &str, is_awaited: fn(&Value) -> bool| {
+            let stored = self.cluster.list(prefix, None);
+            let mut changed = stored.iter().filter(|it| it.modified > self.first_revision);
+            changed.any(|it| is_awaited(&self.cluster.parse(it)))
+        };
+        let awaits_programs = || {
+            !self.cluster.pods_after(self.first_revision).iter().all(is_done)
+                || any("/batch/jobs/", is_backing_off)
+        };
+        WORKLOAD_PREFIXES.iter().any(|it| any(it, awaits_min_ready_seconds))
+            || (self.scenario.programs.is_some() && awaits_programs())
     }
 
-    /// Returns the ID of a scripted pod that has just become ready or finished. A slow rollout may show no other
-    /// progress.
-    pub(super) fn track_scripted_pods(&mut self) -> Option<String> {
-        self.scenario.programs.as_ref()?;
+    /// Returns the ID of a pod that has just become ready or finished. A rollout may show no other change.
+    pub(super) fn track_pods(&mut self) -> Option<String> {
         let mut pods = self.cluster.pods_after(self.first_revision);
         pods.retain(|it| is_done(it) && self.done_pods.insert(meta::uid(it).to_owned()));
         pods.first().map(|it| object_id("pods", meta::namespace(it), meta::name(it)))
@@ -103,5 +124,31 @@ impl Run<'_> {
         self.pause(NODE_OUTAGE).await;
         self.cluster.set_node_ready(node, true).await?;
         self.cluster.cordon(node, was_cordoned).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_json::json;
+
+    use super::*;
+
+    #[test]
+    fn pauses_of_built_in_controllers_are_awaited() {
+        let failed = json!([{"type": "Failed", "status": "True"}]);
+        for (status, expected) in [
+            (json!({"failed": 1}), true),
+            (json!({"failed": 1, "active": 1}), false),
+            (json!({"failed": 2, "conditions": failed}), false),
+        ] {
+            assert_eq!(is_backing_off(&json!({"status": status})), expected, "{status}");
+        }
+        for (status, expected) in [
+            (json!({"readyReplicas": 1}), true),
+            (json!({"numberReady": 2, "numberAvailable": 1}), true),
+            (json!({"replicas": 2, "readyReplicas": 1, "availableReplicas": 1}), false),
+        ] {
+            assert_eq!(awaits_min_ready_seconds(&json!({"status": status})), expected, "{status}");
+        }
     }
 }
