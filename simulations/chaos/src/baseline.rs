@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::finding::{Finding, FindingKind};
 
-/// In a pattern, this value matches any value, and this key allows other keys.
+/// In a pattern, this key allows other keys. This value matches any but the empty string, which is what a Go program
+/// writes for a value that it has lost.
 const ANY: &str = "\u{0}any";
+const ANY_OR_EMPTY: &str = "\u{0}any or empty";
 /// Marks an object that had another UID before the step.
 pub(crate) const RECREATED: &str = "(recreated)";
 /// Has the keys of a Secret whose values were replaced during the step.
@@ -188,6 +190,7 @@ fn merge(pattern: &Value, other: &Value, path: &str) -> Value {
             let pairs = items.iter().zip(others);
             Value::Array(pairs.map(|(it, other)| merge(it, other, path)).collect())
         }
+        _ if *pattern == ANY_OR_EMPTY || *pattern == "" || *other == "" => ANY_OR_EMPTY.into(),
         _ => ANY.into(),
     }
 }
@@ -244,7 +247,7 @@ fn group_difference(patterns: &[Value], found: &[Value], is_secret: bool) -> Opt
     let (path, expected, actual) = difference(pattern, &found[index], "")?;
     let show = |value: &Value| match value {
         Value::Null => "unset".to_owned(),
-        _ if *value == ANY => "set".to_owned(),
+        _ if *value == ANY || *value == ANY_OR_EMPTY => "set".to_owned(),
         _ => value.to_string().replace("\\u0000any", "*").chars().take(VALUE_CHARS_MAX).collect(),
     };
     let (is, but) = if actual.is_null() { ("was not", "it is") } else { ("was", "it is not") };
@@ -268,7 +271,15 @@ fn difference<'a>(
     path: &str,
 ) -> Option<(String, &'a Value, &'a Value)> {
     match (pattern, value) {
-        _ if pattern == value || (*pattern == ANY && !value.is_null()) => None,
+        _ if pattern == value => None,
+        _ if !value.is_null()
+            && (*pattern == ANY_OR_EMPTY || (*pattern == ANY && *value != "")) =>
+        {
+            None
+        }
+        (Value::Object(fields), Value::Null) if fields.len() == 1 && fields.contains_key(ANY) => {
+            Some((path.to_owned(), &pattern[ANY], value))
+        }
         (Value::Object(fields), Value::Object(_) | Value::Null) => {
             let others = value.as_object().into_iter().flat_map(|it| it.keys());
             let extra = others.filter(|_| !fields.contains_key(ANY));
@@ -382,5 +393,19 @@ mod tests {
         let baseline = Baseline::learn(&[vec![with.clone()], vec![without.clone()]]);
         assert_eq!(baseline.unchecked_ids(), ["pods/a/b"].into());
         assert!([with, without].iter().all(|it| baseline.compare(0, &it.objects).is_empty()));
+    }
+
+    #[test]
+    fn random_value_must_not_be_lost() {
+        for (first, second, found, is_match) in [
+            (json!("a"), json!("b"), json!(""), false),
+            (json!("a"), json!(""), json!(""), true),
+            (json!(""), json!("b"), json!("c"), true),
+            (json!({"a": 1}), json!({"b": 1}), json!({"c": 1}), true),
+            (json!({"a": 1}), json!({"b": 1}), Value::Null, false),
+        ] {
+            let pattern = merge(&first, &second, "");
+            assert_eq!(difference(&pattern, &found, "").is_none(), is_match, "{pattern} {found}");
+        }
     }
 }

@@ -9,11 +9,14 @@ use kactor_api::{
 use kactor_control::what_if::{Applier, ApplyQuery};
 use kactor_json::{Value, json};
 use kactor_model::meta;
+use kactor_model::well_known::LOAD_BALANCER_POOL_ANNOTATION;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::{Guard, Key, Propose, Write};
 use kactor_protocol::{Deadline, TraceId};
 use kactor_store::StoredObject;
 
+/// In the subnet of the nodes, which `normalize` masks.
+const LOAD_BALANCER_POOL: &str = "192.0.2.16-192.0.2.254";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
@@ -151,6 +154,12 @@ impl Cluster {
     pub async fn cordon(&self, name: &str, is_cordoned: bool) -> anyhow::Result<()> {
         let patch = json!({"spec": {"unschedulable": is_cordoned}});
         self.patch(Resource::new("", "v1", "nodes").named(name), patch).await
+    }
+
+    /// Without a pool, only the first LoadBalancer Service on a port gets an address, and a fault changes which that is.
+    pub async fn add_load_balancer_pool(&self) -> anyhow::Result<()> {
+        let patch = json!({"metadata": {"annotations": {LOAD_BALANCER_POOL_ANNOTATION: LOAD_BALANCER_POOL}}});
+        self.patch(Resource::new("", "v1", "namespaces").named("kube-system"), patch).await
     }
 
     pub async fn skip_revisions(&self, count: u64) {

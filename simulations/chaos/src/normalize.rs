@@ -16,12 +16,13 @@ const SUFFIX_LEN: usize = 5;
 const ROUTINE_RESOURCES: [(&str, &str); 3] =
     [("", "events"), ("events.k8s.io", "events"), ("coordination.k8s.io", "leases")];
 /// Fields that the cluster or an operator framework fills in, and that depend on the history of a run.
-const DROPPED_FIELDS: [&str; 12] = [
+const DROPPED_FIELDS: [&str; 13] = [
     "metadata.name",
     "metadata.generation",
     "metadata.managedFields",
     "metadata.annotations.deployment.kubernetes.io/revision",
     "metadata.annotations.deprecated.daemonset.template.generation",
+    "metadata.annotations.kactor.dev/load-balancer-assigned",
     "metadata.annotations.kubectl.kubernetes.io/last-applied-configuration",
     "metadata.annotations.volume.kubernetes.io/selected-node",
     "spec.clusterIPs",
@@ -91,11 +92,17 @@ fn mask_text(text: &str, nodes: &BTreeSet<String>) -> String {
     VARYING_TEXT.replace_all(if nodes.contains(text) { "*" } else { text }, "*").into_owned()
 }
 
-/// Masks keys such as a node's name. Several keys can then be equal, so their values become a list.
+fn mask_key(key: &str, nodes: &BTreeSet<String>) -> String {
+    let key = mask_text(key, nodes);
+    let has_suffix = key.rsplit_once('-').is_some_and(|it| it.1.len() == SUFFIX_LEN);
+    if has_suffix { mask_generated(&key) } else { key }
+}
+
+/// Masks keys such as the name of a node or a pod. Several keys can then be equal, so their values become a list.
 fn mask_keys(mut fields: Map, nodes: &BTreeSet<String>) -> Map {
     let mut masked = BTreeMap::<String, Vec<Value>>::new();
     fields.retain(|name, value| {
-        let key = mask_text(name, nodes);
+        let key = mask_key(name, nodes);
         let is_unchanged = key == name.as_str();
         if !is_unchanged {
             masked.entry(key).or_default().push(value.take());
@@ -127,7 +134,9 @@ fn normalize_field(
     nodes: &BTreeSet<String>,
 ) -> Value {
     match value {
-        _ if path.ends_with("esourceVersion") => "*".into(),
+        _ if path.ends_with("esourceVersion") || path == "status.loadBalancer.ingress.ip" => {
+            "*".into()
+        }
         _ if path == "spec.clusterIP" && *value != "None" => "*".into(),
         Value::Number(_) if path.ends_with(".observedGeneration") => {
             // Without a status subresource, writing this field increments the generation.
@@ -148,7 +157,10 @@ fn normalize_field(
         }
         Value::Object(fields) => {
             let fields = fields.iter().filter_map(|(name, it)| {
-                let key = mask_text(name, nodes);
+                if dropped.contains(&format!("{path}.{name}").as_str()) {
+                    return None;
+                }
+                let key = mask_key(name, nodes);
                 let path = if path.is_empty() { key } else { format!("{path}.{key}") };
                 let is_retry_state = path
                     .strip_prefix(KOPF_ANNOTATIONS)
@@ -226,6 +238,7 @@ mod tests {
             (json!({"hollow-1": 1, "hollow-2": 2}), json!({"hollow-2": 2, "hollow-3": 1}), true),
             (json!({"10.244.0.2": 1}), json!({"10.244.0.2": 1, "10.244.1.2": 1}), false),
             (json!({"dns": "10-244-0-2.a.pod"}), json!({"dns": "10-244-1-7.a.pod"}), true),
+            (json!({"web-x7k2p": 1}), json!({"web-b4c5d": 1}), true),
             (json!({"errors": []}), json!({}), true),
             (json!({"clusterIP": "10.43.0.5"}), json!({"clusterIP": "10.43.0.6"}), true),
             (json!({"clusterIP": "10.43.0.5"}), json!({"clusterIP": "None"}), false),

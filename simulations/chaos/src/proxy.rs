@@ -226,7 +226,7 @@ impl FaultProxy {
             (None, name, _) => name.to_owned(),
         };
         if is_routine(&resource.group, &resource.resource) {
-            if is_write && resource.resource == "leases" {
+            if is_write && verb != "delete" && !name.is_empty() && resource.resource == "leases" {
                 let (lease, mut journal) = (resource.named(&name), self.journal.lock());
                 journal.leases.retain(|it| *it != lease);
                 journal.leases.push(lease);

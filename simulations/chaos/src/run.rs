@@ -63,6 +63,7 @@ pub(crate) struct Run<'a> {
     objects: Objects,
     /// The UIDs of the pods that have become ready or finished.
     done_pods: BTreeSet<String>,
+    pod_done_at: Duration,
     prolonged_step: Option<usize>,
     operator_started_at: Option<Duration>,
     n_exits: usize,
@@ -89,6 +90,7 @@ impl<'a> Run<'a> {
             before_step: BTreeMap::new(),
             objects: Objects::new(),
             done_pods: BTreeSet::new(),
+            pod_done_at: Duration::ZERO,
             prolonged_step,
             operator_started_at: None,
             n_exits: 0,
@@ -320,7 +322,8 @@ impl<'a> Run<'a> {
             requested_at,
             pause_max: if may_pause { settle } else { QUIET_TIME },
             timeout: limits.fold(self.timeout().max(settle + QUIET_TIME), Duration::max),
-            is_complete: findings.is_empty() && !awaits_operator && !awaits_pods,
+            is_as_expected: findings.is_empty(),
+            awaited_since: (awaits_operator || awaits_pods).then_some(self.pod_done_at),
             repeated_write: journal.recent_writes.find_loop(has_watch, now),
         })
     }
@@ -352,7 +355,7 @@ impl<'a> Run<'a> {
             }
         };
         match end {
-            StepEnd::TimedOut if self.proxy.baseline.is_none() => {
+            StepEnd::Settled | StepEnd::TimedOut if self.proxy.baseline.is_none() => {
                 self.learn_unfinished_step(index, &mut findings)?;
             }
             StepEnd::Settled | StepEnd::TimedOut => {}

@@ -61,8 +61,10 @@ pub(crate) struct StepActivity {
     /// How long the operator may pause between two writes.
     pub pause_max: Duration,
     pub timeout: Duration,
-    /// Whether the result is as expected, and nothing else is awaited.
-    pub is_complete: bool,
+    pub is_as_expected: bool,
+    /// Set while a pod, a watch or a retry is outstanding. That wait lasts for `timeout` from this time or from
+    /// `started_at`, even if a field that is not compared keeps changing.
+    pub awaited_since: Option<Duration>,
     pub repeated_write: Option<WriteSeries>,
 }
 
@@ -84,8 +86,10 @@ impl StepActivity {
             && self.repeated_write.as_ref().is_none_or(|it| now >= it.last_at + QUIET_TIME);
         let is_stalled = now > self.progress_at.max(self.started_at) + self.timeout;
         let is_overdue = now > self.started_at + self.timeout * LOOP_TIMEOUTS;
+        let has_waited =
+            self.awaited_since.is_none_or(|it| now > it.max(self.started_at) + self.timeout);
         match self.repeated_write {
-            _ if is_quiet && self.is_complete => Some(StepEnd::Settled),
+            _ if is_quiet && has_waited && self.is_as_expected => Some(StepEnd::Settled),
             // The number of writes proves nothing: a stale cache can cause hundreds, which end when it catches up.
             Some(it) if is_stalled && (is_overdue || now > it.first_at + self.timeout) => {
                 Some(StepEnd::RepeatsWrite(it))
@@ -103,7 +107,7 @@ mod tests {
     use super::*;
 
     /// Returns how and in which second a step ends if one write is repeated in `millis` without being stored.
-    fn run(millis: Range<u64>, interval: u64, has_watch: bool, is_complete: bool) -> String {
+    fn run(millis: Range<u64>, interval: u64, has_watch: bool, is_as_expected: bool) -> String {
         let (mut writes, mut requested_at) = (RecentWrites::default(), Duration::ZERO);
         let end_at = |tick: u64| {
             let now = Duration::from_millis(tick);
@@ -115,7 +119,7 @@ mod tests {
                 requested_at,
                 pause_max: QUIET_TIME,
                 timeout: Duration::from_secs(15),
-                is_complete,
+                is_as_expected,
                 repeated_write: writes.find_loop(has_watch, now),
                 ..StepActivity::default()
             };
@@ -129,7 +133,7 @@ mod tests {
 
     #[test]
     fn only_writes_that_do_not_end_are_a_loop() {
-        for (millis, interval, has_watch, is_complete, expected) in [
+        for (millis, interval, has_watch, is_as_expected, expected) in [
             (0..0, 5, true, true, "Settled 0"),
             (0..0, 5, true, false, "TimedOut 15"),
             (0..7_000, 5, true, true, "Settled 7"),
@@ -142,8 +146,8 @@ mod tests {
             (0..u64::MAX, 200, false, false, "TimedOut 15"),
             (0..u64::MAX, 5, false, true, "loop 15"),
         ] {
-            let found = run(millis.clone(), interval, has_watch, is_complete);
-            assert_eq!(found, expected, "{millis:?} {interval} {has_watch} {is_complete}");
+            let found = run(millis.clone(), interval, has_watch, is_as_expected);
+            assert_eq!(found, expected, "{millis:?} {interval} {has_watch} {is_as_expected}");
         }
     }
 
@@ -163,5 +167,20 @@ mod tests {
             writes.record("patch pods/web-*", path, Duration::ZERO);
         }
         assert_eq!(writes.find_loop(true, Duration::ZERO).unwrap().n_writes, 3);
+    }
+
+    #[test]
+    fn heartbeat_does_not_extend_the_wait_for_a_retry() {
+        for (seconds, expected) in [(14, None), (16, Some(StepEnd::Settled))] {
+            let now = Duration::from_secs(seconds);
+            let activity = StepActivity {
+                progress_at: now - Duration::from_secs(1),
+                timeout: Duration::from_secs(15),
+                is_as_expected: true,
+                awaited_since: Some(Duration::ZERO),
+                ..StepActivity::default()
+            };
+            assert_eq!(activity.end(now), expected);
+        }
     }
 }

@@ -97,6 +97,9 @@ pub fn run_worker(spec: RunSpec, setup: WorkerSetup) -> anyhow::Result<RunResult
         .await?;
         std::fs::write(&kubeconfig_file, to_yaml(&fork.kubeconfig))?;
         let proxy: Arc<FaultProxy> = proxy.context("the API has no proxy")?;
+        if spec.scenario.snapshot.is_none() {
+            proxy.cluster.add_load_balancer_pool().await?;
+        }
         proxy.cluster.skip_revisions(spec.n_skipped_revisions).await;
         let run = Run::new(&spec.scenario, spec.prolonged_step, proxy)?;
         tokio::select! {

@@ -64,7 +64,9 @@ impl Run<'_> {
     pub(super) fn track_pods(&mut self) -> Option<String> {
         let mut pods = self.cluster.pods_after(self.first_revision);
         pods.retain(|it| is_done(it) && self.done_pods.insert(meta::uid(it).to_owned()));
-        pods.first().map(|it| object_id("pods", meta::namespace(it), meta::name(it)))
+        let pod = pods.first()?;
+        self.pod_done_at = self.cluster.now();
+        Some(object_id("pods", meta::namespace(pod), meta::name(pod)))
     }
 
     /// A pod that the step has kept may be replaced after a `pod` or `node` fault, together with what it owns. That
