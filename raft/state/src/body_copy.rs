@@ -4,7 +4,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use kactor_protocol::ids::{Revision, Uid};
@@ -55,34 +54,6 @@ impl ClusterState {
     pub fn verify_bodies(&self) -> Result<(), DamagedBodyError> {
         self.versions()
             .try_for_each(|(_, it)| it.object().map_or(Ok(()), StoredObject::verify_body))
-    }
-
-    /// Records that a version was loaded with a damaged body, and the CRC that it was written with. Readers then treat
-    /// it like a mapped body that was damaged later.
-    pub fn mark_body_damaged(
-        &mut self,
-        key: &Key,
-        revision: Revision,
-        body_crc: u32,
-        damage: DamageFlag,
-    ) {
-        self.unpack(key);
-        let Some(history) = self.keys.get_mut(key) else { return };
-        let is_live = history.newest.revision() == revision;
-        let version = match history.older.binary_search_by_key(&revision, |it| it.revision()) {
-            Ok(index) => &mut history.older[index],
-            Err(_) if is_live => &mut history.newest,
-            Err(_) => return,
-        };
-        let KeyVersion::Object(object) = version else { return };
-        let loaded = object.clone();
-        damage.store(true, Ordering::Relaxed);
-        let file = BodyFile { contents: object.value.body.clone(), damage };
-        object.derived = DerivedData::mapped(body_crc, Arc::new(file));
-        if is_live {
-            let marked = object.clone();
-            self.update_indexes(Some(&loaded), Some(&marked));
-        }
     }
 
     /// Does nothing if the version has been compacted. The bytes are not compared, because reading a mapped file would

@@ -30,7 +30,7 @@ pub use command::{
 pub use compaction::{CompactionPolicy, EXPIRY_BATCH_LEN_MAX};
 pub use derived::DerivedData;
 pub use object::{DamagedBodyError, StoredObject, parse_counter};
-pub use record::{MetaRecord, StateRecordError, VersionRecord};
+pub use record::{MetaRecord, StateLoader, StateRecordError, VersionRecord};
 pub use scan::ScanPage;
 pub use snapshot::{
     CHUNK_BYTES, SNAPSHOT_FORMAT, SnapshotError, SnapshotReader, SnapshotWriter, decode_snapshot,

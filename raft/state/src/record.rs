@@ -3,11 +3,16 @@
 //! These structs are a stored format (golden files in `tests/golden`). Indexes, checksums and sizes are not stored:
 //! they are rebuilt from the versions, so they cannot become inconsistent.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision};
 use kactor_protocol::store::{Key, StoreValue};
 use kactor_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::body_copy::BodyCopy;
+use crate::body_file::{BodyFile, DamageFlag};
 use crate::command::FEATURE_LEVEL_MAX;
 use crate::derived::DerivedData;
 use crate::object::{KeyHistory, KeyVersion, StoredObject};
@@ -113,6 +118,20 @@ impl ClusterState {
         meta: MetaRecord,
         versions: impl IntoIterator<Item = VersionRecord>,
     ) -> Result<Self, StateRecordError> {
+        let mut loader = StateLoader::new(meta)?;
+        versions.into_iter().try_for_each(|it| loader.push(it))?;
+        loader.finish()
+    }
+}
+
+/// Rebuilds a state one version at a time, so that a cold body can leave the heap before the next one is read.
+pub struct StateLoader {
+    /// Its `changes` are unsorted until `finish`.
+    state: ClusterState,
+}
+
+impl StateLoader {
+    pub fn new(meta: MetaRecord) -> Result<Self, StateRecordError> {
         let (compacted, revision) = (meta.compacted, meta.revision);
         if compacted > revision {
             return Err(StateRecordError::CompactedAfterRevision { compacted, revision });
@@ -120,7 +139,7 @@ impl ClusterState {
         if meta.feature_level > FEATURE_LEVEL_MAX {
             return Err(StateRecordError::UnsupportedFeatureLevel { level: meta.feature_level });
         }
-        let mut state = Self {
+        let state = ClusterState {
             applied_index: meta.applied,
             revision,
             compacted,
@@ -129,54 +148,61 @@ impl ClusterState {
             restore_epoch: meta.restore_epoch,
             feature_level: meta.feature_level,
             revision_samples: meta.time_marks.into(),
-            ..Self::default()
+            ..ClusterState::default()
         };
-        let mut changes = Vec::new();
-        for record in versions {
-            let (key, version) = record.into_version();
-            state.insert_version(key, version, &mut changes)?;
-        }
-        changes.sort_unstable();
-        if let Some(pair) = changes.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            return Err(StateRecordError::DuplicateRevision { revision: pair[0].0 });
-        }
-        state.changes = changes.into();
-        state.rebuild_indexes();
-        Ok(state)
+        Ok(Self { state })
     }
 
-    fn insert_version(
-        &mut self,
-        key: Key,
-        version: KeyVersion,
-        changes: &mut Vec<(Revision, Key)>,
-    ) -> Result<(), StateRecordError> {
-        let revision = version.revision();
-        if revision > self.revision {
-            return Err(StateRecordError::FutureRevision { key, revision, newest: self.revision });
+    /// The versions of a key must be added oldest first.
+    pub fn push(&mut self, record: VersionRecord) -> Result<(), StateRecordError> {
+        let (state, revision) = (&mut self.state, record.revision);
+        let (key, version) = record.into_version();
+        if revision > state.revision {
+            return Err(StateRecordError::FutureRevision { key, revision, newest: state.revision });
         }
-        if revision > self.compacted {
-            changes.push((revision, key.clone()));
+        state.unpack(&key);
+        let previous = state.keys.get(&key).map(|it| it.newest.clone());
+        if previous.as_ref().is_some_and(|it| revision <= it.revision()) {
+            return Err(StateRecordError::OutOfOrder { key, revision });
         }
-        match self.keys.get_mut(&key) {
-            Some(history) if revision <= history.newest.revision() => {
-                return Err(StateRecordError::OutOfOrder { key, revision });
-            }
+        let replaced = previous.as_ref().and_then(KeyVersion::object);
+        state.update_indexes(replaced, version.object());
+        state.history_bytes += replaced.map_or(0, object_bytes);
+        if revision > state.compacted {
+            state.changes.push_back((revision, key.clone()));
+        }
+        match state.keys.get_mut(&key) {
             Some(history) => history.push(version),
-            None => {
-                self.keys.insert(key, KeyHistory::new(version));
-            }
+            None => drop(state.keys.insert(key, KeyHistory::new(version))),
         }
         Ok(())
     }
 
-    fn rebuild_indexes(&mut self) {
-        let keys = std::mem::take(&mut self.keys);
-        for history in keys.values() {
-            self.update_indexes(None, history.newest.object());
-            let older = history.older.iter().filter_map(|it| it.object());
-            self.history_bytes += older.map(object_bytes).sum::<u64>();
+    /// Records that the key's last added version has a damaged body, and the CRC that it was written with. Readers then
+    /// treat it like a mapped body that was damaged later.
+    pub fn mark_body_damaged(&mut self, key: &Key, body_crc: u32, damage: DamageFlag) {
+        self.state.unpack(key);
+        let newest = self.state.keys.get_mut(key).map(|it| &mut it.newest);
+        let Some(KeyVersion::Object(object)) = newest else { return };
+        let loaded = object.clone();
+        damage.store(true, Ordering::Relaxed);
+        let file = BodyFile { contents: object.value.body.clone(), damage };
+        object.derived = DerivedData::mapped(body_crc, Arc::new(file));
+        let marked = object.clone();
+        self.state.update_indexes(Some(&loaded), Some(&marked));
+    }
+
+    /// See `ClusterState::use_body_copy`.
+    pub fn use_body_copy(&mut self, copy: BodyCopy) {
+        self.state.use_body_copy(copy);
+    }
+
+    pub fn finish(mut self) -> Result<ClusterState, StateRecordError> {
+        let changes = self.state.changes.make_contiguous();
+        changes.sort_unstable();
+        match changes.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+            Some(pair) => Err(StateRecordError::DuplicateRevision { revision: pair[0].0 }),
+            None => Ok(self.state),
         }
-        self.keys = keys;
     }
 }

@@ -20,12 +20,20 @@ pub struct HeapUsage {
 thread_local! {
     // Has no destructor and needs no initialization, so accessing it never allocates or fails.
     static USAGE: Cell<HeapUsage> = const { Cell::new(HeapUsage { n_allocations: 0, live_bytes: 0 }) };
+    static PEAK_BYTES: Cell<i64> = const { Cell::new(0) };
 }
 
 impl HeapUsage {
     pub fn of_this_thread() -> Self {
         USAGE.get()
     }
+}
+
+/// Returns the result of `work`, and the most bytes that it had allocated at one time.
+pub fn measure_peak<T>(work: impl FnOnce() -> T) -> (T, i64) {
+    let before = USAGE.get().live_bytes;
+    PEAK_BYTES.set(before);
+    (work(), PEAK_BYTES.get() - before)
 }
 
 #[inline(always)]
@@ -35,6 +43,7 @@ fn count(n_allocations: i64, allocated: usize, freed: usize) {
         n_allocations: usage.n_allocations.wrapping_add(n_allocations),
         live_bytes: usage.live_bytes.wrapping_add((allocated as i64).wrapping_sub(freed as i64)),
     });
+    PEAK_BYTES.set(PEAK_BYTES.get().max(USAGE.get().live_bytes));
 }
 
 struct CountingAllocator;

@@ -16,6 +16,12 @@ use kactor_state::{BodyCopy, VersionRecord};
 use super::checkpoint_file::{self, CHECKPOINT_FILE, FilePosition, FileRecord};
 use super::version_file::{VersionFile, VersionLocation};
 
+/// `next_key` is that of the following row of a whole state.
+pub(super) fn is_cold(record: &VersionRecord, next_key: Option<&Key>) -> bool {
+    next_key == Some(&record.key)
+        || record.object.as_ref().is_some_and(|it| it.expires_at.is_some())
+}
+
 /// Collects the cold versions among rows that arrive ordered by key and then by revision.
 #[derive(Default)]
 pub(super) struct ColdBodySelector {
@@ -66,8 +72,7 @@ impl ColdRows {
 
     /// Adds a row. `next` is the one that will follow it.
     pub fn push(&mut self, record: &VersionRecord, next: Option<&VersionRecord>) {
-        let expires = record.object.as_ref().is_some_and(|it| it.expires_at.is_some());
-        self.is_cold.push_back(expires || next.is_some_and(|it| it.key == record.key));
+        self.is_cold.push_back(is_cold(record, next.map(|it| &it.key)));
     }
 
     /// Returns the cold bodies of the next record that has any. The result is empty once all are taken.

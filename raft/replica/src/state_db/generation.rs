@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use kactor_state::{BodyCopy, ClusterState, DamageFlag, RangeChecksum, VersionRecord};
+use kactor_state::{BodyCopy, ClusterState, DamageFlag, RangeChecksum, StateLoader, VersionRecord};
 
 use super::checkpoint_file::{CHECKPOINT_FILE, CheckpointFile, CheckpointIndex, IndexRow};
-use super::cold_bodies::{ColdBodySelector, ColdRows};
+use super::cold_bodies::{ColdBodySelector, ColdRows, is_cold};
 use super::generation_dirs::generation_path;
 use super::scrub::ScrubCursor;
 use super::sled_import::ImportedCheckpoint;
@@ -109,39 +109,37 @@ impl Generation {
         if meta.format > STATE_DB_FORMAT {
             return Err(StateDbError::UnsupportedFormat { found: meta.format });
         }
-        let mut cold = ColdBodySelector::default();
-        let mut records = Vec::with_capacity(locations.len());
+        let mut loader = StateLoader::new(meta.state.clone())?;
         // With several voters, the others have an intact copy. A learner may lack acknowledged writes.
         let voters: BTreeSet<_> = meta.membership.voters.iter().flatten().collect();
         let has_single_voter = voters.len() == 1;
-        let mut damaged = Vec::new();
         let mut rows = locations.into_iter().peekable();
         while let Some(((key, revision), location)) = rows.next() {
-            let record = match self.versions.read(location) {
-                Ok(record) => record,
+            let next_key = rows.peek().map(|((key, _), _)| key);
+            let (record, damaged_body_crc) = match self.versions.read(location) {
+                Ok(record) => (record, None),
                 // Readers verify cold bodies, so the rest of the state is usable until this version is compacted.
                 Err(error) if has_single_voter && error.kind() == ErrorKind::InvalidData => {
-                    let is_replaced = rows.peek().is_some_and(|((next, _), _)| *next == key);
                     let found = self.versions.read_damaged(location).filter(|(it, _)| {
-                        let expires = it.object.as_ref().is_some_and(|it| it.expires_at.is_some());
-                        it.key == key && it.revision == revision && (is_replaced || expires)
+                        it.key == key && it.revision == revision && is_cold(it, next_key)
                     });
                     let Some((record, body_crc)) = found else { return Err(read_error(error)) };
-                    damaged.push((key, revision, body_crc));
-                    record
+                    (record, Some(body_crc))
                 }
                 Err(error) => return Err(read_error(error)),
             };
-            cold.push(&record, location);
-            records.push(record);
+            let is_cold = is_cold(&record, next_key);
+            loader.push(record)?;
+            if let Some(body_crc) = damaged_body_crc {
+                tracing::error!(%key, %revision, "an object version is damaged and cannot be read");
+                loader.mark_body_damaged(&key, body_crc, self.versions.damage_flag().clone());
+            }
+            if is_cold && let Some(copy) = self.versions.body_copy(key, revision, location) {
+                loader.use_body_copy(copy);
+            }
         }
-        let mut state = ClusterState::from_records(meta.state.clone(), records)?;
-        for (key, revision, body_crc) in damaged {
-            tracing::error!(%key, %revision, "an object version is damaged and cannot be read");
-            state.mark_body_damaged(&key, revision, body_crc, self.versions.damage_flag().clone());
-        }
+        let state = loader.finish()?;
         verify_checksum(&self.path, &state, RangeChecksum { n_objects, hash_sum })?;
-        cold.finish(&self.versions).for_each(|it| state.use_body_copy(it));
         self.revision = meta.state.revision;
         Ok(Some(LoadedCheckpoint { meta, state }))
     }

@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::Bytes;
+use kactor_counting_allocator::measure_peak;
 use kactor_protocol::codec;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::{Key, StoreValue};
@@ -54,6 +55,37 @@ fn cold_bodies_leave_the_heap_after_checkpoint_rewrite_and_load() {
     for (index, state) in earlier_states {
         assert!(state == *workload.resumed_at(index).state(), "the state at {index} differs");
     }
+}
+
+#[test]
+fn load_does_not_hold_all_events_in_the_heap() {
+    const N_EVENTS: u64 = 5000;
+    const PEAK_BYTES_PER_EVENT_MAX: i64 = 300;
+    let (temp, body) = (tempfile::tempdir().unwrap(), Bytes::from(vec![b'a'; 1000]));
+    let records = (1..=N_EVENTS).map(|nth| {
+        let name = format!("web-5d8f7c9b6d-{:05}.{nth:016x}", nth / 5);
+        let uid = format!("{nth:08x}-0000-4000-8000-{nth:012x}").into();
+        let object = StoredObject {
+            key: Key::new("", "events", "default", &name).unwrap(),
+            value: StoreValue { storage_version: 1, flags: 0, uid, body: body.clone() },
+            created: Revision(nth),
+            modified: Revision(nth),
+            expires_at: Some(Timestamp(nth)),
+            derived: DerivedData::default(),
+        };
+        VersionRecord::new(object.key.clone(), object.modified, Some(&object))
+    });
+    let mut meta = Workload::with_format(1, 3).meta();
+    (meta.state.revision, meta.state.compacted) = (Revision(N_EVENTS), Revision(N_EVENTS));
+    let state = ClusterState::from_records(meta.state.clone(), records).unwrap();
+    let (dir, copy) = (temp.path().join("store"), temp.path().join("copy"));
+    let mut store = SledStateDb::open(&dir).unwrap();
+    store.replace(&state, &meta).unwrap();
+    let ((_reopened, loaded), peak_bytes) = measure_peak(|| open_crash_copy(&dir, &copy));
+    assert!(loaded.unwrap().state == state);
+    let bytes_per_event = peak_bytes / N_EVENTS as i64;
+    println!("{bytes_per_event} bytes per Event at the peak");
+    assert!(bytes_per_event <= PEAK_BYTES_PER_EVENT_MAX, "{bytes_per_event} bytes per Event");
 }
 
 #[test]
