@@ -172,6 +172,20 @@ fn hosts_whose_pods_still_serve_keep_their_traffic_and_pods() {
 }
 
 #[test]
+fn traffic_leaves_a_host_that_a_follower_lost_long_ago() {
+    SimWorld::run(6, |world| async move {
+        let cluster = start(world, 3).await;
+        let leader = cluster.leader().unwrap();
+        let follower = ["c1", "c2"].map(id).into_iter().find(|it| it != leader.id()).unwrap();
+        cluster.net.partition_pair(&follower, &id("w2"));
+        assert_undisturbed(&cluster, 70, "only a follower does not reach w2").await;
+        cluster.worker_host("w2").unwrap().crash().await;
+        cluster.world.sleep(Duration::from_secs(5)).await;
+        assert_eq!(endpoints(&cluster, "web"), ["w1", "w3", "w4"]);
+    });
+}
+
+#[test]
 fn nothing_moves_when_most_hosts_vanish_at_once() {
     SimWorld::run(4, |world| async move {
         let cluster = start(world, 1).await;

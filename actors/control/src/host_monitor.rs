@@ -197,11 +197,11 @@ impl HostMonitor {
         }
     }
 
-    /// The hosts to report to the leader, with the length of their silence. After a minute, their Nodes are not Ready.
+    /// The silent hosts, with the length of their silence.
     pub fn silent_hosts(&self) -> impl Iterator<Item = (&HostId, Duration)> {
         let silent = self.peers.iter().filter(|it| it.1.is_silent(self.now));
         let ages = silent.map(|(host, it)| (host, self.now - it.alive_at));
-        ages.filter(|it| it.1 < MINUTE_TICKS).map(|(host, age)| (host, TICK * age as u32))
+        ages.map(|(host, age)| (host, TICK * age as u32))
     }
 
     /// The hosts that cannot be suspected, because no probe is known to reach them.
@@ -284,6 +284,17 @@ mod tests {
             suspected.extend(monitor.verdicts(&none).into_iter().map(|it| it.0.clone()));
         }
         assert_eq!(suspected, BTreeSet::from([hosts[3].clone()]));
+    }
+
+    #[test]
+    fn a_host_is_still_silent_after_a_minute() {
+        let (host, advertised) = (HostId::new("w1").unwrap(), ([192, 0, 2, 1], 6443).into());
+        let mut monitor = HostMonitor::default();
+        for _ in 0..2 * MINUTE_TICKS {
+            let sample = PeerSample { host: &host, is_control: false, advertised, link: None };
+            monitor.tick([sample].into_iter(), &BTreeSet::new());
+        }
+        assert_eq!(monitor.silent_hosts().count(), 1);
     }
 
     #[test]

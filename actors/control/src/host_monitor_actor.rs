@@ -26,6 +26,8 @@ use crate::host_monitor::{
 
 /// The actor's name on every control host.
 pub(crate) const NAME: &str = "host-monitor";
+/// A silent host is reported for at least this long.
+const REPORT_PERIOD_MIN: Duration = Duration::from_secs(60);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed write, for example one that an admission policy denies.
@@ -111,7 +113,18 @@ impl HostMonitorActor {
     }
 
     fn report(&self, ctx: &mut Context<Self>) {
-        let silent = self.monitor.silent_hosts().take(NODES_PER_HEARTBEATS_MAX);
+        // Reports end once the Node is marked. That can take any time, because it needs a quorum.
+        let cache = self.context.cache.snapshot();
+        let is_unmarked = |host: &HostId| {
+            let key = Key::new("", "nodes", "", host.as_str()).ok();
+            let ready = key.and_then(|it| cache.nodes().get(&it)?.ready());
+            ready.is_some_and(|it| it.status != "Unknown")
+        };
+        let silent = self
+            .monitor
+            .silent_hosts()
+            .filter(|it| it.1 < REPORT_PERIOD_MIN || is_unmarked(it.0))
+            .take(NODES_PER_HEARTBEATS_MAX);
         let nodes: Vec<NodeHeartbeat> = silent
             .map(|(host, age)| NodeHeartbeat {
                 node: host.to_string(),
