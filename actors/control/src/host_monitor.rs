@@ -92,6 +92,12 @@ impl PeerHealth {
         now - self.alive_at >= QUIET_TICKS
     }
 
+    /// A host whose kactor is stopped is quiet for one tick before each probe that its kernel answers.
+    fn is_missing(&self, now: u64) -> bool {
+        let is_only_probed = self.heard_at.is_some_and(|it| it < self.alive_at);
+        now - self.alive_at >= QUIET_TICKS + u64::from(is_only_probed)
+    }
+
     fn is_silent(&self, now: u64) -> bool {
         now - self.alive_at >= SILENT_TICKS
             && (self.n_probes >= SILENT_PROBES || self.probe_address.is_none())
@@ -168,7 +174,7 @@ impl HostMonitor {
     fn track_mass_failure(&mut self, suspected: &BTreeSet<String>) {
         let now = self.now;
         let trusted = || self.peers.iter().filter(|it| !suspected.contains(it.0.as_str()));
-        if 2 * trusted().filter(|it| it.1.is_quiet(now)).count() > trusted().count() + 1 {
+        if 2 * trusted().filter(|it| it.1.is_missing(now)).count() > trusted().count() + 1 {
             self.mass_failure_at = Some(now);
         } else if self.mass_failure_at == Some(now - 1) {
             self.peers.values_mut().for_each(|it| it.n_probes = 0);
@@ -308,6 +314,25 @@ mod tests {
             monitor.tick([sample].into_iter(), &BTreeSet::new());
         }
         assert_eq!(monitor.silent_hosts().count(), 1);
+    }
+
+    #[test]
+    fn a_stopped_kactor_does_not_hide_the_failure_of_another_host() {
+        let hosts = ["stopped", "off"].map(|it| HostId::new(it).unwrap());
+        let (advertised, none) = (SocketAddr::from(([192, 0, 2, 1], 6443)), BTreeSet::new());
+        let mut monitor = HostMonitor::default();
+        for tick in 0..60_u64 {
+            let link = (tick < 40)
+                .then_some(LinkActivity { n_received: 1 + tick / 4, source: advertised });
+            let samples =
+                hosts.iter().map(|host| PeerSample { host, is_control: false, advertised, link });
+            for (host, _) in monitor.tick(samples, &none) {
+                if tick < 40 || host == hosts[0] {
+                    monitor.record_probe(&host, ProbeOutcome::Answered);
+                }
+            }
+        }
+        assert_eq!(monitor.verdicts(&none), [(&hosts[1], true)]);
     }
 
     #[test]
