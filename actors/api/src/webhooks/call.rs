@@ -260,7 +260,12 @@ impl<'a> AdmissionAttributes<'a> {
         let target = webhook.target.clone().ok_or(WebhookError::NoTarget)?;
         let env = &self.deps.env;
         let uid = env.random_uuid();
-        let deadline = Deadline::after(env.monotonic(), webhook.timeout);
+        let mut timeout = webhook.timeout;
+        if self.request.caller.is_bootstrap() && !webhook.is_static {
+            // A failed call is ignored for this caller, but only if the request has time left afterwards.
+            timeout = timeout.min(self.request.deadline.remaining(env.monotonic()) / 5);
+        }
+        let deadline = Deadline::after(env.monotonic(), timeout);
         let deadline = deadline.earlier(self.request.deadline);
         let (url, timeout_seconds) = (target.url(), webhook.timeout.as_secs());
         let response = self
