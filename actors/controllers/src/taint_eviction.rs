@@ -2,7 +2,8 @@
 //! for a time.
 //!
 //! Follows Kubernetes' pkg/controller/tainteviction. The work queue's keys are pods. Toleration time counts from the
-//! taint's `timeAdded` or, if that is unset, from when the controller first saw the taint.
+//! taint's `timeAdded` or, if that is unset, from when the controller first saw the taint. A new leader first gives an
+//! unreachable or unready node time to report.
 
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ use serde_json::json;
 
 use crate::conditions;
 use crate::controller::{Controller, ReconcileContext};
+use crate::node_lifecycle::GRACE_PERIOD;
+use crate::node_taints;
 use crate::plan::{EventSeverity, ObjectEvent, Plan, PlannedRequest};
 
 pub struct TaintEvictionController;
@@ -120,7 +123,12 @@ fn eviction_time(pod: &Pod, taints: &[&Taint], first_seen: Timestamp) -> Evictio
         // forever.
         let seconds = matching.filter_map(|it| it.seconds).min();
         if let Some(seconds) = seconds {
-            let expiry = since.plus(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
+            let toleration = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
+            let mut expiry = since.plus(toleration);
+            if node_taints::is_eviction_taint(taint) {
+                // The node may have recovered while there was no leader, so it needs time to report that.
+                expiry = expiry.max(first_seen.plus(toleration.min(GRACE_PERIOD)));
+            }
             earliest = Some(earliest.map_or(expiry, |it| it.min(expiry)));
         }
     }
@@ -161,17 +169,39 @@ mod tests {
         let unreachable = "taint=node.kubernetes.io/unreachable:NoExecute@100";
         assert!(plan("", unreachable, 100).contains("delete pod/a"));
         let tolerates = "tolerates=node.kubernetes.io/unreachable:NoExecute:300";
-        assert_eq!(plan(tolerates, unreachable, 399), "requeue at 400s\n");
-        assert!(plan(tolerates, unreachable, 400).contains("delete pod/a"));
+        assert_eq!(plan(tolerates, unreachable, 300), "requeue at 400s\n");
+        assert!(
+            plan("tolerates=a:NoExecute:300", "taint=a:NoExecute@100", 400)
+                .contains("delete pod/a")
+        );
         let later = format!("created=200 {tolerates}");
         assert_eq!(
-            plan(&later, unreachable, 499),
+            plan(&later, unreachable, 400),
             "requeue at 500s\n",
             "the pod was created after the taint was added"
         );
         assert_eq!(plan("tolerates=*", unreachable, 4000), "", "tolerated forever");
         assert_eq!(plan("", "taint=x:NoSchedule", 100), "", "only NoExecute evicts pods");
         assert_eq!(plan("phase=Succeeded", unreachable, 100), "");
+    }
+
+    #[test]
+    fn new_leader_lets_an_unreachable_node_report_first() {
+        let fixture = kactor_cache::fixture::parse(
+            "pod/a node=n1 tolerates=node.kubernetes.io/unreachable:NoExecute:300 <- subject
+node/n1 taint=node.kubernetes.io/unreachable:NoExecute@100",
+        );
+        let mut observation = TaintObservation::default();
+        for (now, expected) in [(1000, "requeue at 1050s"), (1050, "delete pod/a")] {
+            let ctx = ReconcileContext {
+                cache: fixture.cache(),
+                key: fixture.subject(),
+                observations: &crate::plan::Observations::default(),
+                now: Timestamp::from_seconds(now),
+            };
+            let plan = TaintEvictionController.reconcile(&ctx, &mut observation).to_string();
+            assert!(plan.contains(expected), "{plan}");
+        }
     }
 
     #[test]
