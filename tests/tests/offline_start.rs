@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kactor_tests::harness::hosts::TestHost;
@@ -287,4 +287,53 @@ fn a_removed_worker_kills_the_pods_that_it_started_offline() {
             None => Ok(()),
         }
     });
+}
+
+/// A control host, and a worker that has saved the pod `one` and then lost power. Also returns the pod's `/out`.
+fn worker_after_power_cut(script: &str) -> Option<(TestHosts, Kubectl, PathBuf)> {
+    let (Some(binary), true) = (kubectl::kubectl_binaries().pop(), busybox::is_available()) else {
+        skip("this needs kubectl and the package busybox-static");
+        return None;
+    };
+    let mut hosts = TestHosts::new(2)?;
+    let out = hosts.all()[1].dir().join("out");
+    fs::create_dir(&out).unwrap();
+    hosts.host(1).set_runtime("embedded");
+    hosts.host(1).listen_on_all_addresses();
+    hosts.host(0).start();
+    let join_args = hosts.join_args("worker");
+    let args: Vec<&str> = join_args.iter().map(String::as_str).chain(["--offline-start"]).collect();
+    hosts.host(1).spawn_with(&args);
+    hosts.host(1).wait_ready();
+    let worker = &hosts.all()[1];
+    let imported =
+        worker.kactor(&["image", "import", busybox::tarball(worker.dir()).to_str().unwrap()]);
+    assert!(imported.is_ok(), "{}", imported.combined());
+    let mut one = pod("one", &out, script);
+    one["spec"]["nodeName"] = json!("host-2");
+    one["spec"]["containers"][0]["env"] =
+        json!([{"name": "HOST_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.hostIP"}}}]);
+    let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
+    kubectl
+        .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
+    kubectl.set_up(&one.to_string());
+    wait_for_starts(&out, &[("one", 1)]);
+    wait_for_file(&worker.data_dir().join("offline-start.state"), |it| {
+        it.contains(r#""Pods","namespace":"default","name":"one""#)
+    });
+    power_off(hosts.host(1));
+    Some((hosts, kubectl, out))
+}
+
+#[test]
+fn a_pod_that_was_deleted_during_the_outage_gets_its_grace_period() {
+    let script = "trap 'sleep 3; echo >>/out/flushed; exit' TERM; sleep 8; echo >>/out/overdue; sleep 1d & wait";
+    let Some((mut hosts, kubectl, out)) = worker_after_power_cut(script) else { return };
+    let _ = fs::remove_file(out.join("overdue")); // On a slow machine, the first run wrote it.
+    kubectl.ok(&["delete", "pod", "one", "--grace-period=8", "--wait=false"]);
+    hosts.host(0).kill();
+    hosts.host(1).spawn_with(&["--offline-start"]);
+    wait_for_starts(&out, &[("one", 2), ("overdue", 1)]);
+    hosts.host(0).start();
+    wait_for_starts(&out, &[("flushed", 1)]);
 }

@@ -353,6 +353,9 @@ impl PodActor {
             let (reason, message) = ("DeadlineExceeded".to_owned(), message.to_owned());
             self.observed.termination = Some(TerminationReason { reason, message });
         }
+        if pod.metadata.deletion_timestamp.is_some() {
+            self.observed.deletion_seen_at.get_or_insert(now);
+        }
         discard_outdated_pulls(&mut self.observed, pod);
         let plan = compute_pod_actions(pod, &self.observed, now);
         for update in plan.updates {

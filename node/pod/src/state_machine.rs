@@ -419,7 +419,7 @@ pub fn restart_backoff(failures: u32) -> Duration {
 fn tear_down(pod: &Pod, observed: &ObservedPod, now: Timestamp, plan: &mut PodActions) {
     let until_shutdown =
         observed.shutdown_deadline.map(|it| it.since(now).max(Duration::from_secs(1)));
-    let grace = remaining_grace(pod, now).min(until_shutdown.unwrap_or(Duration::MAX));
+    let grace = remaining_grace(pod, observed, now).min(until_shutdown.unwrap_or(Duration::MAX));
     let reason = match &observed.termination {
         Some(termination) => termination.message.clone(),
         None if pod.metadata.deletion_timestamp.is_some() => "the pod was deleted".to_owned(),
@@ -473,15 +473,18 @@ fn running_containers(observed: &ObservedPod) -> Vec<String> {
         .collect()
 }
 
-/// Returns the remaining grace period. The deletion timestamp marks the end of the grace period, so an agent that was
-/// down grants only the time that is left.
-fn remaining_grace(pod: &Pod, now: Timestamp) -> Duration {
+/// Returns the remaining grace period. As under a kubelet, a pod gets all of it even if the node learns of the deletion
+/// after the deletion timestamp, which is usual after an outage.
+fn remaining_grace(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> Duration {
     let meta = &pod.metadata;
     let grace_period =
         meta.deletion_grace_period_seconds.map_or(pod.spec.grace_period(), Duration::from_secs);
     match meta.deletion_timestamp.as_deref().and_then(|it| it.parse::<Timestamp>().ok()) {
         Some(deletion_time) => {
-            grace_period.min(deletion_time.since(now).max(Duration::from_secs(1)))
+            let ends_at = observed
+                .deletion_seen_at
+                .map_or(deletion_time, |it| it.plus(grace_period).max(deletion_time));
+            grace_period.min(ends_at.since(now).max(Duration::from_secs(1)))
         }
         None => grace_period,
     }

@@ -33,6 +33,8 @@ pub struct ObservedPod {
     pub backoffs: BTreeMap<ActionTarget, ActionBackoff>,
     /// Set when the pod must terminate although its object is not being deleted (eviction, deadline, rejection).
     pub termination: Option<TerminationReason>,
+    /// When this process first saw that the pod is being deleted.
+    pub deletion_seen_at: Option<Timestamp>,
     /// During node shutdown, the time at which remaining containers are killed regardless of the pod's grace period.
     pub shutdown_deadline: Option<Timestamp>,
     /// When the node admitted the pod. `activeDeadlineSeconds` counts from here.

@@ -402,6 +402,16 @@ fn deleted_pod_uses_remaining_grace_then_deletes_object() {
 }
 
 #[test]
+fn grace_period_starts_when_the_node_learns_of_the_deletion() {
+    let pod = pod(ONE_CONTAINER, &DELETED.replace("00:17:00", "00:01:00"));
+    for (seconds_ago, expected) in [(0, "stop a 30s"), (25, "stop a 5s"), (40, "stop a 1s")] {
+        let mut observed = observed(&[("a", running())]);
+        observed.deletion_seen_at = Some(now().minus(Duration::from_secs(seconds_ago)));
+        check(&pod, &observed, expected);
+    }
+}
+
+#[test]
 fn pod_deleted_during_startup_starts_no_container() {
     let pod = pod(ONE_CONTAINER, DELETED);
     let mut observed = observed(&[("a", AttemptState::NotStarted)]);
