@@ -337,3 +337,18 @@ fn a_pod_that_was_deleted_during_the_outage_gets_its_grace_period() {
     hosts.host(0).start();
     wait_for_starts(&out, &[("flushed", 1)]);
 }
+
+#[test]
+fn pods_start_without_the_node_ip_and_without_dns() {
+    let Some((mut hosts, _, out)) = worker_after_power_cut("true") else { return };
+    let address = hosts.all()[1].address().to_string();
+    hosts.host(1).ip("-4 addr flush dev eth0");
+    hosts.host(1).spawn_with(&[
+        "--offline-start",
+        "--node-ip",
+        &address,
+        "--peer",
+        "control.invalid:6443",
+    ]);
+    wait_for_starts(&out, &[("one", 2)]);
+}

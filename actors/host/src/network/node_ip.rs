@@ -49,6 +49,11 @@ impl NodeIp {
                 listen.port()
             );
         }
+        Ok(())
+    }
+
+    /// Rejects addresses that no interface has.
+    pub fn check_assigned(self) -> anyhow::Result<()> {
         let interfaces =
             nix::ifaddrs::getifaddrs().context("failed to list this host's addresses")?;
         let to_ip = |it: nix::sys::socket::SockaddrStorage| {

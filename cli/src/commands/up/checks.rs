@@ -81,6 +81,13 @@ pub(super) fn preflight(args: &UpArgs, dir: &DataDir, options: &JoinOptions) -> 
     kubelet::validate(&args.kubelet, options.runtime)?;
     if let Some(node_ip) = options.node_ip {
         node_ip.validate(options.listen)?;
+        match node_ip.check_assigned() {
+            // After a boot without a network, DHCP or a VPN has not assigned the address yet.
+            Err(error) if args.offline_start && dir.hosts_file().exists() => {
+                tracing::warn!("{error:#}; starting anyway because of --offline-start");
+            }
+            result => result?,
+        }
     }
     let network = pod_network::validate(dir, args.network, options.runtime)?;
     pod_encryption::validate(dir, args.pod_encryption, network)?;

@@ -37,7 +37,15 @@ pub(super) fn with_peers(
         );
     };
     let peers = args.peer.iter().map(|it| join::resolve("--peer", it));
-    Ok(Some(HostIdentity { peers: peers.collect::<anyhow::Result<_>>()?, ..identity }))
+    match peers.collect::<anyhow::Result<_>>() {
+        Ok(peers) => Ok(Some(HostIdentity { peers, ..identity })),
+        // A name does not resolve without a network.
+        Err(error) if args.offline_start => {
+            tracing::warn!("{error:#}; using the saved addresses");
+            Ok(Some(identity))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 pub(super) fn check_api_only(args: &UpArgs, has_other_hosts: bool) -> anyhow::Result<()> {

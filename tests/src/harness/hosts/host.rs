@@ -116,6 +116,11 @@ impl TestHost {
         self.listens_on_all_addresses = true;
     }
 
+    /// Runs `ip` in the host's network namespace.
+    pub fn ip(&self, args: &str) {
+        self.namespace.ip(args);
+    }
+
     /// Replaces the last octet of the host's IPv4 address.
     pub fn change_address(&mut self, last_octet: u8) {
         let [a, b, c, _] = self.address.octets();
