@@ -352,3 +352,16 @@ fn pods_start_without_the_node_ip_and_without_dns() {
     ]);
     wait_for_starts(&out, &[("one", 2)]);
 }
+
+#[test]
+fn containers_learn_an_address_that_arrives_after_the_boot() {
+    let Some((mut hosts, _, out)) = worker_after_power_cut("echo $HOST_IP >/out/ip") else {
+        return;
+    };
+    let address = hosts.all()[1].address().to_string();
+    hosts.host(1).ip("-4 addr flush dev eth0");
+    hosts.host(1).spawn_with(&["--offline-start"]);
+    wait_for_file(&out.join("ip"), |it| it.trim() == "127.0.0.1");
+    hosts.host(1).ip(&format!("addr add {address}/24 dev eth0"));
+    wait_for_file(&out.join("ip"), |it| it.trim() == address);
+}

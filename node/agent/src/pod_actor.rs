@@ -49,6 +49,7 @@ use crate::status_json::StatusJson;
 use crate::volumes::setup::refresh_volumes;
 
 pub mod evict;
+mod host_address;
 mod inspection;
 pub mod node_shutdown;
 mod probing;
@@ -135,6 +136,8 @@ pub struct PodActor {
     /// When the node first saw the pod. `None` once it has started, or if it was seen before a restart.
     starting_since: Option<Duration>,
     start_permit: Option<StartPermit>,
+    /// Whether the pod was started offline while the host had only its loopback address.
+    lacks_host_address: bool,
 }
 
 /// At most one read of the runtime's state is in flight, and one more can be queued.
@@ -171,6 +174,7 @@ impl PodActor {
             _ => SetupState::Absent,
         };
         Self {
+            lacks_host_address: deps.is_offline() && deps.addresses.is_loopback(),
             deps,
             system,
             agent,
@@ -356,6 +360,7 @@ impl PodActor {
         if pod.metadata.deletion_timestamp.is_some() {
             self.observed.deletion_seen_at.get_or_insert(now);
         }
+        self.replace_loopback_address(pod);
         discard_outdated_pulls(&mut self.observed, pod);
         let plan = compute_pod_actions(pod, &self.observed, now);
         for update in plan.updates {

@@ -32,6 +32,11 @@ impl HostAddresses {
         self.current.lock().clone()
     }
 
+    /// Whether the host has had no other address since kactor started.
+    pub(crate) fn is_loopback(&self) -> bool {
+        self.current.lock().first().is_some_and(|it| it == "127.0.0.1")
+    }
+
     /// Detects the addresses again and returns whether they changed.
     pub fn refresh(&self) -> bool {
         let detected = (self.detect)();
