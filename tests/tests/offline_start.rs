@@ -365,3 +365,21 @@ fn containers_learn_an_address_that_arrives_after_the_boot() {
     hosts.host(1).ip(&format!("addr add {address}/24 dev eth0"));
     wait_for_file(&out.join("ip"), |it| it.trim() == address);
 }
+
+#[test]
+fn a_second_power_cut_loses_neither_a_pod_nor_its_address() {
+    let Some((mut hosts, kubectl, out)) = worker_after_power_cut("true") else { return };
+    let [uid, address] = [".metadata.uid", ".status.podIP"].map(|it| kubectl.field("pod/one", it));
+    hosts.host(1).spawn_with(&["--offline-start"]);
+    let path = "jsonpath={.status.containerStatuses[0]['restartCount','ready']}";
+    kubectl.wait_for(&["get", "pod", "one", "-o", path], |it| it == "1 true");
+    assert_eq!(kubectl.field("pod/one", ".status.podIP"), address);
+    wait_for_starts(&out, &[("one", 2)]);
+
+    // As if the power had failed between the removal of the old sandbox and the creation of the new one.
+    power_off(hosts.host(1));
+    fs::remove_dir_all(hosts.all()[1].data_dir().join("pods/pods").join(uid)).unwrap();
+    hosts.host(0).kill();
+    hosts.host(1).spawn_with(&["--offline-start"]);
+    wait_for_starts(&out, &[("one", 3)]);
+}

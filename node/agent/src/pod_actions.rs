@@ -274,8 +274,10 @@ async fn remove_sandbox(
         events.push(normal("SandboxChanged", message.to_owned()));
     }
     let uid = &task.pod.metadata.uid;
-    // Offline, nothing can tell Services and NetworkPolicies about a new address.
-    let removed = match is_replaced && deps.is_offline() && deps.pod_network.keeps_addresses() {
+    // Offline, nothing can tell Services and NetworkPolicies about a new address. Online, the power may fail
+    // again before it is saved.
+    let removed = match is_replaced && deps.offline.is_some() && deps.pod_network.keeps_addresses()
+    {
         true => {
             deps.driver.remove_sandbox(&SandboxId(uid.clone())).await.map_err(ActionError::from)
         }

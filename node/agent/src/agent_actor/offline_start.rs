@@ -117,12 +117,15 @@ impl AgentActor {
         }
         let (mirror_pods, mut pods): (Vec<_>, Vec<_>) =
             pods.into_iter().partition(|it| rules::is_static(&parse(it)));
-        // A pod without a sandbox was torn down after the last save. A pod with another address would be taken for
-        // another pod by the saved Services and NetworkPolicies.
+        // A pod with neither a sandbox nor an address was torn down after the last save. With only an address, its
+        // sandbox was being replaced.
+        let attached = self.deps.pod_network.attached_pods();
+        // A pod with another address would be taken for another pod by the saved Services and NetworkPolicies.
         let keeps_addresses = self.deps.pod_network.keeps_addresses();
         pods.retain(|it| {
             offline.scope == OfflineScope::AllPods
-                && sandboxes.iter().any(|sandbox| sandbox.spec.id.0 == it.uid)
+                && (attached.contains(&it.uid)
+                    || sandboxes.iter().any(|sandbox| sandbox.spec.id.0 == it.uid))
                 && (keeps_addresses || parse(it)["spec"]["hostNetwork"] == true)
         });
         tracing::warn!(
