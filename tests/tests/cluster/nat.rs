@@ -3,8 +3,9 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
+use std::process::Command;
 
-use kactor_tests::harness::{Kubectl, TestHosts, busybox, kubectl, process, skip};
+use kactor_tests::harness::{Kubectl, TestHosts, busybox, kubectl, process, skip, wait_until};
 
 const HOSTS: [&str; 3] = ["host-1", "host-2", "host-3"];
 
@@ -134,4 +135,66 @@ fn workers_behind_nat_are_relayed_and_survive_new_mappings() {
     hosts.host(2).kill();
     hosts.host(2).start();
     check_relayed_connection(&kubectl, "third");
+}
+
+#[test]
+fn large_packets_pass_if_the_mtu_grows_during_a_handshake() {
+    let (Some(binary), true) = (kubectl::kubectl_binaries().pop(), busybox::is_available()) else {
+        return skip("this needs kubectl and the package busybox-static");
+    };
+    let Some(mut hosts) = TestHosts::new(3) else { return };
+    for index in 0..3 {
+        let join_args = (index > 0).then(|| hosts.join_args("worker"));
+        let mut args = vec!["--pod-encryption", "on"];
+        args.extend(join_args.iter().flatten().map(String::as_str));
+        hosts.host(index).set_runtime("embedded");
+        hosts.host(index).spawn_with(&args);
+        hosts.host(index).wait_ready();
+    }
+    let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
+    for host in hosts.all() {
+        let tarball = busybox::tarball(host.dir());
+        assert!(host.kactor(&["image", "import", tarball.to_str().unwrap()]).is_ok());
+        kubectl.set_up(&WORKLOAD.replace("HOST", host.name()));
+    }
+    let (version, key) =
+        (kubectl.field("node/host-1", ".status.nodeInfo.kubeletVersion"), "1".repeat(64));
+    let annotations = serde_json::json!({"kactor.dev/nat": "outbound", "kactor.dev/pod-key": format!("ed25519:{key}")});
+    let home = serde_json::json!({
+        "apiVersion": "v1", "kind": "Node", "metadata": {"name": "home", "annotations": annotations},
+        "status": {"nodeInfo": {"kubeletVersion": version}},
+    });
+    kubectl.set_up(&home.to_string());
+    check_pods_reach_each_other(&kubectl);
+    let key_of = |name: &str| {
+        kubectl.field(&format!("node/{name}"), r".metadata.annotations.kactor\.dev/pod-key")
+    };
+    let acceptor = hosts.all()[1..].iter().max_by_key(|it| key_of(it.name())).unwrap();
+    let wait_for_output = |script: &str, text: &str| {
+        wait_until(script, || {
+            let output = acceptor
+                .in_netns(|| process::run(Command::new("sh").args(["-c", script]), "").combined());
+            if output.contains(text) { Ok(()) } else { Err(output) }
+        });
+    };
+    wait_for_output("ip link", "mtu 1280");
+
+    // The acceptor learns of the deletion only after the handshake has begun.
+    acceptor.nft(
+        "table ip loss {
+            chain watch { type filter hook input priority 0; udp sport 6443 drop; }
+            chain hello { type filter hook output priority 0; udp sport 8473 meta length > 300 counter drop; }
+        }",
+    );
+    kubectl.ok(&["delete", "node", "home"]);
+    wait_for_output("nft list table ip loss | grep 'packets [1-9]'", "packets");
+    acceptor.nft("flush chain ip loss watch");
+    wait_for_output("ip link", "mtu 1420");
+    acceptor.nft("delete table ip loss");
+    // The pods remember the smaller path MTU.
+    kubectl.ok(&["delete", "pod", "--all"]);
+    for name in HOSTS {
+        kubectl.set_up(&WORKLOAD.replace("HOST", name));
+    }
+    check_pods_reach_each_other(&kubectl);
 }

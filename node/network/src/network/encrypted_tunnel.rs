@@ -255,6 +255,10 @@ impl EncryptedTunnel {
         let mtu = self.peers().mtu;
         let Ok(connection) = self.context.with_timeout(incoming.accept(mtu)).await else { return };
         let peers = self.peers();
+        if peers.mtu != mtu {
+            // A connection keeps its MTU, and would drop larger packets for as long as it lasts.
+            return connection.close("the peer's MTU changed during the handshake");
+        }
         match peers.by_key.get(&connection.key()).filter(|it| it.peer.should_accept()) {
             Some(TunnelPeerTask { peer, .. }) => {
                 peer.set_connection(None);

@@ -116,6 +116,11 @@ impl TestHost {
         self.listens_on_all_addresses = true;
     }
 
+    /// Runs an nftables script in the host's network namespace.
+    pub fn nft(&self, script: &str) {
+        self.namespace.nft(script);
+    }
+
     /// Runs `ip` in the host's network namespace.
     pub fn ip(&self, args: &str) {
         self.namespace.ip(args);
