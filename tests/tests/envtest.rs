@@ -160,3 +160,38 @@ fn keeps_real_programs_and_cleans_up_after_a_dead_test() {
         }
     });
 }
+
+#[tokio::test]
+async fn eviction_follows_the_status_that_a_test_gives_the_budget() {
+    const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
+    let mut envtest = Envtest::of_kactor().unwrap();
+    envtest.start("").await.unwrap();
+    let (access, pods) = (&envtest.access, format!("{DEFAULT}/pods"));
+    let set_status = async |collection: &str, status: Value| {
+        let path = format!("{collection}/sample/status");
+        let mut object = send(access, RestRequest::get(&path)).await.object();
+        object["status"] = status;
+        send(access, RestRequest::put(&path, &object)).await.object();
+    };
+    send(access, RestRequest::post(&pods, &pod())).await.object();
+    set_status(
+        &pods,
+        json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}),
+    )
+    .await;
+    let budget =
+        json!({"metadata": {"name": "sample"}, "spec": {"selector": {}, "minAvailable": 0}});
+    send(access, RestRequest::post(BUDGETS, &budget)).await.object();
+    let eviction =
+        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "sample"}});
+    for (generation, n_allowed, expected) in [(0, 1, 429), (1, 0, 429), (1, 1, 201)] {
+        set_status(
+            BUDGETS,
+            json!({"observedGeneration": generation, "disruptionsAllowed": n_allowed}),
+        )
+        .await;
+        let response =
+            send(access, RestRequest::post(&format!("{pods}/sample/eviction"), &eviction)).await;
+        assert_eq!(response.code, expected, "{}", response.text());
+    }
+}

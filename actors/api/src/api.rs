@@ -88,8 +88,9 @@ pub struct ApiOptions {
     pub record_authors: bool,
     /// The store's replicas. Without it, this is assumed to be the only one.
     pub members: Option<Arc<dyn MembershipControl>>,
-    /// Whether the bootstrap leaves out the StorageClass `local`, which kube-apiserver does not have.
-    pub omits_default_storage_class: bool,
+    /// Whether this stands in for a lone kube-apiserver. There is no StorageClass `local` then, and evictions follow
+    /// the status of a PodDisruptionBudget, which tests write themselves.
+    pub is_envtest: bool,
 }
 
 /// An address and port.
@@ -118,7 +119,7 @@ struct ApiInner {
     config: ApiConfig,
     store_bytes_max: Option<u64>,
     record_authors: bool,
-    omits_default_storage_class: bool,
+    is_envtest: bool,
     members: Option<Arc<dyn MembershipControl>>,
     client_cas: Mutex<Option<ClientCas>>,
     client: EgressContext,
@@ -253,7 +254,7 @@ impl Api {
             shared_events: SharedEvents::default(),
             store_bytes_max: options.store_bytes_max,
             record_authors: options.record_authors,
-            omits_default_storage_class: options.omits_default_storage_class,
+            is_envtest: options.is_envtest,
             members: options.members,
             client_cas: Mutex::new(options.client_cas),
             metrics_source: options.metrics_source,
@@ -349,8 +350,8 @@ impl Api {
         self.inner.record_authors
     }
 
-    pub(crate) fn omits_default_storage_class(&self) -> bool {
-        self.inner.omits_default_storage_class
+    pub(crate) fn is_envtest(&self) -> bool {
+        self.inner.is_envtest
     }
 
     pub(crate) fn client_cas(&self) -> Option<ClientCas> {

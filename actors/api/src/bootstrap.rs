@@ -89,7 +89,7 @@ impl Api {
         roles.extend(self.client_cas().as_ref().map(client_cas::config_map));
         self.ensure_objects(roles, deadline).await?;
         self.ensure_objects(parse_object_lists(BINDINGS)?, deadline).await?;
-        if !self.omits_default_storage_class() {
+        if !self.is_envtest() {
             self.create_default_storage_class(deadline).await?;
         }
         self.repair_ip_addresses(deadline).await?;

@@ -52,15 +52,27 @@ pub(crate) fn check_disruption_budget(
             "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
         ));
     };
-    let count = HealthyPodCount::compute(api, pod, budget);
+    let count = match api.is_envtest() {
+        true => HealthyPodCount::from_status(budget),
+        false => HealthyPodCount::compute(api, pod, budget),
+    };
     let may_evict_unhealthy = !is_healthy(&pod_json)
         && (json::text(budget, "spec.unhealthyPodEvictionPolicy") == "AlwaysAllow"
             || (count.healthy >= count.desired && count.desired > 0));
     if may_evict_unhealthy {
         return Ok(WritePlan::default());
     }
-    if count.healthy <= count.desired {
-        return Err(budget_violation(meta::name(budget), &count));
+    let observed_generation = json::integer(budget, "status.observedGeneration").unwrap_or(0);
+    if api.is_envtest() && observed_generation < meta::generation(budget) {
+        return Err(budget_violation(budget, "is still being processed by the server."));
+    }
+    if count.n_disruptions_allowed <= 0 {
+        let HealthyPodCount { healthy, desired, .. } = count;
+        let problem = match healthy <= desired {
+            true => format!("needs {desired} healthy pods and has {healthy} currently"),
+            false => "does not allow evicting pods currently".to_owned(),
+        };
+        return Err(budget_violation(budget, &problem));
     }
     consume_disruption(api, request, stored, budget)
 }
@@ -92,9 +104,19 @@ fn consume_disruption(
 struct HealthyPodCount {
     healthy: i64,
     desired: i64,
+    n_disruptions_allowed: i64,
 }
 
 impl HealthyPodCount {
+    fn from_status(budget: &Value) -> Self {
+        let field = |name: &str| budget["status"][name].as_i64().unwrap_or(0);
+        Self {
+            healthy: field("currentHealthy"),
+            desired: field("desiredHealthy"),
+            n_disruptions_allowed: field("disruptionsAllowed"),
+        }
+    }
+
     fn compute(api: &Api, pod: &StoredObject, budget: &Value) -> Self {
         let pods = list_in_pod_namespace(api, "", "pods", pod);
         let covered = pods.iter().map(|(_, it)| it).filter(|it| covers(budget, it));
@@ -121,7 +143,8 @@ impl HealthyPodCount {
             }
             (min_available, _) => resolve_int_or_percent(min_available, expected),
         };
-        Self { healthy, desired: desired.max(0) }
+        let desired = desired.max(0);
+        Self { healthy, desired, n_disruptions_allowed: healthy - desired }
     }
 }
 
@@ -188,11 +211,8 @@ fn is_healthy(pod: &Value) -> bool {
 }
 
 /// The error has no Retry-After: clients would retry silently, whereas a drain should report what it is waiting for.
-fn budget_violation(budget: &str, count: &HealthyPodCount) -> Status {
-    let message = format!(
-        "The disruption budget {budget} needs {} healthy pods and has {} currently",
-        count.desired, count.healthy
-    );
+fn budget_violation(budget: &Value, problem: &str) -> Status {
+    let message = format!("The disruption budget {} {problem}", meta::name(budget));
     let cause =
         StatusCause { reason: "DisruptionBudget".to_owned(), message, field: String::new() };
     let summary = "Cannot evict pod as it would violate the pod's disruption budget.";

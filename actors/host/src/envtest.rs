@@ -124,7 +124,7 @@ impl EnvtestServer {
                 jwks_uri: tokens.jwks_uri.clone(),
                 ..TokenTrust::default()
             },
-            omits_default_storage_class: true,
+            is_envtest: true,
             ..from_files
         };
         let api = Api::with_options(store.store().clone(), env.clone(), api_config, options)

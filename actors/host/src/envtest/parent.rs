@@ -18,7 +18,10 @@ pub struct ParentProcess {
 
 impl ParentProcess {
     pub fn new(dir: &Path) -> Self {
-        let temporary_dir = is_made_by_envtest(dir, &std::env::temp_dir()).then(|| dir.to_owned());
+        // Go takes an empty `TMPDIR` as unset.
+        let temp_dir = Some(std::env::temp_dir()).filter(|it| !it.as_os_str().is_empty());
+        let temp_dir = temp_dir.unwrap_or_else(|| "/tmp".into());
+        let temporary_dir = is_made_by_envtest(dir, &temp_dir).then(|| dir.to_owned());
         Self { pid: parent_id(), temporary_dir }
     }
 
