@@ -53,6 +53,11 @@ impl Scenario {
         if objects.is_empty() {
             return Err(error(format!("no Kubernetes objects in {name}")));
         }
+        // In the output of `kubectl get`, these would be preconditions that the new cluster cannot meet.
+        for Manifest { object, .. } in &mut objects {
+            json::remove(object, "metadata.uid");
+            json::remove(object, "metadata.resourceVersion");
+        }
         objects.extend(missing_namespaces(&objects));
         objects.sort_by_key(|it| {
             let rank = APPLIED_FIRST.iter().position(|kind| *kind == meta::kind(&it.object));
@@ -103,12 +108,13 @@ fn expectations(manifests: &[Manifest], expects_no_outage: bool) -> Vec<Expectat
         workloads.retain(|it| it.0 != target); // The last definition is the one in effect.
         workloads.push((target, object));
     }
-    let may_scale_to_one = |target: &ObjectTarget| {
-        objects().filter(|it| meta::kind(it) == "HorizontalPodAutoscaler").any(|it| {
+    let autoscaled_min = |target: &ObjectTarget| {
+        let autoscalers = objects().filter(|it| {
             let kind = json::text(it, "spec.scaleTargetRef.kind");
-            target_of(kind, it, json::text(it, "spec.scaleTargetRef.name")) == *target
-                && it["spec"]["minReplicas"].as_i64().unwrap_or(1) < 2
-        })
+            meta::kind(it) == "HorizontalPodAutoscaler"
+                && target_of(kind, it, json::text(it, "spec.scaleTargetRef.name")) == *target
+        });
+        autoscalers.map(|it| it["spec"]["minReplicas"].as_i64().unwrap_or(1)).min()
     };
     let mut expectations = Vec::new();
     for (target, object) in workloads.into_iter().filter(|it| it.1["spec"]["paused"] != true) {
@@ -120,8 +126,9 @@ fn expectations(manifests: &[Manifest], expects_no_outage: bool) -> Vec<Expectat
                 within: AVAILABLE_WITHIN,
             });
         }
-        let is_replicated = object["spec"]["replicas"].as_i64().unwrap_or(1) > 1;
-        if expects_no_outage && is_replicated && !may_scale_to_one(&target) {
+        // An autoscaler leaves a workload alone that is scaled to zero.
+        let replicas = object["spec"]["replicas"].as_i64().unwrap_or(1);
+        if expects_no_outage && replicas > 0 && autoscaled_min(&target).unwrap_or(replicas) > 1 {
             expectations.push(Expectation::MinReady { n: 1, target });
         }
     }
@@ -184,5 +191,17 @@ spec: {scaleTargetRef: {kind: Deployment, name: scaled}}
         for (name, text) in super::super::BUILT_IN {
             assert!(!is_manifest_text(text), "{name}");
         }
+    }
+
+    #[test]
+    fn exported_workload_is_replicated_by_its_autoscaler() {
+        let text = FILE
+            .replace("scaled}, spec: {replicas: 2}", "scaled, uid: a}, spec: {}")
+            .replace("{scaleTargetRef", "{minReplicas: 3, scaleTargetRef");
+        let scenario =
+            Scenario::from_manifests("a", &[("a.yaml".to_owned(), text)], None, true).unwrap();
+        let last = scenario.expectations.last().unwrap().to_string();
+        assert_eq!(last, "never fewer than 1 ready of deployment/scaled");
+        assert!(scenario.objects.iter().all(|it| meta::uid(&it.object).is_empty()));
     }
 }
