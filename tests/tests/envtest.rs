@@ -195,3 +195,26 @@ async fn eviction_follows_the_status_that_a_test_gives_the_budget() {
         assert_eq!(response.code, expected, "{}", response.text());
     }
 }
+
+#[tokio::test]
+async fn quota_changes_only_when_its_usage_grows() {
+    let mut envtest = Envtest::of_kactor().unwrap();
+    envtest.start("").await.unwrap();
+    let ok = async |request: RestRequest| send(&envtest.access, request).await.object();
+    let (quotas, secrets) = (format!("{DEFAULT}/resourcequotas"), format!("{DEFAULT}/secrets"));
+    let create_secret =
+        |name: &str| RestRequest::post(&secrets, &json!({"metadata": {"name": name}}));
+    let namespace = ok(RestRequest::get(DEFAULT)).await;
+    let hard = json!({"secrets": "10", "pods": "10"});
+    let mut quota =
+        ok(RestRequest::post(&quotas, &json!({"metadata": {"name": "a"}, "spec": {"hard": hard}})))
+            .await;
+    ok(create_secret("uncounted")).await;
+    ok(RestRequest::put(DEFAULT, &namespace)).await;
+    quota["status"] = json!({"hard": hard, "used": {"secrets": "9"}});
+    let updated = ok(RestRequest::put(&format!("{quotas}/a/status"), &quota)).await;
+    assert_eq!(updated["status"], quota["status"]);
+    ok(create_secret("tenth")).await;
+    ok(RestRequest::delete(&format!("{secrets}/tenth"))).await;
+    assert_eq!(send(&envtest.access, create_secret("eleventh")).await.code, 403);
+}

@@ -88,8 +88,8 @@ pub struct ApiOptions {
     pub record_authors: bool,
     /// The store's replicas. Without it, this is assumed to be the only one.
     pub members: Option<Arc<dyn MembershipControl>>,
-    /// Whether this stands in for a lone kube-apiserver. There is no StorageClass `local` then, and evictions follow
-    /// the status of a PodDisruptionBudget, which tests write themselves.
+    /// Whether this stands in for a lone kube-apiserver. There is no StorageClass `local` then, and the API does
+    /// not count for PodDisruptionBudgets and ResourceQuotas, whose status the tests write themselves.
     pub is_envtest: bool,
 }
 
@@ -119,7 +119,6 @@ struct ApiInner {
     config: ApiConfig,
     store_bytes_max: Option<u64>,
     record_authors: bool,
-    is_envtest: bool,
     members: Option<Arc<dyn MembershipControl>>,
     client_cas: Mutex<Option<ClientCas>>,
     client: EgressContext,
@@ -226,6 +225,7 @@ impl Api {
         }
         let admission_deps = AdmissionDeps {
             is_sandbox: original.is_some(),
+            is_envtest: options.is_envtest,
             settings: options.admission,
             store: reader.clone(),
             env: env.clone(),
@@ -254,7 +254,6 @@ impl Api {
             shared_events: SharedEvents::default(),
             store_bytes_max: options.store_bytes_max,
             record_authors: options.record_authors,
-            is_envtest: options.is_envtest,
             members: options.members,
             client_cas: Mutex::new(options.client_cas),
             metrics_source: options.metrics_source,
@@ -351,7 +350,7 @@ impl Api {
     }
 
     pub(crate) fn is_envtest(&self) -> bool {
-        self.inner.is_envtest
+        self.inner.admission_deps.is_envtest
     }
 
     pub(crate) fn client_cas(&self) -> Option<ClientCas> {

@@ -29,4 +29,6 @@ pub(crate) struct AdmissionDeps {
     /// Whether the store is a private copy for a what-if query (`Api::sandbox`). If so, nothing outside this process
     /// may be changed.
     pub is_sandbox: bool,
+    /// See `ApiOptions::is_envtest`.
+    pub is_envtest: bool,
 }

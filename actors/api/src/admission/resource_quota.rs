@@ -36,6 +36,7 @@ impl AdmissionPlugin for ResourceQuotaAdmission {
         let is_status = admission.subresource.is_some_and(|it| it.name == "status");
         if let Some(old) =
             admission.old.filter(|_| is_status && admission.is_kind("", "ResourceQuota"))
+            && !admission.deps.is_envtest
         {
             count::fill_status(admission.deps, new, old);
         }
@@ -58,6 +59,7 @@ pub(super) fn update_usage(
     if let Some(new) =
         new.filter(|_| admission.is_kind("", "ResourceQuota") && admission.subresource.is_none())
         && old.is_none_or(|old| json::get(old, "spec") != json::get(new, "spec"))
+        && !admission.deps.is_envtest
     {
         // Creates that were planned before this quota existed have a precondition on the namespace's revision. Bumping
         // that revision makes them retry, and so they see the quota.
@@ -101,6 +103,10 @@ fn charge(
     let (mut is_changed, mut exceeded) = (false, Vec::new());
     for (name, limit) in hard.iter().filter(|(name, _)| change.affects(name)) {
         let delta = change.delta(name);
+        // kube-apiserver leaves a decrease to the quota controller.
+        if admission.deps.is_envtest && delta <= Quantity::ZERO {
+            continue;
+        }
         let Some(sum) = used.get(name).map(|it| it.plus(delta)) else {
             continue;
         };
@@ -130,7 +136,8 @@ fn charge(
     if !is_changed {
         let is_uncounted = |name: &str| !used.contains_key(name) && change.affects(name);
         let mut limited_names = json::entries(&quota, "spec.hard").map(|(name, _)| name);
-        return Ok(limited_names.any(is_uncounted).then_some(Write::Touch { key }));
+        let restarts_count = !admission.deps.is_envtest && limited_names.any(is_uncounted);
+        return Ok(restarts_count.then_some(Write::Touch { key }));
     }
     json::set(&mut quota, "status.used", resource_list::to_value(&used));
     let precondition = Precondition::UidAndRevision(stored.value.uid.clone(), stored.modified);
