@@ -2,7 +2,10 @@
 //!
 //! The defaults test what every production workload should survive: the loss of one host at a time.
 
+use std::collections::BTreeSet;
+
 use kactor_json::{Value, json};
+use kactor_objects::references::controller_of;
 use kactor_objects::{json, meta};
 
 use super::kinds::ScenarioKinds;
@@ -53,11 +56,7 @@ impl Scenario {
         if objects.is_empty() {
             return Err(error(format!("no Kubernetes objects in {name}")));
         }
-        // In the output of `kubectl get`, these would be preconditions that the new cluster cannot meet.
-        for Manifest { object, .. } in &mut objects {
-            json::remove(object, "metadata.uid");
-            json::remove(object, "metadata.resourceVersion");
-        }
+        remove_exported_state(&mut objects);
         objects.extend(missing_namespaces(&objects));
         objects.sort_by_key(|it| {
             let rank = APPLIED_FIRST.iter().position(|kind| *kind == meta::kind(&it.object));
@@ -78,6 +77,40 @@ impl Scenario {
         };
         scenario.check_kinds().map_err(error)?;
         Ok(scenario)
+    }
+}
+
+/// Removes what ties the output of `kubectl get` to its cluster. A controller creates its dependents again.
+fn remove_exported_state(manifests: &mut Vec<Manifest>) {
+    let built_in = manifests.iter().map(|it| &it.object).filter(|it| {
+        ["v1", "apps/v1", "batch/v1"].contains(&meta::api_version(it)) && !meta::uid(it).is_empty()
+    });
+    let controllers: BTreeSet<String> = built_in.map(|it| meta::uid(it).to_owned()).collect();
+    manifests.retain(|it| controller_of(&it.object).is_none_or(|it| !controllers.contains(it.uid)));
+    for Manifest { object, .. } in
+        manifests.iter_mut().filter(|it| !meta::uid(&it.object).is_empty())
+    {
+        let uid = meta::uid(object).to_owned();
+        let mut paths = vec![
+            "metadata.uid",
+            "metadata.resourceVersion",
+            "metadata.ownerReferences",
+            "metadata.managedFields",
+        ];
+        if meta::kind(object) == "Service" && object["spec"]["clusterIP"] != "None" {
+            paths.extend(["spec.clusterIP", "spec.clusterIPs"]);
+        }
+        if meta::kind(object) == "Job" && object["spec"]["manualSelector"] != true {
+            paths.push("spec.selector");
+            if let Some(Value::Object(labels)) =
+                json::find_mut(object, "spec.template.metadata.labels")
+            {
+                labels.retain(|_, value| value.as_str() != Some(&uid));
+            }
+        }
+        for path in paths {
+            json::remove(object, path);
+        }
     }
 }
 
@@ -203,5 +236,23 @@ spec: {scaleTargetRef: {kind: Deployment, name: scaled}}
         let last = scenario.expectations.last().unwrap().to_string();
         assert_eq!(last, "never fewer than 1 ready of deployment/scaled");
         assert!(scenario.objects.iter().all(|it| meta::uid(&it.object).is_empty()));
+    }
+
+    #[test]
+    fn exported_job_loses_its_pod_and_its_generated_selector() {
+        let text = "
+apiVersion: batch/v1
+kind: Job
+metadata: {name: a, uid: u}
+spec: {selector: {matchLabels: {controller-uid: u}}, template: {metadata: {labels: {controller-uid: u, a: b}}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: b, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: a, uid: u, controller: true}]}
+";
+        let mut objects = manifests::parse_file("a.yaml", text).unwrap();
+        remove_exported_state(&mut objects);
+        let specs: Vec<_> = objects.iter().map(|it| &it.object["spec"]).collect();
+        assert_eq!(specs, [&json!({"template": {"metadata": {"labels": {"a": "b"}}}})]);
     }
 }
