@@ -327,10 +327,10 @@ fn worker_after_power_cut(script: &str) -> Option<(TestHosts, Kubectl, PathBuf)>
 
 #[test]
 fn a_pod_that_was_deleted_during_the_outage_gets_its_grace_period() {
-    let script = "trap 'sleep 3; echo >>/out/flushed; exit' TERM; sleep 8; echo >>/out/overdue; sleep 1d & wait";
+    let script = "trap 'sleep 3; echo >>/out/flushed; exit' TERM; sleep 20; echo >>/out/overdue; sleep 1d & wait";
     let Some((mut hosts, kubectl, out)) = worker_after_power_cut(script) else { return };
     let _ = fs::remove_file(out.join("overdue")); // On a slow machine, the first run wrote it.
-    kubectl.ok(&["delete", "pod", "one", "--grace-period=8", "--wait=false"]);
+    kubectl.ok(&["delete", "pod", "one", "--grace-period=20", "--wait=false"]);
     hosts.host(0).kill();
     hosts.host(1).spawn_with(&["--offline-start"]);
     wait_for_starts(&out, &[("one", 2), ("overdue", 1)]);

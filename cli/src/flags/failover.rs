@@ -21,7 +21,7 @@ pub struct FailoverFlags {
     /// How soon pods leave a host that has lost power or its network. Traffic leaves it within seconds in both modes.
     #[arg(long, value_enum, value_name = "MODE", default_value = "standard")]
     failover: FailoverMode,
-    /// How long a node may be silent before it is marked unreachable. A host whose kernel still answers gets at least
+    /// How long a node may be silent before it is marked unreachable. A host that is not yet suspected gets at least
     /// 50s. Default: 50s, or 6s with --failover fast.
     #[arg(long, value_name = "DURATION", value_parser = parse_grace_period)]
     node_monitor_grace_period: Option<Duration>,

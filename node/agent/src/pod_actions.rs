@@ -180,6 +180,10 @@ async fn unmount(
 /// Releases the pod's devices and volumes. Idempotent. An unavailable DRA driver does not block the volumes from being
 /// released.
 async fn release_resources(deps: &AgentDependencies, uid: &str) -> Result<(), ActionError> {
+    if keeps_address_between_sandboxes(deps) {
+        // The pod may have been stopped between two sandboxes.
+        deps.pod_network.detach(uid).await?;
+    }
     deps.quotas.forget_pod(uid);
     let devices = devices::release(&deps.device_context(), uid).await;
     unmount_all(&deps.volume_context(), uid).await?;
@@ -262,6 +266,12 @@ fn host_port(port: &ContainerPort) -> Option<PortMapping> {
     })
 }
 
+/// Offline, nothing can tell Services and NetworkPolicies about a new address. Online, the power may fail again before
+/// it is saved.
+fn keeps_address_between_sandboxes(deps: &AgentDependencies) -> bool {
+    deps.offline.is_some() && deps.pod_network.keeps_addresses()
+}
+
 async fn remove_sandbox(
     deps: &AgentDependencies,
     task: &ActionTask,
@@ -274,10 +284,7 @@ async fn remove_sandbox(
         events.push(normal("SandboxChanged", message.to_owned()));
     }
     let uid = &task.pod.metadata.uid;
-    // Offline, nothing can tell Services and NetworkPolicies about a new address. Online, the power may fail
-    // again before it is saved.
-    let removed = match is_replaced && deps.offline.is_some() && deps.pod_network.keeps_addresses()
-    {
+    let removed = match is_replaced && keeps_address_between_sandboxes(deps) {
         true => {
             deps.driver.remove_sandbox(&SandboxId(uid.clone())).await.map_err(ActionError::from)
         }

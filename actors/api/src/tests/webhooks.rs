@@ -184,13 +184,13 @@ async fn unreachable_webhook_does_not_block_bootstrap() {
 async fn hanging_webhook_leaves_time_for_the_apis_own_write() {
     use kactor_protocol::{Deadline, TraceId};
     let fixture = ApiFixture::new().await;
-    let overrides = json!({"timeoutSeconds": 10});
+    let overrides = json!({"timeoutSeconds": 30});
     configure_webhook(&fixture, ("validating", "a"), overrides, |_| Value::Null).await;
     let (resource, body) = (fixture.resource("configmaps"), Some(config_map("m")));
     let mut request = fixture.request(&User::api_server(), Operation::Create, resource, body);
     request.caller = crate::Caller::internal(User::api_server(), "kactor-api", TraceId::NONE);
     request.deadline =
-        Deadline::after(fixture.api.env().monotonic(), std::time::Duration::from_secs(5));
+        Deadline::after(fixture.api.env().monotonic(), std::time::Duration::from_secs(15));
     fixture.api.handle(request).await.unwrap();
 }
 

@@ -36,16 +36,21 @@ pub(super) fn with_peers(
              both)"
         );
     };
-    let peers = args.peer.iter().map(|it| join::resolve("--peer", it));
-    match peers.collect::<anyhow::Result<_>>() {
-        Ok(peers) => Ok(Some(HostIdentity { peers, ..identity })),
-        // A name does not resolve without a network.
-        Err(error) if args.offline_start => {
-            tracing::warn!("{error:#}; using the saved addresses");
-            Ok(Some(identity))
+    let mut peers = Vec::new();
+    for peer in &args.peer {
+        let has_port = peer.rsplit_once(':').is_some_and(|it| it.1.parse::<u16>().is_ok());
+        match join::resolve("--peer", peer) {
+            // A name does not resolve without a network.
+            Err(error) if args.offline_start && has_port => {
+                tracing::warn!("{error:#}; using the saved addresses because of --offline-start");
+                peers.extend(&identity.peers);
+            }
+            address => peers.push(address?),
         }
-        Err(error) => Err(error),
     }
+    peers.sort_unstable();
+    peers.dedup();
+    Ok(Some(HostIdentity { peers, ..identity }))
 }
 
 pub(super) fn check_api_only(args: &UpArgs, has_other_hosts: bool) -> anyhow::Result<()> {

@@ -20,7 +20,9 @@ impl PodActor {
             path.starts_with("status.hostIP")
                 || (pod.spec.host_network && path.starts_with("status.podIP"))
         };
-        for container in pod.spec.all_containers() {
+        // An init container that exits with 0 on SIGTERM would count as complete.
+        let sidecars = pod.spec.init_containers.iter().filter(|it| it.is_sidecar());
+        for container in sidecars.chain(pod.spec.containers.iter()) {
             let mut fields =
                 container.env.iter().filter_map(|it| it.value_from.as_ref()?.field_ref.as_ref());
             if fields.any(|it| is_host_address(&it.field_path))
