@@ -68,6 +68,9 @@ impl KindRules {
             }
             ("", "pods") => Self {
                 default_after_admission: |object, old, subresource| {
+                    if old.is_none() {
+                        pod::label_keys::merge_into_selectors(object);
+                    }
                     if old.is_none() || subresource == Some("resize") {
                         pod::default_pod_level_resources(object, old);
                     }

@@ -218,6 +218,28 @@ async fn reinvokes_if_needed_webhook_after_later_change() {
 }
 
 #[tokio::test]
+async fn match_label_keys_are_merged_once_after_mutation() {
+    let fixture = ApiFixture::new().await;
+    let for_pods = json!({"rules": [rule(&["CREATE"], "", "pods")]});
+    configure_webhook(&fixture, ("mutating", "a"), for_pods, |_| {
+        patch_response(&json!([{"op": "replace", "path": "/metadata/labels/a", "value": "new"}]))
+    })
+    .await;
+    let mut pod = pod("p");
+    pod["metadata"]["labels"] = json!({"a": "old"});
+    pod["spec"]["topologySpreadConstraints"] = json!([{
+        "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": {"matchLabels": {"app": "web"}}, "matchLabelKeys": ["a"],
+    }]);
+    let created = fixture.create("pods", pod).await.unwrap();
+    let selector = &created["spec"]["topologySpreadConstraints"][0]["labelSelector"];
+    assert_eq!(
+        selector["matchExpressions"],
+        json!([{"key": "a", "operator": "In", "values": ["new"]}])
+    );
+}
+
+#[tokio::test]
 async fn passes_dry_run_flag() {
     let fixture = ApiFixture::new().await;
     let received = configure_webhook(&fixture, ("validating", "a"), json!({}), allow).await;

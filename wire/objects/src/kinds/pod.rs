@@ -17,7 +17,7 @@ use crate::preparation;
 
 pub mod default;
 mod image_reference;
-mod label_keys;
+pub mod label_keys;
 mod pod_level_defaults;
 pub mod print;
 pub(crate) mod ratcheted_defaults;
@@ -142,7 +142,6 @@ fn reset_all_except(new: &mut Value, old: &Value, fields: &[&str]) {
 
 fn prepare_create(pod: &mut Value) {
     meta::set_generation(pod, 1);
-    label_keys::merge_into_selectors(pod);
     validate::annotations::copy_apparmor_to_fields(pod);
     let mut status = json!({"phase": "Pending", "qosClass": qos_class(pod)});
     if !json::list(pod, "spec.schedulingGates").is_empty() {

@@ -11,8 +11,8 @@ use crate::meta;
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-/// Extends the selectors of a new pod.
-pub(super) fn merge_into_selectors(pod: &mut Value) {
+/// Extends the selectors of a new pod. Call it only once, after mutating admission.
+pub fn merge_into_selectors(pod: &mut Value) {
     let labels = meta::labels(pod).clone();
     for affinity_path in ["spec.affinity.podAffinity", "spec.affinity.podAntiAffinity"] {
         let Some(affinity) = json::find_mut(pod, affinity_path) else { continue };
