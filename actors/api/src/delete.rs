@@ -116,7 +116,11 @@ impl Api {
         if options.ignore_read_error {
             return self.delete_undecryptable(request, kind, &key, &options).await;
         }
-        let deletion = DeleteParams::new(&key, &options);
+        let mut deletion = DeleteParams::new(&key, &options);
+        // As in Kubernetes, only the deletion of the CRD is admitted. The operator's webhook is often gone by now.
+        if kind.custom.is_some() && request.caller.is_crd_controller() {
+            deletion.admission = DeleteAdmission::Skip;
+        }
         let commit = self.commit_delete(request, kind, &deletion).await?;
         Ok(self.delete_response(kind, commit, request.options.format))
     }

@@ -111,6 +111,14 @@ pub struct Caller {
 }
 
 impl Caller {
+    pub const CRD_CONTROLLER: &'static str = "customresourcedefinition-controller";
+
+    pub(crate) fn is_crd_controller(&self) -> bool {
+        self.is_in_process
+            && self.user_agent == Self::CRD_CONTROLLER
+            && self.user.name == User::controller(Self::CRD_CONTROLLER).name
+    }
+
     /// Whether the API itself writes one of the objects that every cluster needs.
     pub(crate) fn is_bootstrap(&self) -> bool {
         self.is_in_process && self.user.name == USER_API_SERVER && self.user_agent == "kactor-api"

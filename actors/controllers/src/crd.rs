@@ -31,7 +31,7 @@ const DELETES_PER_RECONCILE_MAX: usize = 200;
 pub struct CrdController;
 
 impl Controller for CrdController {
-    const NAME: &'static str = "customresourcedefinition-controller";
+    const NAME: &'static str = kactor_api::Caller::CRD_CONTROLLER;
     /// A terminating CRD waits for its custom resources.
     const WATCHES: Watches = Watches::All;
     type KeyState = NoState;

@@ -8,7 +8,8 @@ use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 
 use super::fixture::{ApiFixture, event_summary, item_names};
-use crate::{FieldValidation, Operation, PatchType, Request, Resource, User};
+use super::webhooks::configure_webhook;
+use crate::{Caller, FieldValidation, Operation, PatchType, Request, Resource, User};
 
 /// Returns an established CRD for `PLURAL.GROUP` with the versions v1beta1 and v1.
 fn established_crd(plural: &str, group: &str) -> Value {
@@ -322,6 +323,32 @@ async fn watch_ends_when_version_or_crd_is_removed() {
     assert_eq!(event_summary(&v1_watch.next().await.unwrap()), "DELETED b");
     assert!(v1_watch.next().await.is_none());
     assert_eq!(fixture.api.watch(request("v1")).await.map(drop).unwrap_err().code, 404);
+}
+
+#[tokio::test]
+async fn only_the_crd_controller_deletes_without_webhooks() {
+    let fixture = ApiFixture::new().await;
+    store_crd(&fixture, &widget_crd()).await;
+    create(&fixture, "a").await;
+    let rule = json!({"operations": ["DELETE"], "apiGroups": ["example.com"], "apiVersions": ["*"], "resources": ["widgets"]});
+    configure_webhook(
+        &fixture,
+        ("validating", "a"),
+        json!({"rules": [rule]}),
+        |_| json!({"allowed": false}),
+    )
+    .await;
+    let mut user = User::controller(Caller::CRD_CONTROLLER);
+    user.groups.push("system:masters".into());
+    for is_in_process in [false, true] {
+        let mut request =
+            fixture.request(&user, Operation::Delete, widgets_resource("v1").named("a"), None);
+        request.caller.user_agent = Caller::CRD_CONTROLLER.to_owned();
+        request.caller.is_in_process = is_in_process;
+        let is_denied =
+            fixture.send(request).await.err().map(|it| it.message.contains("denied the request"));
+        assert_eq!(is_denied, (!is_in_process).then_some(true));
+    }
 }
 
 #[tokio::test]
