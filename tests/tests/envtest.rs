@@ -218,3 +218,39 @@ async fn quota_changes_only_when_its_usage_grows() {
     ok(RestRequest::delete(&format!("{secrets}/tenth"))).await;
     assert_eq!(send(&envtest.access, create_secret("eleventh")).await.code, 403);
 }
+
+#[tokio::test]
+async fn custom_status_needs_a_version_and_its_crd_needs_no_webhook_to_go() {
+    let mut envtest = Envtest::of_kactor().unwrap();
+    envtest.start("").await.unwrap();
+    let (access, widgets) = (&envtest.access, "/apis/example.com/v2/widgets");
+    let closed_port = ReservedPort::reserve();
+    let schema = json!({"openAPIV3Schema": {"type": "object"}});
+    let versions = ["v1", "v2"].map(|it| {
+        json!({"name": it, "served": true, "storage": it == "v2", "schema": schema, "subresources": {"status": {}}})
+    });
+    let url = format!("https://127.0.0.1:{}", closed_port.number);
+    let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": {"url": url}});
+    let crd = json!({
+        "metadata": {"name": "widgets.example.com"},
+        "spec": {
+            "group": "example.com", "scope": "Cluster", "names": {"plural": "widgets", "kind": "Widget"},
+            "versions": versions, "conversion": {"strategy": "Webhook", "webhook": webhook},
+        },
+    });
+    send(access, RestRequest::post(CRDS, &crd)).await.object();
+    wait_for(access, widgets).await;
+    let widget =
+        json!({"apiVersion": "example.com/v2", "kind": "Widget", "metadata": {"name": "a"}});
+    let created = send(access, RestRequest::post(widgets, &widget)).await.object();
+    let status = format!("{widgets}/a/status");
+    assert_eq!(send(access, RestRequest::put(&status, &widget)).await.code, 422);
+    send(access, RestRequest::put(&status, &created)).await.object();
+
+    let (path, timeout) = (format!("{CRDS}/widgets.example.com"), PollTimeout::new(WAIT_TIMEOUT));
+    send(access, RestRequest::delete(&path)).await.object();
+    while send(access, RestRequest::get(&path)).await.code != 404 {
+        assert!(!timeout.is_expired(), "the CRD is still terminating");
+        timeout.pause();
+    }
+}

@@ -15,7 +15,7 @@ pub struct Definition {
     pub meta: Arc<Meta>,
     pub group: String,
     pub is_namespaced: bool,
-    /// The served versions, in the order of `spec.versions`.
+    /// The served versions. The storage version is first, because a request in it needs no conversion webhook.
     pub served: Vec<String>,
     pub names: CrdNames,
     /// `status.acceptedNames`: the names that do not conflict with another CRD.
@@ -57,6 +57,9 @@ impl Definition {
             group: json::text(body, "/spec/group").to_owned(),
             is_namespaced: json::text(body, "/spec/scope") != "Cluster",
             served: versions
+                .clone()
+                .filter(|it| json::is_true(it, "/storage"))
+                .chain(versions.filter(|it| !json::is_true(it, "/storage")))
                 .filter(|it| json::is_true(it, "/served"))
                 .map(|it| json::text(it, "/name").to_owned())
                 .collect(),

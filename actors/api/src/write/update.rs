@@ -158,7 +158,7 @@ impl WriteContext<'_> {
             let is_required =
                 self.kind.strategy.unconditional_update == UnconditionalUpdate::Reject;
             if is_required
-                && self.subresource.is_none()
+                && self.subresource.is_none_or(|it| it.name == "status")
                 && self.request.operation == Operation::Update
             {
                 let path = FieldPath::new("metadata.resourceVersion");
