@@ -12,6 +12,7 @@ use regex::Regex;
 use crate::scenario::is_built_in;
 
 const SUFFIX_LEN: usize = 5;
+const TIME_DIGITS_MIN: usize = 8;
 /// Resources that record activity or coordinate replicas. They get no faults and are not compared.
 const ROUTINE_RESOURCES: [(&str, &str); 3] =
     [("", "events"), ("events.k8s.io", "events"), ("coordination.k8s.io", "leases")];
@@ -55,9 +56,12 @@ pub(crate) fn is_routine(group: &str, resource: &str) -> bool {
 
 fn mask_generated(name: &str) -> String {
     let name = VARYING_TEXT.replace_all(name, "*");
+    // The last digits of a Unix time would look generated in some runs only.
+    let n_digits = name.bytes().rev().take_while(u8::is_ascii_digit).count();
     match name.split_at_checked(name.len().saturating_sub(SUFFIX_LEN)) {
         Some((prefix, suffix))
             if !prefix.is_empty()
+                && n_digits < TIME_DIGITS_MIN
                 && suffix.chars().all(|it| GENERATED_SUFFIX_ALPHABET.contains(it)) =>
         {
             format!("{prefix}*")
@@ -194,6 +198,7 @@ mod tests {
             ("web-x7k2p", "pods/a/web-*"),
             ("web-admin", "pods/a/web-admin"),
             ("pvc-0b9f8a3c-1111-4222-8333-123456789abc", "pods/a/pvc-*"),
+            ("backup-1798724994", "pods/a/backup-1798724994"),
             ("ééé", "pods/a/ééé"),
             ("", "pods/a"),
         ] {

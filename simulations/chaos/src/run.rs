@@ -281,13 +281,13 @@ impl<'a> Run<'a> {
         Ok(Some(Finding::new(FindingKind::CrashLoop, "operator", message)))
     }
 
-    /// Reads the objects again. Returns the ID of one that has made progress.
+    /// Reads the objects again. Returns the ID of one that has changed.
     fn refresh(&mut self) -> Option<String> {
         let objects = self.read_objects();
         let mut ids = objects.keys().chain(self.objects.keys());
         let changed = ids.find(|it| objects.get(*it) != self.objects.get(*it)).cloned();
         (self.objects, self.written_at) = (objects, self.cluster.now());
-        changed.or(self.track_pods())
+        changed
     }
 
     /// Returns `None` while the operator is starting.
@@ -305,10 +305,11 @@ impl<'a> Run<'a> {
         let (first_request, requested_at) = journal
             .requested
             .filter(|it| is_running && (has_watch || now >= it.0 + POLLING_TIME))?;
-        // The result may be right only because the operator has not yet repeated its work.
+        // The result may be right only because the operator has not yet repeated its work, or polled its pods.
         let may_pause = self.proxy.baseline.is_none()
             || self.has_exited_in_step
-            || journal.faults.has_interrupted_operator();
+            || journal.faults.has_interrupted_operator()
+            || journal.faults.plans_pod_failure();
         let awaits_operator = self.prolonged_step == Some(index)
             || !journal.broken_watches.is_empty()
             || journal.faults.has_hidden_generated_name()
@@ -343,11 +344,14 @@ impl<'a> Run<'a> {
             // The proxy learns of some objects only after they are stored.
             let (now, n_written) = (self.cluster.now(), self.proxy.journal.lock().written.len());
             if self.observe(is_cleanup) || n_compared != Some(n_written) {
-                if let Some(id) = self.refresh() {
+                let (changed, was_right) = (self.refresh(), findings.is_empty());
+                (findings, n_compared) = (self.check(index), Some(n_written));
+                // Only a field that is not compared can have changed then, such as a heartbeat.
+                let stays_right = self.proxy.baseline.is_some() && was_right && findings.is_empty();
+                if let Some(id) = changed.filter(|_| !stays_right).or(self.track_pods()) {
                     (progress_at, changed_id) = (now, id);
                     self.proxy.journal.lock().recent_writes = RecentWrites::default();
                 }
-                (findings, n_compared) = (self.check(index), Some(n_written));
             }
             let activity = self.activity(index, started_at, progress_at, &findings);
             if let Some(end) = activity.and_then(|it| it.end(now)) {
