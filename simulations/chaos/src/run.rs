@@ -45,8 +45,8 @@ pub struct RunResult {
     pub(crate) leftovers: BTreeSet<String>,
     pub(crate) has_written: bool,
     pub(crate) warnings: BTreeSet<String>,
-    /// The index of the step in which the run ended.
-    pub(crate) last_step: usize,
+    /// For each step that the run reached, when it ended, counted from the run's start.
+    pub(crate) step_ends: Vec<Duration>,
     pub(crate) log: String,
 }
 
@@ -64,7 +64,8 @@ pub(crate) struct Run<'a> {
     /// The UIDs of the pods that have become ready or finished.
     done_pods: BTreeSet<String>,
     pod_done_at: Duration,
-    prolonged_step: Option<usize>,
+    /// See `RunSpec::pace`.
+    pace: &'a [Duration],
     operator_started_at: Option<Duration>,
     n_exits: usize,
     has_exited_in_step: bool,
@@ -77,7 +78,7 @@ fn stored_id(stored: &StoredObject) -> String {
 impl<'a> Run<'a> {
     pub fn new(
         scenario: &'a Scenario,
-        prolonged_step: Option<usize>,
+        pace: &'a [Duration],
         proxy: Arc<FaultProxy>,
     ) -> anyhow::Result<Self> {
         let cluster = proxy.cluster.clone();
@@ -91,7 +92,7 @@ impl<'a> Run<'a> {
             objects: Objects::new(),
             done_pods: BTreeSet::new(),
             pod_done_at: Duration::ZERO,
-            prolonged_step,
+            pace,
             operator_started_at: None,
             n_exits: 0,
             has_exited_in_step: false,
@@ -104,16 +105,21 @@ impl<'a> Run<'a> {
     /// Stops after the first step that has findings.
     pub async fn execute(mut self) -> anyhow::Result<RunResult> {
         let (mut result, mut applied) = (RunResult::default(), BTreeSet::new());
+        let started_at = self.cluster.now();
         for (index, step) in self.scenario.steps.iter().enumerate() {
-            result.last_step = index;
             self.begin_step(index, step, &mut applied).await?;
+            while self.pace.get(index).is_some_and(|it| self.cluster.now() < started_at + *it) {
+                self.supervise().await?;
+                self.pause(POLL_INTERVAL).await;
+            }
             result.findings = self.settle(index).await?;
             let is_cleanup = index + 1 == self.scenario.steps.len();
             self.forget_kept_pods();
             if result.findings.is_empty() && !is_cleanup && self.fail_pods().await? {
                 result.findings = self.settle(index).await?;
             }
-            if !result.findings.is_empty() || self.prolonged_step == Some(index) {
+            result.step_ends.push(self.cluster.now() - started_at);
+            if !result.findings.is_empty() || index + 1 == self.pace.len() {
                 break;
             }
             if self.proxy.baseline.is_none() {
@@ -293,7 +299,6 @@ impl<'a> Run<'a> {
     /// Returns `None` while the operator is starting.
     fn activity(
         &self,
-        index: usize,
         started_at: Duration,
         progress_at: Duration,
         findings: &[Finding],
@@ -310,8 +315,7 @@ impl<'a> Run<'a> {
             || self.has_exited_in_step
             || journal.faults.has_interrupted_operator()
             || journal.faults.plans_pod_failure();
-        let awaits_operator = self.prolonged_step == Some(index)
-            || !journal.broken_watches.is_empty()
+        let awaits_operator = !journal.broken_watches.is_empty()
             || journal.faults.has_hidden_generated_name()
             || journal.retries.values().any(|it| now < *it + settle + QUIET_TIME);
         let is_unmet = findings.iter().any(|it| it.kind == FindingKind::UnmetExpectation);
@@ -353,7 +357,7 @@ impl<'a> Run<'a> {
                     self.proxy.journal.lock().recent_writes = RecentWrites::default();
                 }
             }
-            let activity = self.activity(index, started_at, progress_at, &findings);
+            let activity = self.activity(started_at, progress_at, &findings);
             if let Some(end) = activity.and_then(|it| it.end(now)) {
                 break end;
             }

@@ -26,6 +26,7 @@ const REPLAYS: usize = 5;
 /// No new round of shrinking starts after this many times `--timeout`.
 const SHRINK_TIMEOUTS: u32 = 6;
 const FINDINGS_SHOWN: usize = 10;
+const SHORT_TTL_SECONDS: RangeInclusive<u64> = 1..=600;
 const RUN_WARNINGS_MAX: usize = 10;
 
 pub struct Search<'a> {
@@ -135,6 +136,21 @@ fn unused_ignores(ignores: &[String], baseline: &Baseline) -> Vec<String> {
         .collect()
 }
 
+/// Warns of built-in timers, which may fire in a run that faults prolong although they did not without faults.
+fn timer_warnings(baseline: &Baseline) -> BTreeSet<String> {
+    let mut warnings = BTreeSet::new();
+    for (id, objects) in baseline.steps.iter().flat_map(|it| &it.objects) {
+        let mut ttls =
+            objects.iter().filter_map(|it| it["spec"]["ttlSecondsAfterFinished"].as_u64());
+        if id.starts_with("jobs/") && ttls.any(|it| SHORT_TTL_SECONDS.contains(&it)) {
+            warnings.insert(format!("{id} may expire in a long run, and is then reported as missing; raise its ttlSecondsAfterFinished"));
+        } else if id.starts_with("horizontalpodautoscalers/") {
+            warnings.insert(format!("{id} acts only every 15 s; if it changes a number of replicas, pass --settle 17s --timeout 35s"));
+        }
+    }
+    warnings
+}
+
 /// Returns the list without each of its parts.
 fn complements(faults: &[Fault], n_parts: usize) -> Vec<Vec<Fault>> {
     let n_parts = n_parts.min(faults.len());
@@ -204,6 +220,7 @@ impl Search<'_> {
         report.warnings.extend(baseline.unchecked_ids().iter().map(|it| {
             format!("{it} is not compared in all steps, because its number varies without faults")
         }));
+        report.warnings.extend(timer_warnings(&baseline));
         report.warnings.extend(unused_ignores(&self.scenario.ignore, &baseline));
         let runs: Vec<_> = passed.into_iter().map(|it| it.targets).collect();
         let targets = usual_targets(&runs, &baseline);
@@ -264,12 +281,12 @@ impl Search<'_> {
     ) -> anyhow::Result<Vec<RunResult>> {
         (self.progress)(&format!("replaying {} faults", failed.faults.len()));
         let mut specs = vec![self.spec(Some(baseline), failed.faults.clone()); REPLAYS];
-        let prolonged_step = Some(failed.last_step);
-        specs.push(RunSpec { prolonged_step, ..self.spec(Some(baseline), Vec::new()) });
+        let pace = failed.step_ends.clone();
+        specs.push(RunSpec { pace, ..self.spec(Some(baseline), Vec::new()) });
         let mut runs = self.collect(specs).await?;
         if let Some(finding) = runs.pop().and_then(|it| it.findings.into_iter().next()) {
             report.warnings.push(format!(
-                "the faults may not be the cause, because a longer run without them fails too ({}); \
+                "the faults may not be the cause, because an equally long run without them fails too ({}); \
                  raise --settle if the operator was not done, or --ignore what depends on time or chance",
                 finding.describe()
             ));
@@ -386,6 +403,22 @@ mod tests {
             let digits = |it: &Vec<Fault>| it.iter().map(|it| it.nth.to_string()).collect();
             let found: Vec<String> = complements(&faults, n).iter().map(digits).collect();
             assert_eq!(found.join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn warns_of_timers_that_only_a_long_run_sees() {
+        for (id, ttl, n_warnings) in
+            [("jobs/a/b", 30, 1), ("jobs/a/b", 3600, 0), ("horizontalpodautoscalers/a/b", 0, 1)]
+        {
+            let object = kactor_json::json!({"spec": {"ttlSecondsAfterFinished": ttl}});
+            let mut state = crate::baseline::StepState::default();
+            state.objects.insert(id.to_owned(), vec![object]);
+            assert_eq!(
+                timer_warnings(&Baseline::learn(&[vec![state]])).len(),
+                n_warnings,
+                "{id} {ttl}"
+            );
         }
     }
 }

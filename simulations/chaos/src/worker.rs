@@ -8,6 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use kactor_apiserver::kubeconfig::to_yaml;
@@ -41,8 +42,8 @@ pub struct RunSpec {
     pub(crate) baseline: Option<Baseline>,
     /// How many revisions are used up before the first step.
     pub(crate) n_skipped_revisions: u64,
-    /// The index of a step that waits for `--timeout`, as a failing one does, and then ends the run.
-    pub(crate) prolonged_step: Option<usize>,
+    /// If not empty, the `step_ends` of another run. This one takes at least as long, and ends in the same step.
+    pub(crate) pace: Vec<Duration>,
 }
 
 impl RunSpec {
@@ -101,7 +102,7 @@ pub fn run_worker(spec: RunSpec, setup: WorkerSetup) -> anyhow::Result<RunResult
             proxy.cluster.add_load_balancer_pool().await?;
         }
         proxy.cluster.skip_revisions(spec.n_skipped_revisions).await;
-        let run = Run::new(&spec.scenario, spec.prolonged_step, proxy)?;
+        let run = Run::new(&spec.scenario, &spec.pace, proxy)?;
         tokio::select! {
             biased;
             _ = stdin.read_u8() => Err(anyhow!("interrupted")),
