@@ -12,7 +12,6 @@ use regex::Regex;
 use crate::scenario::is_built_in;
 
 const SUFFIX_LEN: usize = 5;
-const TIME_DIGITS_MIN: usize = 8;
 /// Resources that record activity or coordinate replicas. They get no faults and are not compared.
 const ROUTINE_RESOURCES: [(&str, &str); 3] =
     [("", "events"), ("events.k8s.io", "events"), ("coordination.k8s.io", "leases")];
@@ -44,6 +43,10 @@ static VARYING_SECRET_TEXT: LazyLock<Regex> = LazyLock::new(|| {
     let suffix = format!(r"-[{GENERATED_SUFFIX_ALPHABET}]{{{SUFFIX_LEN}}}(?-u:\b)");
     Regex::new(&[TIME_PATTERN, ADDRESS_PATTERN, &suffix].join("|")).expect("the pattern is valid")
 });
+/// A time at the end of a name. Its last digits would look generated in some runs only.
+static TIME_SUFFIX: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new("([0-9]{8}|([-.]|[0-9]t)[0-9]{6,})z?$").expect("the pattern is valid")
+});
 /// UIDs, times and addresses.
 static VARYING_TEXT: LazyLock<Regex> = LazyLock::new(|| {
     let patterns = ["[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", TIME_PATTERN, ADDRESS_PATTERN];
@@ -56,12 +59,10 @@ pub(crate) fn is_routine(group: &str, resource: &str) -> bool {
 
 fn mask_generated(name: &str) -> String {
     let name = VARYING_TEXT.replace_all(name, "*");
-    // The last digits of a Unix time would look generated in some runs only.
-    let n_digits = name.bytes().rev().take_while(u8::is_ascii_digit).count();
     match name.split_at_checked(name.len().saturating_sub(SUFFIX_LEN)) {
         Some((prefix, suffix))
             if !prefix.is_empty()
-                && n_digits < TIME_DIGITS_MIN
+                && !TIME_SUFFIX.is_match(&name)
                 && suffix.chars().all(|it| GENERATED_SUFFIX_ALPHABET.contains(it)) =>
         {
             format!("{prefix}*")
@@ -199,6 +200,8 @@ mod tests {
             ("web-admin", "pods/a/web-admin"),
             ("pvc-0b9f8a3c-1111-4222-8333-123456789abc", "pods/a/pvc-*"),
             ("backup-1798724994", "pods/a/backup-1798724994"),
+            ("backup-20261231-142555", "pods/a/backup-20261231-142555"),
+            ("web124567", "pods/a/web1*"),
             ("ééé", "pods/a/ééé"),
             ("", "pods/a"),
         ] {

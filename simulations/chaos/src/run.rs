@@ -375,7 +375,7 @@ impl<'a> Run<'a> {
             StepEnd::KeepsChanging => {
                 let seconds = (self.cluster.now() - started_at).as_secs();
                 let message = format!(
-                    "it still changes after {seconds} s; if the step needs longer, raise --timeout"
+                    "it still changes after {seconds} s; raise --timeout for a slow step, or --ignore a heartbeat"
                 );
                 findings.insert(0, Finding::new(FindingKind::EndlessLoop, &changed_id, message));
             }
