@@ -15,8 +15,8 @@ use kactor_protocol::store::{Guard, Key, Propose, Write};
 use kactor_protocol::{Deadline, TraceId};
 use kactor_store::StoredObject;
 
-/// In the subnet of the nodes, which `normalize` masks.
-const LOAD_BALANCER_POOL: &str = "192.0.2.16-192.0.2.254";
+/// In the subnet of the nodes, which `normalize` masks. Users' examples often have the documentation ranges.
+const LOAD_BALANCER_POOL: &str = "198.18.0.16-198.18.0.254";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]

@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use kactor_json::{Map, Value};
 use kactor_model::names::GENERATED_SUFFIX_ALPHABET;
 use kactor_model::{json, meta};
-use regex::Regex;
+use regex::{Captures, Regex};
 
 use crate::scenario::is_built_in;
 
@@ -36,7 +36,8 @@ const KOPF_ANNOTATIONS: &str = "metadata.annotations.kopf.zalando.org/";
 
 /// The addresses of pods, Services and nodes, a pod's DNS label, and the names of the nodes.
 const ADDRESS_PATTERN: &str =
-    r"10\.(244|96)\.[0-9]+\.[0-9]+|192\.0\.2\.[0-9]+|10-244-[0-9]+-[0-9]+|hollow-[0-9]";
+    r"10\.(244|96)\.[0-9]+\.[0-9]+|198\.18\.0\.[0-9]+|10-244-[0-9]+-[0-9]+|hollow-[0-9]";
+const UUID_PATTERN: &str = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}";
 const TIME_PATTERN: &str = "[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9:.]{8,}Z?";
 /// Times, addresses and the suffixes of generated names. A UUID may be a password whose replacement must be noticed.
 static VARYING_SECRET_TEXT: LazyLock<Regex> = LazyLock::new(|| {
@@ -49,9 +50,45 @@ static TIME_SUFFIX: LazyLock<Regex> = LazyLock::new(|| {
 });
 /// UIDs, times and addresses.
 static VARYING_TEXT: LazyLock<Regex> = LazyLock::new(|| {
-    let patterns = ["[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", TIME_PATTERN, ADDRESS_PATTERN];
+    let patterns = [UUID_PATTERN, TIME_PATTERN, ADDRESS_PATTERN];
     Regex::new(&patterns.join("|")).expect("the pattern is valid")
 });
+
+/// The values for which the patterns would decide wrongly.
+#[derive(Default)]
+pub(crate) struct KnownValues {
+    /// These are masked, although a snapshot's names follow no pattern.
+    pub nodes: BTreeSet<String>,
+    /// These are not masked, because they are from the manifests and so the same in every run.
+    pub literals: BTreeSet<String>,
+}
+
+impl KnownValues {
+    fn mask(&self, text: &str, pattern: &Regex) -> String {
+        let replace = |it: &Captures<'_>| self.literals.get(&it[0]).map_or("*", String::as_str);
+        pattern
+            .replace_all(if self.nodes.contains(text) { "*" } else { text }, replace)
+            .into_owned()
+    }
+}
+
+/// Returns the UUIDs and times in the manifests.
+pub(crate) fn find_literals<'a>(manifests: impl Iterator<Item = &'a Value>) -> BTreeSet<String> {
+    let pattern =
+        Regex::new(&[UUID_PATTERN, TIME_PATTERN].join("|")).expect("the pattern is valid");
+    let mut literals = BTreeSet::new();
+    for manifest in manifests {
+        let decoded = json::entries(manifest, "data").filter_map(|it| decode_text(it.1));
+        for text in decoded.chain([manifest.to_string()]) {
+            literals.extend(pattern.find_iter(&text).map(|it| it.as_str().to_owned()));
+        }
+    }
+    literals
+}
+
+fn decode_text(base64: &Value) -> Option<String> {
+    String::from_utf8(BASE64_STANDARD.decode(base64.as_str()?).ok()?).ok()
+}
 
 pub(crate) fn is_routine(group: &str, resource: &str) -> bool {
     ROUTINE_RESOURCES.contains(&(group, resource)) || resource.ends_with("kopfpeerings")
@@ -80,12 +117,9 @@ pub(crate) fn object_id(resource: &str, namespace: &str, name: &str) -> String {
 }
 
 /// Decodes the values of a Secret that are text, and masks what a replaced pod changes in them.
-pub(crate) fn secret_data(secret: &Value, nodes: &BTreeSet<String>) -> Map {
-    let decode = |value: &Value| -> Option<Value> {
-        let text = String::from_utf8(BASE64_STANDARD.decode(value.as_str()?).ok()?).ok()?;
-        let text = if nodes.contains(&text) { "*" } else { &text };
-        Some(VARYING_SECRET_TEXT.replace_all(text, "*").into_owned().into())
-    };
+pub(crate) fn secret_data(secret: &Value, known: &KnownValues) -> Map {
+    let decode =
+        |it: &Value| Some(Value::from(known.mask(&decode_text(it)?, &VARYING_SECRET_TEXT)));
     let mut data = Map::default();
     for (key, value) in json::entries(secret, "data") {
         data.insert(key.to_string(), decode(value).unwrap_or_else(|| value.clone()));
@@ -93,21 +127,17 @@ pub(crate) fn secret_data(secret: &Value, nodes: &BTreeSet<String>) -> Map {
     data
 }
 
-fn mask_text(text: &str, nodes: &BTreeSet<String>) -> String {
-    VARYING_TEXT.replace_all(if nodes.contains(text) { "*" } else { text }, "*").into_owned()
-}
-
-fn mask_key(key: &str, nodes: &BTreeSet<String>) -> String {
-    let key = mask_text(key, nodes);
+fn mask_key(key: &str, known: &KnownValues) -> String {
+    let key = known.mask(key, &VARYING_TEXT);
     let has_suffix = key.rsplit_once('-').is_some_and(|it| it.1.len() == SUFFIX_LEN);
     if has_suffix { mask_generated(&key) } else { key }
 }
 
 /// Masks keys such as the name of a node or a pod. Several keys can then be equal, so their values become a list.
-fn mask_keys(mut fields: Map, nodes: &BTreeSet<String>) -> Map {
+fn mask_keys(mut fields: Map, known: &KnownValues) -> Map {
     let mut masked = BTreeMap::<String, Vec<Value>>::new();
     fields.retain(|name, value| {
-        let key = mask_key(name, nodes);
+        let key = mask_key(name, known);
         let is_unchanged = key == name.as_str();
         if !is_unchanged {
             masked.entry(key).or_default().push(value.take());
@@ -121,14 +151,13 @@ fn mask_keys(mut fields: Map, nodes: &BTreeSet<String>) -> Map {
     fields
 }
 
-/// `ignored` are the user's field paths. A path has no list indexes. `nodes` are the names of the nodes, which follow
-/// no pattern in a snapshot.
-pub(crate) fn normalize(object: &Value, ignored: &[&str], nodes: &BTreeSet<String>) -> Value {
+/// `ignored` are the user's field paths. A path has no list indexes.
+pub(crate) fn normalize(object: &Value, ignored: &[&str], known: &KnownValues) -> Value {
     let mut dropped = [&DROPPED_FIELDS[..], ignored].concat();
     if is_built_in(object) && !["Service", "Ingress"].contains(&meta::kind(object)) {
         dropped.push("status");
     }
-    normalize_field(object, "", &dropped, meta::generation(object), nodes)
+    normalize_field(object, "", &dropped, meta::generation(object), known)
 }
 
 fn normalize_field(
@@ -136,7 +165,7 @@ fn normalize_field(
     path: &str,
     dropped: &[&str],
     generation: i64,
-    nodes: &BTreeSet<String>,
+    known: &KnownValues,
 ) -> Value {
     match value {
         _ if path.ends_with("esourceVersion") || path == "status.loadBalancer.ingress.ip" => {
@@ -150,10 +179,10 @@ fn normalize_field(
                 lag => format!("{lag} behind").into(),
             }
         }
-        Value::String(text) => mask_text(text, nodes).into(),
+        Value::String(text) => known.mask(text, &VARYING_TEXT).into(),
         Value::Array(items) => {
             let items =
-                items.iter().map(|it| normalize_field(it, path, dropped, generation, nodes));
+                items.iter().map(|it| normalize_field(it, path, dropped, generation, known));
             let mut items: Vec<Value> = items.collect();
             if path.starts_with("status.") || path.starts_with("metadata.") {
                 items.sort_by_cached_key(|it| format!("{}{it}", it["type"]));
@@ -165,7 +194,7 @@ fn normalize_field(
                 if dropped.contains(&format!("{path}.{name}").as_str()) {
                     return None;
                 }
-                let key = mask_key(name, nodes);
+                let key = mask_key(name, known);
                 let path = if path.is_empty() { key } else { format!("{path}.{key}") };
                 let is_retry_state = path
                     .strip_prefix(KOPF_ANNOTATIONS)
@@ -175,13 +204,13 @@ fn normalize_field(
                 if is_retry_state || is_message || dropped.contains(&path.as_str()) {
                     return None;
                 }
-                let it = normalize_field(it, &path, dropped, generation, nodes);
+                let it = normalize_field(it, &path, dropped, generation, known);
                 let is_empty = it.is_null()
                     || it.as_object().is_some_and(Map::is_empty)
                     || it.as_array().is_some_and(Vec::is_empty);
                 (!is_empty).then(|| (name.clone(), it))
             });
-            Value::Object(mask_keys(fields.collect(), nodes))
+            Value::Object(mask_keys(fields.collect(), known))
         }
         _ => value.clone(),
     }
@@ -228,7 +257,7 @@ mod tests {
             "spec": {"args": ["b", "a"], "listen": "0.0.0.0"},
             "status": {"observedGeneration": "current", "at": "*"},
         });
-        assert_eq!(normalize(&widget, &["status.n"], &BTreeSet::new()), expected);
+        assert_eq!(normalize(&widget, &["status.n"], &KnownValues::default()), expected);
     }
 
     #[test]
@@ -236,8 +265,8 @@ mod tests {
         let member = json!({"node": "rack1", "conditions": [{"type": "A", "message": "b"}]});
         let widget = json!({"status": {"primary": member}});
         let member = json!({"node": "*", "conditions": [{"type": "A"}]});
-        let nodes = BTreeSet::from(["rack1".to_owned()]);
-        assert_eq!(normalize(&widget, &[], &nodes), json!({"status": {"primary": member}}));
+        let known = KnownValues { nodes: ["rack1".to_owned()].into(), ..KnownValues::default() };
+        assert_eq!(normalize(&widget, &[], &known), json!({"status": {"primary": member}}));
     }
 
     #[test]
@@ -251,9 +280,24 @@ mod tests {
             (json!({"clusterIP": "10.43.0.5"}), json!({"clusterIP": "10.43.0.6"}), true),
             (json!({"clusterIP": "10.43.0.5"}), json!({"clusterIP": "None"}), false),
         ] {
-            let [first, second] =
-                [first, second].map(|it| normalize(&json!({"spec": it}), &[], &BTreeSet::new()));
+            let [first, second] = [first, second]
+                .map(|it| normalize(&json!({"spec": it}), &[], &KnownValues::default()));
             assert_eq!(first == second, is_equal, "{first} {second}");
+        }
+    }
+
+    #[test]
+    fn values_from_the_manifests_are_compared() {
+        let text = "0b9f8a3c-1111-4222-8333-123456789abc 2026-01-02T03:04:05Z 192.0.2.1";
+        for manifest in
+            [json!({"spec": text}), json!({"data": {"a": BASE64_STANDARD.encode(text)}})]
+        {
+            let known = KnownValues {
+                literals: find_literals([&manifest].into_iter()),
+                ..KnownValues::default()
+            };
+            let object = json!({"a": text, "b": "2026-01-02T03:04:06Z"});
+            assert_eq!(normalize(&object, &[], &known), json!({"a": text, "b": "*"}));
         }
     }
 }

@@ -298,7 +298,11 @@ impl FaultProxy {
                 && resource.name.is_none()
                 && !self.cluster.exists(&resource, &name);
             let mut journal = self.journal.lock();
-            journal.recent_writes.record(&any_status, request.uri().path(), self.cluster.now());
+            journal.recent_writes.record(
+                &any_status,
+                &format!("{} {name}", request.uri().path()),
+                self.cluster.now(),
+            );
             // A client that disconnects cancels this function, but perhaps not the write.
             let is_compared = |id: &&String| {
                 may_create || self.baseline.as_ref().is_none_or(|it| it.generalize(id) != **id)

@@ -22,7 +22,7 @@ use crate::expectations::ExpectationCheck;
 use crate::fault::{Fault, FaultKind, StepTargets};
 use crate::finding::{Finding, FindingKind};
 use crate::journal::StoryLine;
-use crate::normalize::{is_routine, object_id};
+use crate::normalize::{find_literals, is_routine, object_id};
 use crate::proxy::FaultProxy;
 use crate::scenario::{Scenario, Step};
 use crate::settle::{POLLING_TIME, QUIET_TIME, RecentWrites, StepActivity, StepEnd};
@@ -61,6 +61,8 @@ pub(crate) struct Run<'a> {
     written_at: Duration,
     before_step: BTreeMap<Key, StoredObject>,
     objects: Objects,
+    /// See `KnownValues::literals`.
+    literals: BTreeSet<String>,
     /// The UIDs of the pods that have become ready or finished.
     done_pods: BTreeSet<String>,
     pod_done_at: Duration,
@@ -90,6 +92,7 @@ impl<'a> Run<'a> {
             written_at: cluster.now(),
             before_step: BTreeMap::new(),
             objects: Objects::new(),
+            literals: find_literals(scenario.steps.iter().flat_map(|it| &it.apply)),
             done_pods: BTreeSet::new(),
             pod_done_at: Duration::ZERO,
             pace,
@@ -107,7 +110,11 @@ impl<'a> Run<'a> {
         let (mut result, mut applied) = (RunResult::default(), BTreeSet::new());
         let started_at = self.cluster.now();
         for (index, step) in self.scenario.steps.iter().enumerate() {
-            self.begin_step(index, step, &mut applied).await?;
+            if let Some(finding) = self.begin_step(index, step, &mut applied).await? {
+                result.findings.push(finding);
+                result.step_ends.push(self.cluster.now() - started_at);
+                break;
+            }
             while self.pace.get(index).is_some_and(|it| self.cluster.now() < started_at + *it) {
                 self.supervise().await?;
                 self.pause(POLL_INTERVAL).await;
@@ -149,12 +156,13 @@ impl<'a> Run<'a> {
         Duration::from_millis(self.scenario.timeout_millis.into())
     }
 
+    /// Returns a finding for a manifest that can be applied only without faults.
     async fn begin_step(
         &mut self,
         index: usize,
         step: &Step,
         applied: &mut BTreeSet<String>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Option<Finding>> {
         let started_at = self.cluster.now();
         self.has_exited_in_step = false;
         let all = self.cluster.list("/", None).into_iter();
@@ -181,6 +189,14 @@ impl<'a> Run<'a> {
                     Ok(resource) => break resource,
                     Err(_) if waited <= POLLING_TIME => {}
                     Err(_) if is_early && waited <= self.timeout() => self.supervise().await?,
+                    Err(error) if self.proxy.baseline.is_some() => {
+                        let message = format!("it cannot be applied: {error}");
+                        return Ok(Some(Finding::new(
+                            FindingKind::Missing,
+                            &context(object),
+                            message,
+                        )));
+                    }
                     Err(error) => return Err(error.context(context(object))),
                 }
                 self.pause(POLL_INTERVAL).await;
@@ -201,7 +217,7 @@ impl<'a> Run<'a> {
             self.proxy.journal.lock().written.insert(id);
             self.cluster.delete(resource).await.with_context(|| context(object))?;
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Starts the operator if it is not running, as a kubelet would.

@@ -52,7 +52,7 @@ pub(crate) async fn create_node(api: &Api, nth: u8) -> anyhow::Result<Value> {
         "metadata": {"name": name, "labels": labels, "annotations": {LOCAL_PV_ROOT_ANNOTATION: "/volumes"}},
         "spec": {"podCIDR": cidr, "podCIDRs": [cidr]},
         "status": {
-            "addresses": [{"type": "InternalIP", "address": format!("192.0.2.{nth}")}],
+            "addresses": [{"type": "InternalIP", "address": format!("198.18.0.{nth}")}],
             "allocatable": capacity,
             "capacity": capacity,
             "conditions": [{"type": "Ready", "status": "True"}],

@@ -9,11 +9,11 @@ use super::pods::is_owned_by_pod;
 use super::{Run, stored_id};
 use crate::baseline::{Objects, RECREATED, ROTATED};
 use crate::finding::{Finding, FindingKind};
-use crate::normalize::{normalize, secret_data};
+use crate::normalize::{KnownValues, normalize, secret_data};
 
 /// Returns an object with the keys whose values differ between two versions of a Secret.
-fn rotated_keys(old: &Value, new: &Value, ignored: &[&str], nodes: &BTreeSet<String>) -> Value {
-    let (old, mut keys) = (secret_data(old, nodes), secret_data(new, nodes));
+fn rotated_keys(old: &Value, new: &Value, ignored: &[&str], known: &KnownValues) -> Value {
+    let (old, mut keys) = (secret_data(old, known), secret_data(new, known));
     keys.retain(|key, value| {
         let value = std::mem::replace(value, true.into());
         let is_ignored = |it: &&str| *it == "data" || it.strip_prefix("data.") == Some(key);
@@ -28,7 +28,10 @@ impl Run<'_> {
         let resources: BTreeSet<&str> =
             written.iter().filter_map(|it| it.split('/').next()).collect();
         let nodes = self.cluster.list("//nodes/", None);
-        let nodes: BTreeSet<String> = nodes.iter().map(|it| it.key.name().to_owned()).collect();
+        let known = KnownValues {
+            nodes: nodes.iter().map(|it| it.key.name().to_owned()).collect(),
+            literals: self.literals.clone(),
+        };
         for stored in self.cluster.list("/", None) {
             let resource = stored.key.resource();
             if !resources.contains(resource) || self.scenario.ignore.iter().any(|it| it == resource)
@@ -50,11 +53,11 @@ impl Run<'_> {
                 // A fault may replace a pod, and with it the pod's Secret.
                 if let Some(old) = old.filter(|_| !is_owned_by_pod(&object)) {
                     object[ROTATED] =
-                        rotated_keys(&self.cluster.parse(old), &object, &ignored, &nodes);
+                        rotated_keys(&self.cluster.parse(old), &object, &ignored, &known);
                 }
-                object["data"] = Value::Object(secret_data(&object, &nodes));
+                object["data"] = Value::Object(secret_data(&object, &known));
             }
-            let object = normalize(&object, &ignored, &nodes);
+            let object = normalize(&object, &ignored, &known);
             objects.entry(id).or_default().push(object);
         }
         objects
@@ -105,7 +108,8 @@ mod tests {
             ("old", "new", "data.a.b", false),
             ("old", "new", "data", false),
         ] {
-            let found = rotated_keys(&secret(old), &secret(new), &[ignored], &BTreeSet::new());
+            let found =
+                rotated_keys(&secret(old), &secret(new), &[ignored], &KnownValues::default());
             assert_eq!(found, if is_rotated { json!({"a.b": true}) } else { json!({}) }, "{new}");
         }
     }
