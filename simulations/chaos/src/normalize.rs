@@ -79,7 +79,14 @@ pub(crate) fn find_literals<'a>(manifests: impl Iterator<Item = &'a Value>) -> B
     let mut literals = BTreeSet::new();
     for manifest in manifests {
         let decoded = json::entries(manifest, "data").filter_map(|it| decode_text(it.1));
-        for text in decoded.chain([manifest.to_string()]) {
+        // An exported manifest also has values that the cluster or the operator has set.
+        let mut content = manifest.clone();
+        for path in
+            ["status", "metadata.uid", "metadata.creationTimestamp", "metadata.managedFields"]
+        {
+            json::remove(&mut content, path);
+        }
+        for text in decoded.chain([content.to_string()]) {
             literals.extend(pattern.find_iter(&text).map(|it| it.as_str().to_owned()));
         }
     }

@@ -98,9 +98,28 @@ pub(crate) fn describe_selectors(query: &Query) -> String {
     text
 }
 
+/// Returns an object with the phase and the whole conditions that a JSON Patch sets.
+fn patched_status(operations: &[Value]) -> Value {
+    let (mut phase, mut conditions) = (&Value::Null, Vec::new());
+    for operation in operations.iter().filter(|it| it["op"] != "test") {
+        let value = &operation["value"];
+        match json::text(operation, "path") {
+            "/status" => {
+                (phase, conditions) = (&value["phase"], json::list(value, "conditions").to_vec())
+            }
+            "/status/phase" => phase = value,
+            "/status/conditions" => conditions = json::list(operation, "value").to_vec(),
+            path if path.starts_with("/status/conditions/") => conditions.push(value.clone()),
+            _ => {}
+        }
+    }
+    kactor_json::json!({"status": {"phase": phase, "conditions": conditions}})
+}
+
 /// A rollout writes a status many times. The write that reports a new phase or condition is the one that matters, so it
 /// is a request of its own.
 fn describe_status(body: &Value) -> String {
+    let body = &body.as_array().map_or_else(|| body.clone(), |it| patched_status(it));
     let conditions =
         json::list(body, "status.conditions").iter().filter(|it| it["status"] == "True");
     let words =
@@ -393,6 +412,11 @@ mod tests {
             (json!({"phase": "Active", "conditions": conditions}), " to Active, Ready"),
         ] {
             assert_eq!(describe_status(&json!({"status": status})), expected);
+            let set = |path: &str| json!({"op": "add", "path": format!("/status{path}"), "value": status.pointer(path)});
+            for paths in [&[""][..], &["/phase", "/conditions"], &["/phase", "/conditions/0"]] {
+                let patch = Value::Array(paths.iter().map(|it| set(it)).collect());
+                assert_eq!(describe_status(&patch), expected, "{patch}");
+            }
         }
     }
 }

@@ -339,7 +339,8 @@ impl<'a> Run<'a> {
         Some(StepActivity {
             started_at: started_at.max(first_request).max(journal.last_fault_at),
             progress_at,
-            written_at: self.written_at.max(journal.delayed_until),
+            written_at: self.written_at,
+            delayed_until: journal.delayed_until,
             requested_at,
             pause_max: if may_pause { settle } else { QUIET_TIME },
             timeout: limits.fold(self.timeout().max(settle + QUIET_TIME), Duration::max),

@@ -55,8 +55,10 @@ pub(crate) struct StepActivity {
     pub started_at: Duration,
     /// When a compared object last changed, or a pod became ready or finished.
     pub progress_at: Duration,
-    /// When anything was last stored, or the proxy releases its last event.
+    /// When anything was last stored.
     pub written_at: Duration,
+    /// When the proxy releases its last event.
+    pub delayed_until: Duration,
     pub requested_at: Duration,
     /// How long the operator may pause between two writes.
     pub pause_max: Duration,
@@ -81,7 +83,10 @@ impl StepActivity {
     /// Returns `None` while the step must go on.
     pub fn end(self, now: Duration) -> Option<StepEnd> {
         let active_at = self.written_at.max(self.started_at);
-        let is_quiet = now >= active_at + self.pause_max
+        // A periodic operator pauses for `pause_max`, but perhaps never for that and the delay of its events.
+        let is_late = now > self.started_at + self.timeout;
+        let reaction_time = if is_late { QUIET_TIME } else { self.pause_max };
+        let is_quiet = now >= (active_at + self.pause_max).max(self.delayed_until + reaction_time)
             && now >= (self.requested_at + QUIET_TIME).min(active_at + POLLING_TIME)
             && self.repeated_write.as_ref().is_none_or(|it| now >= it.last_at + QUIET_TIME);
         let is_stalled = now > self.progress_at.max(self.started_at) + self.timeout;
@@ -178,6 +183,24 @@ mod tests {
                 timeout: Duration::from_secs(15),
                 is_as_expected: true,
                 awaited_since: Some(Duration::ZERO),
+                ..StepActivity::default()
+            };
+            assert_eq!(activity.end(now), expected);
+        }
+    }
+
+    #[test]
+    fn delayed_events_do_not_keep_a_periodic_operator_from_settling() {
+        for (seconds, expected) in [(10, None), (20, Some(StepEnd::Settled))] {
+            let [now, written_at, delayed_until, pause_max, timeout] =
+                [seconds, seconds - 2, seconds - 1, 2, 15].map(Duration::from_secs);
+            let activity = StepActivity {
+                progress_at: written_at,
+                written_at,
+                delayed_until,
+                pause_max,
+                timeout,
+                is_as_expected: true,
                 ..StepActivity::default()
             };
             assert_eq!(activity.end(now), expected);
