@@ -58,6 +58,10 @@ impl Baseline {
                 false => baseline.random_prefixes.insert(id_prefix(id).to_owned()),
             };
         }
+        // The runs may agree by chance on what is left of a random word whose end is masked.
+        let is_random =
+            |it: &str| it.ends_with('*') && baseline.random_prefixes.contains(id_prefix(it));
+        baseline.stable_ids.retain(|it| !is_random(it));
         for index in 0..runs.iter().map(Vec::len).min().unwrap_or(0) {
             let states: Vec<Objects> =
                 runs.iter().map(|it| baseline.regroup(&it[index].objects)).collect();
@@ -407,5 +411,13 @@ mod tests {
             let pattern = merge(&first, &second, "");
             assert_eq!(difference(&pattern, &found, "").is_none(), is_match, "{pattern} {found}");
         }
+    }
+
+    #[test]
+    fn partly_masked_random_name_is_not_taken_for_a_stable_one() {
+        let state_of = |ids: [&str; 2]| state(&ids.map(|it| (it, json!({}))));
+        let runs = ["a/web-b*", "a/web-c*"].map(|it| vec![state_of(["a/web-k*", it])]);
+        let found = state_of(["a/web-d*", "a/web-f*"]);
+        assert_eq!(Baseline::learn(&runs).compare(0, &found.objects), []);
     }
 }

@@ -189,7 +189,7 @@ impl<'a> Run<'a> {
                     Ok(resource) => break resource,
                     Err(_) if waited <= POLLING_TIME => {}
                     Err(_) if is_early && waited <= self.timeout() => self.supervise().await?,
-                    Err(error) if self.proxy.baseline.is_some() => {
+                    Err(error) if !self.proxy.journal.lock().faults.injected.is_empty() => {
                         let message = format!("it cannot be applied: {error}");
                         return Ok(Some(Finding::new(
                             FindingKind::Missing,

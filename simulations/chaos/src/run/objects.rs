@@ -9,7 +9,7 @@ use super::pods::is_owned_by_pod;
 use super::{Run, stored_id};
 use crate::baseline::{Objects, RECREATED, ROTATED};
 use crate::finding::{Finding, FindingKind};
-use crate::normalize::{KnownValues, normalize, secret_data};
+use crate::normalize::{KnownValues, is_routine, normalize, secret_data};
 
 /// Returns an object with the keys whose values differ between two versions of a Secret.
 fn rotated_keys(old: &Value, new: &Value, ignored: &[&str], known: &KnownValues) -> Value {
@@ -39,7 +39,7 @@ impl Run<'_> {
                 continue;
             }
             let id = stored_id(&stored);
-            if !written.contains(&id) {
+            if !written.contains(&id) || is_routine(stored.key.group(), resource) {
                 continue;
             }
             let ignored = self.scenario.ignored_fields(resource);
