@@ -16,7 +16,7 @@ const SUFFIX_LEN: usize = 5;
 const ROUTINE_RESOURCES: [(&str, &str); 3] =
     [("", "events"), ("events.k8s.io", "events"), ("coordination.k8s.io", "leases")];
 /// Fields that the cluster or an operator framework fills in, and that depend on the history of a run.
-const DROPPED_FIELDS: [&str; 13] = [
+const DROPPED_FIELDS: [&str; 12] = [
     "metadata.name",
     "metadata.generation",
     "metadata.managedFields",
@@ -27,7 +27,6 @@ const DROPPED_FIELDS: [&str; 13] = [
     "metadata.annotations.volume.kubernetes.io/selected-node",
     "spec.clusterIPs",
     "spec.healthCheckNodePort",
-    "spec.nodeName",
     "spec.ports.nodePort",
     "status.kopf",
 ];
@@ -162,7 +161,8 @@ fn mask_keys(mut fields: Map, known: &KnownValues) -> Map {
 pub(crate) fn normalize(object: &Value, ignored: &[&str], known: &KnownValues) -> Value {
     let mut dropped = [&DROPPED_FIELDS[..], ignored].concat();
     if is_built_in(object) && !["Service", "Ingress"].contains(&meta::kind(object)) {
-        dropped.push("status");
+        // If not all pods fit, their order decides which of them are scheduled.
+        dropped.extend(["status", "spec.nodeName"]);
     }
     normalize_field(object, "", &dropped, meta::generation(object), known)
 }
@@ -283,6 +283,7 @@ mod tests {
             (json!({"10.244.0.2": 1}), json!({"10.244.0.2": 1, "10.244.1.2": 1}), false),
             (json!({"dns": "10-244-0-2.a.pod"}), json!({"dns": "10-244-1-7.a.pod"}), true),
             (json!({"web-x7k2p": 1}), json!({"web-b4c5d": 1}), true),
+            (json!({"nodeName": "hollow-1"}), json!({}), false),
             (json!({"errors": []}), json!({}), true),
             (json!({"clusterIP": "10.43.0.5"}), json!({"clusterIP": "10.43.0.6"}), true),
             (json!({"clusterIP": "10.43.0.5"}), json!({"clusterIP": "None"}), false),
