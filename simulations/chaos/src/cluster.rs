@@ -65,7 +65,9 @@ impl Cluster {
     pub fn locate(&self, object: &Value) -> anyhow::Result<Resource> {
         let (api_version, kinds) = (meta::api_version(object), self.0.kinds());
         let kind = kinds.by_api_version(api_version, meta::kind(object));
-        let kind = kind.ok_or_else(|| anyhow!("unknown kind; add its CRD to the manifests"))?;
+        let kind = kind.ok_or_else(|| {
+            anyhow!("unknown kind; add its CRD to the manifests, or raise --timeout")
+        })?;
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let resource = Resource::new(group, version, kind.resource).named(meta::name(object));
         Ok(match meta::namespace(object) {

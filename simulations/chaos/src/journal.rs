@@ -52,7 +52,7 @@ pub(crate) struct Journal {
     pub last_fault_at: Duration,
     /// Until then, the proxy holds back events.
     pub delayed_until: Duration,
-    /// The targets that got a fault and have not been retried, and when that was.
+    /// The targets that failed with or after a fault and have not been retried, and when that was.
     pub retries: BTreeMap<String, Duration>,
     /// The store's revision before the step.
     pub step_revision: Revision,
@@ -142,6 +142,13 @@ impl Journal {
     pub fn open_watch(&mut self, scope: String) -> OpenWatch {
         self.n_watches += 1;
         OpenWatch { scope, number: self.n_watches - 1 }
+    }
+
+    /// An error of the server may follow from a fault, as when a client library repeats a create that has timed out.
+    pub fn note_failed_write(&mut self, target: String, now: Duration) {
+        if self.faults.injected.last().is_some_and(|it| it.step == self.faults.targets.len()) {
+            self.retries.insert(target, now);
+        }
     }
 
     /// Counts a Conflict. Returns whether its response should wait for the operator's cache.
@@ -253,5 +260,18 @@ mod tests {
         assert_eq!(delayed, [false, false, false, false, true, false]);
         journal.broken_watches.insert("pods".to_owned());
         assert!(journal.count_conflict("a", Duration::from_secs(2)));
+    }
+
+    #[test]
+    fn retry_of_a_failed_write_is_awaited_only_after_a_fault() {
+        let mut journal = Journal::new(Vec::new());
+        journal.begin_step(String::new(), Revision::ZERO);
+        journal.note_failed_write("before".to_owned(), Duration::ZERO);
+        journal.record(
+            Fault { step: 1, kind: FaultKind::Timeout, target: "a".to_owned(), nth: 1 },
+            Duration::ZERO,
+        );
+        journal.note_failed_write("after".to_owned(), Duration::ZERO);
+        assert_eq!(journal.retries.keys().collect::<Vec<_>>(), ["after"]);
     }
 }

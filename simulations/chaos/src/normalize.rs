@@ -175,6 +175,7 @@ fn normalize_field(
     known: &KnownValues,
 ) -> Value {
     match value {
+        _ if value.is_null() || *value == "" => value.clone(),
         _ if path.ends_with("esourceVersion") || path == "status.loadBalancer.ingress.ip" => {
             "*".into()
         }
@@ -284,6 +285,7 @@ mod tests {
             (json!({"dns": "10-244-0-2.a.pod"}), json!({"dns": "10-244-1-7.a.pod"}), true),
             (json!({"web-x7k2p": 1}), json!({"web-b4c5d": 1}), true),
             (json!({"nodeName": "hollow-1"}), json!({}), false),
+            (json!({"resourceVersion": "5"}), json!({"resourceVersion": ""}), false),
             (json!({"errors": []}), json!({}), true),
             (json!({"clusterIP": "10.43.0.5"}), json!({"clusterIP": "10.43.0.6"}), true),
             (json!({"clusterIP": "10.43.0.5"}), json!({"clusterIP": "None"}), false),

@@ -350,6 +350,9 @@ impl FaultProxy {
             if reply.status() == StatusCode::CONFLICT {
                 self.delay_conflict(&any_status).await;
             }
+            if !reply.status().is_success() {
+                self.journal.lock().note_failed_write(any_status, self.cluster.now());
+            }
             return reply;
         }
         record_fault();
