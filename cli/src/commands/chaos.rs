@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
@@ -46,15 +46,20 @@ fn read_text(file: &Path) -> anyhow::Result<String> {
     text_file::read(file).map_err(|it| anyhow!(it))
 }
 
+/// An earlier search may have written its replay file next to the manifests.
+fn is_manifest(file: &Path) -> bool {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let seed = name.strip_prefix("chaos-").and_then(|it| it.strip_suffix(".json"));
+    seed.is_none_or(|it| it.parse::<u64>().is_err())
+        && file.extension().is_some_and(|it| it == "yaml" || it == "yml" || it == "json")
+}
+
 fn read_scenario(args: &ChaosArgs) -> anyhow::Result<Scenario> {
     let mut files = Vec::new();
     for path in &args.files {
         let mut paths = vec![path.clone()];
         if let Ok(entries) = std::fs::read_dir(path) {
-            let is_manifest = |it: &PathBuf| {
-                it.extension().is_some_and(|it| it == "yaml" || it == "yml" || it == "json")
-            };
-            paths = entries.flatten().map(|it| it.path()).filter(is_manifest).collect();
+            paths = entries.flatten().map(|it| it.path()).filter(|it| is_manifest(it)).collect();
             ensure!(!paths.is_empty(), "{} has no .yaml, .yml or .json file", path.display());
             paths.sort();
         }
@@ -233,6 +238,19 @@ mod tests {
             ("kopf/manager", false),
         ] {
             assert_eq!(prefers_pod_token(&[line.to_owned()]), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn replay_files_are_not_manifests() {
+        for (file, expected) in [
+            ("a/crd.json", true),
+            ("a/chaos-1.yaml", true),
+            ("a/chaos-crd.json", true),
+            ("a/chaos-12.json", false),
+            ("a/chaos-12.log", false),
+        ] {
+            assert_eq!(is_manifest(Path::new(file)), expected, "{file}");
         }
     }
 

@@ -116,7 +116,7 @@ impl Run<'_> {
         // The operator may have cordoned it, and need not expect that anybody undoes that.
         let was_cordoned = self.cluster.is_cordoned(node);
         self.cluster.cordon(node, true).await?;
-        // A spared pod would be marked as not ready for good.
+        // A spared pod would be marked as not ready too, and one of a snapshot would stay so.
         if self.cluster.pods_after(Revision::ZERO).iter().filter(is_here).all(is_victim) {
             self.cluster.set_node_ready(node, false).await?;
         }
