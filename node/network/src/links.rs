@@ -23,6 +23,7 @@ use crate::names::NetworkNames;
 use crate::netns::{self, NetnsError};
 
 pub mod announced;
+pub mod connected_routes;
 pub mod foreign;
 pub mod ipv6;
 mod netlink;

@@ -167,6 +167,8 @@ pub struct NodeNetwork {
     /// The counterparts of `wake_rules`, `rules_applied` and `problems` for routes to other nodes' pods.
     wake_routes: Notify,
     routes_applied: watch::Sender<u64>,
+    /// Notified when the kernel may lack routes that were written.
+    routes_lost: Notify,
     routes_problem: Mutex<Option<String>>,
     /// What this Node should announce to nodes that are not kactor hosts. `None` until the routes are written.
     peering_annotations: Mutex<Option<crate::peering::PeeringAnnotations>>,
@@ -235,6 +237,7 @@ impl NodeNetwork {
             rules_applied: watch::Sender::new(0),
             problems: NetworkProblems::default(),
             wake_routes: Notify::new(),
+            routes_lost: Notify::new(),
             routes_applied: watch::Sender::new(0),
             routes_problem: Mutex::new(None),
             peering_annotations: Mutex::new(None),
@@ -463,6 +466,7 @@ impl NodeNetwork {
         self.env.spawn(Executor::Blocking, this.clone().maintain_firewall(writer));
         self.env.spawn(Executor::Blocking, this.clone().run_service_sync());
         if self.cni.is_none() {
+            self.env.spawn(Executor::Node, this.clone().watch_interfaces());
             self.env.spawn(Executor::Blocking, this.clone().run_route_sync());
         }
         self.env.spawn(Executor::Blocking, this.clone().run_policy_sync());

@@ -1,13 +1,13 @@
-//! Syncs the routes to other nodes' pods after every change, and periodically, because a link that goes down silently
-//! loses its routes.
+//! Syncs the routes to other nodes' pods after every change, when an interface comes up again, and periodically,
+//! because other programs can remove them.
 
+use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::select;
 use kactor_protocol::ErrorChain;
 use kactor_quic::packet_tunnel::SecretKey;
 use kactor_runtime::env::{Env, Executor};
@@ -20,6 +20,7 @@ use super::problems::NetworkComponent;
 use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN, encrypted_tunnel};
 use crate::cidr::{Cidr, IpFamily};
 use crate::conntrack::{self, kernel};
+use crate::links::connected_routes::ConnectedRouteMonitor;
 use crate::links::remote::{self, TunnelEndpoint};
 use crate::nat::Nat;
 use crate::nft::TableId;
@@ -137,6 +138,23 @@ impl NodeNetwork {
         }
     }
 
+    pub(super) async fn watch_interfaces(self: Arc<Self>) {
+        let Err(error) = self.notify_of_connected_routes().await;
+        tracing::warn!(
+            error = %ErrorChain(&error),
+            "failed to watch the host's routes; after a restart of an interface, pods on other nodes stay \
+             unreachable until the next periodic sync"
+        );
+    }
+
+    async fn notify_of_connected_routes(&self) -> io::Result<Infallible> {
+        let monitor = ConnectedRouteMonitor::open()?;
+        loop {
+            monitor.added().await?;
+            self.routes_lost.notify_one();
+        }
+    }
+
     pub(super) async fn run_route_sync(self: Arc<Self>) {
         if let Some(encryption) = &self.encryption {
             let config = encrypted_tunnel::EncryptedTunnelConfig {
@@ -155,12 +173,11 @@ impl NodeNetwork {
             let has_no_routes = applied
                 .as_ref()
                 .is_none_or(|it| matches!(&it.routes, RoutePlan::Unencrypted(it) if it.is_empty()));
-            if has_no_routes {
-                self.wake_routes.notified().await;
-            } else {
-                let notified = std::pin::pin!(self.wake_routes.notified());
-                let timer = std::pin::pin!(self.env.sleep(RESYNC_INTERVAL));
-                select(notified, timer).await;
+            let until_resync = (last_resync + RESYNC_INTERVAL).saturating_sub(self.env.monotonic());
+            tokio::select! { biased;
+                () = self.routes_lost.notified(), if applied.is_some() => applied = None,
+                () = self.wake_routes.notified() => {}
+                () = self.env.sleep(until_resync), if !has_no_routes => {}
             }
             // Check the elapsed time instead of the timer: in a large cluster, constant notifications would otherwise
             // postpone the resync forever.
@@ -196,8 +213,10 @@ impl NodeNetwork {
                         self.problems.set(NetworkComponent::Routes, Some(message));
                     }
                     applied = None;
-                    self.env.sleep(retry_delay).await;
-                    retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+                    retry_delay = tokio::select! { biased;
+                        () = self.routes_lost.notified() => retry_delay,
+                        () = self.env.sleep(retry_delay) => (retry_delay * 2).min(RETRY_DELAY_MAX),
+                    };
                     self.wake_routes.notify_one();
                 }
             }
