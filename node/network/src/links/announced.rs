@@ -12,15 +12,16 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use kactor_protocol::ErrorChain;
 use nix::sys::socket::{
     AddressFamily as SocketFamily, MsgFlags, SockFlag, SockProtocol, SockType, sendto, socket,
 };
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};
 use rtnetlink::{AddressAddRequest, Handle};
 
-use super::LinkError;
 use super::remote::addresses_on_links;
 use super::route_socket::{RouteSocket, ignore_errno};
+use super::{LinkError, set_sysctl};
 use crate::cidr::{Cidr, IpFamily};
 use crate::names::NetworkNames;
 
@@ -56,11 +57,25 @@ pub fn sync_addresses(
             Cidr::new(*host_address, *prefix_len).is_some_and(|it| it.contains(*address))
         });
         if let Some((link, ..)) = on_link.max_by_key(|(.., prefix_len)| *prefix_len) {
+            if address.is_ipv4() {
+                keep_out_of_arp_requests(&link.name);
+            }
             netlink.add_labeled_address(names, (link.index, *address))?;
             added.push((link.index, *address));
         }
     }
     Ok(added)
+}
+
+/// Makes ARP requests name the interface's own address as their sender. A host that returns from an outage still has a
+/// moved address for a moment, and its retransmissions would otherwise take it back in the neighbors' caches.
+fn keep_out_of_arp_requests(link: &str) {
+    if let Err(error) = set_sysctl(&format!("/proc/sys/net/ipv4/conf/{link}/arp_announce"), "2") {
+        tracing::warn!(
+            error = %ErrorChain(&error),
+            "after an outage, this host may disturb load balancer addresses that have moved"
+        );
+    }
 }
 
 /// Renews the [`LIFETIME`] of the addresses that this node added.

@@ -25,6 +25,10 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before an address is announced a second time. The first announcement may be lost, or arrive before the
 /// previous node has released the address.
 const REANNOUNCE_DELAY: Duration = Duration::from_secs(1);
+/// For this long, each resync announces a new address again. The previous node may return, and take the address back in
+/// a neighbor's cache until its TCP connections have timed out. The period is limited so that a node that is cut off
+/// from the cluster does not compete with its successor.
+const ANNOUNCEMENT_PERIOD: Duration = Duration::from_secs(20 * 60);
 /// Per port. A further connection closes the oldest, so that idle clients cannot make the node look unhealthy.
 const CONNECTIONS_MAX: usize = 64;
 const BACKLOG: u32 = 128;
@@ -49,16 +53,17 @@ impl LoadBalancerSync {
 impl NodeNetwork {
     pub(super) async fn run_announcer(self: Arc<Self>) {
         let mut assigned: Option<BTreeSet<IpAddr>> = None;
-        let mut newly_added: Vec<AssignedAddress> = Vec::new();
+        let mut announced_until: BTreeMap<AssignedAddress, Duration> = BTreeMap::new();
+        let mut delay = RESYNC_INTERVAL;
         let mut retry_delay = RETRY_DELAY_MIN;
         let mut last_resync = self.env.monotonic();
         self.renew_announced();
         loop {
             let is_idle = assigned.as_ref().is_some_and(BTreeSet::is_empty);
-            let delay = if newly_added.is_empty() { RESYNC_INTERVAL } else { REANNOUNCE_DELAY };
+            let until_resync = (last_resync + delay).saturating_sub(self.env.monotonic());
             tokio::select! { biased;
                 () = self.load_balancer_sync.announce.notified() => {}
-                () = self.env.sleep(delay), if !is_idle => {}
+                () = self.env.sleep(until_resync), if !is_idle => {}
             }
             // Check the elapsed time instead of the timer: in a large cluster, constant notifications would otherwise
             // postpone the resync forever.
@@ -83,8 +88,11 @@ impl NodeNetwork {
             last_resync = self.env.monotonic();
             match announced::sync_addresses(&self.names, &desired) {
                 Ok(added) => {
-                    newly_added.retain(|it| desired.contains(&it.1));
-                    for it in newly_added.iter().chain(&added) {
+                    announced_until
+                        .retain(|it, until| desired.contains(&it.1) && last_resync < *until);
+                    announced_until
+                        .extend(added.iter().map(|it| (*it, last_resync + ANNOUNCEMENT_PERIOD)));
+                    for it in announced_until.keys() {
                         if let Err(error) = announced::announce(*it) {
                             tracing::warn!(
                                 error = %ErrorChain(&error),
@@ -93,7 +101,8 @@ impl NodeNetwork {
                             );
                         }
                     }
-                    (assigned, newly_added, retry_delay) = (Some(desired), added, RETRY_DELAY_MIN);
+                    delay = if added.is_empty() { RESYNC_INTERVAL } else { REANNOUNCE_DELAY };
+                    (assigned, retry_delay) = (Some(desired), RETRY_DELAY_MIN);
                 }
                 Err(error) => {
                     tracing::warn!(error = %ErrorChain(&error), "failed to assign load balancer addresses; will retry");

@@ -82,10 +82,12 @@ fn announces_load_balancer_addresses_on_failover() {
             });
         }
     };
-    let router_maps_to = |address: &str, host: &TestHost| {
+    let mac = |host: &TestHost| {
         let link = ip(&host.namespace, "-brief link show eth0");
-        let mac = link.split_whitespace().nth(2).unwrap();
-        ip(&router, &format!("neigh show to {address}")).contains(mac)
+        link.split_whitespace().nth(2).unwrap().to_owned()
+    };
+    let router_maps_to = |address: &str, host: &TestHost| {
+        ip(&router, &format!("neigh show to {address}")).contains(&mac(host))
     };
     announce(&hosts[0]);
     for address in LOAD_BALANCER_IPS {
@@ -117,8 +119,17 @@ fn announces_load_balancer_addresses_on_failover() {
     }
     // The router sends no more traffic, so it can learn of the move only from the announcement.
     announce(&hosts[1]);
-    wait_until("the router has learned the new MAC", || {
-        LOAD_BALANCER_IPS.iter().all(|it| router_maps_to(it, &hosts[1]))
-    });
+    // The previous host can return and overwrite the router's entries, long after the move.
+    for _ in 0..3 {
+        wait_until("the router has learned the new MAC", || {
+            LOAD_BALANCER_IPS.iter().all(|it| router_maps_to(it, &hosts[1]))
+        });
+        for address in LOAD_BALANCER_IPS {
+            let entry = format!("{address} dev one lladdr {} nud stale", mac(&hosts[0]));
+            ip(&router, &format!("neigh replace {entry}"));
+        }
+    }
+    let arp_announce = || fs::read_to_string("/proc/sys/net/ipv4/conf/eth0/arp_announce").unwrap();
+    assert_eq!(on_host(&hosts[0], arp_announce), "2\n");
     tear_down(hosts);
 }
