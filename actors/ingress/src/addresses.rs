@@ -74,7 +74,9 @@ impl StatusAddresses {
         };
         let current = current.filter_map(|it| it.parse::<IpAddr>().ok());
         let mut merged: BTreeSet<IpAddr> = current.filter(is_kept).collect();
-        merged.extend(self.is_serving.then_some(self.local));
+        // The other hosts would keep removing the address of a suspected host.
+        let is_published = self.is_serving && !nodes.suspected.contains(&self.local);
+        merged.extend(is_published.then_some(self.local));
         merged.extend(nodes.workers.iter().filter(|it| *it.1).map(|it| *it.0));
         // A leader that runs an older kactor would keep removing IPv6 addresses that other hosts add.
         let ipv6 = nodes.ipv6.iter().filter(|it| self.is_leader && merged.contains(it.0));
@@ -146,6 +148,15 @@ mod tests {
             let second_patch = addresses.ingress_patch(&json!({"status": patch}));
             assert!(is_applied(&patch, &second_patch), "nothing is left to write");
         }
+    }
+
+    #[test]
+    fn suspected_host_does_not_add_itself() {
+        let [local, peer] = [1, 2].map(|it| IpAddr::from([192, 0, 2, it]));
+        let nodes = NodeAddresses { suspected: [local].into(), ..NodeAddresses::default() };
+        let addresses =
+            StatusAddresses { local, is_serving: true, is_leader: false, peers: vec![peer], nodes };
+        assert_eq!(addresses.merge(["192.0.2.2"].into_iter()), [peer].into());
     }
 
     #[test]
