@@ -98,7 +98,8 @@ async fn pull_if_needed(
     events: &mut ActionEventSender,
 ) -> Result<(), ImageVolumeError> {
     let local_image = ctx.driver.image(reference).await?;
-    if let (Some(image), "IfNotPresent" | "Never") = (&local_image, policy)
+    if let Some(image) = &local_image
+        && (ctx.is_offline || matches!(policy, "IfNotPresent" | "Never"))
         && may_use_image(ctx, pod, reference, image).await
     {
         return Ok(());

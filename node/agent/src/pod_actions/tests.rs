@@ -24,6 +24,7 @@ use kactor_volumes::volume_spec::VolumeSource;
 use parking_lot::Mutex;
 
 use super::*;
+use crate::images::ImageContext;
 use crate::images::access::may_use_image;
 use crate::node::host_addresses::HostAddresses;
 use crate::node::node_config::NodeConfig;
@@ -188,9 +189,15 @@ fn pulls_image_volume_with_container_image() {
         kill_at: None,
     };
     let (events, _receiver) = ActionEventSender::channel(&ActionTarget::Container("a".to_owned()));
-    let outcome = runtime.block_on(async move { perform_action(&deps, &task, events).await });
+    let outcome = runtime.block_on(async move {
+        let outcome = perform_action(&deps, &task, events).await;
+        let (mut events, _receiver) =
+            ActionEventSender::channel(&ActionTarget::Container("a".to_owned()));
+        let offline = ImageContext { is_offline: true, ..deps.image_context() };
+        image_volumes::ensure(&offline, &task.pod, outcome, &mut events).await
+    });
     assert_eq!(outcome.unwrap(), ActionOutcome::ImageReady { container: "a".to_owned() });
-    // Each pull fetches the secret: one for the container, one for its image volume.
+    // Each pull fetches the secret: one for the container, one for its image volume, and none offline.
     assert_eq!(*api.0.lock(), vec![Some("pull-secret".to_owned()); 2]);
 }
 
