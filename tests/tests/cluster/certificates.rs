@@ -185,3 +185,19 @@ fn expired_certificate_is_reissued_or_requires_a_token() {
         if n > 0 { Ok(()) } else { Err(n.to_string()) }
     });
 }
+
+/// Its store is not up to date then, and its peers would refuse an expired certificate.
+#[test]
+fn control_host_renews_its_certificate_without_a_quorum() {
+    let Some(mut hosts) = TestHosts::new(3) else { return };
+    hosts.host(0).start();
+    [1, 2].into_iter().for_each(|it| hosts.join(it, "any"));
+    hosts.wait_voters(3);
+    CONTROL_HOSTS.into_iter().for_each(|it| hosts.host(it).kill());
+    hosts.host(0).set_env(LIFETIME_ENV_VAR, &SHORT_LIFETIME_SECONDS.to_string());
+    hosts.host(0).spawn_with(&[]);
+    wait_until("the certificate is renewed", || {
+        let output = hosts.all()[0].output();
+        if output.contains("this host's certificate was renewed") { Ok(()) } else { Err(output) }
+    });
+}

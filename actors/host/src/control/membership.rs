@@ -59,6 +59,7 @@ pub(super) struct LocalControlHost {
 /// Renews host certificates. Any control host can serve a renewal.
 struct RenewalSigner {
     env: Env,
+    own_host: HostId,
     pki: SharedPki,
     records: ClusterRecords,
     services: ServiceRange,
@@ -69,16 +70,20 @@ impl HostCertificateIssuer for RenewalSigner {
     fn issue(&self, host: &HostId, request: &str) -> Result<IssuedCertificate, RenewError> {
         let rejected = |reason: String| RenewError::Rejected { reason };
         let hosts = self.records.hosts();
-        let record = hosts
-            .get(host)
-            .ok_or_else(|| rejected(format!("{host} is not a member of this cluster")))?;
         let current = self.pki.current();
         let (env, pki, services) = (&self.env, &*current, self.services);
         let issuer =
             CertificateIssuer { env, pki, hosts: &hosts, services, api_names: &self.api_names };
-        let role_and_address = (record.role, record.address.ip());
-        let issued =
-            HostCsr::parse(request).and_then(|it| issuer.issue(host, role_and_address, &it));
+        let request = HostCsr::parse(request);
+        let issued = match hosts.get(host) {
+            Some(record) => {
+                request.and_then(|it| issuer.issue(host, (record.role, record.address.ip()), &it))
+            }
+            // As at its start. A store may lack the record until it hears from a leader, which needs this certificate.
+            None if *host == self.own_host => request
+                .and_then(|it| pki.issue_host(env.wall(), host.as_str(), &it, GrantedUsage::Both)),
+            None => return Err(rejected(format!("{host} is not a member of this cluster"))),
+        };
         let issued = issued.map_err(|it| rejected(ErrorChain(&it).to_string()))?;
         Ok(IssuedCertificate { certificate: issued.pem, key_hash: issued.key_hash, ca: issued.ca })
     }
@@ -170,6 +175,7 @@ impl LocalControlHost {
     ) -> anyhow::Result<Arc<dyn HostCertificateIssuer>> {
         Ok(Arc::new(RenewalSigner {
             env: self.system.env().clone(),
+            own_host: self.system.host().clone(),
             pki: pki.clone(),
             records: records.clone(),
             services: config.service_cidr.parse().context("--service-cidr")?,
