@@ -339,6 +339,23 @@ fn a_pod_that_was_deleted_during_the_outage_gets_its_grace_period() {
 }
 
 #[test]
+fn a_changed_static_pod_gets_the_host_port_of_its_predecessor() {
+    let Some((mut hosts, _, out)) = worker_after_power_cut("true") else { return };
+    hosts.host(0).kill();
+    let manifests = out.with_file_name("manifests");
+    fs::create_dir(&manifests).unwrap();
+    let flags = ["--offline-start", "--pod-manifest-path", manifests.to_str().unwrap()];
+    for version in 1..=2 {
+        let mut pod = pod("static", &out, &format!(": {version}"));
+        pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 8088}]);
+        fs::write(manifests.join("a.json"), pod.to_string()).unwrap();
+        hosts.host(1).spawn_with(&flags);
+        wait_for_starts(&out, &[("static", version)]);
+        power_off(hosts.host(1));
+    }
+}
+
+#[test]
 fn pods_start_without_the_node_ip_and_without_dns() {
     let Some((mut hosts, _, out)) = worker_after_power_cut("true") else { return };
     let address = hosts.all()[1].address().to_string();

@@ -40,9 +40,13 @@ impl AgentActor {
         if !self.watches.get(&NodeWatchKind::Pods).is_some_and(|it| it.is_complete()) {
             return;
         }
+        self.detach_unless_live(self.deps.pod_network.attached_pods(), ctx);
+    }
+
+    /// Detaches those of the pods with these UIDs that have no actor and do not wait for admission.
+    pub(super) fn detach_unless_live(&mut self, mut leaked: Vec<String>, ctx: &mut Context<Self>) {
         let live: BTreeSet<String> =
             self.pods.keys().chain(self.pending_admission.pods.keys()).cloned().collect();
-        let mut leaked = self.deps.pod_network.attached_pods();
         leaked.retain(|it| !live.contains(it));
         if !leaked.is_empty() {
             let deps = self.deps.clone();

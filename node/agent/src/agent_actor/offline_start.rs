@@ -139,6 +139,11 @@ impl AgentActor {
         for pod in &pods {
             self.pod_changed(to_change(pod), ctx);
         }
+        // A static pod whose manifest was changed or removed would keep its host ports until the node connects.
+        let suffix = format!("-{}", self.deps.config.node_name);
+        let stopped = sandboxes.iter().filter(|it| it.state != SandboxState::Ready);
+        let static_pods = stopped.filter(|it| it.spec.name.ends_with(&suffix));
+        self.detach_unless_live(static_pods.map(|it| it.spec.id.0.clone()).collect(), ctx);
         self.reconcile_cpusets(ctx);
     }
 
