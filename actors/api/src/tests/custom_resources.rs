@@ -8,7 +8,7 @@ use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 
 use super::fixture::{ApiFixture, event_summary, item_names};
-use super::webhooks::configure_webhook;
+use super::webhooks::{configure_webhook, patch_response, rule};
 use crate::{Caller, FieldValidation, Operation, PatchType, Request, Resource, User};
 
 /// Returns an established CRD for `PLURAL.GROUP` with the versions v1beta1 and v1.
@@ -436,4 +436,37 @@ async fn applies_defaults_of_stored_version() {
         expected,
         "the stored version's defaults apply even if that version is not served"
     );
+}
+
+#[tokio::test]
+async fn forbidden_null_is_rejected_only_from_a_webhook() {
+    let fixture = ApiFixture::new().await;
+    let mut crd = widget_crd();
+    let version = &mut crd["spec"]["versions"][1];
+    version["subresources"] = json!({"status": {}});
+    version["schema"]["openAPIV3Schema"]["properties"]["status"] = json!({"type": "object"});
+    store_crd(&fixture, &crd).await;
+    let rules = json!({"rules": [rule(&["CREATE"], "example.com", "widgets")]});
+    configure_webhook(&fixture, ("mutating", "a"), rules, |request| {
+        let path = &request["object"]["metadata"]["annotations"]["null"];
+        patch_response(&json!([{"op": "add", "path": path, "value": null}]))
+    })
+    .await;
+    for (name, path, expected) in [
+        ("a", "/spec/size", Err(422)),
+        ("b", "/spec/color", Ok(json!({"color": "red"}))),
+        ("c", "/spec/unknown", Ok(json!({"color": "red"}))),
+        ("d", "/status", Ok(json!({"color": "red"}))),
+    ] {
+        let body = json!({
+            "apiVersion": "example.com/v1", "kind": "Widget",
+            "metadata": {"name": name, "annotations": {"null": path}},
+            "spec": {"size": null},
+        });
+        let (user, resource) = (User::api_server(), widgets_resource("v1"));
+        let request = fixture.request(&user, Operation::Create, resource, Some(body));
+        let created = fixture.api.handle(request).await;
+        let spec = created.map(|it| it.object.to_json()["spec"].clone());
+        assert_eq!(spec.map_err(|it| it.code), expected, "{path}");
+    }
 }

@@ -57,7 +57,7 @@ pub(super) async fn configure_webhook(
     received
 }
 
-fn rule(operations: &[&str], group: &str, resource: &str) -> Value {
+pub(super) fn rule(operations: &[&str], group: &str, resource: &str) -> Value {
     json!({
         "operations": operations,
         "apiGroups": [group],
@@ -70,7 +70,7 @@ fn allow(_: &Value) -> Value {
     json!({"allowed": true})
 }
 
-fn patch_response(operations: &Value) -> Value {
+pub(super) fn patch_response(operations: &Value) -> Value {
     let patch = STANDARD.encode(operations.to_string());
     json!({"allowed": true, "patchType": "JSONPatch", "patch": patch})
 }
