@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kactor_json::{Value, json};
 use kactor_objects::registry::{Kind, Subresource, SubresourceAccess};
-use kactor_objects::status::{Status, StatusCause, StatusReason};
+use kactor_objects::status::{Status, StatusCause, StatusDetails, StatusReason};
 use kactor_objects::{json, meta};
 use kactor_schema::decode::DecodeError;
 use serde::Serialize;
@@ -269,7 +269,11 @@ fn denial_status(webhook: &str, status: &Value) -> Status {
             field: json::text(it, "field").to_owned(),
         })
         .collect();
-    if causes.is_empty() { denial } else { denial.with_causes(causes) }
+    let [name, group, kind, uid] =
+        ["name", "group", "kind", "uid"].map(|it| json::text(&status["details"], it).to_owned());
+    let details = StatusDetails { name, group, kind, uid, causes, retry_after_seconds: None };
+    denial.details = (details != StatusDetails::default()).then(|| Box::new(details));
+    denial
 }
 
 #[cfg(test)]
@@ -312,6 +316,14 @@ mod tests {
             let denial = parse(AdmissionPhase::Validating, "v1", &review).unwrap().denial.unwrap();
             assert_eq!((denial.code, denial.message.as_str()), (code, message));
         }
+    }
+
+    #[test]
+    fn denial_keeps_details() {
+        let cause = json!({"reason": "FieldValueInvalid", "message": "no", "field": "spec"});
+        let details = json!({"name": "a", "group": "g", "kind": "K", "causes": [cause]});
+        let denial = denial_status("a.b.c", &json!({"details": details}));
+        assert_eq!(denial.to_json()["details"], details);
     }
 
     #[test]
