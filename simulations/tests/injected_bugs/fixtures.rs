@@ -61,7 +61,8 @@ faults:
   - at 25s delete pod/reader
 lasts: 65s";
 
-/// A node is unreachable, but for less time than its pods tolerate.
+/// A node is unreachable for less time than its pods tolerate, but for longer than the 50 s that the controller waits
+/// whatever the age of a taint.
 pub const UNREACHABLE_NODE: &str = "  - apiVersion: apps/v1
     kind: Deployment
     metadata: {name: short-toleration}
@@ -73,6 +74,6 @@ pub const UNREACHABLE_NODE: &str = "  - apiVersion: apps/v1
         spec:
           containers: [{name: web, image: 'short-toleration:1'}]
           tolerations:
-            - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 90}
-faults: [at 40s isolate w1 for 70s]
-lasts: 112s";
+            - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 120}
+faults: [at 40s isolate w1 for 120s]
+lasts: 162s";
