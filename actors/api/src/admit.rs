@@ -17,7 +17,7 @@ use crate::kind_rules::KindRules;
 use crate::request::DryRun;
 use crate::stage;
 use crate::user_info::to_user_info;
-use crate::webhooks::{AdmissionAttributes, AdmissionOperation};
+use crate::webhooks::{AdmissionAttributes, AdmissionOperation, nulls};
 use crate::write::WriteContext;
 use crate::write::owners::{self, DedupStage};
 
@@ -194,42 +194,17 @@ impl WriteContext<'_> {
         };
         let patched = self.kind.custom.is_some().then(|| object.clone());
         self.prepare(&mut object, operation)?;
-        // Kubernetes drops a custom resource's forbidden nulls only when it decodes a request. It rejects a webhook's.
-        for (name, value) in patched.iter().filter_map(Value::as_object).flatten() {
-            if self.writes_field(name) {
-                restore_nulls(&mut object, name, value);
-            }
+        if let Some(patched) = patched {
+            nulls::restore(&mut object, &patched, |it| self.writes_field(it));
         }
         Ok(object)
     }
 
-    /// Whether the request can change this top-level field of a custom resource, other than its metadata.
+    /// Whether the request can change this top-level field of a custom resource.
     fn writes_field(&self, name: &str) -> bool {
-        match (name, self.subresource) {
-            ("metadata", _) => false,
-            (_, Some(subresource)) => name == subresource.name,
-            (_, None) => name != "status" || self.kind.subresource("status").is_none(),
+        match self.subresource {
+            Some(subresource) => name == subresource.name,
+            None => name != "status" || self.kind.subresource("status").is_none(),
         }
-    }
-}
-
-/// Puts back the nulls that defaulting has removed from the field `name` of `parent`, whose value was `original`.
-fn restore_nulls(parent: &mut Value, name: &str, original: &Value) {
-    match parent.get_mut(name) {
-        Some(value) => restore_nested_nulls(value, original),
-        None if original.is_null() => parent[name] = Value::Null,
-        None => {}
-    }
-}
-
-fn restore_nested_nulls(value: &mut Value, original: &Value) {
-    match (value, original) {
-        (value @ Value::Object(_), Value::Object(fields)) => {
-            fields.iter().for_each(|(name, it)| restore_nulls(value, name, it));
-        }
-        (Value::Array(items), Value::Array(originals)) => {
-            items.iter_mut().zip(originals).for_each(|(item, it)| restore_nested_nulls(item, it));
-        }
-        _ => {}
     }
 }

@@ -20,6 +20,7 @@ use crate::store_reader::StoreReader;
 
 mod call;
 mod chain;
+pub(crate) mod nulls;
 mod policies;
 mod reinvocation;
 mod retry_state;

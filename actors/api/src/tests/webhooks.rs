@@ -443,3 +443,18 @@ async fn pod_level_defaults_include_injected_containers() {
     let expected = json!({"requests": {"cpu": "3", "memory": "1Gi"}, "limits": {"cpu": "3"}});
     assert_eq!(created["spec"]["resources"], expected);
 }
+
+#[tokio::test]
+async fn next_webhook_sees_the_defaults_of_an_injected_container() {
+    let fixture = ApiFixture::new().await;
+    let rules = json!({"rules": [rule(&["CREATE"], "", "pods")]});
+    configure_webhook(&fixture, ("mutating", "a"), rules.clone(), |_| {
+        let sidecar = json!({"name": "proxy", "image": "i:1"});
+        patch_response(&json!([{"op": "add", "path": "/spec/containers/-", "value": sidecar}]))
+    })
+    .await;
+    let received = configure_webhook(&fixture, ("mutating", "b"), rules, allow).await;
+    fixture.create("pods", pod("p")).await.unwrap();
+    let sidecar = received.lock()[0]["object"]["spec"]["containers"][1].clone();
+    assert_eq!(sidecar["imagePullPolicy"], "IfNotPresent");
+}

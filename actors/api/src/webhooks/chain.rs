@@ -15,7 +15,7 @@ use kactor_schema::patch::json_patch;
 use super::call::{AdmissionAttributes, MatchedWebhook, WebhookResult};
 use super::reinvocation::{MutatorId, ReinvocationTracker};
 use super::webhook::{AdmissionWebhook, MatchPolicy, RuleInput};
-use super::{AdmissionConfig, AdmissionConfigCache};
+use super::{AdmissionConfig, AdmissionConfigCache, nulls};
 use crate::admission_output::AdmissionOutput;
 use crate::conversion::conversion_webhook;
 use crate::fields::{self, BodyKind};
@@ -303,6 +303,12 @@ impl AdmissionAttributes<'_> {
         let kind = matched.version.as_deref().unwrap_or(self.kind);
         fields::check_and_prune(self.body_kind(kind), &mut patched)
             .map_err(|it| internal(it.message))?;
+        // The next webhook, and a conversion webhook, may rely on the defaults of what this one has added.
+        if self.is_object_body() {
+            let original = kind.custom.is_some().then(|| patched.clone());
+            kind.apply_defaults(&mut patched);
+            original.iter().for_each(|it| nulls::restore(&mut patched, it, |_| true));
+        }
         match matched.version.as_deref().filter(|_| self.is_object_body()) {
             Some(version) => self.convert_version(&patched, version, self.kind).await.map(Some),
             None => Ok(Some(patched)),
