@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use kactor_json::Value;
 use kactor_objects::custom::NameTable;
 use kactor_objects::registry::{Kind, Registry, Verb, registry};
 use kactor_objects::status::Status;
@@ -62,16 +63,31 @@ struct CachedCrd {
     body: Bytes,
     name_table: NameTable,
     kinds: OnceLock<Vec<Arc<Kind>>>,
+    unserved_kinds: OnceLock<Vec<Arc<Kind>>>,
 }
 
 impl CachedCrd {
     fn new(stored: &StoredObject, name_table: NameTable) -> Self {
         let (name, body) = (stored.key.name().to_owned(), stored.value.body.clone());
-        Self { name, body, name_table, kinds: OnceLock::new() }
+        Self { name, body, name_table, kinds: OnceLock::new(), unserved_kinds: OnceLock::new() }
     }
 
     fn kinds(&self) -> &[Arc<Kind>] {
-        self.kinds.get_or_init(|| parse_crd_kinds(&self.name, &self.body, self.name_table))
+        self.kinds.get_or_init(|| parse_crd_kinds(&self.name, &self.parse(), self.name_table))
+    }
+
+    fn unserved_kinds(&self) -> &[Arc<Kind>] {
+        self.unserved_kinds.get_or_init(|| {
+            let mut crd = self.parse();
+            for version in json::each_mut(&mut crd, "spec.versions") {
+                version["served"] = Value::Bool(!json::is_true(version, "served"));
+            }
+            parse_crd_kinds(&self.name, &crd, self.name_table)
+        })
+    }
+
+    fn parse(&self) -> Value {
+        kactor_json::parse(&self.body).unwrap_or_default()
     }
 }
 
@@ -152,6 +168,16 @@ impl KindCache {
         self.snapshot().registry().clone()
     }
 
+    /// Returns the versions of a custom resource that are not served. Admission rules can still name them.
+    pub fn unserved_versions(&self, kind: &Kind) -> Vec<Arc<Kind>> {
+        if kind.custom.is_none() {
+            return Vec::new();
+        }
+        let (snapshot, name) = (self.snapshot(), format!("{}.{}", kind.resource, kind.group));
+        let index = snapshot.crds.binary_search_by(|it| it.name.cmp(&name));
+        index.map(|it| snapshot.crds[it].unserved_kinds().to_vec()).unwrap_or_default()
+    }
+
     fn snapshot(&self) -> Arc<KindSnapshot> {
         let mut guard = self.inner.lock();
         let KindCacheState {
@@ -206,21 +232,20 @@ pub(crate) fn crd_key(group: &str, resource: &str) -> Option<Key> {
 }
 
 /// Returns the kinds of a stored CRD, or none if it is not established.
-fn parse_crd_kinds(name: &str, body: &[u8], name_table: NameTable) -> Vec<Arc<Kind>> {
-    let crd = kactor_json::parse(body).unwrap_or_default();
+fn parse_crd_kinds(name: &str, crd: &Value, name_table: NameTable) -> Vec<Arc<Kind>> {
     let has_condition = |condition: &str| {
-        let mut conditions = json::list(&crd, "status.conditions").iter();
+        let mut conditions = json::list(crd, "status.conditions").iter();
         conditions.any(|it| it["type"] == condition && it["status"] == "True")
     };
     if !has_condition("Established") {
         return Vec::new();
     }
-    let mut kinds = custom::kinds_from_crd_in(&crd, name_table).unwrap_or_else(|error| {
+    let mut kinds = custom::kinds_from_crd_in(crd, name_table).unwrap_or_else(|error| {
         tracing::warn!(name, error = error.to_string(), "failed to serve CRD");
         Vec::new()
     });
     kinds.retain(is_unreserved);
-    if has_condition("Terminating") || meta::is_terminating(&crd) {
+    if has_condition("Terminating") || meta::is_terminating(crd) {
         kinds.iter_mut().for_each(|it| it.verbs = TERMINATING_VERBS);
     }
     kinds.into_iter().map(Arc::new).collect()

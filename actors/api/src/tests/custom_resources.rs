@@ -470,3 +470,19 @@ async fn forbidden_null_is_rejected_only_from_a_webhook() {
         assert_eq!(spec.map_err(|it| it.code), expected, "{path}");
     }
 }
+
+#[tokio::test]
+async fn webhook_for_an_unserved_version_is_called() {
+    let fixture = ApiFixture::new().await;
+    let mut crd = widget_crd();
+    crd["spec"]["versions"][0]["served"] = json!(false);
+    store_crd(&fixture, &crd).await;
+    let mut rule = rule(&["CREATE"], "example.com", "widgets");
+    rule["apiVersions"] = json!(["v1beta1"]);
+    let (rules, allow) = (json!({"rules": [rule]}), |_: &Value| json!({"allowed": true}));
+    let received = configure_webhook(&fixture, ("validating", "a"), rules, allow).await;
+    create(&fixture, "a").await;
+    let versions: Vec<Value> =
+        received.lock().iter().map(|it| it["object"]["apiVersion"].clone()).collect();
+    assert_eq!(versions, [json!("example.com/v1beta1")]);
+}

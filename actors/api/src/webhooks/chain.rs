@@ -210,7 +210,9 @@ impl AdmissionAttributes<'_> {
                     (other.group, other.resource) == (stored.group, stored.resource)
                 })
         };
-        self.deps.kinds.current().iter().filter(is_other).cloned().collect()
+        let (served, unserved) =
+            (self.deps.kinds.current(), self.deps.kinds.unserved_versions(self.kind));
+        served.iter().chain(&unserved).filter(is_other).cloned().collect()
     }
 
     /// Converts the object to the version that the webhook's rule matches.
