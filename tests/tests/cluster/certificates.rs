@@ -195,6 +195,7 @@ fn control_host_renews_its_certificate_without_a_quorum() {
     hosts.wait_voters(3);
     CONTROL_HOSTS.into_iter().for_each(|it| hosts.host(it).kill());
     hosts.host(0).set_env(LIFETIME_ENV_VAR, &SHORT_LIFETIME_SECONDS.to_string());
+    hosts.host(0).set_env("KACTOR_LOG", "info");
     hosts.host(0).spawn_with(&[]);
     wait_until("the certificate is renewed", || {
         let output = hosts.all()[0].output();
