@@ -486,3 +486,21 @@ async fn webhook_for_an_unserved_version_is_called() {
         received.lock().iter().map(|it| it["object"]["apiVersion"].clone()).collect();
     assert_eq!(versions, [json!("example.com/v1beta1")]);
 }
+
+#[tokio::test]
+async fn webhook_for_another_version_keeps_the_fields_of_the_request() {
+    let fixture = ApiFixture::new().await;
+    let mut crd = widget_crd();
+    let schema = &mut crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+    let field = json!({"type": "string"});
+    schema["properties"]["spec"]["properties"] = json!({"color": field, "old": field});
+    store_crd(&fixture, &crd).await;
+    let mut rule = rule(&["CREATE"], "example.com", "widgets");
+    rule["apiVersions"] = json!(["v1beta1"]);
+    configure_webhook(&fixture, ("mutating", "a"), json!({"rules": [rule]}), |_| {
+        let add = |path: &str| json!({"op": "add", "path": path, "value": "blue"});
+        patch_response(&json!([add("/spec/color"), add("/spec/old")]))
+    })
+    .await;
+    assert_eq!(create(&fixture, "a").await["spec"], json!({"size": 1, "color": "blue"}));
+}

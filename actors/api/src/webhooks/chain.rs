@@ -303,18 +303,32 @@ impl AdmissionAttributes<'_> {
             .or_else(|_| json_patch(&unset_fields::add_to_value(self.kind, versioned), &patch))
             .map_err(|it| internal(it.to_string()))?;
         let kind = matched.version.as_deref().unwrap_or(self.kind);
-        fields::check_and_prune(self.body_kind(kind), &mut patched)
-            .map_err(|it| internal(it.message))?;
+        let check_and_prune = |kind: &Kind, object: &mut Value| {
+            fields::check_and_prune(self.body_kind(kind), object).map_err(|it| internal(it.message))
+        };
+        // Without a conversion webhook, the object still has the fields that only the request's version knows.
+        let has_foreign_fields = matched.version.is_some()
+            && kind.custom.is_some()
+            && conversion_webhook(kind).is_none()
+            && self.is_object_body();
+        if has_foreign_fields {
+            check_and_prune(kind, &mut patched.clone())?;
+        } else {
+            check_and_prune(kind, &mut patched)?;
+        }
         // The next webhook, and a conversion webhook, may rely on the defaults of what this one has added.
         if self.is_object_body() {
             let original = kind.custom.is_some().then(|| patched.clone());
             kind.apply_defaults(&mut patched);
             original.iter().for_each(|it| nulls::restore(&mut patched, it, |_| true));
         }
-        match matched.version.as_deref().filter(|_| self.is_object_body()) {
-            Some(version) => self.convert_version(&patched, version, self.kind).await.map(Some),
-            None => Ok(Some(patched)),
+        if let Some(version) = matched.version.as_deref().filter(|_| self.is_object_body()) {
+            patched = self.convert_version(&patched, version, self.kind).await?;
         }
+        if has_foreign_fields {
+            check_and_prune(self.kind, &mut patched)?;
+        }
+        Ok(Some(patched))
     }
 }
 
