@@ -58,7 +58,8 @@ impl WriteContext<'_> {
         self.admission(old).mutate(object)?;
         let mut output = AdmissionOutput::default();
         let attributes = self.admission_attributes(operation.operation());
-        self.run_mutating_webhooks(&attributes, object, operation, &mut output).await?;
+        let is_mutated =
+            self.run_mutating_webhooks(&attributes, object, operation, &mut output).await?;
         let subresource = self.subresource.map(|it| it.name);
         (KindRules::of(self.kind).default_after_admission)(object, old, subresource);
         stage::begin_next().await;
@@ -94,6 +95,13 @@ impl WriteContext<'_> {
         attributes
             .validate(self.api.admission_config(), Some(&*body), old_body.as_deref(), &mut output)
             .await?;
+        // A webhook for another version may have added fields. `put` prunes only if the versions differ.
+        if is_mutated
+            && let Some(custom) = &self.kind.custom
+            && self.kind.storage_info().is_some_and(|it| it.api_version == self.kind.api_version())
+        {
+            custom.prune(object);
+        }
         Ok(output)
     }
 
@@ -136,23 +144,24 @@ impl WriteContext<'_> {
         self.subresource.filter(|it| matches!(it.access, SubresourceAccess::Object(_)))
     }
 
-    /// Runs mutating webhooks. If one changes the object, plugins and webhooks are reinvoked.
+    /// Runs mutating webhooks. If one changes the object, plugins and webhooks are reinvoked and the result
+    /// is true.
     async fn run_mutating_webhooks(
         &self,
         attributes: &AdmissionAttributes<'_>,
         object: &mut Value,
         operation: &WriteOperation<'_>,
         output: &mut AdmissionOutput,
-    ) -> Result<(), Status> {
+    ) -> Result<bool, Status> {
         let mut mutation = attributes.start_mutation(self.api.admission_config());
         if mutation.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         let old_body = operation.old().map(|it| self.as_body_kind(it));
         let old_body = old_body.as_deref();
         let mut submitted = Some(self.object_for_webhooks(object, operation));
         if !attributes.mutate(&mut mutation, &mut submitted, old_body, output).await? {
-            return Ok(());
+            return Ok(false);
         }
         *object = self.prepare_mutated(object, submitted, operation)?;
         let before = object.clone();
@@ -164,7 +173,7 @@ impl WriteContext<'_> {
         if attributes.mutate(&mut mutation, &mut submitted, old_body, output).await? {
             *object = self.prepare_mutated(object, submitted, operation)?;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Returns the object as mutating webhooks see it. A new object has no UID, creation time or generated name yet.

@@ -488,19 +488,30 @@ async fn webhook_for_an_unserved_version_is_called() {
 }
 
 #[tokio::test]
-async fn webhook_for_another_version_keeps_the_fields_of_the_request() {
-    let fixture = ApiFixture::new().await;
-    let mut crd = widget_crd();
-    let schema = &mut crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
-    let field = json!({"type": "string"});
-    schema["properties"]["spec"]["properties"] = json!({"color": field, "old": field});
-    store_crd(&fixture, &crd).await;
-    let mut rule = rule(&["CREATE"], "example.com", "widgets");
-    rule["apiVersions"] = json!(["v1beta1"]);
-    configure_webhook(&fixture, ("mutating", "a"), json!({"rules": [rule]}), |_| {
-        let add = |path: &str| json!({"op": "add", "path": path, "value": "blue"});
-        patch_response(&json!([add("/spec/color"), add("/spec/old")]))
-    })
-    .await;
-    assert_eq!(create(&fixture, "a").await["spec"], json!({"size": 1, "color": "blue"}));
+async fn webhook_for_another_version_keeps_all_fields_of_the_storage_version() {
+    for (request_version, webhook_version) in [("v1", "v1beta1"), ("v1beta1", "v1")] {
+        let fixture = ApiFixture::new().await;
+        let mut crd = widget_crd();
+        let schema = &mut crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+        schema["properties"]["spec"]["properties"] = json!({"old": {"type": "string"}});
+        store_crd(&fixture, &crd).await;
+        let mut rule = rule(&["CREATE"], "example.com", "widgets");
+        rule["apiVersions"] = json!([webhook_version]);
+        configure_webhook(&fixture, ("mutating", "a"), json!({"rules": [rule]}), |_| {
+            let add = |path: &str| json!({"op": "add", "path": path, "value": "blue"});
+            patch_response(&json!([add("/spec/color"), add("/spec/old")]))
+        })
+        .await;
+        let body = json!({"metadata": {"name": "a"}, "spec": {"size": 1}});
+        let resource = widgets_resource(request_version);
+        fixture.send(api_request(&fixture, Operation::Create, resource, body)).await.unwrap();
+        let key = Key::new("example.com", "widgets", "default", "a").unwrap();
+        let stored =
+            kactor_json::parse(&fixture.api.store().get(&key).unwrap().value.body).unwrap();
+        let expected = match request_version {
+            "v1" => json!({"size": 1, "color": "blue"}),
+            _ => json!({"color": "blue"}),
+        };
+        assert_eq!(stored["spec"], expected, "{request_version}");
+    }
 }

@@ -306,13 +306,15 @@ impl AdmissionAttributes<'_> {
         let check_and_prune = |kind: &Kind, object: &mut Value| {
             fields::check_and_prune(self.body_kind(kind), object).map_err(|it| internal(it.message))
         };
-        // Without a conversion webhook, the object still has the fields that only the request's version knows.
+        // Without a conversion webhook, the object has the fields of all versions until it is stored.
         let has_foreign_fields = matched.version.is_some()
             && kind.custom.is_some()
             && conversion_webhook(kind).is_none()
             && self.is_object_body();
         if has_foreign_fields {
-            check_and_prune(kind, &mut patched.clone())?;
+            let mut checked = patched.clone();
+            check_and_prune(kind, &mut checked)?;
+            json::copy(&mut patched, &checked, "metadata");
         } else {
             check_and_prune(kind, &mut patched)?;
         }
@@ -324,9 +326,6 @@ impl AdmissionAttributes<'_> {
         }
         if let Some(version) = matched.version.as_deref().filter(|_| self.is_object_body()) {
             patched = self.convert_version(&patched, version, self.kind).await?;
-        }
-        if has_foreign_fields {
-            check_and_prune(self.kind, &mut patched)?;
         }
         Ok(Some(patched))
     }
