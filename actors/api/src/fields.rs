@@ -17,8 +17,8 @@ use kactor_protocol::time::Timestamp;
 use kactor_schema::managed::{self, ApplyError, FieldSet, FieldWriter, OnConflict};
 use kactor_schema::patch::{self, PatchError};
 use kactor_schema::{
-    FieldProblem, Schema, TypeError, check_converted_types, check_fields, check_types,
-    problems_in_order, strict_message, yaml_message,
+    FieldProblem, NodeShape, Schema, SchemaNode, TypeError, check_converted_types, check_fields,
+    check_types, problems_in_order, strict_message, yaml_message,
 };
 
 use crate::body;
@@ -128,11 +128,16 @@ fn apply_field_validation(
 fn check_applied(
     request: &Request,
     body_kind: BodyKind<'_>,
-    object: &Value,
+    object: &mut Value,
     duplicates: &[FieldProblem],
 ) -> Result<Vec<String>, Status> {
     // Check a copy, because pruning drops nulls, and a null in an applied configuration also gets an owner.
-    let undeclared = check_and_prune(body_kind, &mut object.clone())?;
+    let mut pruned = object.clone();
+    let mut undeclared = check_and_prune(body_kind, &mut pruned)?;
+    if let Some(custom) = body_kind.custom.filter(|_| !undeclared.is_empty()) {
+        prune_schemaless(custom.schema().root(), object, &pruned);
+        undeclared = check_and_prune(body_kind, &mut object.clone())?;
+    }
     if !undeclared.is_empty() {
         return Err(undeclared_fields_error(body_kind, object, &undeclared));
     }
@@ -146,6 +151,29 @@ fn check_applied(
             "error strict decoding YAML: error converting YAML to JSON: {}",
             yaml_message(duplicates)
         ))),
+    }
+}
+
+/// Takes the objects whose schema has no properties from `pruned`. Kubernetes lets an apply put any field into them,
+/// and controller-gen describes the metadata of a pod template in that way.
+fn prune_schemaless(node: SchemaNode<'_>, value: &mut Value, pruned: &Value) {
+    match (node.shape(), value) {
+        (NodeShape::Scalar(_), value @ Value::Object(_)) if pruned.is_object() => {
+            value.clone_from(pruned);
+        }
+        (NodeShape::List(list), Value::Array(items)) => {
+            for (item, pruned) in items.iter_mut().zip(pruned.as_array().into_iter().flatten()) {
+                prune_schemaless(list.items, item, pruned);
+            }
+        }
+        (_, Value::Object(fields)) => {
+            for (name, pruned) in pruned.as_object().into_iter().flatten() {
+                if let (Some(child), Some(value)) = (node.child(name), fields.get_mut(name)) {
+                    prune_schemaless(child, value, pruned);
+                }
+            }
+        }
+        _ => {}
     }
 }
 
@@ -282,7 +310,7 @@ pub(crate) fn decode_patch(
                     "apiVersion and kind must be set in an apply patch",
                 ));
             }
-            check_applied(request, body_kind, &value, &problems)?
+            check_applied(request, body_kind, &mut value, &problems)?
         }
         PatchType::Json => {
             problems.extend(patch::json_patch_unknown_fields(&value));

@@ -515,3 +515,27 @@ async fn webhook_for_another_version_keeps_all_fields_of_the_storage_version() {
         assert_eq!(stored["spec"], expected, "{request_version}");
     }
 }
+
+#[tokio::test]
+async fn apply_prunes_an_object_without_properties() {
+    let fixture = ApiFixture::new().await;
+    let mut crd = widget_crd();
+    let template = json!({"type": "object", "properties": {"metadata": {"type": "object"}}});
+    let schema = &mut crd["spec"]["versions"][1]["schema"]["openAPIV3Schema"];
+    schema["properties"]["spec"]["properties"] =
+        json!({"templates": {"type": "array", "items": template}});
+    store_crd(&fixture, &crd).await;
+    let metadata = json!({"creationTimestamp": null, "labels": {"a": "b"}});
+    for (template, expected) in [
+        (json!({"metadata": metadata}), Ok(json!({"templates": [{"metadata": {}}]}))),
+        (json!({"metadata": metadata, "unknown": 1}), Err(500)),
+    ] {
+        let body = json!({
+            "apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"},
+            "spec": {"templates": [template]},
+        });
+        let (apply, resource) = (Operation::Patch(PatchType::Apply), widgets_resource("v1"));
+        let applied = fixture.send(api_request(&fixture, apply, resource.named("a"), body)).await;
+        assert_eq!(applied.map(|it| it["spec"].clone()).map_err(|it| it.code), expected);
+    }
+}
