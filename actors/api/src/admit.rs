@@ -201,6 +201,9 @@ impl WriteContext<'_> {
             Some(_) => self.apply_scale(before, &mutated)?,
             None => mutated,
         };
+        if let WriteOperation::Create(CreateContext { suffix: "", namespace, .. }) = operation {
+            self.generate_late_name(&mut object, namespace)?;
+        }
         let patched = self.kind.custom.is_some().then(|| object.clone());
         self.prepare(&mut object, operation)?;
         if let Some(patched) = patched {

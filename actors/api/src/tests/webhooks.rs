@@ -458,3 +458,15 @@ async fn next_webhook_sees_the_defaults_of_an_injected_container() {
     let sidecar = received.lock()[0]["object"]["spec"]["containers"][1].clone();
     assert_eq!(sidecar["imagePullPolicy"], "IfNotPresent");
 }
+
+#[tokio::test]
+async fn webhook_may_set_generate_name() {
+    let fixture = ApiFixture::new().await;
+    configure_webhook(&fixture, ("mutating", "a"), json!({}), |_| {
+        patch_response(&json!([{"op": "add", "path": "/metadata/generateName", "value": "gen-"}]))
+    })
+    .await;
+    let created = fixture.create("configmaps", json!({"metadata": {}})).await.unwrap();
+    let suffix = created["metadata"]["name"].as_str().unwrap().strip_prefix("gen-");
+    assert_eq!(suffix.map(str::len), Some(5));
+}

@@ -109,6 +109,20 @@ impl WriteContext<'_> {
         Ok((plan, PlannedObject { object, revision, code, output }))
     }
 
+    /// Names an object whose `generateName` came from a webhook, and so after the request's suffix was chosen.
+    pub(crate) fn generate_late_name(
+        &self,
+        object: &mut Value,
+        namespace: &str,
+    ) -> Result<(), Status> {
+        let suffix = self.unused_name_suffix(object, namespace)?;
+        if !suffix.is_empty() {
+            let name = names::generate_name(meta::generate_name(object), &suffix);
+            meta::set_name(object, &name);
+        }
+        Ok(())
+    }
+
     /// Returns a `generateName` suffix for which the name is free in the local state.
     fn unused_name_suffix(&self, object: &Value, namespace: &str) -> Result<String, Status> {
         let base = meta::generate_name(object);
