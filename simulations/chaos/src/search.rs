@@ -136,7 +136,7 @@ fn unused_ignores(ignores: &[String], baseline: &Baseline) -> Vec<String> {
         .collect()
 }
 
-/// Warns of built-in timers, which may fire in a run that faults prolong although they did not without faults.
+/// Warns of built-in timers. Faults prolong a run, so a timer may fire that did not in the runs without faults.
 fn timer_warnings(baseline: &Baseline) -> BTreeSet<String> {
     let mut warnings = BTreeSet::new();
     for (id, objects) in baseline.steps.iter().flat_map(|it| &it.objects) {

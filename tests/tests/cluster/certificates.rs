@@ -186,7 +186,7 @@ fn expired_certificate_is_reissued_or_requires_a_token() {
     });
 }
 
-/// Its store is not up to date then, and its peers would refuse an expired certificate.
+/// Without a quorum, a restarted host may lack its own record, and its peers would refuse an expired certificate.
 #[test]
 fn control_host_renews_its_certificate_without_a_quorum() {
     let Some(mut hosts) = TestHosts::new(3) else { return };
