@@ -78,9 +78,14 @@ impl Api {
         let (mut request_object, warnings) =
             fields::decode(request, BodyKind::of_subresource(subresource))?;
         let output = self.admit_action(request, kind, subresource, &mut request_object).await?;
+        let with_warnings = |status: Status| status.after_warnings(&output.warnings);
         let mut response = match subresource.kind {
-            "Binding" => self.bind_pod(request, kind, request_object).await?,
-            "Eviction" => self.evict(request, kind, &request_object).await?,
+            "Binding" => {
+                self.bind_pod(request, kind, request_object).await.map_err(with_warnings)?
+            }
+            "Eviction" => {
+                self.evict(request, kind, &request_object).await.map_err(with_warnings)?
+            }
             "TokenRequest" => {
                 check_token_request_metadata(&request.resource, &request_object)?;
                 // The ServiceAccount and the bound object are read from this host's state.

@@ -1,14 +1,14 @@
 //! Built-in admission plugins.
 //!
-//! Admission runs against the local state, between preparation and validation. It may add preconditions and writes to
-//! the transaction: for example, the namespace must be unchanged, and a Service's IP is allocated together with the
+//! Admission runs against the local state, in the order that `admit.rs` describes. It may add preconditions and writes
+//! to the transaction: for example, the namespace must be unchanged, and a Service's IP is allocated together with the
 //! Service. Pure mutations are in the `admission` module of kactor-objects. A plugin that needs the store or the caller
 //! has a file under `admission/` and an entry in `PLUGINS`.
 
 use kactor_json::Value;
+use kactor_objects::json;
 use kactor_objects::registry::{Kind, Verb};
 use kactor_objects::status::{GroupResource, Status, StatusCause};
-use kactor_objects::{json, meta};
 use kactor_protocol::store::{Guard, Key, Write};
 use kactor_store::StoredObject;
 
@@ -125,6 +125,11 @@ impl AdmissionContext<'_> {
         self.plugins().try_for_each(|it| it.mutate(self, object))
     }
 
+    /// Runs the plugins that add to a prepared object.
+    pub fn complete(&self, object: &mut Value) -> Result<(), Status> {
+        self.plugins().try_for_each(|it| it.complete(self, object))
+    }
+
     /// Runs the validating plugins. `object` has already passed schema validation.
     pub fn validate(&self, object: &Value, output: &mut AdmissionOutput) -> Result<(), Status> {
         self.plugins().try_for_each(|it| it.validate(self, Some(object), output))
@@ -204,7 +209,7 @@ impl AdmissionContext<'_> {
             let message = format!(
                 "unable to create new content in namespace {name} because it is being terminated"
             );
-            return Err(self.forbid(meta::name(object), &message).with_causes(vec![StatusCause {
+            return Err(self.forbid_object(object, &message).with_causes(vec![StatusCause {
                 reason: "NamespaceTerminating".to_owned(),
                 message: format!("namespace {name} is being terminated"),
                 field: "metadata.namespace".to_owned(),

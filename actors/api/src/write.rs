@@ -20,7 +20,7 @@ use kactor_schema::decode::{DEPTH_MAX, depth};
 use crate::admission::plugin::AdmissionContext;
 use crate::admission_output::AdmissionOutput;
 use crate::api::Api;
-use crate::commit::CommitOutcome;
+use crate::commit::{CommitOutcome, WritePlan};
 use crate::conversion::conversion_webhook;
 use crate::fields::{self, BodyKind};
 use crate::kind_rules::KindRules;
@@ -61,6 +61,17 @@ pub(crate) struct WriteContext<'a> {
     pub kind: &'a Kind,
     pub subresource: Option<&'static Subresource>,
     pub retry_state: RetryState,
+}
+
+/// Adds what admission has produced to a plan, or its warnings to an error.
+fn with_output(
+    result: Result<(WritePlan, PlannedObject), Status>,
+    output: AdmissionOutput,
+) -> Result<(WritePlan, PlannedObject), Status> {
+    match result {
+        Ok((plan, planned)) => Ok((plan, PlannedObject { output, ..planned })),
+        Err(status) => Err(status.after_warnings(&output.warnings)),
+    }
 }
 
 impl<'a> WriteContext<'a> {

@@ -204,6 +204,7 @@ pub fn status(status: &Status) -> Reply {
     if let Some(seconds) = status.retry_after_seconds() {
         reply.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
     }
+    add_warnings(&mut reply, &status.warnings);
     reply
 }
 

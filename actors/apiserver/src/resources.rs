@@ -184,7 +184,8 @@ pub(crate) async fn handle(
         let mut decode_warnings = Vec::new();
         request.body =
             content_type.map(|it| to_api_body(it, body_bytes, &mut decode_warnings)).transpose()?;
-        let mut response = api.handle(request).await?;
+        let mut response =
+            api.handle(request).await.map_err(|it| it.after_warnings(&decode_warnings))?;
         response.warnings.append(&mut decode_warnings);
         let content = match operation {
             Operation::List | Operation::DeleteCollection => ResponseContent::List,

@@ -126,6 +126,8 @@ pub struct Status {
     pub details: Option<Box<StatusDetails>>,
     /// `metadata.continue`, set when an expired list can be continued without a consistent snapshot.
     pub continue_token: Option<String>,
+    /// Sent as `Warning` headers, and not in the body.
+    pub warnings: Vec<String>,
 }
 
 /// The group and resource named in an error, such as `pods` or `deployments.apps`.
@@ -158,7 +160,16 @@ impl Status {
             message: message.into(),
             details: None,
             continue_token: None,
+            warnings: Vec::new(),
         }
+    }
+
+    /// Adds the warnings of the steps before the one that failed.
+    #[must_use]
+    pub fn after_warnings(mut self, earlier: &[String]) -> Self {
+        self.warnings.retain(|it| !earlier.contains(it));
+        self.warnings.splice(..0, earlier.iter().cloned());
+        self
     }
 
     fn for_object(

@@ -1,12 +1,14 @@
 //! The steps that turn a client's object into a storable one, in upstream's order.
 //!
 //! The object is first canonicalized to what Kubernetes' Go types would serialize (`kactor_schema::canonical`), so that
-//! a client that sends full structs gets the same result as one that sends a short manifest. A create then applies
-//! defaults, sets the metadata and name, runs the kind's preparation (upstream's `PrepareForCreate`), and validates. An
-//! update applies defaults, preserves the system-managed metadata, runs the kind's preparation, and validates against
-//! the stored object. The API server runs admission between preparation and validation, so the two halves are separate
-//! functions. This module does not touch managedFields (kactor-schema maintains them), and stored objects have no
-//! resourceVersion.
+//! a client that sends full structs gets the same result as one that sends a short manifest. A write has three steps:
+//!
+//! 1. Accept: apply defaults, and check the namespace. Mutating admission sees the result.
+//! 2. Prepare: set the system-managed metadata, and run the kind's preparation (upstream's `PrepareForCreate` or
+//!    `PrepareForUpdate`).
+//! 3. Check: validate, for an update against the stored object.
+//!
+//! This module does not touch managedFields (kactor-schema maintains them), and stored objects have no resourceVersion.
 
 use std::borrow::Cow;
 
@@ -14,7 +16,7 @@ use kactor_json::{Value, json};
 use kactor_protocol::{Timestamp, Uid};
 use kactor_schema::Schema;
 
-use crate::descriptor::{Kind, SubresourceAccess};
+use crate::descriptor::{Kind, Subresource, SubresourceAccess, SubresourceStrategy};
 use crate::disabled_fields;
 use crate::field_error::FieldError;
 use crate::json;
@@ -41,7 +43,41 @@ pub fn normalize(kind: &Kind, object: &mut Value) {
     kind.apply_defaults(object);
 }
 
-/// The first half of a create: defaulting, metadata and preparation.
+/// The first step of a create. `namespace` is from the URL.
+///
+/// # Errors
+/// Fails if the object has another namespace.
+pub fn accept_create(kind: &Kind, object: &mut Value, namespace: &str) -> Result<(), Status> {
+    canonicalize(kind, object);
+    set_type_and_namespace(kind, object, namespace)?;
+    for field in [
+        "metadata.uid",
+        "metadata.creationTimestamp",
+        "metadata.deletionTimestamp",
+        "metadata.deletionGracePeriodSeconds",
+        "metadata.selfLink",
+    ] {
+        json::remove(object, field);
+    }
+    kind.apply_defaults(object);
+    Ok(())
+}
+
+/// The second step of a create.
+pub fn prepare_accepted(kind: &Kind, object: &mut Value, context: &CreateContext<'_>) {
+    let prefix = meta::generate_name(object);
+    if meta::name(object).is_empty() && !prefix.is_empty() {
+        let name = names::generate_name(prefix, context.suffix);
+        meta::set_name(object, &name);
+    }
+    meta::set_uid(object, &context.uid);
+    json::set(object, "metadata.creationTimestamp", context.now.rfc3339());
+    disabled_fields::drop_all(&kind.strategy, object, &Value::Null);
+    (kind.strategy.prepare_create)(object);
+    prune_metadata(object);
+}
+
+/// The first two steps of a create without admission.
 ///
 /// # Errors
 /// Fails if the namespace differs from the URL's, or if a resourceVersion is set.
@@ -50,44 +86,18 @@ pub fn prepare_create(
     object: &mut Value,
     context: &CreateContext<'_>,
 ) -> Result<(), Status> {
-    canonicalize(kind, object);
     if !matches!(json::text(object, "metadata.resourceVersion"), "" | "0") {
         return Err(Status::bad_request(
             "resourceVersion should not be set on objects to be created",
         ));
     }
-    check_namespace(kind, object, context.namespace)?;
-    json::set(object, "apiVersion", kind.api_version());
-    json::set(object, "kind", kind.kind);
-    for field in [
-        "metadata.resourceVersion",
-        "metadata.deletionTimestamp",
-        "metadata.deletionGracePeriodSeconds",
-        "metadata.selfLink",
-    ] {
-        json::remove(object, field);
-    }
-    match kind.is_namespaced() {
-        true => meta::set_namespace(object, context.namespace),
-        // Helm charts often set a namespace on everything. It is ignored for cluster-scoped kinds.
-        false => drop(json::remove(object, "metadata.namespace")),
-    }
-    let prefix = meta::generate_name(object);
-    if meta::name(object).is_empty() && !prefix.is_empty() {
-        let name = names::generate_name(prefix, context.suffix);
-        meta::set_name(object, &name);
-    }
-    meta::set_uid(object, &context.uid);
-    json::set(object, "metadata.creationTimestamp", context.now.rfc3339());
-    kind.apply_defaults(object);
-    disabled_fields::drop_all(&kind.strategy, object, &Value::Null);
-    (kind.strategy.prepare_create)(object);
-    prune_metadata(object);
+    meta::remove_resource_version(object);
+    accept_create(kind, object, context.namespace)?;
+    prepare_accepted(kind, object, context);
     Ok(())
 }
 
-/// The second half of a create: validation. Kinds that are never stored (reviews) need no name, so their metadata is
-/// not validated.
+/// The third step of a create. Kinds that are never stored (reviews) need no name, so their metadata is not validated.
 pub fn check_create(kind: &Kind, object: &Value) -> Vec<FieldError> {
     let mut errors = match kind.storage_info() {
         Some(_) => meta::validate::validate_create(kind, object),
@@ -97,65 +107,87 @@ pub fn check_create(kind: &Kind, object: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// The first half of an update of the main resource.
-///
-/// # Errors
-/// Fails if the name, namespace or UID differs from the stored object's.
-pub fn prepare_update(kind: &Kind, new: &mut Value, old: &Value) -> Result<(), Status> {
-    let old = &*canonical_stored(kind, old);
-    preserve_system_metadata(kind, new, old)?;
-    default_update(kind, new, old);
-    (kind.strategy.prepare_update)(new, old);
-    prune_metadata(new);
-    Ok(())
+/// The steps of an update of a stored object.
+pub struct Update<'a> {
+    kind: &'a Kind,
+    /// The subresource, if its body is the object itself.
+    subresource: Option<(&'a str, SubresourceStrategy)>,
+    old: Cow<'a, Value>,
 }
 
-/// The second half of an update of the main resource: validation.
-pub fn check_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    let old = &*canonical_stored(kind, old);
-    let mut errors = meta::validate::validate_update(kind, new, old);
-    errors.extend(kind.validate(new, Some(old)));
-    errors
-}
-
-/// The first half of an update through a subresource whose body is the object itself (`SubresourceAccess::Object`).
-///
-/// # Errors
-/// Fails if the name, namespace or UID differs from the stored object's, or if there is no such subresource.
-pub fn prepare_subresource(
-    kind: &Kind,
-    name: &str,
-    new: &mut Value,
-    old: &Value,
-) -> Result<(), Status> {
-    let Some(SubresourceAccess::Object(strategy)) = kind.subresource(name).map(|it| it.access)
-    else {
-        return Err(Status::path_not_found());
-    };
-    let old = &*canonical_stored(kind, old);
-    preserve_system_metadata(kind, new, old)?;
-    // A pod spec is expensive to default, and no default of a status depends on one. The default labels can.
-    if name == "status"
-        && kind.strategy.pod_spec.is_some()
-        && meta::labels(new) == meta::labels(old)
-    {
-        json::with_changed_fields(new, old, |it| default_update(kind, it, old));
-    } else {
-        default_update(kind, new, old);
+impl<'a> Update<'a> {
+    /// A subresource with another body, such as `scale`, updates the object like a write to the main resource.
+    pub fn new(kind: &'a Kind, subresource: Option<&'a Subresource>, old: &'a Value) -> Self {
+        let subresource = subresource.and_then(|it| match it.access {
+            SubresourceAccess::Object(strategy) => Some((it.name, strategy)),
+            _ => None,
+        });
+        Self { kind, subresource, old: canonical_stored(kind, old) }
     }
-    (strategy.prepare)(new, old);
-    prune_metadata(new);
-    Ok(())
-}
 
-/// Defaults the new object of an update and drops the fields of disabled features.
-fn default_update(kind: &Kind, new: &mut Value, old: &Value) {
-    kind.apply_defaults(new);
-    disabled_fields::drop_all(&kind.strategy, new, old);
-    if let Some(path) = kind.strategy.pod_spec
-        && let Some(spec) = json::find_mut(new, path)
-    {
-        ratcheted_defaults::keep_unset(spec, json::get(old, path));
+    /// The first step.
+    ///
+    /// # Errors
+    /// Fails if the namespace differs from the stored object's.
+    pub fn accept(&self, new: &mut Value) -> Result<(), Status> {
+        let (kind, old) = (self.kind, &*self.old);
+        match kind.custom {
+            None => json::with_changed_fields(new, old, |it| canonicalize(kind, it)),
+            Some(_) => canonicalize(kind, new),
+        }
+        set_type_and_namespace(kind, new, meta::namespace(old))?;
+        json::default_if_empty(new, "metadata.name", meta::name(old));
+        self.without_unchanged_spec(new, |it| {
+            kind.apply_defaults(it);
+            if let Some(path) = kind.strategy.pod_spec
+                && let Some(spec) = json::find_mut(it, path)
+            {
+                ratcheted_defaults::keep_unset(spec, json::get(old, path));
+            }
+        });
+        Ok(())
+    }
+
+    /// The second step.
+    ///
+    /// # Errors
+    /// Fails if the name or UID differs from the stored object's.
+    pub fn prepare(&self, new: &mut Value) -> Result<(), Status> {
+        let (kind, old) = (self.kind, &*self.old);
+        preserve_system_metadata(kind, new, old)?;
+        self.without_unchanged_spec(new, |it| disabled_fields::drop_all(&kind.strategy, it, old));
+        match self.subresource {
+            Some((_, strategy)) => (strategy.prepare)(new, old),
+            None => (kind.strategy.prepare_update)(new, old),
+        }
+        prune_metadata(new);
+        Ok(())
+    }
+
+    /// The third step.
+    pub fn check(&self, new: &Value) -> Vec<FieldError> {
+        let (kind, old) = (self.kind, &*self.old);
+        let mut errors = meta::validate::validate_update(kind, new, old);
+        match self.subresource {
+            Some((_, strategy)) => {
+                errors.extend((strategy.validate)(new, old));
+                errors.extend(kind.custom.iter().flat_map(|it| it.validate(new, Some(old))));
+            }
+            None => errors.extend(kind.validate(new, Some(old))),
+        }
+        errors
+    }
+
+    /// A pod spec is expensive to walk, and no default of a status depends on one. The default labels can.
+    fn without_unchanged_spec(&self, new: &mut Value, visit: impl FnOnce(&mut Value)) {
+        if matches!(self.subresource, Some(("status", _)))
+            && self.kind.strategy.pod_spec.is_some()
+            && meta::labels(new) == meta::labels(&self.old)
+        {
+            json::with_changed_fields(new, &self.old, visit);
+        } else {
+            visit(new);
+        }
     }
 }
 
@@ -164,19 +196,6 @@ pub fn set_timestamps(kind: &Kind, new: &mut Value, old: &Value, now: Timestamp)
     if let Some(set_timestamps) = kind.strategy.set_timestamps {
         set_timestamps(new, old, now);
     }
-}
-
-/// The second half of an update through a subresource: validation.
-pub fn check_subresource(kind: &Kind, name: &str, new: &Value, old: &Value) -> Vec<FieldError> {
-    let old = &*canonical_stored(kind, old);
-    let mut errors = meta::validate::validate_update(kind, new, old);
-    if let Some(SubresourceAccess::Object(strategy)) = kind.subresource(name).map(|it| it.access) {
-        errors.extend((strategy.validate)(new, old));
-    }
-    if let Some(custom) = &kind.custom {
-        errors.extend(custom.validate(new, Some(old)));
-    }
-    errors
 }
 
 /// The warnings for an accepted object. `old` is `None` for a create.
@@ -252,25 +271,27 @@ fn canonical_stored<'a>(kind: &Kind, old: &'a Value) -> Cow<'a, Value> {
     }
 }
 
-fn check_namespace(kind: &Kind, object: &Value, from_url: &str) -> Result<(), Status> {
+fn set_type_and_namespace(kind: &Kind, object: &mut Value, from_url: &str) -> Result<(), Status> {
     let requested = meta::namespace(object);
-    if kind.is_namespaced() && !requested.is_empty() && requested != from_url {
+    if !kind.is_namespaced() {
+        // Helm charts often set a namespace on everything. It is ignored for cluster-scoped kinds.
+        json::remove(object, "metadata.namespace");
+    } else if requested.is_empty() {
+        meta::set_namespace(object, from_url);
+    } else if requested != from_url {
         return Err(Status::bad_request(
             "the namespace of the provided object does not match the namespace sent on the request",
         ));
     }
+    json::set(object, "apiVersion", kind.api_version());
+    json::set(object, "kind", kind.kind);
     Ok(())
 }
 
 /// Preserves the system-managed metadata, whatever the client sent or omitted. `old` comes from `canonical_stored`.
 fn preserve_system_metadata(kind: &Kind, new: &mut Value, old: &Value) -> Result<(), Status> {
-    match kind.custom {
-        None => json::with_changed_fields(new, old, |it| canonicalize(kind, it)),
-        Some(_) => canonicalize(kind, new),
-    }
-    check_namespace(kind, new, meta::namespace(old))?;
     let name = meta::name(new);
-    if !name.is_empty() && name != meta::name(old) {
+    if name != meta::name(old) {
         return Err(Status::bad_request(
             "the name of the object does not match the name on the URL",
         ));
@@ -279,15 +300,7 @@ fn preserve_system_metadata(kind: &Kind, new: &mut Value, old: &Value) -> Result
     if !requested_uid.is_empty() && requested_uid != meta::uid(old) {
         return Err(Status::uid_precondition(kind, meta::name(old), requested_uid, meta::uid(old)));
     }
-    json::set(new, "apiVersion", kind.api_version());
-    json::set(new, "kind", kind.kind);
-    for field in [
-        "metadata.name",
-        "metadata.namespace",
-        "metadata.uid",
-        "metadata.creationTimestamp",
-        "metadata.generation",
-    ] {
+    for field in ["metadata.uid", "metadata.creationTimestamp", "metadata.generation"] {
         json::copy(new, old, field);
     }
     // Only a delete sets these two fields; validation rejects an update that changes them.
@@ -308,6 +321,11 @@ fn prune_metadata(object: &mut Value) {
 }
 
 #[cfg(test)]
+pub(crate) use shorthands::*;
+
+#[cfg(test)]
 mod round_trip_tests;
+#[cfg(test)]
+mod shorthands;
 #[cfg(test)]
 mod tests;

@@ -18,7 +18,7 @@ pub(super) const KIND: &str = "CertificateSigningRequest";
 pub(super) struct CertificateApproval;
 
 impl AdmissionPlugin for CertificateApproval {
-    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+    fn complete(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
         if admission.subresource.is_none() || !admission.is_kind(GROUP, KIND) {
             return Ok(());
         }

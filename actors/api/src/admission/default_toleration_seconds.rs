@@ -72,10 +72,6 @@ impl AdmissionPlugin for DefaultTolerationSeconds {
             }
             json::set(new, "spec.tolerations", tolerations);
         }
-        if let Some(old) = admission.old.filter(|_| added_defaults) {
-            // Restoring omitted defaults is not a spec change, so recompute the generation.
-            (admission.kind.strategy.prepare_update)(new, old);
-        }
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use crate::request::{DryRun, User};
 pub(super) struct FlowSchemaStatus;
 
 impl AdmissionPlugin for FlowSchemaStatus {
-    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+    fn complete(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
         // Kubernetes sets the condition after the write, so a dry run has none. Bootstrap creates its FlowSchemas
         // together with their priority levels, which may not exist yet.
         if admission.old.is_some()

@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 
 use kactor_json::Value;
-use kactor_model::QosClass;
 use kactor_objects::quantity::Quantity;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
@@ -62,7 +61,7 @@ impl AdmissionPlugin for LimitRanger {
                 });
             }
             if !violations.is_empty() {
-                return Err(admission.forbid(meta::name(new), &format_aggregate_error(violations)));
+                return Err(admission.forbid_object(new, &format_aggregate_error(violations)));
             }
         }
         Ok(())
@@ -86,7 +85,7 @@ fn limit_ranges(admission: &AdmissionContext<'_>, object: &Value) -> Result<Vec<
             "too many LimitRange checks: {n_containers} containers multiplied by {n_values} values in the \
                  namespace's LimitRanges exceeds {COMPARISONS_MAX}; use fewer containers or LimitRange values"
         );
-        return Err(admission.forbid(meta::name(object), &message));
+        return Err(admission.forbid_object(object, &message));
     }
     Ok(limit_ranges)
 }
@@ -117,10 +116,6 @@ fn add_defaults(pod: &mut Value, range: &Value) {
     if !added.is_empty() {
         let text = format!("LimitRanger plugin set: {}", added.join("; "));
         meta::set_annotation(pod, ANNOTATION, &text);
-        if !json::text(pod, "status.qosClass").is_empty() {
-            let class = QosClass::of_pod(pod).as_str();
-            json::set(pod, "status.qosClass", class);
-        }
     }
 }
 

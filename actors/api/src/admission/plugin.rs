@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 
 use kactor_json::Value;
+use kactor_objects::meta;
 use kactor_objects::registry::{Kind, Subresource};
 use kactor_objects::status::Status;
 
@@ -13,8 +14,13 @@ use crate::request::Request;
 
 /// An admission plugin. Most plugins handle one kind and ignore all others.
 pub(crate) trait AdmissionPlugin: Sync {
-    /// Mutates an object before validation.
+    /// Mutates an object as the client sent it, with defaults. It may lack a name, a UID and a status.
     fn mutate(&self, _: &AdmissionContext<'_>, _new: &mut Value) -> Result<(), Status> {
+        Ok(())
+    }
+
+    /// Adds to a prepared object what a strategy or a controller would add in Kubernetes.
+    fn complete(&self, _: &AdmissionContext<'_>, _new: &mut Value) -> Result<(), Status> {
         Ok(())
     }
 
@@ -50,5 +56,13 @@ impl AdmissionContext<'_> {
 
     pub fn forbid(&self, name: &str, message: &str) -> Status {
         Status::forbidden(self.kind, name, message)
+    }
+
+    /// Rejects an object whose name may not have been generated yet.
+    pub fn forbid_object(&self, object: &Value, message: &str) -> Status {
+        match meta::name(object) {
+            "" => self.forbid(meta::generate_name(object), message),
+            name => self.forbid(name, message),
+        }
     }
 }

@@ -84,5 +84,5 @@ fn check(
     } else {
         return Ok(());
     };
-    Err(admission.forbid(meta::name(pod), message))
+    Err(admission.forbid_object(pod, message))
 }

@@ -74,7 +74,7 @@ fn resolve_priority(admission: &AdmissionContext<'_>, pod: &mut Value) -> Result
             classes::get_cluster_scoped(&admission.deps.store, GROUP, RESOURCE, &class_name)
         else {
             let message = format!("no PriorityClass with name {class_name} was found");
-            return Err(admission.forbid(meta::name(pod), &message));
+            return Err(admission.forbid_object(pod, &message));
         };
         Some(class)
     };
@@ -89,7 +89,7 @@ fn resolve_priority(admission: &AdmissionContext<'_>, pod: &mut Value) -> Result
             "the integer value of priority ({pod_value}) must not be provided in pod spec; priority admission controller \
              computed {priority} from the given PriorityClass name"
         );
-        return Err(admission.forbid(meta::name(pod), &message));
+        return Err(admission.forbid_object(pod, &message));
     }
     let pod_value = json::text(pod, "spec.preemptionPolicy");
     if !pod_value.is_empty() && pod_value != policy {
@@ -97,7 +97,7 @@ fn resolve_priority(admission: &AdmissionContext<'_>, pod: &mut Value) -> Result
             "the string value of PreemptionPolicy ({pod_value}) must not be provided in pod spec; priority admission \
              controller computed {policy} from the given PriorityClass name"
         );
-        return Err(admission.forbid(meta::name(pod), &message));
+        return Err(admission.forbid_object(pod, &message));
     }
     if class_name.is_empty() && !meta::name(&class).is_empty() {
         json::set(pod, "spec.priorityClassName", meta::name(&class));

@@ -32,7 +32,7 @@ const QUOTAS_MAX: usize = 1000;
 pub(super) struct ResourceQuotaAdmission;
 
 impl AdmissionPlugin for ResourceQuotaAdmission {
-    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+    fn complete(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
         let is_status = admission.subresource.is_some_and(|it| it.name == "status");
         if let Some(old) =
             admission.old.filter(|_| is_status && admission.is_kind("", "ResourceQuota"))

@@ -3,8 +3,8 @@
 //! Reference: Kubernetes plugin/pkg/admission/runtimeclass.
 
 use kactor_json::Value;
+use kactor_objects::json;
 use kactor_objects::status::Status;
-use kactor_objects::{json, meta};
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use super::{classes, resource_list};
@@ -16,7 +16,7 @@ impl AdmissionPlugin for RuntimeClass {
         if admission.old.is_some() || !admission.is_kind("", "Pod") {
             return Ok(());
         }
-        let reject = |pod: &Value, message: &str| admission.forbid(meta::name(pod), message);
+        let reject = |pod: &Value, message: &str| admission.forbid_object(pod, message);
         let class = match json::text(new, "spec.runtimeClassName") {
             "" => Value::Null,
             name => classes::get_cluster_scoped(

@@ -58,7 +58,7 @@ pub(super) fn get_account(
         let message = format!(
             "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
         );
-        admission.forbid(meta::name(pod), &message)
+        admission.forbid_object(pod, &message)
     };
     let key = Key::new("", "serviceaccounts", namespace, name).map_err(|_| reject())?;
     admission.deps.store.get(&key).ok_or_else(reject)

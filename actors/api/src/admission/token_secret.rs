@@ -23,7 +23,7 @@ const CONTROLLER: &str = "system:serviceaccount:kube-system:token-secrets-contro
 pub(super) struct TokenSecret;
 
 impl AdmissionPlugin for TokenSecret {
-    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+    fn complete(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
         let is_controller = admission.request.caller.user.name == CONTROLLER;
         if is_controller && admission.is_kind("", "Secret") {
             populate(admission, new)

@@ -470,3 +470,46 @@ async fn webhook_may_set_generate_name() {
     let suffix = created["metadata"]["name"].as_str().unwrap().strip_prefix("gen-");
     assert_eq!(suffix.map(str::len), Some(5));
 }
+
+#[tokio::test]
+async fn mutating_webhooks_run_before_preparation() {
+    let fixture = ApiFixture::new().await;
+    let rules = json!({"rules": [rule(&["*"], "batch", "jobs")]});
+    let received = configure_webhook(&fixture, ("mutating", "a"), rules, |request| {
+        match request["operation"] == "CREATE" {
+            true => patch_response(&json!([{"op": "add", "path": "/metadata/name", "value": "b"}])),
+            false => allow(request),
+        }
+    })
+    .await;
+    let mut spec = pod("p")["spec"].clone();
+    spec["restartPolicy"] = json!("Never");
+    let job = json!({"metadata": {"name": "a"}, "spec": {"template": {"spec": spec}}});
+    let mut job = fixture.create("jobs", job).await.unwrap();
+    assert_eq!(job["spec"]["template"]["metadata"]["labels"]["job-name"], "b");
+
+    job["spec"]["parallelism"] = json!(2);
+    job["status"]["active"] = json!(1);
+    let updated = fixture.update("jobs/b", job).await.unwrap();
+    let state = |it: &Value| json!([it["metadata"]["generation"], it["status"]["active"]]);
+    assert_eq!(state(&updated), json!([2, null]));
+    let seen: Vec<Value> = received.lock().iter().map(|it| state(&it["object"])).collect();
+    assert_eq!(seen, [json!([null, null]), json!([1, 1])]);
+}
+
+#[tokio::test]
+async fn denial_has_the_warnings_of_all_webhooks() {
+    let fixture = ApiFixture::new().await;
+    fixture.create("configmaps", config_map("old")).await.unwrap();
+    let warn = |_: &Value| json!({"allowed": true, "warnings": ["first"]});
+    configure_webhook(&fixture, ("mutating", "a"), json!({}), warn).await;
+    let deny = |_: &Value| json!({"allowed": false, "warnings": ["second"]});
+    configure_webhook(&fixture, ("validating", "b"), json!({}), deny).await;
+
+    let mut object = config_map("new");
+    object["typo"] = json!(1);
+    let denied = fixture.create("configmaps", object).await.unwrap_err();
+    assert_eq!(denied.warnings, [r#"unknown field "typo""#, "first", "second"]);
+    let denied = fixture.delete("configmaps/old", json!({})).await.unwrap_err();
+    assert_eq!(denied.warnings, ["first", "second"]);
+}

@@ -150,10 +150,10 @@ impl<'a> AdmissionAttributes<'a> {
                 return Ok(Some(WebhookResult { output, patch: Vec::new() }));
             }
         };
-        if let Some(denial) = &response.denial {
-            return Err(denial.clone());
-        }
         response.warnings.iter().for_each(|it| output.warn(it.as_str()));
+        if let Some(denial) = &response.denial {
+            return Err(denial.clone().after_warnings(&output.warnings));
+        }
         for (key, text) in &response.annotations {
             output.annotations.insert(format!("{}/{key}", webhook.name), text.clone());
         }

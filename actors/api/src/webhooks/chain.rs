@@ -127,7 +127,10 @@ impl AdmissionAttributes<'_> {
         for result in join_all(calls).await {
             match result {
                 Ok(result) => result.into_iter().for_each(|it| output.extend(it.output)),
-                Err(status) => denial = denial.or(Some(status)),
+                Err(mut status) => {
+                    output.extend(std::mem::take(&mut status.warnings).into());
+                    denial = denial.or(Some(status));
+                }
             }
         }
         denial.map_or(Ok(()), Err)
@@ -154,10 +157,13 @@ impl AdmissionAttributes<'_> {
     ) -> Result<AdmissionOutput, Status> {
         let mut output = AdmissionOutput::default();
         let mut mutation = self.start_mutation(configs);
-        if !mutation.is_empty() && self.mutate(&mut mutation, object, old, &mut output).await? {
-            self.mutate(&mut mutation, object, old, &mut output).await?;
-        }
-        self.validate(configs, object.as_ref(), old, &mut output).await?;
+        let result = async {
+            if !mutation.is_empty() && self.mutate(&mut mutation, object, old, &mut output).await? {
+                self.mutate(&mut mutation, object, old, &mut output).await?;
+            }
+            self.validate(configs, object.as_ref(), old, &mut output).await
+        };
+        result.await.map_err(|it| it.after_warnings(&output.warnings))?;
         Ok(output)
     }
 
@@ -320,9 +326,7 @@ impl AdmissionAttributes<'_> {
         }
         // The next webhook, and a conversion webhook, may rely on the defaults of what this one has added.
         if self.is_object_body() {
-            let original = kind.custom.is_some().then(|| patched.clone());
-            kind.apply_defaults(&mut patched);
-            original.iter().for_each(|it| nulls::restore(&mut patched, it, |_| true));
+            nulls::keep(kind, &mut patched, |it| kind.apply_defaults(it));
         }
         if let Some(version) = matched.version.as_deref().filter(|_| self.is_object_body()) {
             patched = self.convert_version(&patched, version, self.kind).await?;

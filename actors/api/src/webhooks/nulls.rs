@@ -3,15 +3,23 @@
 //! Kubernetes drops such nulls only when it decodes a request. Here, every defaulting drops them.
 
 use kactor_json::Value;
+use kactor_objects::registry::Kind;
 
-/// Puts back the nulls that defaulting has removed, within the top-level fields that `is_written` selects.
-pub(crate) fn restore(defaulted: &mut Value, original: &Value, is_written: impl Fn(&str) -> bool) {
+/// Runs `apply_defaults`, and puts back the nulls that it has removed.
+pub(crate) fn keep<T>(
+    kind: &Kind,
+    object: &mut Value,
+    apply_defaults: impl FnOnce(&mut Value) -> T,
+) -> T {
+    let original = if kind.custom.is_some() { object.clone() } else { Value::Null };
+    let result = apply_defaults(object);
     for (name, value) in original.as_object().into_iter().flatten() {
         let is_no_status = name.as_str() == "status" && value.is_null();
-        if name.as_str() != "metadata" && !is_no_status && is_written(name) {
-            restore_field(defaulted, name, value);
+        if name.as_str() != "metadata" && !is_no_status {
+            restore_field(object, name, value);
         }
     }
+    result
 }
 
 fn restore_field(parent: &mut Value, name: &str, original: &Value) {

@@ -271,7 +271,9 @@ fn denial_status(webhook: &str, status: &Value) -> Status {
         .collect();
     let [name, group, kind, uid] =
         ["name", "group", "kind", "uid"].map(|it| json::text(&status["details"], it).to_owned());
-    let details = StatusDetails { name, group, kind, uid, causes, retry_after_seconds: None };
+    let retry_after = json::integer(status, "details.retryAfterSeconds").filter(|it| *it > 0);
+    let retry_after_seconds = retry_after.and_then(|it| u32::try_from(it).ok());
+    let details = StatusDetails { name, group, kind, uid, causes, retry_after_seconds };
     denial.details = (details != StatusDetails::default()).then(|| Box::new(details));
     denial
 }

@@ -3,12 +3,11 @@
 use kactor_json::Value;
 use kactor_objects::registry::Verb;
 use kactor_objects::status::Status;
-use kactor_objects::writes::CreateContext;
 use kactor_objects::{meta, names};
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition};
 
-use super::{PlannedObject, WriteContext};
+use super::{PlannedObject, WriteContext, with_output};
 use crate::admission_output::AdmissionOutput;
 use crate::admit::WriteOperation;
 use crate::authorize::attributes::Attributes;
@@ -28,14 +27,14 @@ impl WriteContext<'_> {
         code: u16,
     ) -> Result<(WritePlan, PlannedObject), Status> {
         let mut output = self.record_field_ownership(None, &mut object)?;
-        output.extend(self.admit_create(&mut object, uid).await?);
+        self.admit_create(&mut object, uid, &mut output).await?;
         // Only a POST rejects a resourceVersion, and only after admission, which sees the field and may remove it.
         let has_revision = meta::resource_version(&object).is_some_and(|it| it.0 != 0);
         if has_revision && self.request.operation == Operation::Create && !self.is_dry_run() {
             let message = "resourceVersion should not be set on objects to be created";
             return Err(Status::bad_request(message));
         }
-        self.build_create_plan(object, code, output)
+        with_output(self.build_create_plan(object, code), output)
     }
 
     pub async fn plan_apply_create(
@@ -52,12 +51,18 @@ impl WriteContext<'_> {
             ));
         }
         let mut object = fields::apply(None, &patch.value, &self.field_manager_context())?;
-        let output = self.admit_create(&mut object, uid).await?;
-        self.build_create_plan(object, 201, output)
+        let mut output = AdmissionOutput::default();
+        self.admit_create(&mut object, uid, &mut output).await?;
+        with_output(self.build_create_plan(object, 201), output)
     }
 
-    /// Prepares, admits and validates a new object.
-    async fn admit_create(&self, object: &mut Value, uid: &Uid) -> Result<AdmissionOutput, Status> {
+    /// Admits, prepares and validates a new object.
+    async fn admit_create(
+        &self,
+        object: &mut Value,
+        uid: &Uid,
+        output: &mut AdmissionOutput,
+    ) -> Result<(), Status> {
         if !self.kind.allows(Verb::Create) {
             return Err(kinds::not_allowed(self.kind, Verb::Create));
         }
@@ -73,18 +78,13 @@ impl WriteContext<'_> {
             return Err(Status::bad_request("an empty namespace may not be set during creation"));
         }
         self.admission(None).wait_for_dependencies(object).await;
-
-        let suffix = self.unused_name_suffix(object, namespace)?;
-        let now = self.retry_state.started_at;
-        let params = CreateContext { namespace, uid: uid.clone(), now, suffix: &suffix };
-        self.admit(object, &WriteOperation::Create(params)).await
+        self.admit(object, &WriteOperation::Create { namespace, uid }, output).await
     }
 
     fn build_create_plan(
         &self,
         object: Value,
         code: u16,
-        output: AdmissionOutput,
     ) -> Result<(WritePlan, PlannedObject), Status> {
         let storage = storage_of(self.kind)?;
         let name = meta::name(&object);
@@ -106,25 +106,15 @@ impl WriteContext<'_> {
         let object = self.planned_body(object, &put);
         plan.writes.push(put);
         plan.writes.extend(extra_writes);
-        Ok((plan, PlannedObject { object, revision, code, output }))
-    }
-
-    /// Names an object whose `generateName` came from a webhook, and so after the request's suffix was chosen.
-    pub(crate) fn generate_late_name(
-        &self,
-        object: &mut Value,
-        namespace: &str,
-    ) -> Result<(), Status> {
-        let suffix = self.unused_name_suffix(object, namespace)?;
-        if !suffix.is_empty() {
-            let name = names::generate_name(meta::generate_name(object), &suffix);
-            meta::set_name(object, &name);
-        }
-        Ok(())
+        Ok((plan, PlannedObject { object, revision, code, output: AdmissionOutput::default() }))
     }
 
     /// Returns a `generateName` suffix for which the name is free in the local state.
-    fn unused_name_suffix(&self, object: &Value, namespace: &str) -> Result<String, Status> {
+    pub(crate) fn unused_name_suffix(
+        &self,
+        object: &Value,
+        namespace: &str,
+    ) -> Result<String, Status> {
         let base = meta::generate_name(object);
         if !meta::name(object).is_empty() || base.is_empty() {
             return Ok(String::new());

@@ -118,7 +118,8 @@ impl Api {
         let request_object = Mutex::new(Some(request_object));
         let create =
             CreateTransaction { context, request_object, uid: Uid::from(self.env().random_uuid()) };
-        let commit = self.commit(request, kind, &create).await?;
+        let commit =
+            self.commit(request, kind, &create).await.map_err(|it| it.after_warnings(&warnings))?;
         Ok(create.context.response(commit, warnings))
     }
 
@@ -133,7 +134,8 @@ impl Api {
         identity::check_name_and_namespace(&request.resource, &request_object)?;
         let update =
             UpdateTransaction { context, request_object, uid: Uid::from(self.env().random_uuid()) };
-        let commit = self.commit(request, kind, &update).await?;
+        let commit =
+            self.commit(request, kind, &update).await.map_err(|it| it.after_warnings(&warnings))?;
         Ok(update.context.response(commit, warnings))
     }
 
@@ -158,10 +160,11 @@ impl Api {
         let uid = Uid::from(self.env().random_uuid());
         let transaction =
             PatchTransaction { context, patch, operation, uid, warnings: Mutex::default() };
-        let commit = self.commit(request, kind, &transaction).await?;
+        let commit = self.commit(request, kind, &transaction).await;
         let PatchTransaction { context, patch, warnings: patch_warnings, .. } = transaction;
         let mut warnings = patch.warnings;
         warnings.extend(patch_warnings.into_inner());
+        let commit = commit.map_err(|it| it.after_warnings(&warnings))?;
         Ok(context.response(commit, warnings))
     }
 }

@@ -7,7 +7,7 @@ use kactor_objects::{FieldError, FieldPath, json, meta, scale, writes};
 use kactor_protocol::store::{Precondition, Write};
 use kactor_store::StoredObject;
 
-use super::{PlannedBody, PlannedObject, WriteContext};
+use super::{PlannedBody, PlannedObject, WriteContext, with_output};
 use crate::admission;
 use crate::admission_output::AdmissionOutput;
 use crate::admit::WriteOperation;
@@ -89,14 +89,14 @@ impl WriteContext<'_> {
             }
             _ => AdmissionOutput::default(),
         };
-        output.extend(self.admit(&mut new, &WriteOperation::Update(&old)).await?);
+        let steps = writes::Update::new(self.kind, self.subresource, &old);
+        self.admit(&mut new, &WriteOperation::Update { old: &old, steps }, &mut output).await?;
         // A write to a subresource ignores most fields of the request, so compute ownership only after those have been
         // discarded.
         if operation == ManagedFieldsOperation::Update && self.subresource.is_some() {
             fields::update_managed_fields(Some(&old), &mut new, &self.field_manager_context())?;
         }
-        let (plan, planned) = self.build_update_plan(current, old, new)?;
-        Ok((plan, PlannedObject { output, ..planned }))
+        with_output(self.build_update_plan(current, old, new), output)
     }
 
     /// Returns the object with the replicas of a `Scale`. For a built-in kind, errors refer to the `Scale`.

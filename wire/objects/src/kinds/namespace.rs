@@ -45,13 +45,11 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
 
 pub const STRATEGY: Strategy = Strategy {
     apply_defaults: |namespace| {
-        let name = meta::name(namespace).to_owned();
-        if !name.is_empty() {
-            meta::set_label(namespace, NAMESPACE_NAME_LABEL, &name);
-        }
+        set_name_label(namespace);
         json::default_if_empty(namespace, "status.phase", "Active");
     },
     prepare_create: |namespace| {
+        set_name_label(namespace); // A generated name does not exist yet when defaults are applied.
         json::set(namespace, "status", json!({"phase": "Active"}));
         let finalizers = json::list(namespace, "spec.finalizers");
         if !finalizers.iter().any(|it| it == FINALIZER) {
@@ -70,6 +68,13 @@ pub const STRATEGY: Strategy = Strategy {
     validate_name: names::dns1123_label,
     ..Strategy::DEFAULT
 };
+
+fn set_name_label(namespace: &mut Value) {
+    let name = meta::name(namespace).to_owned();
+    if !name.is_empty() {
+        meta::set_label(namespace, NAMESPACE_NAME_LABEL, &name);
+    }
+}
 
 pub const STATUS: SubresourceStrategy = SubresourceStrategy {
     prepare: preparation::prepare_status,
