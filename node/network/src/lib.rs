@@ -7,7 +7,8 @@
 //! share a host, so everything that a node creates on the host has a name unique to that node (see `names`), and
 //! `network::purge` removes it.
 
-pub mod atomic_file;
+pub mod announcements;
+mod atomic_file;
 pub mod cache;
 pub mod cidr;
 pub mod cni;

@@ -617,6 +617,7 @@ impl NetworkWatchSink for NodeNetwork {
     fn set_node_client(&self, client: NetworkNodeClient) {
         if let Some(this) = self.this.upgrade() {
             let api = client.control_plane.clone();
+            self.load_balancer_sync.api.get_or_init(|| api.clone());
             self.env.spawn(Executor::Node, this.clone().run_peering_publisher(api));
             self.env.spawn(Executor::Node, this.run_encryption_reporter(client));
         }

@@ -23,7 +23,7 @@ impl ConnectedRouteMonitor {
         Ok(Self(unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?))
     }
 
-    /// Waits until the kernel has added a connected route, or may have.
+    /// Waits until a connected route has been added, or may have been.
     pub async fn added(&self) -> io::Result<()> {
         loop {
             match self.0.async_io(Interest::READABLE, Socket::recv_from_full).await {
@@ -40,7 +40,8 @@ fn is_new_connected_route(message: &[u8]) -> bool {
     matches!(
         NetlinkMessage::deserialize(message).map(|it| it.payload),
         Ok(NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewRoute(route)))
-            if route.header.protocol == RouteProtocol::Kernel
+            // DHCP clients such as dhcpcd add the route themselves.
+            if matches!(route.header.protocol, RouteProtocol::Kernel | RouteProtocol::Dhcp)
                 && route.header.table == RouteHeader::RT_TABLE_MAIN
     )
 }

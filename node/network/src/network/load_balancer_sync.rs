@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kactor_interfaces::ControlPlaneClient;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Executor, TaskHandle};
 use parking_lot::Mutex;
@@ -14,6 +15,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Notify;
 
 use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
+use crate::announcements::{self, Announcements};
 use crate::cidr::IpFamily;
 use crate::links::announced::{self, AssignedAddress};
 use crate::load_balancers;
@@ -25,10 +27,6 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before an address is announced a second time. The first announcement may be lost, or arrive before the
 /// previous node has released the address.
 const REANNOUNCE_DELAY: Duration = Duration::from_secs(1);
-/// For this long, each resync announces a new address again. The previous node may return, and take the address back in
-/// a neighbor's cache until its TCP connections have timed out. The period is limited so that a node that is cut off
-/// from the cluster does not compete with its successor.
-const ANNOUNCEMENT_PERIOD: Duration = Duration::from_secs(20 * 60);
 /// Per port. A further connection closes the oldest, so that idle clients cannot make the node look unhealthy.
 const CONNECTIONS_MAX: usize = 64;
 const BACKLOG: u32 = 128;
@@ -40,6 +38,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct LoadBalancerSync {
     announce: Notify,
     health: Notify,
+    pub(super) api: OnceLock<Arc<dyn ControlPlaneClient>>,
     pub(super) proxy_health: Mutex<ProxyHealth>,
 }
 
@@ -53,7 +52,8 @@ impl LoadBalancerSync {
 impl NodeNetwork {
     pub(super) async fn run_announcer(self: Arc<Self>) {
         let mut assigned: Option<BTreeSet<IpAddr>> = None;
-        let mut announced_until: BTreeMap<AssignedAddress, Duration> = BTreeMap::new();
+        let mut announcements = Announcements::default();
+        let mut repeater: Option<TaskHandle> = None;
         let mut delay = RESYNC_INTERVAL;
         let mut retry_delay = RETRY_DELAY_MIN;
         let mut last_resync = self.env.monotonic();
@@ -88,18 +88,12 @@ impl NodeNetwork {
             last_resync = self.env.monotonic();
             match announced::sync_addresses(&self.names, &desired) {
                 Ok(added) => {
-                    announced_until
-                        .retain(|it, until| desired.contains(&it.1) && last_resync < *until);
-                    announced_until
-                        .extend(added.iter().map(|it| (*it, last_resync + ANNOUNCEMENT_PERIOD)));
-                    for it in announced_until.keys() {
-                        if let Err(error) = announced::announce(*it) {
-                            tracing::warn!(
-                                error = %ErrorChain(&error),
-                                "failed to announce a load balancer address; ARP and NDP caches on the network may \
-                                 be stale for a while"
-                            );
-                        }
+                    let (new, repeated) = announcements.plan(&desired, &added, last_resync);
+                    new.into_iter().for_each(announce);
+                    repeater.take().inspect(TaskHandle::abort);
+                    if !repeated.is_empty() {
+                        let task = self.clone().announce_if_confirmed(repeated);
+                        repeater = Some(self.env.spawn(Executor::Blocking, task));
                     }
                     delay = if added.is_empty() { RESYNC_INTERVAL } else { REANNOUNCE_DELAY };
                     (assigned, retry_delay) = (Some(desired), RETRY_DELAY_MIN);
@@ -111,6 +105,17 @@ impl NodeNetwork {
                     retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
                     self.load_balancer_sync.announce.notify_one();
                 }
+            }
+        }
+    }
+
+    async fn announce_if_confirmed(self: Arc<Self>, addresses: Vec<AssignedAddress>) {
+        let Some(api) = self.load_balancer_sync.api.get() else { return };
+        let node = &self.config.node_name;
+        let services = announcements::by_service(&self.cache(), node, &addresses);
+        for (service, addresses) in services {
+            if announcements::is_announcer(&**api, &self.env, node, service).await {
+                addresses.into_iter().for_each(announce);
             }
         }
     }
@@ -215,6 +220,15 @@ impl NodeNetwork {
         };
         stream.write_all(response.as_bytes()).await?;
         stream.shutdown().await
+    }
+}
+
+fn announce(address: AssignedAddress) {
+    if let Err(error) = announced::announce(address) {
+        tracing::warn!(
+            error = %ErrorChain(&error),
+            "failed to announce a load balancer address; ARP and NDP caches on the network may be stale for a while"
+        );
     }
 }
 
