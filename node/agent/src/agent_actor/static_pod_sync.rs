@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kactor_json::{Value, json};
 use kactor_model::well_known::MIRROR_POD_ANNOTATION;
+use kactor_pod::admission::admit;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::prelude::*;
 
@@ -38,9 +39,8 @@ impl AgentActor {
         let mirror_pods = self.pod_objects.values().map(|it| &it.json).filter(is_mirror);
         let mirror_pods: Vec<Value> =
             mirror_pods.filter_map(|it| serde_json::from_slice(it).ok()).collect();
-        let constraints = self.pending_admission.constraints.as_ref();
-        let actions =
-            plan_mirror_pod_actions(&files, &self.deps.config.node_name, &mirror_pods, constraints);
+        let node = &self.deps.config.node_name;
+        let actions = plan_mirror_pod_actions(&files, node, &mirror_pods, |it| self.fits(it));
         if source.is_none() && actions.is_empty() {
             return;
         }
@@ -62,6 +62,17 @@ impl AgentActor {
             actor.report_static_pod_errors(errors);
             ctx.run_later(SYNC_INTERVAL, |actor, ctx| actor.sync_static_pods(ctx));
         }));
+    }
+
+    /// Whether the node's labels, ports and resources would admit the pod now.
+    fn fits(&self, object: &Value) -> bool {
+        let constraints = self.pending_admission.constraints.as_ref();
+        constraints.is_some_and(|it| it.admit(object).is_ok())
+            && kactor_pod::spec::parse(&object.to_vec()).is_ok_and(|pod| {
+                let others = self.other_active_pods(&pod.metadata.uid);
+                let sysctls = &self.node_state.options.unsafe_sysctls;
+                admit(&pod, &others, self.allocatable(), sysctls).is_ok()
+            })
     }
 
     /// Logs the errors that the previous sync did not have.

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use kactor_interfaces::ManifestFiles;
 use kactor_json::{Value, json};
 use kactor_model::well_known::MIRROR_POD_ANNOTATION;
-use kactor_pod::admission::placement::{NODE_AFFINITY_REASON, NodeConstraints};
+use kactor_pod::admission::placement::NODE_AFFINITY_REASON;
 use kactor_pod::spec::Pod;
 use kactor_pod::termination::{NODE_SHUTDOWN_REASON, TERMINATED_REASON};
 use kactor_protocol::fnv;
@@ -18,6 +18,8 @@ const CONFIG_HASH_ANNOTATION: &str = "kubernetes.io/config.hash";
 const CONFIG_SOURCE_ANNOTATION: &str = "kubernetes.io/config.source";
 const CONFIG_SEEN_ANNOTATION: &str = "kubernetes.io/config.seen";
 const FILE_SOURCE: &str = "file";
+const TEMPORARY_REJECTIONS: [&str; 5] =
+    [NODE_AFFINITY_REASON, "NodePorts", "OutOfcpu", "OutOfmemory", "OutOfpods"];
 
 /// The agent's record of the static pods.
 #[derive(Debug, Default)]
@@ -66,18 +68,15 @@ pub enum MirrorPodAction {
 /// While any file is unreadable, no pod is deleted for being absent, because the file may be partly written. A changed
 /// pod is deleted first and recreated once its name is free.
 ///
-/// A pod that was rejected for its node affinity is recreated only once the node's labels match, because it would
+/// A pod that was rejected for the node's labels, ports or resources is recreated only once it `fits`, because it would
 /// otherwise be rejected again.
 pub(crate) fn plan_mirror_pod_actions(
     files: &ManifestFiles,
     node: &str,
     existing: &[Value],
-    constraints: Option<&NodeConstraints>,
+    fits: impl Fn(&Value) -> bool,
 ) -> Vec<MirrorPodAction> {
-    let fits_now = |pod: &Value| {
-        has_failed(pod, &[NODE_AFFINITY_REASON])
-            && constraints.is_some_and(|it| it.admit(pod).is_ok())
-    };
+    let fits_now = |pod: &Value| has_failed(pod, &TEMPORARY_REJECTIONS) && fits(pod);
     let is_mirror_pod = |it: &&Value| mirror_hash(it).is_string();
     let existing: Vec<&Value> = existing.iter().filter(is_mirror_pod).collect();
     let mut actions = Vec::new();
@@ -201,7 +200,7 @@ mod tests {
     use super::*;
 
     fn plan(files: &ManifestFiles, node: &str, existing: &[Value]) -> Vec<MirrorPodAction> {
-        plan_mirror_pod_actions(files, node, existing, None)
+        plan_mirror_pod_actions(files, node, existing, |_| false)
     }
 
     fn manifest(name: &str, image: &str) -> Value {
@@ -221,7 +220,7 @@ mod tests {
     fn error_prefix_names_the_manifest_of_the_pod() {
         let mut files = files(["a", "b"].map(|it| json!({ "metadata": { "name": it } })).into());
         files.error_prefixes = vec!["f: line 1: ".to_owned(), "f: line 9: ".to_owned()];
-        let actions = plan_mirror_pod_actions(&files, "n1", &[], None);
+        let actions = plan(&files, "n1", &[]);
         assert_eq!(error_prefix(&files, "n1", &actions[1]), "f: line 9: ");
     }
 
@@ -251,30 +250,25 @@ mod tests {
     }
 
     #[test]
-    fn recreates_rejected_pod_once_labels_match() {
-        let mut web = manifest("web", "x:1");
-        web["spec"]["nodeSelector"] = json!({"disk": "ssd"});
-        for (reason, disk, is_deleted) in [
-            ("NodeAffinity", Some("ssd"), true),
-            ("NodeAffinity", Some("hdd"), false),
-            ("NodeAffinity", None, false),
-            ("OutOfcpu", Some("ssd"), false),
+    fn recreates_rejected_pod_once_it_fits() {
+        let web = manifest("web", "x:1");
+        for (reason, fits, is_deleted) in [
+            ("NodeAffinity", true, true),
+            ("NodeAffinity", false, false),
+            ("NodePorts", true, true),
+            ("NodePorts", false, false),
+            ("OutOfcpu", true, true),
+            ("AppArmor", true, false),
+            ("", true, false),
         ] {
-            let constraints = disk.map(|it| {
-                NodeConstraints::from_node(&json!({"metadata": {"labels": {"disk": it}}}))
-            });
             let mut existing = stored_mirror_pod(&web);
             existing["status"] = json!({ "phase": "Failed", "reason": reason });
-            let actions = plan_mirror_pod_actions(
-                &files(vec![web.clone()]),
-                "N1",
-                &[existing],
-                constraints.as_ref(),
-            );
+            let actions =
+                plan_mirror_pod_actions(&files(vec![web.clone()]), "N1", &[existing], |_| fits);
             assert_eq!(
                 matches!(actions[..], [MirrorPodAction::Delete { .. }]),
                 is_deleted,
-                "{reason} {disk:?}"
+                "{reason} {fits}"
             );
         }
     }
