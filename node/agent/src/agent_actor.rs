@@ -528,7 +528,7 @@ impl Actor for AgentActor {
         if self.deps.volumes.trash().is_some() {
             ctx.spawn(trash::maintain(self.deps.volume_context()).into_actor(self));
         }
-        self.check_pressure(ctx);
+        self.check_pressure(true, ctx);
         self.poll_runtime(ctx);
         ctx.run_interval(RUNTIME_POLL_INTERVAL, |actor, ctx| actor.poll_runtime(ctx));
         let mut events = self.deps.driver.events();

@@ -21,8 +21,8 @@ use crate::pod_actor::evict::Evict;
 const POD_CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AgentActor {
-    /// Runs one eviction check and schedules the next.
-    pub(super) fn check_pressure(&mut self, ctx: &mut Context<Self>) {
+    /// Runs one eviction check and schedules the next. An offline start happens between the first two.
+    pub(super) fn check_pressure(&mut self, is_first: bool, ctx: &mut Context<Self>) {
         let Some(stats_provider) = self.deps.stats_provider.clone() else { return }; // Simulated pods use no resources.
         let deps = self.deps.clone();
         let stats = stats_provider.host_stats();
@@ -51,8 +51,10 @@ impl AgentActor {
             .map(|it| it.pod.clone())
             .collect();
         let mut images = std::mem::take(&mut self.housekeeping.images);
-        let check =
-            EvictionCheck { config: deps.kubelet_config.clone(), stats_provider, stats, breaches };
+        let active = self.pods.values().filter(|it| !it.is_terminal).map(|it| it.pod.clone());
+        let image_users = (!is_first || deps.offline.is_none()).then(|| active.collect());
+        let config = deps.kubelet_config.clone();
+        let check = EvictionCheck { config, stats_provider, stats, breaches, image_users };
         let work = async move {
             let victim = check.reclaim(&deps.eviction_context(), &pods, &mut images).await;
             (victim, images)
@@ -63,7 +65,7 @@ impl AgentActor {
             if let Some(victim) = victim {
                 actor.evict(victim, ctx);
             }
-            ctx.run_later(delay, |actor, ctx| actor.check_pressure(ctx));
+            ctx.run_later(delay, |actor, ctx| actor.check_pressure(false, ctx));
         }));
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use kactor_drivers::spec::SandboxId;
 use kactor_drivers::status::{ContainerState, ContainerStats, ContainerStatus};
+use kactor_drivers::{Driver, DriverError};
 use kactor_interfaces::{HostStats, HostStatsProvider};
 use kactor_pod::spec::Pod;
 use kactor_protocol::ErrorChain;
@@ -27,6 +28,8 @@ pub struct EvictionCheck {
     pub stats_provider: Arc<dyn HostStatsProvider>,
     pub stats: HostStats,
     pub breaches: Vec<ThresholdBreach>,
+    /// The pods whose images must stay, even if they have no containers yet. `None` while those pods are unknown.
+    pub image_users: Option<Vec<Arc<Pod>>>,
 }
 
 impl EvictionCheck {
@@ -51,7 +54,8 @@ impl EvictionCheck {
         }
         let is_disk_short = breaches.iter().any(is_disk_breach);
         if ctx.driver.owns_images()
-            && remove_images(ctx, &self.config, &self.stats, is_disk_short, images).await
+            && let Some(users) = &self.image_users
+            && remove_images(ctx, &self.config, &self.stats, is_disk_short, users, images).await
         {
             let stats = self.stats_provider.host_stats();
             breaches = breaches.into_iter().filter_map(|it| it.recheck(&stats)).collect();
@@ -80,6 +84,7 @@ async fn remove_images(
     config: &KubeletConfig,
     stats: &HostStats,
     is_urgent: bool,
+    users: &[Arc<Pod>],
     records: &mut ImageRecords,
 ) -> bool {
     let now = ctx.env.monotonic();
@@ -87,9 +92,7 @@ async fn remove_images(
         return false;
     }
     let Ok(images) = ctx.driver.images().await else { return false };
-    let Ok(sandboxes) = ctx.driver.list().await else { return false };
-    let containers = sandboxes.iter().flat_map(|it| &it.containers);
-    let used: BTreeSet<String> = containers.map(|it| it.image_id.clone()).collect();
+    let Ok(used) = used_images(&*ctx.driver, users).await else { return false };
     records.record_scan(&images, &used, now);
 
     let bytes = match (is_urgent, stats.disk) {
@@ -120,6 +123,24 @@ async fn remove_images(
     has_removed
 }
 
+/// Returns the IDs or digests of the images of all containers, and of those that `pods` have yet to create. A node
+/// that is offline could not pull them again.
+async fn used_images(
+    driver: &dyn Driver,
+    pods: &[Arc<Pod>],
+) -> Result<BTreeSet<String>, DriverError> {
+    let sandboxes = driver.list().await?;
+    let containers = sandboxes.iter().flat_map(|it| &it.containers);
+    let mut used: BTreeSet<String> = containers.map(|it| it.image_id.clone()).collect();
+    let references: BTreeSet<&str> =
+        pods.iter().flat_map(|it| it.spec.all_containers()).map(|it| it.image.as_str()).collect();
+    for reference in references {
+        // An invalid reference names no image.
+        used.extend(driver.image(reference).await.ok().flatten().map(|it| it.id));
+    }
+    Ok(used)
+}
+
 /// Collects one metric from each running container. Containers that cannot be measured are omitted.
 async fn container_usage(
     ctx: &EvictionContext,
@@ -137,4 +158,32 @@ async fn container_usage(
         }
     }
     usage
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_drivers::hollow::HollowDriver;
+    use kactor_json::json;
+    use kactor_runtime::env::HostRuntime;
+
+    use super::*;
+
+    #[test]
+    fn pod_without_containers_uses_its_images() {
+        let runtime = HostRuntime::start();
+        let driver = HollowDriver::new(runtime.env().clone());
+        let pod = json!({"metadata": {"name": "a"}, "spec": {
+            "initContainers": [{"name": "wait", "image": "wait:1"}],
+            "containers": [{"name": "app", "image": "app:1"}],
+        }});
+        let pod = Arc::new(kactor_pod::spec::parse(&pod.to_vec()).unwrap());
+        let test = async {
+            let used = used_images(&driver, &[pod]).await.unwrap();
+            for (reference, is_used) in [("wait:1", true), ("app:1", true), ("other:1", false)] {
+                let image = driver.image(reference).await.unwrap().unwrap();
+                assert_eq!(used.contains(&image.id), is_used, "{reference}");
+            }
+        };
+        runtime.block_on(test).unwrap();
+    }
 }
