@@ -156,7 +156,7 @@ impl WriteContext<'_> {
         }
         let old_body = operation.old().map(|it| self.as_body_kind(it));
         let old_body = old_body.as_deref();
-        let mut submitted = Some(self.as_body_kind(object).into_owned());
+        let mut submitted = Some(self.object_for_webhooks(object));
         if !attributes.mutate(&mut mutation, &mut submitted, old_body, output).await? {
             return Ok(false);
         }
@@ -166,11 +166,17 @@ impl WriteContext<'_> {
         if *object != before {
             mutation.record_change();
         }
-        let mut submitted = Some(self.as_body_kind(object).into_owned());
+        let mut submitted = Some(self.object_for_webhooks(object));
         if attributes.mutate(&mut mutation, &mut submitted, old_body, output).await? {
             *object = self.accept_mutated(object, submitted, operation)?;
         }
         Ok(true)
+    }
+
+    fn object_for_webhooks(&self, object: &Value) -> Value {
+        let mut submitted = self.as_body_kind(object).into_owned();
+        (KindRules::of(self.kind).default_for_webhooks)(&mut submitted);
+        submitted
     }
 
     /// Accepts the object that the webhooks returned, as if the client had sent it.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kactor_json::Value;
 use kactor_objects::json;
-use kactor_objects::kinds::{crd, pod};
+use kactor_objects::kinds::{crd, job, pod};
 use kactor_objects::registry::Kind;
 use kactor_protocol::time::Timestamp;
 
@@ -16,6 +16,8 @@ const JOB_WARNING: &str = "child pods are preserved by default when jobs are del
 pub(crate) struct KindRules {
     /// How long an object is kept after its last write.
     pub ttl: Option<Duration>,
+    /// Sets the defaults that mutating webhooks must see, and that preparation sets if no webhook changes the object.
+    pub default_for_webhooks: fn(&mut Value),
     /// Sets the defaults that depend on what mutating admission has done. It gets the old object and the subresource.
     pub default_after_admission: fn(&mut Value, Option<&Value>, Option<&str>),
     /// Whether a deletion returns the object instead of a `Status`. Typed clients can decode nothing else.
@@ -36,6 +38,7 @@ pub(crate) struct KindRules {
 
 const DEFAULT: KindRules = KindRules {
     ttl: None,
+    default_for_webhooks: |_| {},
     default_after_admission: |_, _, _| {},
     returns_deleted_object: false,
     orphans_by_default: false,
@@ -59,6 +62,7 @@ impl KindRules {
             ("", "events") => Self { ttl: Some(Duration::from_secs(3600)), ..DEFAULT },
             ("", "replicationcontrollers") => Self { orphans_by_default: true, ..DEFAULT },
             ("batch", "jobs") => Self {
+                default_for_webhooks: job::default_labels_from_template,
                 orphans_by_default: true,
                 default_propagation_warning: JOB_WARNING,
                 ..DEFAULT

@@ -300,7 +300,9 @@ fn preserve_system_metadata(kind: &Kind, new: &mut Value, old: &Value) -> Result
     if !requested_uid.is_empty() && requested_uid != meta::uid(old) {
         return Err(Status::uid_precondition(kind, meta::name(old), requested_uid, meta::uid(old)));
     }
-    for field in ["metadata.uid", "metadata.creationTimestamp", "metadata.generation"] {
+    for field in
+        ["metadata.namespace", "metadata.uid", "metadata.creationTimestamp", "metadata.generation"]
+    {
         json::copy(new, old, field);
     }
     // Only a delete sets these two fields; validation rejects an update that changes them.

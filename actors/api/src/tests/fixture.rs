@@ -211,6 +211,7 @@ impl ApiFixture {
 fn resource(name: &str) -> Resource {
     let (group, resource, namespaced) = match name {
         "controllerrevisions" | "deployments" | "replicasets" => ("apps", name, true),
+        "jobs" => ("batch", name, true),
         "leases" => ("coordination.k8s.io", name, true),
         "roles" | "rolebindings" => ("rbac.authorization.k8s.io", name, true),
         "clusterroles" | "clusterrolebindings" => ("rbac.authorization.k8s.io", name, false),

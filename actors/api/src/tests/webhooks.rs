@@ -474,7 +474,9 @@ async fn webhook_may_set_generate_name() {
 #[tokio::test]
 async fn mutating_webhooks_run_before_preparation() {
     let fixture = ApiFixture::new().await;
-    let rules = json!({"rules": [rule(&["*"], "batch", "jobs")]});
+    // A Job without labels has those of its template.
+    let selector = json!({"matchLabels": {"app": "x"}});
+    let rules = json!({"rules": [rule(&["*"], "batch", "jobs")], "objectSelector": selector});
     let received = configure_webhook(&fixture, ("mutating", "a"), rules, |request| {
         match request["operation"] == "CREATE" {
             true => patch_response(&json!([{"op": "add", "path": "/metadata/name", "value": "b"}])),
@@ -484,9 +486,11 @@ async fn mutating_webhooks_run_before_preparation() {
     .await;
     let mut spec = pod("p")["spec"].clone();
     spec["restartPolicy"] = json!("Never");
-    let job = json!({"metadata": {"name": "a"}, "spec": {"template": {"spec": spec}}});
+    let template = json!({"metadata": {"labels": {"app": "x"}}, "spec": spec});
+    let job = json!({"metadata": {"name": "a"}, "spec": {"template": template}});
     let mut job = fixture.create("jobs", job).await.unwrap();
     assert_eq!(job["spec"]["template"]["metadata"]["labels"]["job-name"], "b");
+    assert_eq!(job["metadata"]["labels"], json!({"app": "x"}));
 
     job["spec"]["parallelism"] = json!(2);
     job["status"]["active"] = json!(1);

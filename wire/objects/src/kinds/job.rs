@@ -176,7 +176,7 @@ fn generate_selector(job: &mut Value) {
 }
 
 /// A Job without labels inherits the template's, including the generated ones.
-fn default_labels_from_template(job: &mut Value) {
+pub fn default_labels_from_template(job: &mut Value) {
     let labels = json::get(job, "spec.template.metadata.labels").clone();
     if json::is_empty(meta::labels(job)) && !json::is_empty(&labels) {
         json::set(job, "metadata.labels", labels);

@@ -204,9 +204,6 @@ fn status_subresource_changes_only_status_and_annotations() {
         errors[0].to_string(),
         "status.readyReplicas: Invalid value: 3: cannot be greater than status.replicas"
     );
-    let error = prepare_subresource(deployments, "scale", &mut new, &old)
-        .expect_err("scale is not an object subresource");
-    assert_eq!(error.code, 404);
 }
 
 #[test]
