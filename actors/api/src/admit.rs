@@ -22,8 +22,16 @@ use crate::write::owners::{self, DedupStage};
 
 /// Whether an object is being created or updated.
 pub(crate) enum WriteOperation<'a> {
-    Create { namespace: &'a str, uid: &'a Uid },
-    Update { old: &'a Value, steps: Update<'a> },
+    /// `suffix` is empty unless the client asked for a generated name.
+    Create {
+        namespace: &'a str,
+        uid: &'a Uid,
+        suffix: &'a str,
+    },
+    Update {
+        old: &'a Value,
+        steps: Update<'a>,
+    },
 }
 
 impl<'a> WriteOperation<'a> {
@@ -127,8 +135,11 @@ impl WriteContext<'_> {
 
     fn prepare(&self, object: &mut Value, operation: &WriteOperation<'_>) -> Result<(), Status> {
         match *operation {
-            WriteOperation::Create { namespace, uid } => {
-                let suffix = &self.unused_name_suffix(object, namespace)?;
+            WriteOperation::Create { namespace, uid, suffix } => {
+                let suffix = &match suffix {
+                    "" => self.unused_name_suffix(object, namespace)?, // A webhook may have set `generateName`.
+                    chosen => chosen.to_owned(),
+                };
                 let now = self.retry_state.started_at;
                 let context = CreateContext { namespace, uid: uid.clone(), now, suffix };
                 writes::prepare_accepted(self.kind, object, &context);

@@ -78,7 +78,8 @@ impl WriteContext<'_> {
             return Err(Status::bad_request("an empty namespace may not be set during creation"));
         }
         self.admission(None).wait_for_dependencies(object).await;
-        self.admit(object, &WriteOperation::Create { namespace, uid }, output).await
+        let suffix = &self.unused_name_suffix(object, namespace)?;
+        self.admit(object, &WriteOperation::Create { namespace, uid, suffix }, output).await
     }
 
     fn build_create_plan(
