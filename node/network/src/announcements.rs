@@ -1,7 +1,7 @@
 //! Decides when a node announces its load balancer addresses to its neighbors.
 //!
-//! An address is announced at once when the control plane assigns it to the node. Any later announcement needs the
-//! API's confirmation: after an outage or a pause, the node's cache may not show yet that the address has moved.
+//! Each announcement needs the API's confirmation: after an outage or a pause, the node's cache may not show yet that
+//! the address has moved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,23 +23,21 @@ const CONFIRMATION_DELAY_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub struct Announcements {
-    desired: BTreeSet<IpAddr>,
     repeated_until: BTreeMap<AssignedAddress, Duration>,
 }
 
 impl Announcements {
-    /// Returns the addresses to announce at once, and those to announce if they are confirmed. `added` are the desired
-    /// addresses that were missing on their interfaces.
+    /// Returns the addresses to announce if they are confirmed. `added` are the desired addresses that were missing on
+    /// their interfaces.
     pub fn plan(
         &mut self,
         desired: &BTreeSet<IpAddr>,
         added: &[AssignedAddress],
         now: Duration,
-    ) -> (Vec<AssignedAddress>, Vec<AssignedAddress>) {
-        let previous = std::mem::replace(&mut self.desired, desired.clone());
+    ) -> Vec<AssignedAddress> {
         self.repeated_until.retain(|it, until| desired.contains(&it.1) && now < *until);
         self.repeated_until.extend(added.iter().map(|it| (*it, now + PERIOD)));
-        self.repeated_until.keys().partition(|it| !previous.contains(&it.1))
+        self.repeated_until.keys().copied().collect()
     }
 }
 
@@ -91,22 +89,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_new_assignment_is_announced_without_confirmation() {
+    fn announces_an_added_address_for_a_limited_time() {
         let address: AssignedAddress = (2, "192.0.2.64".parse().unwrap());
         let mut announcements = Announcements::default();
         for (step, seconds, is_desired, is_added, expected) in [
-            ("assigned", 0, true, true, (1, 0)),
-            ("resync", 5, true, false, (0, 1)),
-            ("the period has ended", 1200, true, false, (0, 0)),
-            ("expired during a pause", 1300, true, true, (0, 1)),
-            ("moved away", 1301, false, false, (0, 0)),
-            ("moved back", 1302, true, true, (1, 0)),
+            ("assigned", 0, true, true, 1),
+            ("resync", 5, true, false, 1),
+            ("the period has ended", 1200, true, false, 0),
+            ("expired during a pause", 1300, true, true, 1),
+            ("moved away", 1301, false, false, 0),
+            ("moved back", 1302, true, true, 1),
         ] {
             let desired = is_desired.then_some(address.1).into_iter().collect();
             let added = Vec::from_iter(is_added.then_some(address));
-            let (new, repeated) =
-                announcements.plan(&desired, &added, Duration::from_secs(seconds));
-            assert_eq!((new.len(), repeated.len()), expected, "{step}");
+            let planned = announcements.plan(&desired, &added, Duration::from_secs(seconds));
+            assert_eq!(planned.len(), expected, "{step}");
         }
     }
 

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::stream::{self, StreamExt};
 use kactor_interfaces::ControlPlaneClient;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Executor, TaskHandle};
@@ -27,6 +28,8 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before an address is announced a second time. The first announcement may be lost, or arrive before the
 /// previous node has released the address.
 const REANNOUNCE_DELAY: Duration = Duration::from_secs(1);
+/// The number of concurrent API requests that confirm announcements.
+const CONFIRMATIONS_MAX: usize = 8;
 /// Per port. A further connection closes the oldest, so that idle clients cannot make the node look unhealthy.
 const CONNECTIONS_MAX: usize = 64;
 const BACKLOG: u32 = 128;
@@ -53,7 +56,7 @@ impl NodeNetwork {
     pub(super) async fn run_announcer(self: Arc<Self>) {
         let mut assigned: Option<BTreeSet<IpAddr>> = None;
         let mut announcements = Announcements::default();
-        let mut repeater: Option<TaskHandle> = None;
+        let mut announcing: Option<TaskHandle> = None;
         let mut delay = RESYNC_INTERVAL;
         let mut retry_delay = RETRY_DELAY_MIN;
         let mut last_resync = self.env.monotonic();
@@ -88,12 +91,11 @@ impl NodeNetwork {
             last_resync = self.env.monotonic();
             match announced::sync_addresses(&self.names, &desired) {
                 Ok(added) => {
-                    let (new, repeated) = announcements.plan(&desired, &added, last_resync);
-                    new.into_iter().for_each(announce);
-                    repeater.take().inspect(TaskHandle::abort);
-                    if !repeated.is_empty() {
-                        let task = self.clone().announce_if_confirmed(repeated);
-                        repeater = Some(self.env.spawn(Executor::Blocking, task));
+                    let planned = announcements.plan(&desired, &added, last_resync);
+                    announcing.take().inspect(TaskHandle::abort);
+                    if !planned.is_empty() {
+                        let task = self.clone().announce_if_confirmed(planned);
+                        announcing = Some(self.env.spawn(Executor::Blocking, task));
                     }
                     delay = if added.is_empty() { RESYNC_INTERVAL } else { REANNOUNCE_DELAY };
                     (assigned, retry_delay) = (Some(desired), RETRY_DELAY_MIN);
@@ -113,11 +115,12 @@ impl NodeNetwork {
         let Some(api) = self.load_balancer_sync.api.get() else { return };
         let node = &self.config.node_name;
         let services = announcements::by_service(&self.cache(), node, &addresses);
-        for (service, addresses) in services {
+        let announce_service = |(service, addresses): (_, Vec<_>)| async {
             if announcements::is_announcer(&**api, &self.env, node, service).await {
                 addresses.into_iter().for_each(announce);
             }
-        }
+        };
+        stream::iter(services).for_each_concurrent(CONFIRMATIONS_MAX, announce_service).await;
     }
 
     fn renew_announced(&self) {
