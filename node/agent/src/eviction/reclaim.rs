@@ -20,6 +20,7 @@ use crate::eviction::pressure::{
 use crate::eviction::storage_eviction::{self, PodResourceUsage};
 use crate::eviction::thresholds::hard_threshold;
 use crate::images::image_gc::ImageRecords;
+use crate::images::image_volumes;
 use crate::kubelet_config::KubeletConfig;
 
 /// The inputs of one eviction check.
@@ -123,8 +124,8 @@ async fn remove_images(
     has_removed
 }
 
-/// Returns the IDs or digests of the images of all containers, and of those that `pods` have yet to create. A node
-/// that is offline could not pull them again.
+/// Returns the IDs or digests of the images of all containers, and of those that `pods` have yet to use. A node that
+/// is offline could not pull them again.
 async fn used_images(
     driver: &dyn Driver,
     pods: &[Arc<Pod>],
@@ -132,9 +133,12 @@ async fn used_images(
     let sandboxes = driver.list().await?;
     let containers = sandboxes.iter().flat_map(|it| &it.containers);
     let mut used: BTreeSet<String> = containers.map(|it| it.image_id.clone()).collect();
-    let references: BTreeSet<&str> =
-        pods.iter().flat_map(|it| it.spec.all_containers()).map(|it| it.image.as_str()).collect();
-    for reference in references {
+    let mut references = BTreeSet::new();
+    for pod in pods {
+        references.extend(pod.spec.all_containers().map(|it| it.image.clone()));
+        references.extend(image_volumes::references(pod));
+    }
+    for reference in &references {
         // An invalid reference names no image.
         used.extend(driver.image(reference).await.ok().flatten().map(|it| it.id));
     }
@@ -175,11 +179,14 @@ mod tests {
         let pod = json!({"metadata": {"name": "a"}, "spec": {
             "initContainers": [{"name": "wait", "image": "wait:1"}],
             "containers": [{"name": "app", "image": "app:1"}],
+            "volumes": [{"name": "data", "image": {"reference": "data:1"}}],
         }});
         let pod = Arc::new(kactor_pod::spec::parse(&pod.to_vec()).unwrap());
         let test = async {
             let used = used_images(&driver, &[pod]).await.unwrap();
-            for (reference, is_used) in [("wait:1", true), ("app:1", true), ("other:1", false)] {
+            for (reference, is_used) in
+                [("wait:1", true), ("app:1", true), ("data:1", true), ("other:1", false)]
+            {
                 let image = driver.image(reference).await.unwrap().unwrap();
                 assert_eq!(used.contains(&image.id), is_used, "{reference}");
             }

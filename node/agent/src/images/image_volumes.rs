@@ -65,6 +65,13 @@ async fn pull_all(
     Ok(())
 }
 
+/// Returns the images of the pod's volumes.
+pub(crate) fn references(pod: &Pod) -> impl Iterator<Item = String> {
+    let volumes = &pod.spec.volumes;
+    let image_volumes = volumes.names_of(&["image"]).filter_map(|it| volumes.find(it));
+    image_volumes.filter_map(|it| it["image"]["reference"].as_str().map(str::to_owned))
+}
+
 fn mounted_by(pod: &Pod, container: &Container) -> Result<Vec<Volume>, ImageVolumeError> {
     if pod.spec.volumes.names_of(&["image"]).next().is_none() {
         return Ok(Vec::new());
