@@ -1,10 +1,8 @@
-//! Decides when a node announces its load balancer addresses to its neighbors.
+//! Decides whether a node may announce a load balancer address to its neighbors.
 //!
 //! Each announcement needs the API's confirmation: after an outage or a pause, the node's cache may not show yet that
 //! the address has moved.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::time::Duration;
 
 use kactor_interfaces::ControlPlaneClient;
@@ -15,31 +13,8 @@ use kactor_runtime::env::Env;
 use crate::cache::{NetworkCache, ObjectName};
 use crate::links::announced::AssignedAddress;
 
-/// For this long, a new address is announced again. The previous node may return, and take the address back in a
-/// neighbor's cache until its TCP connections have timed out.
-const PERIOD: Duration = Duration::from_secs(20 * 60);
 /// A slower reply may be older than a move of the address.
 const CONFIRMATION_DELAY_MAX: Duration = Duration::from_secs(2);
-
-#[derive(Default)]
-pub struct Announcements {
-    repeated_until: BTreeMap<AssignedAddress, Duration>,
-}
-
-impl Announcements {
-    /// Returns the addresses to announce if they are confirmed. `added` are the desired addresses that were missing on
-    /// their interfaces.
-    pub fn plan(
-        &mut self,
-        desired: &BTreeSet<IpAddr>,
-        added: &[AssignedAddress],
-        now: Duration,
-    ) -> Vec<AssignedAddress> {
-        self.repeated_until.retain(|it, until| desired.contains(&it.1) && now < *until);
-        self.repeated_until.extend(added.iter().map(|it| (*it, now + PERIOD)));
-        self.repeated_until.keys().copied().collect()
-    }
-}
 
 /// Groups the addresses by the Services for which `node` announces them.
 pub fn by_service(
@@ -87,25 +62,6 @@ mod tests {
     use kactor_json::json;
 
     use super::*;
-
-    #[test]
-    fn announces_an_added_address_for_a_limited_time() {
-        let address: AssignedAddress = (2, "192.0.2.64".parse().unwrap());
-        let mut announcements = Announcements::default();
-        for (step, seconds, is_desired, is_added, expected) in [
-            ("assigned", 0, true, true, 1),
-            ("resync", 5, true, false, 1),
-            ("the period has ended", 1200, true, false, 0),
-            ("expired during a pause", 1300, true, true, 1),
-            ("moved away", 1301, false, false, 0),
-            ("moved back", 1302, true, true, 1),
-        ] {
-            let desired = is_desired.then_some(address.1).into_iter().collect();
-            let added = Vec::from_iter(is_added.then_some(address));
-            let planned = announcements.plan(&desired, &added, Duration::from_secs(seconds));
-            assert_eq!(planned.len(), expected, "{step}");
-        }
-    }
 
     #[test]
     fn only_a_prompt_reply_that_names_the_node_confirms() {

@@ -78,6 +78,11 @@ fn keep_out_of_arp_requests(link: &str) {
     }
 }
 
+/// Returns the addresses that this node added.
+pub fn assigned(names: &NetworkNames) -> Result<Vec<AssignedAddress>, LinkError> {
+    RouteSocket::open()?.labeled_addresses(names)
+}
+
 /// Renews the [`LIFETIME`] of the addresses that this node added.
 pub fn renew(names: &NetworkNames) -> Result<(), LinkError> {
     let mut netlink = RouteSocket::open()?;

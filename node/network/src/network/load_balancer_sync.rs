@@ -16,14 +16,14 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Notify;
 
 use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
-use crate::announcements::{self, Announcements};
+use crate::announcements;
 use crate::cidr::IpFamily;
 use crate::links::announced::{self, AssignedAddress};
 use crate::load_balancers;
 use crate::proxy_health::{self, ProxyHealth};
 
-/// How often addresses are resynced. Each resync renews the addresses and restores any that were lost when a link went
-/// down.
+/// How often addresses are resynced. Each resync renews the addresses, restores any that were lost when a link went
+/// down, and announces all: another node may have had one during an outage that this node did not notice.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before an address is announced a second time. The first announcement may be lost, or arrive before the
 /// previous node has released the address.
@@ -55,7 +55,6 @@ impl LoadBalancerSync {
 impl NodeNetwork {
     pub(super) async fn run_announcer(self: Arc<Self>) {
         let mut assigned: Option<BTreeSet<IpAddr>> = None;
-        let mut announcements = Announcements::default();
         let mut announcing: Option<TaskHandle> = None;
         let mut delay = RESYNC_INTERVAL;
         let mut retry_delay = RETRY_DELAY_MIN;
@@ -89,12 +88,12 @@ impl NodeNetwork {
                 continue;
             }
             last_resync = self.env.monotonic();
-            match announced::sync_addresses(&self.names, &desired) {
-                Ok(added) => {
-                    let planned = announcements.plan(&desired, &added, last_resync);
+            let added = announced::sync_addresses(&self.names, &desired);
+            match added.and_then(|added| Ok((added, announced::assigned(&self.names)?))) {
+                Ok((added, held)) => {
                     announcing.take().inspect(TaskHandle::abort);
-                    if !planned.is_empty() {
-                        let task = self.clone().announce_if_confirmed(planned);
+                    if !held.is_empty() {
+                        let task = self.clone().announce_if_confirmed(held);
                         announcing = Some(self.env.spawn(Executor::Blocking, task));
                     }
                     delay = if added.is_empty() { RESYNC_INTERVAL } else { REANNOUNCE_DELAY };
