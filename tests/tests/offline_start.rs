@@ -356,6 +356,20 @@ fn a_changed_static_pod_gets_the_host_port_of_its_predecessor() {
 }
 
 #[test]
+fn a_renamed_static_pod_gets_the_host_port_of_its_predecessor() {
+    let Some((mut hosts, _, out)) = worker_after_power_cut("true") else { return };
+    let manifests = out.with_file_name("manifests");
+    fs::create_dir(&manifests).unwrap();
+    hosts.host(1).spawn_with(&["--pod-manifest-path", manifests.to_str().unwrap()]);
+    for name in ["old", "new"] {
+        let mut pod = pod(name, &out, "true");
+        pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 8088}]);
+        fs::write(manifests.join("a.json"), pod.to_string()).unwrap();
+        wait_for_file(&out.join(name), |it| !it.is_empty());
+    }
+}
+
+#[test]
 fn pods_start_without_the_node_ip_and_without_dns() {
     let Some((mut hosts, _, out)) = worker_after_power_cut("true") else { return };
     let address = hosts.all()[1].address().to_string();

@@ -203,3 +203,33 @@ fn failover_is_safe_under_heavy_processor_load() {
         check_failover(4 * std::thread::available_parallelism().unwrap().get());
     }
 }
+
+#[test]
+fn restarted_host_keeps_announcing_its_address() {
+    let Some(binary) = kubectl::kubectl_binaries().pop() else {
+        return skip("this needs kubectl");
+    };
+    let Some(mut hosts) = TestHosts::new(1) else { return };
+    // This test sends nothing to the address, so only an announcement creates a neighbor entry.
+    std::fs::write("/proc/sys/net/ipv4/conf/all/arp_accept", "1").unwrap();
+    let address = LOAD_BALANCER.0.to_string();
+    let neighbors = |verb| process::run(Command::new("ip").args(["neigh", verb, &address]), "");
+    let wait_announced = || {
+        wait_until("the address is announced", || {
+            let entry = neighbors("show").combined();
+            if entry.contains("lladdr") { Ok(()) } else { Err(entry) }
+        });
+    };
+    let host = hosts.host(0);
+    host.set_runtime("embedded");
+    host.spawn_with(&FLAGS);
+    host.wait_ready();
+    let kubectl = Kubectl::for_host(binary, host, "default");
+    kubectl.ok(&["create", "service", "loadbalancer", "web", "--tcp", "8080"]);
+    wait_announced();
+
+    host.kill();
+    assert!(neighbors("flush").is_ok());
+    host.spawn_with(&FLAGS);
+    wait_announced();
+}
