@@ -312,7 +312,15 @@ fn assign_announcers(
         // Services with `externalTrafficPolicy: Local` that share an address select the same pods, and the other
         // Services can be served by any node. Use the smallest non-empty set of serving nodes.
         let choices = services.iter().map(|it| serving_nodes(it, nodes, cache));
-        let eligible = choices.filter(|it| !it.is_empty()).min_by_key(Vec::len).unwrap_or_default();
+        let mut eligible =
+            choices.filter(|it| !it.is_empty()).min_by_key(Vec::len).unwrap_or_default();
+        // A host of a dual-stack cluster need not have IPv6 itself, but then it cannot announce such an address.
+        let needs_ipv6 =
+            group.iter().flat_map(|it| &assignments[*it].addresses).any(IpAddr::is_ipv6);
+        let has_ipv6 = |node: &&Node| node.addresses.iter().any(|it| it.contains(':'));
+        if needs_ipv6 && eligible.iter().any(has_ipv6) {
+            eligible.retain(has_ipv6);
+        }
         let announcer = choose_announcer(&services, &eligible, &mut n_announced, cache);
         for index in group {
             assignments[index].announcer.clone_from(&announcer);

@@ -293,6 +293,16 @@ fn changing_second_family_keeps_first_address() {
 }
 
 #[test]
+fn ipv6_address_moves_to_a_node_with_ipv6() {
+    let mut fake = settled_cluster("192.0.2.65,fd00::64", &format!("svc/a {DUAL_STACK}"));
+    assert_eq!(assignments(&fake), "a 192.0.2.65+fd00::64 by n1");
+    let addresses = ["192.0.2.2", "fd00::2"].map(|it| json!({"type": "InternalIP", "address": it}));
+    fake.set_field(&key_of("node/n2"), "/status/addresses", json!(addresses));
+    fake.settle(&LoadBalancerController);
+    assert_eq!(assignments(&fake), "a 192.0.2.65+fd00::64 by n2");
+}
+
+#[test]
 fn node_addresses_and_ports_are_per_family() {
     let services = format!(
         "svc/a .spec.type=LoadBalancer port=80\nsvc/b {IPV6_ONLY} port=80\nsvc/c {DUAL_STACK} port=81"

@@ -91,6 +91,13 @@ impl NodeNetwork {
             let added = announced::sync_addresses(&self.names, &desired);
             match added.and_then(|added| Ok((added, announced::assigned(&self.names)?))) {
                 Ok((added, held)) => {
+                    let is_new =
+                        |it: &&IpAddr| assigned.as_ref().is_none_or(|old| !old.contains(it));
+                    for address in desired.iter().filter(is_new) {
+                        if held.iter().all(|it| it.1 != *address) {
+                            tracing::warn!(%address, "not announcing a load balancer address that is not an unused address in a subnet of this host");
+                        }
+                    }
                     announcing.take().inspect(TaskHandle::abort);
                     if !held.is_empty() {
                         let task = self.clone().announce_if_confirmed(held);
