@@ -103,6 +103,16 @@ mod tests {
     }
 
     #[test]
+    fn large_zeroed_block_is_not_resident_even_if_it_is_reused() {
+        for len in [2 << 20, (4 << 20) + 12_345] {
+            drop(std::hint::black_box(vec![1_u8; len]));
+            let block = std::hint::black_box(vec![0_u8; len]);
+            assert!(!is_resident(block.as_ptr() as usize + len / 2));
+            assert!(block.iter().all(|it| *it == 0));
+        }
+    }
+
+    #[test]
     fn trim_releases_memory_freed_between_live_objects() {
         let mut blocks: Vec<Vec<u8>> = (0..1000).map(|_| vec![1; 16 * PAGE]).collect();
         let mut freed = Vec::with_capacity(blocks.len());

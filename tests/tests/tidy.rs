@@ -273,6 +273,7 @@ fn restricted_names_are_only_used_where_allowed() {
 const UNSAFE_ALLOWED_IN: &[&str] = &[
     "actors/host/src/lib.rs",      // fork
     "actors/runtime/src/lib.rs",   // fork, getrandom
+    "cli/allocator/src/lib.rs",    // an allocator
     "cli/src/main.rs",             // signal handlers, pre_exec
     "node/embedded/src/lib.rs",    // fork, exec, bpf, seccomp
     "node/images/src/lib.rs",      // mount_setattr
