@@ -7,7 +7,7 @@
 //! share a host, so everything that a node creates on the host has a name unique to that node (see `names`), and
 //! `network::purge` removes it.
 
-pub mod announcements;
+mod announcements;
 mod atomic_file;
 pub mod cache;
 pub mod cidr;

@@ -95,7 +95,10 @@ impl NodeNetwork {
                         |it: &&IpAddr| assigned.as_ref().is_none_or(|old| !old.contains(it));
                     for address in desired.iter().filter(is_new) {
                         if held.iter().all(|it| it.1 != *address) {
-                            tracing::warn!(%address, "not announcing a load balancer address that is not an unused address in a subnet of this host");
+                            tracing::warn!(
+                                %address,
+                                "not announcing a load balancer address; it must be a free one in this host's subnet"
+                            );
                         }
                     }
                     announcing.take().inspect(TaskHandle::abort);
