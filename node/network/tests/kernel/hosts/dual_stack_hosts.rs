@@ -1,5 +1,8 @@
 //! Tests of pod IPv6 between IPv4-only hosts, and of load balancer addresses of both families.
 
+use kactor_interfaces::{ControlPlaneClient, NetworkNodeClient, NoResponseError};
+use kactor_protocol::node::{ApiReply, CallApi};
+
 use super::*;
 
 pub(super) const NODES: [(&str, &str, &str); 3] = [
@@ -49,6 +52,17 @@ fn ipv6_works_on_same_link_and_behind_router() {
     tear_down(hosts);
 }
 
+/// Responds to every request with the one Service, so that its announcer gets a confirmation.
+#[derive(Default)]
+struct FakeServiceApi(parking_lot::Mutex<Value>);
+
+#[async_trait::async_trait]
+impl ControlPlaneClient for FakeServiceApi {
+    async fn call(&self, _: CallApi) -> Result<ApiReply, NoResponseError> {
+        Ok(ApiReply { code: 200, body: self.0.lock().to_string().into() })
+    }
+}
+
 #[test]
 fn announces_load_balancer_addresses_on_failover() {
     if !is_root() {
@@ -61,12 +75,18 @@ fn announces_load_balancer_addresses_on_failover() {
     ip(&hosts[0].namespace, "addr add 2001:db8::1/64 dev eth0 nodad");
     ip(&hosts[1].namespace, "addr add 2001:db8::2/64 dev eth0 nodad");
     send_cluster_state(&hosts, &NODES);
+    let api = std::sync::Arc::new(FakeServiceApi::default());
+    for host in &hosts {
+        let client = NetworkNodeClient { control_plane: api.clone(), warn: Box::new(|_, _| {}) };
+        host.network.set_node_client(client);
+    }
     let announce = |announcer: &TestHost| {
         let service = json!({
             "metadata": {"annotations": {"kactor.dev/announced-by": announcer.name}},
             "spec": {"clusterIP": "10.96.0.30", "ports": [{"port": 80}]},
             "status": {"loadBalancer": {"ingress": LOAD_BALANCER_IPS.map(|it| json!({"ip": it}))}},
         });
+        api.0.lock().clone_from(&service);
         for host in &hosts {
             host.network.object_changed(
                 NodeWatchKind::Services,
