@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kactor_interfaces::ControlPlaneClient;
+use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_model::meta;
 use kactor_protocol::node::{ANNOUNCED_BY_ANNOTATION, ApiReply, ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::env::Env;
@@ -15,6 +15,17 @@ use crate::links::announced::AssignedAddress;
 
 /// A slower reply may be older than a move of the address.
 const CONFIRMATION_DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// Why it is unknown which node announces a Service's addresses.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum ConfirmError {
+    #[error(transparent)]
+    NoResponse(#[from] NoResponseError),
+    #[error("the API did not respond within {CONFIRMATION_DELAY_MAX:?}")]
+    Late,
+    #[error("the API responded with status {0}")]
+    Rejected(u16),
+}
 
 /// Groups the addresses by the Services for which `node` announces them.
 pub fn by_service(
@@ -36,7 +47,7 @@ pub async fn is_announcer(
     env: &Env,
     node: &str,
     (namespace, name): ObjectName,
-) -> bool {
+) -> Result<bool, ConfirmError> {
     let target = ApiTarget {
         group: String::new(),
         version: "v1".to_owned(),
@@ -47,14 +58,22 @@ pub async fn is_announcer(
     };
     let sent_at = env.monotonic();
     let call = CallApi { verb: ApiVerb::Get, target, options: vec![], body: Vec::new().into() };
-    let reply = api.call(call).await;
-    reply.is_ok_and(|it| confirms(&it, env.monotonic().saturating_sub(sent_at), node))
+    tokio::select! { biased;
+        reply = api.call(call) => confirms(&reply?, env.monotonic().saturating_sub(sent_at), node),
+        () = env.sleep(CONFIRMATION_DELAY_MAX) => Err(ConfirmError::Late),
+    }
 }
 
-fn confirms(reply: &ApiReply, delay: Duration, node: &str) -> bool {
-    let service = kactor_json::parse(&reply.body).unwrap_or_default();
-    delay <= CONFIRMATION_DELAY_MAX
-        && meta::annotation(&service, ANNOUNCED_BY_ANNOTATION) == Some(node)
+fn confirms(reply: &ApiReply, delay: Duration, node: &str) -> Result<bool, ConfirmError> {
+    match reply.code {
+        _ if delay > CONFIRMATION_DELAY_MAX => Err(ConfirmError::Late),
+        200 => {
+            let service = kactor_json::parse(&reply.body).unwrap_or_default();
+            Ok(meta::annotation(&service, ANNOUNCED_BY_ANNOTATION) == Some(node))
+        }
+        404 => Ok(false),
+        code => Err(ConfirmError::Rejected(code)),
+    }
 }
 
 #[cfg(test)]
@@ -67,10 +86,11 @@ mod tests {
     fn only_a_prompt_reply_that_names_the_node_confirms() {
         let service = |node| json!({"metadata": {"annotations": {ANNOUNCED_BY_ANNOTATION: node}}});
         for (code, body, seconds, expected) in [
-            (200, service("a"), 0, true),
-            (200, service("a"), 60, false),
-            (200, service("b"), 0, false),
-            (503, json!({"kind": "Status"}), 0, false),
+            (200, service("a"), 0, Ok(true)),
+            (200, service("a"), 60, Err(ConfirmError::Late)),
+            (200, service("b"), 0, Ok(false)),
+            (404, json!({"kind": "Status"}), 0, Ok(false)),
+            (503, json!({"kind": "Status"}), 0, Err(ConfirmError::Rejected(503))),
         ] {
             let reply = ApiReply { code, body: body.to_vec().into() };
             assert_eq!(confirms(&reply, Duration::from_secs(seconds), "a"), expected, "{body}");

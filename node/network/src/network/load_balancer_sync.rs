@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Notify;
 
 use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
-use crate::announcements;
+use crate::announcements::{self, ConfirmError};
 use crate::cidr::IpFamily;
 use crate::links::announced::{self, AssignedAddress};
 use crate::load_balancers;
@@ -30,6 +30,7 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 const REANNOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// The number of concurrent API requests that confirm announcements.
 const CONFIRMATIONS_MAX: usize = 8;
+const UNCONFIRMED_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Per port. A further connection closes the oldest, so that idle clients cannot make the node look unhealthy.
 const CONNECTIONS_MAX: usize = 64;
 const BACKLOG: u32 = 128;
@@ -41,6 +42,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct LoadBalancerSync {
     announce: Notify,
     health: Notify,
+    /// The monotonic time before which a failed confirmation is not logged again.
+    next_warning_at: Mutex<Duration>,
     pub(super) api: OnceLock<Arc<dyn ControlPlaneClient>>,
     pub(super) proxy_health: Mutex<ProxyHealth>,
 }
@@ -125,11 +128,25 @@ impl NodeNetwork {
         let node = &self.config.node_name;
         let services = announcements::by_service(&self.cache(), node, &addresses);
         let announce_service = |(service, addresses): (_, Vec<_>)| async {
-            if announcements::is_announcer(&**api, &self.env, node, service).await {
-                addresses.into_iter().for_each(announce);
+            match announcements::is_announcer(&**api, &self.env, node, service).await {
+                Ok(true) => addresses.into_iter().for_each(announce),
+                Ok(false) => {}
+                Err(error) => self.warn_unconfirmed(&error),
             }
         };
         stream::iter(services).for_each_concurrent(CONFIRMATIONS_MAX, announce_service).await;
+    }
+
+    fn warn_unconfirmed(&self, error: &ConfirmError) {
+        let now = self.env.monotonic();
+        let mut next_warning_at = self.load_balancer_sync.next_warning_at.lock();
+        if now >= *next_warning_at {
+            *next_warning_at = now + UNCONFIRMED_WARNING_INTERVAL;
+            tracing::warn!(
+                error = %ErrorChain(error),
+                "not announcing load balancer addresses until the API confirms them"
+            );
+        }
     }
 
     fn renew_announced(&self) {
