@@ -9,6 +9,7 @@
 //! store, and changes when a snapshot is restored.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,6 +61,9 @@ struct NodeCacheState {
     synced_to: Option<WatchPosition>,
     /// All deletions after this revision are remembered.
     tombstone_horizon: Revision,
+    /// The revisions that the last relist skipped. A node that another control host brought to one of them may hold
+    /// summaries that this cache never saw, so it needs a full list.
+    skipped: Range<Revision>,
     nodes: BTreeMap<String, CachedNode>,
     /// The revision at which each summary last changed or was deleted.
     by_summary_revision: BTreeSet<(Revision, String)>,
@@ -176,7 +180,7 @@ impl NodeCache {
 }
 
 impl NodeCacheState {
-    /// Applies a batch and returns whether any summary changed.
+    /// Applies a batch and returns whether nodes may need other summaries.
     fn apply(&mut self, batch: ObjectsChanged) -> bool {
         if batch.kind == BatchKind::Relist && batch.changes.is_empty() {
             self.listed = Some(BTreeSet::new());
@@ -189,7 +193,8 @@ impl NodeCacheState {
             has_changed |= self.apply_change(change);
         }
         if batch.kind == BatchKind::Complete {
-            has_changed |= self.complete_relist(batch.position);
+            self.complete_relist(batch.position);
+            has_changed = true;
         }
         if self.listed.is_none() {
             self.synced_to = Some(batch.position);
@@ -198,12 +203,14 @@ impl NodeCacheState {
     }
 
     /// Finishes a relist: nodes that were not listed are deleted. Earlier deletions are unknown until `backdate`.
-    fn complete_relist(&mut self, position: WatchPosition) -> bool {
+    fn complete_relist(&mut self, position: WatchPosition) {
         let listed = self.listed.take().unwrap_or_default();
-        let is_same_epoch =
-            self.synced_to.is_some_and(|it| it.restore_epoch == position.restore_epoch);
-        if !is_same_epoch {
-            self.tombstone_horizon = position.revision;
+        match self.synced_to.filter(|it| it.restore_epoch == position.restore_epoch) {
+            Some(before) => {
+                self.tombstone_horizon = self.tombstone_horizon.max(self.skipped.end);
+                self.skipped = Revision(before.revision.0 + 1)..position.revision;
+            }
+            None => (self.tombstone_horizon, self.skipped) = (position.revision, Range::default()),
         }
         let is_missing = |(name, node): &(&String, &CachedNode)| {
             node.full_object.is_some() && !listed.contains(*name)
@@ -211,7 +218,6 @@ impl NodeCacheState {
         let deleted: Vec<String> =
             self.nodes.iter().filter(is_missing).map(|(name, _)| name.clone()).collect();
         deleted.iter().for_each(|name| self.mark_deleted(name, position.revision));
-        !deleted.is_empty()
     }
 
     fn apply_change(&mut self, change: NodeWatchChange) -> bool {
@@ -285,7 +291,8 @@ impl NodeCacheState {
             .filter(|it| {
                 it.restore_epoch == synced_to.restore_epoch && it.revision >= self.tombstone_horizon
             })
-            .map(|it| it.revision);
+            .map(|it| it.revision)
+            .filter(|it| !self.skipped.contains(it));
         if self.without_summaries.contains(receiver) {
             let is_unseen = |node: &&CachedNode| match since {
                 Some(since) => node.revision.max(node.summary_revision) > since,
@@ -539,6 +546,21 @@ mod tests {
         state.apply(batch(BatchKind::Relist, 0, vec![]));
         assert!(state.apply(batch(BatchKind::Complete, 20, vec![node("a", 3, "192.0.2.1", true)])));
         assert_eq!(update_names(&state, 14, "a"), ["(b)"]);
+    }
+
+    #[test]
+    fn position_that_a_relist_skipped_gets_a_full_list() {
+        let mut state = two_nodes();
+        for (listed_at, from, is_full_list) in
+            [(20, [10, 15, 20], [false, true, false]), (30, [15, 20, 25], [true, false, true])]
+        {
+            let nodes = vec![node("a", 3, "192.0.2.1", true), node("b", 5, "192.0.2.2", true)];
+            state.apply(batch(BatchKind::Relist, 0, vec![]));
+            let wakes_watches = state.apply(batch(BatchKind::Complete, listed_at, nodes));
+            let update = |it| state.update_since(Some(position_at(it)), "a", true).unwrap();
+            assert_eq!(from.map(|it| update(it).is_full_list), is_full_list);
+            assert!(wakes_watches);
+        }
     }
 
     #[test]

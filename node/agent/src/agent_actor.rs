@@ -593,9 +593,12 @@ impl AgentActor {
             self.restore_epoch = position.restore_epoch;
         }
         let is_this_node = |it: &NodeWatchChange| it.name == self.deps.config.node_name;
-        let affects_this_node = watch_kind == NodeWatchKind::Nodes
-            && (matches!(outcome, BatchOutcome::Complete { .. })
-                || changes.iter().any(is_this_node));
+        let ends_node_list =
+            watch_kind == NodeWatchKind::Nodes && matches!(outcome, BatchOutcome::Complete { .. });
+        let affects_this_node = ends_node_list
+            || (watch_kind == NodeWatchKind::Nodes && changes.iter().any(is_this_node));
+        // Since the last list, the Node may have been deleted, or restored from a snapshot with an older status.
+        self.needs_status_resend |= ends_node_list && !self.node_uid.is_empty();
         let was_network_set_up = self.is_network_set_up();
         for change in changes {
             match watch_kind {

@@ -31,3 +31,23 @@ fn slow_status_write_does_not_overwrite_newer_status() {
         assert_eq!(reported()[n_before..n_before + 2], [unready, ready]);
     });
 }
+
+#[test]
+fn status_is_sent_again_after_each_list_of_nodes() {
+    with_hollow_runtime(async |env, runtime| {
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
+        let api = node.api.clone();
+        let n_reports = || {
+            let writes = api.writes.lock();
+            writes.iter().filter(|it| it.1["status"]["nodeInfo"].is_object()).count()
+        };
+        // The reports of the node's start can account for the first rounds only.
+        for _ in 0..5 {
+            let n_before = n_reports();
+            node.send_watch_batch(NodeWatchKind::Nodes, BatchKind::Relist, &[]).await;
+            node.send_watch_batch(NodeWatchKind::Nodes, BatchKind::Complete, &[]).await;
+            node.wait_until("a status report", async || (n_reports() > n_before).then_some(()))
+                .await;
+        }
+    });
+}
