@@ -94,7 +94,7 @@ pub(crate) fn unpack_beside(
     let root = RootedDir::open(dir).io_context(|| format!("opening {}", dir.display()))?;
     let (created, dir_mtimes) = (BTreeSet::new(), BTreeMap::new());
     let mut unpacker =
-        LayerUnpacker { root, dir, whiteouts, limits, others, created, dir_mtimes, n_bytes: 0 };
+        LayerUnpacker { root, whiteouts, limits, others, created, dir_mtimes, n_bytes: 0 };
     for_each_entry(&mut tar_stream, &name, limits, |header, size, extension, content| {
         unpacker.unpack_entry(header, size, extension, content, &name)
     })?;
@@ -114,7 +114,6 @@ pub(crate) fn unpack_beside(
 
 struct LayerUnpacker<'a> {
     root: RootedDir,
-    dir: &'a Path,
     whiteouts: WhiteoutMode<'a>,
     limits: LayerLimits,
     others: &'a dyn OtherLayers,
@@ -216,7 +215,8 @@ impl LayerUnpacker<'_> {
             mtime: numeric_field(extension.mtime, &raw_header.mtime, || header.mtime(), layer)?,
         };
         if path.as_os_str().is_empty() {
-            return extract::set_root_metadata(self.dir, &metadata);
+            // As in containerd, `./` does not change the root, which `tar -C "$(mktemp -d)" .` would close to users.
+            return Ok(());
         }
         let parent = path.parent().unwrap_or(Path::new(""));
         if path.iter().next().is_some_and(|it| it.as_bytes().starts_with(AUFS_METADATA_PREFIX))

@@ -102,7 +102,7 @@ fn try_overlay(
     user_namespace: Option<&IdmapNamespace>,
 ) -> Result<bool, ImageError> {
     let (upper, work) = (dir.join("upper"), dir.join("work"));
-    create_dir(&upper)?;
+    create_root_dir(&upper)?; // overlayfs takes the mode and owner of its root from here.
     create_dir(&work)?;
     let layers = match store.layer_dirs(image) {
         Ok(layers) if !layers.is_empty() => layers,
@@ -116,8 +116,9 @@ fn try_overlay(
         Ok(_) => return Ok(false),
         Err(error) => return Err(error),
     };
-    if let [.., top_layer] = layers.as_slice() {
-        copy_owner(top_layer, &upper, user_namespace.map_or(0, |it| it.host_id_base))?;
+    if let Some(root_id) = user_namespace.map(|it| it.host_id_base) {
+        std::os::unix::fs::chown(&upper, Some(root_id), Some(root_id))
+            .io_context(|| format!("setting the owner of {}", upper.display()))?;
     }
     let idmapped = user_namespace.map(|it| IdmappedLayers::new(dir, &layers, it)).transpose()?;
     let layers = idmapped.as_ref().map_or(&layers, |it| &it.mount_points);
@@ -182,18 +183,6 @@ impl Drop for IdmappedLayers {
             let _ = unmount(mount_point); // If this fails, `unmount_rootfs` unmounts it later.
         }
     }
-}
-
-/// Copies the mode and owner of the image's root directory, with IDs offset by `host_id_base`. overlayfs takes the
-/// root's metadata from the upper directory.
-fn copy_owner(source: &Path, target: &Path, host_id_base: u32) -> Result<(), ImageError> {
-    use std::os::unix::fs::MetadataExt;
-    let context = || format!("setting the owner and mode of {}", target.display());
-    let metadata = fs::metadata(source).io_context(context)?;
-    let (uid, gid) =
-        (host_id_base.saturating_add(metadata.uid()), host_id_base.saturating_add(metadata.gid()));
-    std::os::unix::fs::chown(target, Some(uid), Some(gid)).io_context(context)?;
-    fs::set_permissions(target, metadata.permissions()).io_context(context)
 }
 
 /// Escapes colons and commas, which are separators in overlayfs options.

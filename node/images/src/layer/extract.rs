@@ -89,15 +89,6 @@ pub(super) fn extract_entry(
     set_mtime(&dir, &name, metadata.mtime).io_context(context)
 }
 
-/// Applies the metadata of the entry `./` to the root directory.
-pub(super) fn set_root_metadata(dir: &Path, metadata: &EntryMetadata) -> Result<(), ImageError> {
-    if geteuid().is_root() {
-        let _ = std::os::unix::fs::chown(dir, Some(metadata.uid), Some(metadata.gid));
-    }
-    rustix::fs::chmod(dir, Mode::from(metadata.mode))
-        .io_context(|| "setting the mode of the root directory".to_owned())
-}
-
 fn hard_link(
     root: &RootedDir,
     dir: &OwnedFd,

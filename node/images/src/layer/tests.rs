@@ -81,6 +81,14 @@ fn unpacks_files_dirs_and_links_with_mode_and_mtime() {
 }
 
 #[test]
+fn entry_for_the_root_leaves_its_mode() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o751)).unwrap();
+    unpack_into(dir.path(), &layer("dir ./"), WhiteoutMode::Delete).unwrap();
+    assert_eq!(std::fs::metadata(dir.path()).unwrap().mode() & 0o7777, 0o751);
+}
+
+#[test]
 fn rejects_paths_outside_root() {
     assert!(matches!(unpack_error("file ../x y"), ImageError::PathEscape { .. }));
     assert!(matches!(unpack_error("file a/../../x y"), ImageError::PathEscape { .. }));
