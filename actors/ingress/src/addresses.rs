@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use kactor_cache::ClusterCache;
+use kactor_cache::{ClusterCache, Node};
 use kactor_json::{Value, json};
 use kactor_model::json;
+use kactor_model::well_known::NAT_ANNOTATION;
 use kactor_protocol::store::Key;
 
 use crate::shared_address::{self, ServingNodes};
@@ -43,7 +44,7 @@ impl NodeAddresses {
     pub fn new(cache: &ClusterCache, nodes: &ServingNodes<'_>, own_node: &str) -> Self {
         let mut result = Self { shared: shared_address::addresses(cache), ..Self::default() };
         for node in nodes.ready.iter().filter_map(|it| find_node(cache, it)) {
-            let mut addresses = node.addresses.iter().filter_map(|it| it.parse::<IpAddr>().ok());
+            let mut addresses = reachable_addresses(node);
             let Some(first) = addresses.next() else { continue };
             result.ready.insert(first);
             result.ipv6.extend(addresses.find(IpAddr::is_ipv6).map(|it| (first, it)));
@@ -53,10 +54,16 @@ impl NodeAddresses {
             }
         }
         let suspected = cache.suspected_nodes().iter().filter_map(|it| find_node(cache, it));
-        let addresses = suspected.filter_map(|it| it.addresses.first()?.parse::<IpAddr>().ok());
+        let addresses = suspected.filter_map(|it| reachable_addresses(it).next());
         result.suspected = addresses.filter(|it| !result.ready.contains(it)).collect();
         result
     }
+}
+
+/// Returns the node's addresses, starting with the one in its host's record: that of `--nat`, if it has one.
+fn reachable_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
+    let public = node.meta.annotation(NAT_ANNOTATION).and_then(|it| it.parse().ok());
+    public.into_iter().chain(node.addresses.iter().filter_map(|it| it.parse().ok()))
 }
 
 impl StatusAddresses {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures::FutureExt;
 use kactor_cluster::host::HostRole;
+use kactor_cluster::join::JoinPreview;
 use kactor_host::blocking::block_on;
 use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::{DataDir, LockHolder, integrity, quarantine, reserved_space};
@@ -14,6 +15,8 @@ use kactor_host::join::{self, JoinOptions, JoinTarget};
 use kactor_host::logging::otlp;
 use kactor_host::network::free_port;
 use kactor_host::network::nat;
+use kactor_host::network::pod_encryption::{self, PodEncryption};
+use kactor_host::network::pod_network::needs_network;
 use kactor_host::upgrade::installer::UpgradeRestart;
 use kactor_host::{rejoin, replica};
 use kactor_runtime::env::{Env, Executor, HostRuntime};
@@ -78,9 +81,10 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     let must_join = worker::must_join(&dir, identity.as_ref(), check_env.wall());
     let mut join_target =
         join_target.filter(|it| must_join || worker::has_new_token(&dir, identity.as_ref(), it));
+    let mut preview = None;
     if let Some(target) = &join_target {
         match block_on(join::preview(&check_env, &dir, target, &options)) {
-            Ok(preview) => check_before_join(args, &dir, &options, preview.as_ref())?,
+            Ok(it) => preview = it,
             Err(error) if must_join => return Err(error),
             Err(error) => {
                 worker::log_failed_rejoin(&error);
@@ -88,6 +92,7 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
             }
         }
     }
+    check_before_join(args, &dir, &options, preview.as_ref())?;
     if join_target.is_none() {
         check_against_cluster(args, &dir, &options, identity.as_ref())?;
     }
@@ -114,6 +119,14 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     }
     let is_first_join = join_target.is_some() && identity.is_none();
     let run_host = async {
+        // Once the join is saved, a start needs no flags, and must not run without the encryption that was asked for.
+        if let Some(JoinPreview { pod_cidr: pods, service_cidr: services, .. }) = &preview
+            && args.pod_encryption == Some(PodEncryption::On)
+            && needs_network(options.runtime)
+        {
+            pod_encryption::apply(&env, &dir, args.pod_encryption, options.nat, pods, services)
+                .await?;
+        }
         let identity = match &join_target {
             Some(target) if must_join => Some(join_cluster(&env, &dir, target, &options).await?),
             Some(target) => {

@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::process::Command;
 
+use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
 use kactor_tests::harness::{Kubectl, TestHosts, busybox, kubectl, process, skip, wait_until};
 
 const HOSTS: [&str; 3] = ["host-1", "host-2", "host-3"];
@@ -135,6 +136,55 @@ fn workers_behind_nat_are_relayed_and_survive_new_mappings() {
     hosts.host(2).kill();
     hosts.host(2).start();
     check_relayed_connection(&kubectl, "third");
+}
+
+#[test]
+fn flags_are_saved_even_if_the_first_start_ends_after_the_join() {
+    let Some(binary) = kubectl::kubectl_binaries().pop() else {
+        return skip("this needs kubectl");
+    };
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    (0..2).for_each(|it| hosts.host(it).set_runtime("embedded"));
+    hosts.host(0).spawn_with(&["--pod-encryption", "on"]);
+    hosts.host(0).wait_ready();
+    let join_args = hosts.join_args("worker");
+    let mut args = vec!["--pod-encryption", "on", "--nat", "outbound"];
+    args.extend(join_args.iter().map(String::as_str));
+    let home = hosts.host(1);
+    home.spawn_with(&args);
+    let (identity, timeout) = (home.data_dir().join("hosts.json"), PollTimeout::new(WAIT_TIMEOUT));
+    // Without pauses, because the rest of the start takes only milliseconds.
+    while !identity.exists() {
+        assert!(!timeout.is_expired(), "{}", home.output());
+    }
+    home.kill();
+    home.start();
+    assert!(home.output().contains("pod traffic to other hosts is encrypted"), "{}", home.output());
+    let nat = r"jsonpath={.metadata.annotations.kactor\.dev/nat}";
+    let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
+    kubectl.wait_for(&["get", "node", "host-2", "-o", nat], |it| it == "outbound");
+}
+
+#[test]
+fn public_address_replaces_the_private_one_in_ingress_status() {
+    let Some(binary) = kubectl::kubectl_binaries().pop() else {
+        return skip("this needs kubectl");
+    };
+    let Some(mut hosts) = TestHosts::new(1) else { return };
+    let server = hosts.host(0);
+    server.set_runtime("embedded");
+    server.spawn_with(&["--pod-encryption", "on"]);
+    server.wait_ready();
+    let kubectl = Kubectl::for_host(binary, server, "default");
+    kubectl.ok(&["create", "ingress", "web", "--class", "kactor", "--rule", "example.com/=web:80"]);
+    let published =
+        ["get", "ingress", "web", "-o", "jsonpath={.status.loadBalancer.ingress[*].ip}"];
+    kubectl.wait_for(&published, |it| it == server.address().to_string());
+
+    server.kill();
+    server.spawn_with(&["--nat", "203.0.113.7"]);
+    server.wait_ready();
+    kubectl.wait_for(&published, |it| it == "203.0.113.7");
 }
 
 #[test]
