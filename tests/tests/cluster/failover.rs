@@ -4,7 +4,7 @@
 //! The test prints how long each took, for `tests/benches/failover`. A full run repeats it with all processors busy.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::process::Command;
 use std::time::Duration;
 
@@ -202,6 +202,32 @@ fn failover_is_safe_under_heavy_processor_load() {
     if is_full_run() {
         check_failover(4 * std::thread::available_parallelism().unwrap().get());
     }
+}
+
+#[test]
+fn node_warns_if_the_api_does_not_confirm_its_address() {
+    let Some(binary) = kubectl::kubectl_binaries().pop() else {
+        return skip("this needs kubectl");
+    };
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    hosts.host(0).set_runtime("none");
+    hosts.host(0).spawn_with(&FLAGS);
+    hosts.host(0).wait_ready();
+    hosts.host(1).set_runtime("embedded");
+    hosts.join(1, "worker");
+    let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
+    kubectl.ok(&["create", "service", "loadbalancer", "web", "--tcp", "8080"]);
+    wait_until("the worker has the address", || {
+        let bound = hosts.all()[1].in_netns(|| UdpSocket::bind((LOAD_BALANCER.0, 0)));
+        bound.map_err(|it| it.to_string())
+    });
+
+    hosts.host(0).freeze();
+    wait_until("the worker warns", || {
+        let log = hosts.all()[1].output();
+        if log.contains("until the API confirms them") { Ok(()) } else { Err(log) }
+    });
+    hosts.host(0).thaw();
 }
 
 #[test]
