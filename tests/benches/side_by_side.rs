@@ -12,6 +12,8 @@
 
 #[path = "side_by_side/api.rs"]
 mod api;
+#[path = "side_by_side/boot.rs"]
+mod boot;
 #[path = "side_by_side/chart.rs"]
 mod chart;
 #[path = "side_by_side/churn.rs"]
@@ -24,6 +26,10 @@ mod envtest;
 mod fork;
 #[path = "side_by_side/history.rs"]
 mod history;
+#[path = "side_by_side/host_loss.rs"]
+mod host_loss;
+#[path = "side_by_side/hosts.rs"]
+mod hosts;
 #[path = "side_by_side/idle.rs"]
 mod idle;
 #[path = "side_by_side/kubelet.rs"]
@@ -88,7 +94,7 @@ const DEFAULT_PARTS: &[&str] = &[
     "binary",
 ];
 /// These run only if they are named, or with `all`.
-const LONG_PARTS: &[&str] = &["workloads", "churn", "long-churn", "largest"];
+const LONG_PARTS: &[&str] = &["workloads", "boot", "host-loss", "churn", "long-churn", "largest"];
 
 fn main() -> ExitCode {
     let parts = [DEFAULT_PARTS, LONG_PARTS].concat();
@@ -149,6 +155,8 @@ async fn run(part: &str) -> Vec<Metric> {
         "envtest" => envtest::measure().await,
         "binary" => vec![measure_binary()],
         "workloads" => scheduler::measure_all_workloads(),
+        "boot" => boot::measure(),
+        "host-loss" => host_loss::measure().await,
         "churn" => churn::measure(),
         "long-churn" => churn::measure_long(),
         "largest" => rollout::measure_largest().await,

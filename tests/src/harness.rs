@@ -29,7 +29,7 @@ pub mod wait;
 pub mod webhook;
 
 pub use cluster::{NodeRuntime, TestCluster};
-pub use hosts::TestHosts;
+pub use hosts::{TestHost, TestHosts};
 pub use kubectl::Kubectl;
 pub use rest::{ClientAccess, RestConnection, RestRequest};
 pub use skip::skip;

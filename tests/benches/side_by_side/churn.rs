@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::kubelet::KubeletCluster;
 use crate::metric::{Goal, Metric, Unit, compare, table};
 use crate::pods::{PODS, can_run_containers, pod, start_container_host};
-use crate::{ready, scaled, setting, usage, wait_seconds};
+use crate::{hosts, ready, scaled, setting, usage, wait_seconds};
 
 /// The node's pod capacity.
 const PODS_MAX: usize = 110;
@@ -85,28 +85,20 @@ fn with_worker(
     node_runtime: &'static str,
     measure: impl AsyncFnOnce(&ClientAccess, &ClusterPids, &TestHosts) -> Vec<Metric> + Send,
 ) -> Vec<Metric> {
-    let runtime = tokio::runtime::Handle::current();
-    let run = || {
-        let mut hosts = TestHosts::new(2).unwrap();
+    hosts::run(2, async |hosts| {
         hosts.host(0).spawn_with(&["--node-taint", "control-plane=true:NoSchedule"]);
         hosts.host(0).wait_ready();
         hosts.host(1).set_runtime(node_runtime);
         hosts.join(1, "worker");
         let [control, worker] = hosts.all() else { unreachable!("there are two hosts") };
         if node_runtime != "hollow" {
-            let tarball = busybox::tarball(worker.dir());
-            let imported = worker.kactor(&["image", "import", tarball.to_str().unwrap()]);
-            assert!(imported.is_ok(), "{}", imported.combined());
+            hosts::import_busybox(worker);
         }
         let access = ClientAccess::from_kubeconfig(&control.kubeconfig()).unwrap();
         let pids = ClusterPids { node: vec![worker.pid()], control_plane: vec![control.pid()] };
-        runtime.block_on(async {
-            ready::wait_schedulable(&access, 1).await;
-            measure(&access, &pids, &hosts).await
-        })
-    };
-    // `TestHosts` moves its thread into a new network namespace.
-    std::thread::scope(|scope| scope.spawn(run).join().unwrap())
+        ready::wait_schedulable(&access, 1).await;
+        measure(&access, &pids, hosts).await
+    })
 }
 
 struct ClusterPids {

@@ -24,20 +24,21 @@ const LOG_TAIL_LINES: usize = 30;
 /// Stopped and removed when dropped.
 pub struct KubeletCluster {
     pub control_plane: Kubernetes,
+    command: Command,
     script: Child,
     dir: TempDir,
 }
 
 impl KubeletCluster {
     /// Calls `measure` with a new cluster in a new network namespace. Returns `None` if a program is missing.
-    pub fn run<T: Send>(measure: impl AsyncFnOnce(&Self) -> T + Send) -> Option<T> {
+    pub fn run<T: Send>(measure: impl AsyncFnOnce(&mut Self) -> T + Send) -> Option<T> {
         let runtime = tokio::runtime::Handle::current();
         // A network namespace belongs to a thread, and applies to the sockets and processes that the thread creates.
         let isolated = || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             let loopback = Command::new("ip").args(["link", "set", "lo", "up"]).status();
             assert!(loopback.unwrap().success());
-            runtime.block_on(async { Some(measure(&Self::start().await?).await) })
+            runtime.block_on(async { Some(measure(&mut Self::start().await?).await) })
         };
         std::thread::scope(|scope| scope.spawn(isolated).join().unwrap())
     }
@@ -60,17 +61,17 @@ impl KubeletCluster {
         busybox::tarball(path);
         std::fs::copy(control_plane.kubeconfig(), path.join("kubeconfig")).unwrap();
         std::fs::write(path.join("kubelet.sh"), include_str!("kubelet.sh")).unwrap();
-        let script = Command::new("bash")
+        let mut command = Command::new("bash");
+        command
             .arg("kubelet.sh")
             .current_dir(path)
             .env("KUBELET", kubelet)
             .envs([("CNI_PLUGINS", CNI_PLUGINS), ("PAUSE_IMAGE", PAUSE_IMAGE)])
             .stdin(Stdio::piped())
             .stderr(File::create(path.join("log")).unwrap())
-            .process_group(0) // Ctrl-C must not interrupt its cleanup.
-            .spawn()
-            .unwrap();
-        let mut cluster = Self { control_plane, script, dir };
+            .process_group(0); // Ctrl-C must not interrupt its cleanup.
+        let script = command.spawn().unwrap();
+        let mut cluster = Self { control_plane, command, script, dir };
         cluster.wait_ready().await;
         Some(cluster)
     }
@@ -85,6 +86,17 @@ impl KubeletCluster {
             () = ready::wait_schedulable(&self.control_plane.access, 1) => {}
             _ = tokio::time::timeout(WAIT_TIMEOUT, exited) => panic!("the kubelet did not start"),
         }
+    }
+
+    /// Kills the kubelet, containerd and all containers, and spawns the first two again.
+    pub fn reboot_node(&mut self) {
+        self.script.wait().unwrap();
+        self.script = self.command.spawn().unwrap();
+    }
+
+    /// Returns the only directory of this machine that the node can write to.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     /// Returns the PIDs of the kubelet and containerd.

@@ -72,10 +72,13 @@ isolate_sysctls() {
 }
 
 start_containerd() {
+  # An earlier boot leaves these behind.
+  ip link delete cni0 2>/dev/null || true
+  rm -f containerd.sock
   ip link add cni0 type bridge
   ip address add "$node_ip/16" dev cni0
   ip link set cni0 up
-  mkdir cni
+  mkdir -p cni
   cat >cni/pods.conflist <<END
 {"cniVersion": "0.4.0", "name": "pods", "plugins": [
   {"type": "bridge", "bridge": "cni0", "isDefaultGateway": true,
@@ -96,7 +99,9 @@ END
     kill -0 $!
     sleep 0.1
   done
+  [ ! -e imported ] || return 0
   for image in *.tar; do ctr --address "$PWD/containerd.sock" --namespace k8s.io images import "$image" >&2; done
+  touch imported
 }
 
 start_kubelet() {

@@ -93,7 +93,7 @@ fn is_schedulable(node: &Value) -> bool {
 }
 
 /// Sleeps for 2 % of the time waited so far, which bounds both the measurement error and the polling load.
-async fn pause(start: Instant, subject: &str) {
+pub async fn pause(start: Instant, subject: &str) {
     assert!(start.elapsed() < TIMEOUT, "timed out: {subject}");
     tokio::time::sleep((start.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
 }

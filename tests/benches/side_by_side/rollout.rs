@@ -54,10 +54,7 @@ pub async fn measure() -> Vec<Metric> {
 }
 
 async fn roll_out(access: &ClientAccess, pids: &[u32]) -> Vec<Metric> {
-    let spec = json!({"selector": {"app": "d0"}, "ports": [{"port": 80}]});
-    let service = json!({"metadata": {"name": "d0"}, "spec": spec});
-    send_all(access, 1, |_| RestRequest::post("/api/v1/namespaces/default/services", &service))
-        .await;
+    create_service(access).await;
     let (replicas, cpu, start) = (scaled(REPLICAS), usage::cpu_time(pids), Instant::now());
     deploy(access, 1, replicas).await;
     let (elapsed, per_pod) = (start.elapsed(), (usage::cpu_time(pids) - cpu) / replicas as u32);
@@ -71,6 +68,14 @@ async fn roll_out(access: &ClientAccess, pids: &[u32]) -> Vec<Metric> {
         Metric::new("rollout: peak memory", usage::peak_mb(pids), Unit::Megabytes)
             .goal(Goal::Value(500.0)),
     ]
+}
+
+/// Creates the Service of the Deployment `d0`.
+pub async fn create_service(access: &ClientAccess) {
+    let spec = json!({"selector": {"app": "d0"}, "ports": [{"port": 80}]});
+    let service = json!({"metadata": {"name": "d0"}, "spec": spec});
+    send_all(access, 1, |_| RestRequest::post("/api/v1/namespaces/default/services", &service))
+        .await;
 }
 
 /// Creates the Deployments `d0`, `d1` and so on, and waits until all their pods are ready.
@@ -108,7 +113,8 @@ pub async fn measure_largest() -> Vec<Metric> {
     deploy(&access, LARGEST_DEPLOYMENTS, n_nodes).await;
     let mut metrics = vec![
         Metric::duration(name("all ready"), start.elapsed()),
-        Metric::new(name("peak memory"), usage::peak_mb(&[cluster.pid()]), Unit::Megabytes),
+        Metric::new(name("peak memory"), usage::peak_mb(&[cluster.pid()]), Unit::Megabytes)
+            .goal(Goal::Value(2500.0)),
     ];
     // These results took long to get, and the restart may fail.
     print!("{}", table(&metrics));

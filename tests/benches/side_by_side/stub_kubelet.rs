@@ -3,6 +3,9 @@
 //! It uses one watch and one write per pod. Real kubelets and kactor's hollow nodes also request tokens, write Events
 //! and watch Services, so this puts less load on the control plane than they do.
 
+use std::cell::Cell;
+use std::time::Duration;
+
 use futures::{StreamExt, stream};
 use http::Method;
 use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest};
@@ -13,10 +16,17 @@ use crate::load::send_all;
 use crate::pods::PODS;
 
 const CONCURRENCY: usize = 16;
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+/// The kubelet's default.
+const LEASE_INTERVAL: Duration = Duration::from_secs(10);
+
+pub fn node_name(nth: usize) -> String {
+    format!("node-{nth}")
+}
 
 pub async fn register_nodes(access: &ClientAccess, n_nodes: usize) {
     send_all(access, n_nodes, |nth| {
-        let name = format!("node-{nth}");
+        let name = node_name(nth);
         let node = json!({
             "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
             "status": {
@@ -27,6 +37,28 @@ pub async fn register_nodes(access: &ClientAccess, n_nodes: usize) {
         RestRequest::post("/api/v1/nodes", &node)
     })
     .await;
+}
+
+/// Sends the heartbeats of the first `n_live` nodes, until it is dropped.
+pub async fn renew_leases(access: &ClientAccess, n_live: &Cell<usize>) {
+    for round in 0_u32.. {
+        // The node controller only checks that this time advances.
+        let spec = json!({"renewTime": format!("2020-01-01T00:00:00.{round:06}Z")});
+        send_all(access, n_live.get(), |nth| {
+            let name = node_name(nth);
+            let lease = json!({
+                "apiVersion": "coordination.k8s.io/v1",
+                "kind": "Lease",
+                "metadata": {"name": name},
+                "spec": spec,
+            });
+            let path = format!("{LEASES}/{name}?fieldManager=bench");
+            RestRequest::new(Method::PATCH, &path, lease.to_string().into())
+                .with_content_type("application/apply-patch+yaml")
+        })
+        .await;
+        tokio::time::sleep(LEASE_INTERVAL).await;
+    }
 }
 
 /// Runs until it is dropped.

@@ -70,6 +70,11 @@ impl Kubernetes {
         self.spawn("kube-controller-manager", &[CLIENT_FLAGS, &flags[..]].concat())
     }
 
+    /// Like `start_controller_manager`, for nodes that send heartbeats.
+    pub fn start_all_controllers(&mut self) -> anyhow::Result<()> {
+        self.spawn("kube-controller-manager", &[CLIENT_FLAGS, &["--root-ca-file=ca.crt"]].concat())
+    }
+
     /// Returns the path of the admin kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.files.path().join("kubeconfig")
