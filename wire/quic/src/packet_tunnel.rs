@@ -32,11 +32,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(8);
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// Maximum queued bytes per tunnel and direction. The oldest packets are dropped beyond it.
 const QUEUE_BYTES: usize = 1 << 20;
-/// The send queue holds what the path carries in this time. All pods share it, so on a slow uplink one upload would
-/// otherwise delay every packet by seconds.
-const SEND_DELAY_MAX: Duration = Duration::from_millis(100);
-/// Room for a burst on any path.
-const SEND_QUEUE_BYTES_MIN: usize = 64 << 10;
 /// Maximum number of incoming handshakes waiting to be accepted.
 const INCOMING_MAX: usize = 256;
 
@@ -141,16 +136,8 @@ impl PacketTunnel {
         self.key
     }
 
-    /// Sends a packet. As on a physical link, it is silently dropped if it is too large, the queue is full or the
-    /// tunnel is closed.
+    /// Sends a packet. As on a physical link, it is silently dropped if it is too large or the tunnel is closed.
     pub fn send(&self, packet: Bytes) {
-        let n_queued = QUEUE_BYTES.saturating_sub(self.connection.datagram_send_buffer_space());
-        if n_queued > SEND_QUEUE_BYTES_MIN {
-            let path = self.connection.stats().path;
-            if is_queue_too_long(n_queued, path.cwnd, path.rtt) {
-                return;
-            }
-        }
         let _ = self.connection.send_datagram(packet);
     }
 
@@ -163,11 +150,6 @@ impl PacketTunnel {
     pub fn close(&self, reason: &str) {
         self.connection.close(VarInt::from_u32(0), reason.as_bytes());
     }
-}
-
-/// Whether sending `n_bytes` takes too long, at one congestion window per round trip.
-fn is_queue_too_long(n_bytes: usize, window_bytes: u64, round_trip: Duration) -> bool {
-    n_bytes as u128 * round_trip.as_micros() > u128::from(window_bytes) * SEND_DELAY_MAX.as_micros()
 }
 
 /// Disables MTU discovery, because senders rely on the configured MTU.

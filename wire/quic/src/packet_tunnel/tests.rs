@@ -81,16 +81,3 @@ fn public_key_round_trips_as_text() {
         assert_eq!(PublicKey::parse(invalid), None, "{invalid}");
     }
 }
-
-#[test]
-fn send_queue_is_short_only_on_a_slow_path() {
-    for (path, n_bytes, window_bytes, milliseconds, expected) in [
-        ("5 Mbit/s", 70_000, 25_000, 40, true),
-        ("50 Mbit/s", 500_000, 250_000, 40, false),
-        ("50 Mbit/s", QUEUE_BYTES, 250_000, 40, true),
-        ("1 Gbit/s", QUEUE_BYTES, 125_000, 1, false),
-    ] {
-        let round_trip = Duration::from_millis(milliseconds);
-        assert_eq!(is_queue_too_long(n_bytes, window_bytes, round_trip), expected, "{path}");
-    }
-}
