@@ -11,7 +11,9 @@ use std::ffi::c_long;
 
 use mimalloc::MiMalloc;
 pub use mimalloc::collect;
-use mimalloc::sys::mi_option_purge_delay;
+use mimalloc::sys::{
+    mi_option_allow_large_os_pages, mi_option_purge_delay, mi_option_reserve_huge_os_pages,
+};
 
 /// The kernel zeroes blocks of this size or more, as their pages are first used. Each new sled database allocates 6 MiB
 /// of page tables and touches little of them, but mimalloc would write to all of a reused block.
@@ -34,7 +36,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if layout.size() < LAZILY_ZEROED_BYTES_MIN {
+        if layout.size() < LAZILY_ZEROED_BYTES_MIN || may_use_hugetlb() {
             // SAFETY: the caller meets the same requirements.
             return unsafe { MiMalloc.alloc_zeroed(layout) };
         }
@@ -59,6 +61,13 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: the caller meets the same requirements.
         unsafe { MiMalloc.realloc(block, layout, new_size) }
     }
+}
+
+/// Whether mimalloc's environment variables allow hugetlb pages. The kernel does not discard a part of such a page, yet
+/// can report success.
+fn may_use_hugetlb() -> bool {
+    let options = [mi_option_allow_large_os_pages, mi_option_reserve_huge_os_pages];
+    options.into_iter().any(|it| mimalloc::option_get(it) != 0)
 }
 
 /// Zeroes a block by discarding its whole pages.
