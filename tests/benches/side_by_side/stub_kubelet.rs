@@ -67,9 +67,11 @@ pub async fn run(access: &ClientAccess) {
     // The client panics if a watch is silent for a minute, as it is while the controllers catch up.
     let path =
         format!("{PODS}?watch=1&timeoutSeconds=45&resourceVersion=0&fieldSelector={selector}");
-    let (connections, n_ready) = (&Mutex::new(Vec::new()), &mut 0_u32);
+    let n_ready = &mut 0_u32;
     // The server ends a watch that falls behind.
     loop {
+        // They last only as long as one watch, because the server closes idle connections.
+        let connections = &Mutex::new(Vec::new());
         let watch = RestConnection::open(access).await.unwrap().watch(&path).await.unwrap();
         let patches = stream::unfold(watch, async |mut it| Some((it.next().await?, it)))
             .filter(|event| std::future::ready(event["type"] == "ADDED"))
