@@ -122,7 +122,11 @@ failCgroupV1: false
 evictionHard: {memory.available: 100Mi}
 imageGCHighThresholdPercent: 100
 END
-  "$KUBELET" --config "$PWD/kubelet.yaml" --kubeconfig kubeconfig --hostname-override peer --node-ip "$node_ip" &
+  # The kubelet exits if containerd is still loading the containers of an earlier boot.
+  for _ in {1..20}; do
+    "$KUBELET" --config "$PWD/kubelet.yaml" --kubeconfig kubeconfig --hostname-override peer --node-ip "$node_ip" ||
+      sleep 0.1
+  done &
 }
 
 if [ $$ != 1 ]; then
