@@ -60,7 +60,7 @@ impl NodeAddresses {
     }
 }
 
-/// Returns the node's addresses, starting with the one in its host's record: that of `--nat`, if it has one.
+/// Returns the node's addresses. A public address from `--nat` comes first, because the host publishes that one.
 fn reachable_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
     let public = node.meta.annotation(NAT_ANNOTATION).and_then(|it| it.parse().ok());
     public.into_iter().chain(node.addresses.iter().filter_map(|it| it.parse().ok()))

@@ -61,8 +61,8 @@ struct NodeCacheState {
     synced_to: Option<WatchPosition>,
     /// All deletions after this revision are remembered.
     tombstone_horizon: Revision,
-    /// The revisions that the last relist skipped. A node that another control host brought to one of them may hold
-    /// summaries that this cache never saw, so it needs a full list.
+    /// The revisions that this cache missed before its last relist. A node that resumes its watch from one of them got
+    /// changes from another control host that this cache never saw, so it needs a full list.
     skipped: Range<Revision>,
     nodes: BTreeMap<String, CachedNode>,
     /// The revision at which each summary last changed or was deleted.
@@ -180,7 +180,7 @@ impl NodeCache {
 }
 
 impl NodeCacheState {
-    /// Applies a batch and returns whether nodes may need other summaries.
+    /// Applies a batch and returns whether the nodes' watches must check for updates.
     fn apply(&mut self, batch: ObjectsChanged) -> bool {
         if batch.kind == BatchKind::Relist && batch.changes.is_empty() {
             self.listed = Some(BTreeSet::new());
@@ -207,6 +207,7 @@ impl NodeCacheState {
         let listed = self.listed.take().unwrap_or_default();
         match self.synced_to.filter(|it| it.restore_epoch == position.restore_epoch) {
             Some(before) => {
+                // Only one gap is remembered, so the horizon must cover the previous one.
                 self.tombstone_horizon = self.tombstone_horizon.max(self.skipped.end);
                 self.skipped = Revision(before.revision.0 + 1)..position.revision;
             }

@@ -215,7 +215,7 @@ impl LayerUnpacker<'_> {
             mtime: numeric_field(extension.mtime, &raw_header.mtime, || header.mtime(), layer)?,
         };
         if path.as_os_str().is_empty() {
-            // As in containerd, `./` does not change the root, which `tar -C "$(mktemp -d)" .` would close to users.
+            // containerd also ignores the entry `./`. A mode such as 0700 would lock out non-root users.
             return Ok(());
         }
         let parent = path.parent().unwrap_or(Path::new(""));
