@@ -349,6 +349,7 @@ impl ConnectionManager {
             let mut peers = self.peers();
             let peer = peers.entry(identity.host.clone()).or_default();
             let state = &mut peer.connections[index(priority)];
+            state.open.push(connection.clone());
             let takes_over = match &state.current {
                 None => true,
                 // If both hosts dialed, the connection dialed by the host with the smaller name wins. If one host
@@ -543,7 +544,12 @@ impl ConnectionManager {
                 .current
                 .as_ref()
                 .is_some_and(|it| it.connection.stable_id() == connection.stable_id());
+            state.open.retain(|it| it.stable_id() != connection.stable_id());
             if is_current {
+                // The peer does not dial while it can send on one of these, and this host may not know its address.
+                for retired in state.open.drain(..) {
+                    retired.close(CLOSE_SUPERSEDED, b"the preferred connection was lost");
+                }
                 let generation = state.generation;
                 state.current = None;
                 state.predecessor = Predecessor::Abandoned;

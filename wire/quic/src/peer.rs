@@ -77,6 +77,8 @@ impl PeerState {
 
 pub(crate) struct PeerConnectionState {
     pub current: Option<Arc<SendChannel>>,
+    /// Every open connection, including those that only the peer still sends on.
+    pub open: Vec<Connection>,
     /// Incremented for each stream that this host opens.
     pub generation: u64,
     /// How the previous outgoing stream ended. The next stream reports this in its `Hello` header.
@@ -101,6 +103,7 @@ impl Default for PeerConnectionState {
     fn default() -> Self {
         Self {
             current: None,
+            open: Vec::new(),
             generation: 0,
             predecessor: Predecessor::Abandoned,
             last_error: None,

@@ -14,7 +14,7 @@ use kactor_protocol::frame::{Frame, FrameHeader, FrameKind};
 use kactor_protocol::ids::{EnvelopeId, MessageTypeId, TraceId};
 use kactor_quic::{
     AdmitError, CertifiedIdentity, ConnectionManager, ConnectionManagerConfig, Credentials,
-    PeerHandler, Priority, TransportRuntime,
+    PeerConnectionStatus, PeerHandler, Priority, TransportRuntime,
 };
 use parking_lot::Mutex;
 use rcgen::{
@@ -253,35 +253,35 @@ impl TestHost {
 
     /// Waits until both connections to the host are live, or both are down.
     pub async fn wait_for_live(&self, peer: &str, live: bool) {
-        let all_match = || {
-            self.manager
-                .status()
-                .iter()
-                .filter(|it| it.host == host(peer))
-                .all(|it| it.is_live == live)
+        let condition = |status: &[PeerConnectionStatus]| {
+            let mut to_peer = status.iter().filter(|it| it.host == host(peer)).peekable();
+            to_peer.peek().is_some() && to_peer.all(|it| it.is_live == live)
         };
-        let is_known = || self.manager.status().iter().any(|it| it.host == host(peer));
-        let waited = tokio::time::timeout(TIMEOUT, async {
-            while !(is_known() && all_match()) {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        });
-        waited.await.unwrap_or_else(|_| panic!("{:#?}", self.manager.status()));
+        self.wait_for_status(&format!("is_live is {live} for {peer}"), condition).await;
     }
 
     pub async fn wait_for_error(&self, substring: &str) {
-        let has_error = || {
-            let status = self.manager.status();
-            status
-                .iter()
-                .any(|it| it.last_error.as_deref().is_some_and(|it| it.contains(substring)))
+        let condition = |status: &[PeerConnectionStatus]| {
+            status.iter().flat_map(|it| &it.last_error).any(|it| it.contains(substring))
         };
+        self.wait_for_status(&format!("an error contains {substring:?}"), condition).await;
+    }
+
+    pub async fn wait_for_status(
+        &self,
+        what: &str,
+        condition: impl Fn(&[PeerConnectionStatus]) -> bool,
+    ) {
         let waited = tokio::time::timeout(TIMEOUT, async {
-            while !has_error() {
+            while !condition(&self.manager.status()) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         });
-        waited.await.unwrap_or_else(|_| panic!("no {substring:?} in {:#?}", self.manager.status()));
+        assert!(
+            waited.await.is_ok(),
+            "timed out waiting until {what}: {:#?}",
+            self.manager.status()
+        );
     }
 }
 

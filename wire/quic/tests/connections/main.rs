@@ -11,7 +11,7 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 
 use kactor_protocol::frame::{FrameKind, Rejection};
-use kactor_quic::{PeerSendError, Priority};
+use kactor_quic::{PeerConnectionStatus, PeerSendError, Priority};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::fixture::{
@@ -195,6 +195,30 @@ fn ask_fails_when_its_replaced_connection_times_out() {
     });
     let result = result.expect("the pending ask fails").unwrap();
     assert!(matches!(result, Err(PeerSendError::Lost { .. })), "{result:?}");
+}
+
+/// Host b moves and dials again, while host a still prefers its own connections and knows only the old address.
+#[test]
+fn moved_host_that_dials_before_the_old_connections_time_out_is_reachable() {
+    let (runtime, silent_runtime) = (Runtime::new().unwrap(), Runtime::new().unwrap());
+    let ca = Ca::new();
+    let b = silent_runtime.block_on(async { new_host("b", &ca) });
+    let a = runtime.block_on(async {
+        let a = new_host("a", &ca);
+        a.dial("b", b.address);
+        a.wait_for_live("b", true).await;
+        a
+    });
+    silent_runtime.shutdown_background();
+    runtime.block_on(async {
+        let moved = new_host("b", &ca);
+        moved.dial("a", a.address);
+        let is_reached = |it: &PeerConnectionStatus| it.address == Some(moved.address);
+        a.wait_for_status("b is reached at its new address", |it| it.iter().all(is_reached)).await;
+        for priority in Priority::ALL {
+            assert_eq!(a.ask("b", priority, 1, b"moved").await.1, "moved");
+        }
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
