@@ -38,6 +38,10 @@ impl PeerSearch {
         // An updated record takes precedence over earlier attempts.
         self.attempts
             .retain(|host, (recorded_address, _)| recorded.get(host) == Some(recorded_address));
+        // One connection ends the search, also if the host dialed. Its other connection still needs the right address.
+        for (host, (_, current_address)) in &mut self.attempts {
+            *current_address = live.get(host).copied().unwrap_or(*current_address);
+        }
         let missing: Vec<_> = recorded.iter().filter(|it| !live.contains_key(it.0)).collect();
         let (hinted_host_index, cycle) =
             (self.n_rounds % (missing.len() + 1), self.n_rounds / (missing.len() + 1));
@@ -119,6 +123,15 @@ mod tests {
         let mut search = PeerSearch::new(Vec::new());
         let seen = rounds(&mut search, &["a1"], &["b12"], 6);
         assert!(seen.contains(&"b12".to_owned()) && seen.contains(&String::new()), "{seen:?}");
+    }
+
+    #[test]
+    fn connection_replaces_the_address_that_was_being_tried() {
+        for (live, expected) in [("b2", ""), ("b12", "b12"), ("b22", "b22")] {
+            let mut search = PeerSearch::new(Vec::new());
+            assert_eq!(rounds(&mut search, &["a1"], &["b12"], 3), ["", "", "b12"]);
+            assert_eq!(rounds(&mut search, &["a1", live], &[], 2), [expected; 2]);
+        }
     }
 
     #[test]

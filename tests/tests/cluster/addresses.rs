@@ -19,7 +19,7 @@ fn wait_for_new_address(hosts: &TestHosts, moved: usize) {
                 status["hosts"].as_array().into_iter().flatten().find(|it| it["name"] == name);
             match record.is_some_and(|it| it["address"] == *server) {
                 true => Ok(()),
-                false => Err(status["hosts"].to_string()),
+                false => Err(format!("{}\n{record:#?}", status["wrong"])),
             }
         });
     }
