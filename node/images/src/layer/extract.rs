@@ -62,7 +62,8 @@ pub(super) fn extract_entry(
             let target = CString::new(link_target)
                 .map_err(|reason| ImageError::malformed(display_path, reason))?;
             symlinkat(&target, &dir, &name).io_context(context)?;
-            return chown(&dir, &name, metadata).io_context(context);
+            chown(&dir, &name, metadata).io_context(context)?;
+            return set_mtime(&dir, &name, metadata.mtime).io_context(context);
         }
         EntryType::Link => return hard_link(root, &dir, &name, link_target, display_path),
         EntryType::Fifo => {

@@ -76,6 +76,7 @@ fn unpacks_files_dirs_and_links_with_mode_and_mtime() {
     assert_eq!(std::fs::read_to_string(path_of("a/c")).unwrap(), "text");
     let file = std::fs::metadata(path_of("a/b")).unwrap();
     assert_eq!((file.permissions().mode() & 0o7777, file.mtime()), (0o644, 7));
+    assert_eq!(std::fs::symlink_metadata(path_of("a/c")).unwrap().mtime(), 7);
     assert_eq!(file.ino(), std::fs::metadata(path_of("d")).unwrap().ino());
     assert_eq!(std::fs::read_to_string(path_of("new/parents/f")).unwrap(), "x");
 }
