@@ -7,6 +7,8 @@
 //! Each stream's `Hello` header holds the boot ID (which identifies one run of the sender's process), the stream's
 //! sequence number (generation), and whether the previous stream was finished or abandoned with its connection.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use tokio::sync::watch;
 
 use crate::hello::{Hello, Predecessor};
@@ -28,6 +30,8 @@ struct LatestStream {
 #[derive(Default)]
 pub(crate) struct StreamSequencer {
     last: watch::Sender<Option<LatestStream>>,
+    /// The boot ID of the stream that arrived last.
+    boot_id: AtomicU64,
 }
 
 /// Permission to read a stream. Dropping it unblocks the next stream.
@@ -35,7 +39,7 @@ pub(crate) struct ReadPermit {
     phase: watch::Sender<ReadPhase>,
 }
 
-/// The stream is older than one that has already been read.
+/// The stream is older than one that has already been read, or its sender has restarted.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct StaleStream;
 
@@ -47,6 +51,7 @@ impl StreamSequencer {
         hello: Hello,
         timeout: impl Future<Output = ()>,
     ) -> Result<ReadPermit, StaleStream> {
+        self.boot_id.store(hello.boot_id, Ordering::SeqCst);
         if hello.predecessor == Predecessor::Finished {
             let mut last = self.last.subscribe();
             let predecessor_arrived = async move {
@@ -62,6 +67,10 @@ impl StreamSequencer {
                 biased;
                 () = predecessor_arrived => {}
                 () = timeout => {}
+            }
+            // Boot IDs have no order, so this stream would cancel the one of the new process.
+            if self.boot_id.load(Ordering::SeqCst) != hello.boot_id {
+                return Err(StaleStream);
             }
         }
         let (phase, _) = watch::channel(ReadPhase::Reading);
@@ -181,6 +190,19 @@ mod tests {
             drop(first);
             assert!(second.await.is_ok());
         }
+    }
+
+    #[tokio::test]
+    async fn stream_is_stale_if_its_sender_restarts_while_it_waits() {
+        let sequencer = StreamSequencer::default();
+        let (expire, timeout) = tokio::sync::oneshot::channel::<()>();
+        let timeout = async { timeout.await.unwrap() };
+        let mut old = Box::pin(sequencer.acquire(hello(1, 2, Predecessor::Finished), timeout));
+        assert!(poll!(&mut old).is_pending());
+        let new = sequencer.acquire(hello(9, 1, Predecessor::Abandoned), pending()).await.unwrap();
+        expire.send(()).unwrap();
+        assert!(matches!(poll!(&mut old), Poll::Ready(Err(StaleStream))));
+        assert!(poll!(Box::pin(new.canceled())).is_pending());
     }
 
     #[tokio::test]
