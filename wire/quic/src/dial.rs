@@ -41,7 +41,7 @@ pub(crate) async fn maintain_connection(
     mut dial_state: watch::Receiver<DialState>,
 ) {
     let mut backoff = BACKOFF_MIN;
-    let mut completed_renewal = dial_state.borrow().renewal;
+    let mut completed_renewal = 0;
     if connections.local_host() > &peer {
         sleep(connections.runtime(), FIRST_DIAL_DELAY).await;
     }

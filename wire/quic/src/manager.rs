@@ -19,6 +19,7 @@ use kactor_protocol::HostId;
 use kactor_protocol::frame::Frame;
 use kactor_protocol::ids::EnvelopeId;
 use kactor_protocol::message::Priority;
+use kactor_protocol::time::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, ConnectionError, Endpoint, EndpointConfig, RecvStream, Runtime};
 use rustls::pki_types::CertificateDer;
@@ -92,6 +93,8 @@ struct Inner {
     endpoint: Endpoint,
     runtime: Arc<dyn Runtime>,
     client_configs: Mutex<[quinn::ClientConfig; 2]>,
+    /// The expiry of this host's certificate.
+    local_not_after: Mutex<Option<Timestamp>>,
     peers: Mutex<BTreeMap<HostId, PeerState>>,
     /// With the hash of the key that each host presented.
     rejections: RejectionTracker<HostId, [u8; 32]>,
@@ -122,6 +125,7 @@ impl ConnectionManager {
             endpoint,
             runtime,
             client_configs: Mutex::new(clients),
+            local_not_after: Mutex::new(credentials.identity().ok().map(|it| it.not_after)),
             peers: Mutex::default(),
             rejections: RejectionTracker::new(),
             failed_handshakes: RejectionTracker::new(),
@@ -184,6 +188,7 @@ impl ConnectionManager {
         let verifier = settings::client_verifier(credentials)?;
         self.0.endpoint.set_server_config(Some(server));
         *self.0.client_configs.lock() = clients;
+        *self.0.local_not_after.lock() = credentials.identity().ok().map(|it| it.not_after);
         for peer in self.peers().values() {
             for dial_state in peer.connections.iter().filter_map(|it| it.dial_state.as_ref()) {
                 dial_state.send_modify(|it| it.renewal += 1);
@@ -356,7 +361,9 @@ impl ConnectionManager {
                 // dialed twice, the newer connection wins. A connection with a newer certificate always wins; otherwise
                 // the old certificate would stay in use until the host with the smaller name renews its own.
                 Some(current) => {
-                    dialer <= current.dialer || identity.not_after > current.identity.not_after
+                    dialer <= current.dialer
+                        || identity.not_after > current.identity.not_after
+                        || *self.0.local_not_after.lock() > state.local_not_after
                 }
             };
             match takes_over {
@@ -397,6 +404,7 @@ impl ConnectionManager {
         let (channel, outgoing) =
             SendChannel::new(connection.clone(), (dialer, identity), hello, traffic);
         state.current = Some(channel);
+        state.local_not_after = *self.0.local_not_after.lock();
         state.last_error = None;
         state.notify_dialer();
         let (manager, connection, half_close) =
@@ -404,11 +412,17 @@ impl ConnectionManager {
         let (peer, generation) = (identity.host.clone(), state.generation);
         self.spawn(async move {
             if write_frames(outgoing).await {
-                manager.retire(&connection, &half_close);
-            } else if let Some(reason @ (ConnectionError::TimedOut | ConnectionError::Reset)) =
-                connection.close_reason()
-            {
-                manager.fail_asks(&peer, priority, generation, &reason.to_string());
+                return manager.retire(&connection, &half_close);
+            }
+            match connection.close_reason() {
+                Some(reason @ (ConnectionError::TimedOut | ConnectionError::Reset)) => {
+                    manager.fail_asks(&peer, priority, generation, &reason.to_string());
+                }
+                Some(_) => {}
+                // Keep-alives would keep the connection live although nothing can be sent on it.
+                None => {
+                    connection.close(CLOSE_SUPERSEDED, b"the stream was stopped by its receiver")
+                }
             }
         });
     }

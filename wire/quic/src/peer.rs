@@ -77,6 +77,8 @@ impl PeerState {
 
 pub(crate) struct PeerConnectionState {
     pub current: Option<Arc<SendChannel>>,
+    /// The expiry of this host's certificate when `current` was adopted.
+    pub local_not_after: Option<Timestamp>,
     /// Every open connection, including those that only the peer still sends on.
     pub open: Vec<Connection>,
     /// Incremented for each stream that this host opens.
@@ -103,6 +105,7 @@ impl Default for PeerConnectionState {
     fn default() -> Self {
         Self {
             current: None,
+            local_not_after: None,
             open: Vec::new(),
             generation: 0,
             predecessor: Predecessor::Abandoned,

@@ -9,6 +9,7 @@ mod fixture;
 
 use std::net::UdpSocket;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kactor_protocol::frame::{FrameKind, Rejection};
 use kactor_quic::{PeerConnectionStatus, PeerSendError, Priority};
@@ -74,6 +75,46 @@ async fn new_credentials_take_over_without_losing_a_frame() {
         b.handler.wait_until("all tells arrived", |it| it.tells.len() as u64 >= number).await;
     assert!(events.tells.iter().copied().eq(0..number), "in order, each once");
     assert!(events.disconnected.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn host_with_the_larger_name_replaces_connections_when_it_renews() {
+    let ca = Ca::new();
+    let a = new_host("a", &ca);
+    let b = start_host("b", 1, ca.credentials_between("b", (2000, 3000)), "127.0.0.1:0");
+    a.dial("b", b.address);
+    a.wait_for_live("b", true).await;
+    b.wait_for_live("a", true).await;
+    b.dial("a", a.address);
+    b.ask("a", Priority::Latency, 1, b"before").await;
+    let renewed = ca.credentials_between("b", (2000, 3001));
+    b.manager.set_credentials(&renewed).unwrap();
+    let expiry = Some(renewed.identity().unwrap().not_after);
+    let is_renewed = |it: &PeerConnectionStatus| it.certificate_expiry == expiry;
+    a.wait_for_status("b uses its new certificate", |it| it.iter().all(is_renewed)).await;
+    assert_eq!(a.ask("b", Priority::Bulk, 2, b"after").await.1, "after");
+    assert!(a.handler.events().disconnected.is_empty());
+}
+
+/// A second host with the same boot ID repeats a stream's sequence number, so host a stops reading that stream.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dials_again_if_the_peer_stops_reading() {
+    let ca = Ca::new();
+    let (a, first) = (new_host("a", &ca), new_host("b", &ca));
+    first.dial("a", a.address);
+    first.wait_for_live("a", true).await;
+    first.ask("a", Priority::Latency, 1, b"first").await;
+    first.manager.close().await;
+    let second = new_host("b", &ca);
+    second.dial("a", a.address);
+    let send_until_received = async {
+        while a.handler.events().tells.is_empty() {
+            let frame = frame(FrameKind::Tell, 2, &[0; 8]);
+            let _ = second.manager.tell(&host("a"), Priority::Latency, frame).await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, send_until_received).await.expect("a tell arrives");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
