@@ -75,7 +75,10 @@ impl PeerDiscoveryActor {
 /// Returns the addresses of this host's live connections.
 fn live_addresses(transport: &HostTransport) -> PeerAddresses {
     let live = transport.status().into_iter().filter(|it| it.is_live);
-    live.filter_map(|it| Some((it.host, it.address?))).collect()
+    let mut addresses: PeerAddresses = live.filter_map(|it| Some((it.host, it.address?))).collect();
+    // A dual-stack socket reports IPv4-mapped addresses, which an IPv4 socket cannot dial.
+    addresses.values_mut().for_each(|it| it.set_ip(it.ip().to_canonical()));
+    addresses
 }
 
 /// Queries the connected hosts for the addresses of their connections.
