@@ -5,7 +5,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// The timeout of every wait.
+/// The default timeout of a wait.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The poll interval grows with the time already waited.
 const POLL_MIN: Duration = Duration::from_millis(50);
@@ -51,8 +51,18 @@ impl PollTimeout {
 /// # Panics
 /// On timeout, with the last `Err`.
 #[track_caller]
-pub fn wait_until<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
-    let timeout = PollTimeout::new(WAIT_TIMEOUT);
+pub fn wait_until<T>(what: &str, check: impl FnMut() -> Result<T, String>) -> T {
+    wait_up_to(WAIT_TIMEOUT, what, check)
+}
+
+/// Like `wait_until`, for a condition that takes several steps to reach.
+#[track_caller]
+pub fn wait_up_to<T>(
+    limit: Duration,
+    what: &str,
+    mut check: impl FnMut() -> Result<T, String>,
+) -> T {
+    let timeout = PollTimeout::new(limit);
     loop {
         let remaining_before = timeout.remaining();
         match check() {
@@ -60,7 +70,7 @@ pub fn wait_until<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -
             Err(last_state) if timeout.is_expired() => {
                 panic!(
                     "timed out after {} s waiting until {what}; last state:\n{last_state}",
-                    WAIT_TIMEOUT.as_secs()
+                    limit.as_secs()
                 )
             }
             Err(_) => {

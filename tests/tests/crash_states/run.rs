@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
+use kactor_tests::harness::wait::{WAIT_TIMEOUT, wait_up_to};
 use kactor_tests::harness::{RestRequest, wait_until};
 use serde_json::json;
 
@@ -184,7 +185,10 @@ impl ScenarioRun {
 }
 
 fn wait_exit(exit_code: &ExitCode) -> i32 {
-    wait_until("the command exits", || exit_code.get().copied().ok_or("it is running".to_owned()))
+    // An upgrade sends a binary and restarts kactor twice, while the recorder traces both processes.
+    wait_up_to(3 * WAIT_TIMEOUT, "the command exits", || {
+        exit_code.get().copied().ok_or("it is running".to_owned())
+    })
 }
 
 /// Describes a failed cut, and saves its files and the whole record, because another run has other crash points.
