@@ -38,7 +38,7 @@ impl PeerSearch {
         // An updated record takes precedence over earlier attempts.
         self.attempts
             .retain(|host, (recorded_address, _)| recorded.get(host) == Some(recorded_address));
-        // One connection ends the search, also if the host dialed. Its other connection still needs the right address.
+        // A host counts as found once one of its two connections is live. Dial the other at the same address.
         for (host, (_, current_address)) in &mut self.attempts {
             *current_address = live.get(host).copied().unwrap_or(*current_address);
         }

@@ -55,7 +55,7 @@ pub fn wait_until<T>(what: &str, check: impl FnMut() -> Result<T, String>) -> T 
     wait_up_to(WAIT_TIMEOUT, what, check)
 }
 
-/// Like `wait_until`, for a condition that takes several steps to reach.
+/// Like `wait_until`, with `limit` as the timeout.
 #[track_caller]
 pub fn wait_up_to<T>(
     limit: Duration,

@@ -41,6 +41,7 @@ pub(crate) async fn maintain_connection(
     mut dial_state: watch::Receiver<DialState>,
 ) {
     let mut backoff = BACKOFF_MIN;
+    // Not the current value: the credentials may have been renewed before this task first runs.
     let mut completed_renewal = 0;
     if connections.local_host() > &peer {
         sleep(connections.runtime(), FIRST_DIAL_DELAY).await;

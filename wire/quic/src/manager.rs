@@ -358,7 +358,7 @@ impl ConnectionManager {
             let takes_over = match &state.current {
                 None => true,
                 // If both hosts dialed, the connection dialed by the host with the smaller name wins. If one host
-                // dialed twice, the newer connection wins. A connection with a newer certificate always wins; otherwise
+                // dialed twice, the newer connection wins. So does one on which a certificate expires later; otherwise
                 // the old certificate would stay in use until the host with the smaller name renews its own.
                 Some(current) => {
                     dialer <= current.dialer

@@ -77,7 +77,7 @@ impl PeerState {
 
 pub(crate) struct PeerConnectionState {
     pub current: Option<Arc<SendChannel>>,
-    /// The expiry of this host's certificate when `current` was adopted.
+    /// The expiry of this host's certificate when it began to send on `current`. A later expiry means a renewal.
     pub local_not_after: Option<Timestamp>,
     /// Every open connection, including those that only the peer still sends on.
     pub open: Vec<Connection>,

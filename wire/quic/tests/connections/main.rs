@@ -96,7 +96,7 @@ async fn host_with_the_larger_name_replaces_connections_when_it_renews() {
     assert!(a.handler.events().disconnected.is_empty());
 }
 
-/// A second host with the same boot ID repeats a stream's sequence number, so host a stops reading that stream.
+/// `second` reuses the name, boot ID and stream number of `first`, so host `a` discards its first stream as stale.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dials_again_if_the_peer_stops_reading() {
     let ca = Ca::new();
@@ -238,7 +238,7 @@ fn ask_fails_when_its_replaced_connection_times_out() {
     assert!(matches!(result, Err(PeerSendError::Lost { .. })), "{result:?}");
 }
 
-/// Host b moves and dials again, while host a still prefers its own connections and knows only the old address.
+/// Host `b` dials from a new address, while host `a` still sends on the dead connections to the old one.
 #[test]
 fn moved_host_that_dials_before_the_old_connections_time_out_is_reachable() {
     let (runtime, silent_runtime) = (Runtime::new().unwrap(), Runtime::new().unwrap());
