@@ -34,6 +34,8 @@ mod hosts;
 mod idle;
 #[path = "side_by_side/kubelet.rs"]
 mod kubelet;
+#[path = "side_by_side/largest.rs"]
+mod largest;
 #[path = "side_by_side/load.rs"]
 mod load;
 #[path = "side_by_side/metric.rs"]
@@ -158,8 +160,8 @@ async fn run(part: &str) -> Vec<Metric> {
         "boot" => boot::measure(),
         "host-loss" => host_loss::measure().await,
         "churn" => churn::measure(),
-        "long-churn" => churn::measure_long(),
-        "largest" => rollout::measure_largest().await,
+        "long-churn" => churn::measure_long().await,
+        "largest" => largest::measure().await,
         other => unreachable!("unknown benchmark {other}"),
     }
 }

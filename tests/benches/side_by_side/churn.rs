@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::kubelet::KubeletCluster;
 use crate::metric::{Goal, Metric, Unit, compare, table};
 use crate::pods::{PODS, can_run_containers, pod, start_container_host};
-use crate::{hosts, ready, scaled, setting, usage, wait_seconds};
+use crate::{hosts, ready, scaled, setting, stub_kubelet, usage, wait_seconds};
 
 /// The node's pod capacity.
 const PODS_MAX: usize = 110;
@@ -51,33 +51,58 @@ pub fn measure() -> Vec<Metric> {
     // Print kactor's results now, so that they are not lost if the kubelet's run fails.
     print!("{}", table(&kactor));
     let peer = KubeletCluster::run(async |it| {
-        let pids = ClusterPids { node: it.daemon_pids(), control_plane: it.control_plane.pids() };
+        let pids = ClusterPids {
+            system: "Kubernetes",
+            node: it.daemon_pids(),
+            control_plane: it.control_plane.pids(),
+        };
         churn(&it.control_plane.access, &pids, || it.pids()).await
     });
     compare(kactor, &peer.unwrap_or_default())
 }
 
 /// Measures the control plane until its memory has stopped growing. A hollow worker makes the same requests as a real
-/// one, and does not occupy the machine for the hour.
-pub fn measure_long() -> Vec<Metric> {
-    with_worker("hollow", async |access, pids, _| {
-        let (mut node, n_pods) = (ChurnedNode::connect(access).await, scaled(PODS_MAX));
-        node.fill(n_pods).await;
-        let n_minutes = setting("KACTOR_BENCH_CHURN_MINUTES", LONG_CHURN_MINUTES);
-        let start = Instant::now();
-        for minute in 1..=n_minutes {
-            churn_window(&mut node, pids, minute).await;
-        }
-        let rate = (node.n_created - n_pods) as f64 / start.elapsed().as_secs_f64();
-        let name = |what| format!("churn for {n_minutes} windows: {what}");
-        let [peak, private] = [usage::peak_mb, usage::private_mb].map(|it| it(&pids.control_plane));
-        vec![
-            Metric::new(name("pods replaced"), rate, Unit::PerSecond),
-            Metric::new(name("control plane's peak memory"), peak, Unit::Megabytes)
-                .goal(Goal::Value(100.0)),
-            Metric::new(name("control plane's private memory"), private, Unit::Megabytes),
-        ]
-    })
+/// one, and does not occupy the machine for the hour. That leaves enough CPU time to run Kubernetes meanwhile.
+pub async fn measure_long() -> Vec<Metric> {
+    let kactor = tokio::task::spawn_blocking(|| {
+        let metrics = with_worker("hollow", async |access, pids, _| churn_long(access, pids).await);
+        print!("{}", table(&metrics));
+        metrics
+    });
+    let mut peer = Vec::new();
+    if let Some(kubernetes) = stub_kubelet::start_cluster(1).await {
+        let access = &kubernetes.access;
+        let pids = ClusterPids {
+            system: "Kubernetes",
+            node: Vec::new(),
+            control_plane: kubernetes.pids(),
+        };
+        peer = tokio::select! {
+            metrics = churn_long(access, &pids) => metrics,
+            never = stub_kubelet::start_pods(access) => never,
+            never = stub_kubelet::stop_pods(access) => never,
+        };
+    }
+    compare(kactor.await.unwrap(), &peer)
+}
+
+async fn churn_long(access: &ClientAccess, pids: &ClusterPids) -> Vec<Metric> {
+    let (mut node, n_pods) = (ChurnedNode::connect(access).await, scaled(PODS_MAX));
+    node.fill(n_pods).await;
+    let n_minutes = setting("KACTOR_BENCH_CHURN_MINUTES", LONG_CHURN_MINUTES);
+    let start = Instant::now();
+    for minute in 1..=n_minutes {
+        churn_window(&mut node, pids, minute).await;
+    }
+    let rate = (node.n_created - n_pods) as f64 / start.elapsed().as_secs_f64();
+    let name = |what| format!("churn for {n_minutes} windows: {what}");
+    let [peak, private] = [usage::peak_mb, usage::private_mb].map(|it| it(&pids.control_plane));
+    vec![
+        Metric::new(name("pods replaced"), rate, Unit::PerSecond),
+        Metric::new(name("control plane's peak memory"), peak, Unit::Megabytes)
+            .goal(Goal::Value(100.0)),
+        Metric::new(name("control plane's private memory"), private, Unit::Megabytes),
+    ]
 }
 
 /// Starts a control host and a separate worker for the pods. Like a kubelet, that process contains no control plane.
@@ -95,13 +120,18 @@ fn with_worker(
             hosts::import_busybox(worker);
         }
         let access = ClientAccess::from_kubeconfig(&control.kubeconfig()).unwrap();
-        let pids = ClusterPids { node: vec![worker.pid()], control_plane: vec![control.pid()] };
+        let pids = ClusterPids {
+            system: "kactor",
+            node: vec![worker.pid()],
+            control_plane: vec![control.pid()],
+        };
         ready::wait_schedulable(&access, 1).await;
         measure(&access, &pids, hosts).await
     })
 }
 
 struct ClusterPids {
+    system: &'static str,
     /// For kactor, the worker's `kactor up` process. For Kubernetes, the kubelet and containerd.
     node: Vec<u32>,
     control_plane: Vec<u32>,
@@ -158,8 +188,9 @@ async fn churn_window(node: &mut ChurnedNode, pids: &ClusterPids, number: usize)
         [&pids.node, &pids.control_plane].map(|it| usage::resident_mb(it));
     let private = usage::private_mb(&pids.control_plane);
     println!(
-        "  window {number}: {rate:.1} pods/s; node: {memory:.0} MB, {cpu:.1?} of CPU time per pod; \
-         control plane: {control_plane:.0} MB, of which {private:.0} MB are private"
+        "  {}, window {number}: {rate:.1} pods/s; node: {memory:.0} MB, {cpu:.1?} of CPU time per pod; \
+         control plane: {control_plane:.0} MB, of which {private:.0} MB are private",
+        pids.system
     );
     let name = |what| format!("churn, window {number} of {} s: {what}", window.as_secs());
     [

@@ -45,7 +45,7 @@ pub async fn measure() -> Vec<Metric> {
     stub_kubelet::register_nodes(access, NODES).await;
     let last_node = stub_kubelet::node_name(NODES - 1);
     let kubelets = futures::future::join(
-        stub_kubelet::run(access),
+        stub_kubelet::start_pods(access),
         stub_kubelet::renew_leases(access, &n_live),
     );
     tokio::select! {

@@ -1,37 +1,31 @@
-//! Measures large Deployments on simulated nodes: a rollout behind a Service, and a restart of the largest cluster.
+//! Measures the rollout of a large Deployment behind a Service, on simulated nodes.
 //!
 //! `peer` holds the results of upstream Kubernetes, the baseline.
 
 use std::time::Instant;
 
 use kactor_tests::harness::{ClientAccess, NodeRuntime, RestRequest, TestCluster};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::load::send_all;
-use crate::metric::{Goal, Metric, Unit, compare, table};
+use crate::metric::{Goal, Metric, Unit, compare};
 use crate::pods::{PODS, pod};
-use crate::ready::{poll, restart, wait_for, wait_schedulable};
-use crate::{scaled, start_kubernetes, stub_kubelet, usage, wait_seconds};
+use crate::ready::{restart, wait_for, wait_schedulable};
+use crate::{scaled, stub_kubelet, usage, wait_seconds};
 
 const NODES: usize = 250;
 const REPLICAS: usize = 10_000;
-const LARGEST_NODES: usize = 5_000;
-const LARGEST_DEPLOYMENTS: usize = 30;
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
 pub async fn measure() -> Vec<Metric> {
     let n_nodes = scaled(NODES);
     let mut peer = Vec::new();
-    if let Some(mut kubernetes) = start_kubernetes(1).await {
-        kubernetes.start_controller_manager().unwrap();
-        kubernetes.start_scheduler().unwrap();
+    if let Some(kubernetes) = stub_kubelet::start_cluster(n_nodes).await {
         let (access, pids) = (&kubernetes.access, kubernetes.pids());
-        stub_kubelet::register_nodes(access, n_nodes).await;
-        wait_schedulable(access, n_nodes).await;
-        tokio::select! {
-            metrics = roll_out(access, &pids) => peer = metrics,
-            () = stub_kubelet::run(access) => {}
-        }
+        peer = tokio::select! {
+            metrics = roll_out(access, &pids) => metrics,
+            never = stub_kubelet::start_pods(access) => never,
+        };
     }
     let mut cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
     restart(&mut cluster, &["--hollow-nodes", &n_nodes.to_string()]).await;
@@ -92,60 +86,4 @@ pub async fn deploy(access: &ClientAccess, n_deployments: usize, replicas: usize
         let path = format!("{DEPLOYMENTS}/d{nth}");
         wait_for(access, &path, |it| it["status"]["readyReplicas"] == replicas).await;
     }
-}
-
-/// Kubernetes' published limits, 5,000 nodes and 150,000 pods, on one host.
-pub async fn measure_largest() -> Vec<Metric> {
-    let n_nodes = scaled(LARGEST_NODES);
-    let args = ["--hollow-nodes", &n_nodes.to_string(), "--pod-cidr", "10.128.0.0/9"];
-    let mut cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
-    restart(&mut cluster, &args).await;
-    let access = ClientAccess::admin(&cluster);
-    let node_paths: Vec<String> = (1..=n_nodes)
-        .map(|nth| if nth == 1 { String::new() } else { format!("-{nth}") })
-        .map(|suffix| format!("/api/v1/nodes/{}{suffix}", cluster.node()))
-        .collect();
-    // Polling the list of all nodes while they register would compete with them for the CPU.
-    wait_for(&access, &node_paths[n_nodes - 1], |_| true).await;
-    wait_schedulable(&access, n_nodes).await;
-    let name = |what| format!("{n_nodes} nodes, {} pods: {what}", n_nodes * LARGEST_DEPLOYMENTS);
-    let start = Instant::now();
-    deploy(&access, LARGEST_DEPLOYMENTS, n_nodes).await;
-    let mut metrics = vec![
-        Metric::duration(name("all ready"), start.elapsed()),
-        Metric::new(name("peak memory"), usage::peak_mb(&[cluster.pid()]), Unit::Megabytes)
-            .goal(Goal::Value(2500.0)),
-    ];
-    // These results took long to get, and the restart may fail.
-    print!("{}", table(&metrics));
-    let mut expected: Vec<_> =
-        node_paths.iter().map(|it| (format!("{it}/proxy/pods"), 0)).collect();
-    wait_for_node_pods(&access, &mut expected).await;
-    let api = restart(&mut cluster, &args).await;
-    let start = Instant::now();
-    wait_for_node_pods(&access, &mut expected).await;
-    metrics.extend([
-        Metric::duration(name("restart until the API is ready"), api),
-        Metric::duration(name("until all nodes list their pods"), api + start.elapsed()),
-        Metric::new(
-            name("peak memory after the restart"),
-            usage::peak_mb(&[cluster.pid()]),
-            Unit::Megabytes,
-        ),
-    ]);
-    metrics
-}
-
-/// Polls each path until it lists at least the given number of pods, and replaces that number with the actual one.
-async fn wait_for_node_pods(access: &ClientAccess, expected: &mut [(String, usize)]) {
-    // A busy host answers slowly, so a single client would measure the sum of 5,000 latencies.
-    const CLIENTS: usize = 16;
-    let count = |list: &Value| list["items"].as_array().map_or(0, Vec::len);
-    let clients = expected.chunks_mut(expected.len().div_ceil(CLIENTS)).map(|nodes| async move {
-        let mut connection = None;
-        for (path, n_pods) in nodes {
-            *n_pods = count(&poll(access, &mut connection, path, |it| count(it) >= *n_pods).await);
-        }
-    });
-    futures::future::join_all(clients).await;
 }

@@ -1,19 +1,22 @@
-//! Stands in for the kubelets of a Kubernetes cluster: registers nodes, and reports each bound pod as ready.
+//! Stands in for the kubelets of a Kubernetes cluster: registers nodes, and reports pods as started and stopped.
 //!
-//! It uses one watch and one write per pod. Real kubelets and kactor's hollow nodes also request tokens, write Events
+//! Each report is one write. Real kubelets and kactor's hollow nodes also request tokens, write Events
 //! and watch Services, so this puts less load on the control plane than they do.
 
 use std::cell::Cell;
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryFutureExt, stream};
 use http::Method;
+use kactor_tests::harness::kubernetes::Kubernetes;
 use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest};
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::load::send_all;
 use crate::pods::PODS;
+use crate::ready::wait_schedulable;
+use crate::start_kubernetes;
 
 const CONCURRENCY: usize = 16;
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
@@ -61,35 +64,70 @@ pub async fn renew_leases(access: &ClientAccess, n_live: &Cell<usize>) {
     }
 }
 
-/// Runs until it is dropped.
-pub async fn run(access: &ClientAccess) {
-    let selector = "spec.nodeName!%3D,status.phase%3DPending";
+/// Starts a control plane whose `n_nodes` accept pods, and need no heartbeats.
+pub async fn start_cluster(n_nodes: usize) -> Option<Kubernetes> {
+    let mut kubernetes = start_kubernetes(1).await?;
+    kubernetes.start_controller_manager().unwrap();
+    kubernetes.start_scheduler().unwrap();
+    register_nodes(&kubernetes.access, n_nodes).await;
+    wait_schedulable(&kubernetes.access, n_nodes).await;
+    Some(kubernetes)
+}
+
+/// Reports each bound pod as ready.
+pub async fn start_pods(access: &ClientAccess) -> ! {
+    let mut n_ready = 0;
+    handle_pods(access, "spec.nodeName!%3D,status.phase%3DPending", |name, event| {
+        (event["type"] == "ADDED").then(|| {
+            n_ready += 1;
+            report_ready(name, n_ready)
+        })
+    })
+    .await
+}
+
+/// Confirms the deletion of each running pod.
+pub async fn stop_pods(access: &ClientAccess) -> ! {
+    handle_pods(access, "status.phase%3DRunning", |name, event| {
+        let grace_period = event["object"]["metadata"]["deletionGracePeriodSeconds"].as_u64()?;
+        (grace_period > 0)
+            .then(|| RestRequest::delete(&format!("{PODS}/{name}?gracePeriodSeconds=0")))
+    })
+    .await
+}
+
+/// Sends the requests that `handle` returns for the name and the watch event of each selected pod.
+async fn handle_pods(
+    access: &ClientAccess,
+    selector: &str,
+    mut handle: impl FnMut(&str, &Value) -> Option<RestRequest>,
+) -> ! {
     // The client panics if a watch is silent for a minute, as it is while the controllers catch up.
     let path =
-        format!("{PODS}?watch=1&timeoutSeconds=45&resourceVersion=0&fieldSelector={selector}");
-    let n_ready = &mut 0_u32;
-    // The server ends a watch that falls behind.
+        format!("{PODS}?watch=1&timeoutSeconds=30&resourceVersion=0&fieldSelector={selector}");
+    // Each watch starts with all selected pods, so it also repeats the requests that an overloaded server failed.
     loop {
         // They last only as long as one watch, because the server closes idle connections.
         let connections = &Mutex::new(Vec::new());
         let watch = RestConnection::open(access).await.unwrap().watch(&path).await.unwrap();
-        let patches = stream::unfold(watch, async |mut it| Some((it.next().await?, it)))
-            .filter(|event| std::future::ready(event["type"] == "ADDED"))
-            .map(|event| {
-                *n_ready += 1;
-                report_ready(event["object"]["metadata"]["name"].as_str().unwrap(), *n_ready)
-            });
-        let send = |patch| async move {
+        let events = stream::unfold(watch, async |mut it| Some((it.next().await?, it)));
+        let requests = events.filter_map(|event| {
+            let name = event["object"]["metadata"]["name"].as_str();
+            std::future::ready(name.and_then(|it| handle(it, &event)))
+        });
+        let send = async |request| {
             let idle = connections.lock().pop();
             let mut connection = match idle {
                 Some(it) => it,
-                None => RestConnection::open(access).await.unwrap(),
+                None => RestConnection::open(access).await?,
             };
-            let reply = connection.send(&patch).await.unwrap();
-            assert!(reply.is_ok(), "{}", reply.text());
+            let reply = connection.send(&request).await?;
             connections.lock().push(connection);
+            anyhow::ensure!(reply.is_ok(), "{}", reply.text());
+            Ok(())
         };
-        patches.for_each_concurrent(CONCURRENCY, send).await;
+        let report = |error| println!("  a request for a pod failed: {error:#}");
+        requests.for_each_concurrent(CONCURRENCY, |it| send(it).unwrap_or_else(report)).await;
     }
 }
 
