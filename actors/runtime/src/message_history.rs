@@ -47,6 +47,10 @@ impl MessageHistory {
         {
             self.text.drain(..oldest.text_len());
         }
+        // Most pod actors get two or three messages, and `push_back` would reserve space for four.
+        if self.records.len() < 4 {
+            self.records.reserve_exact(1);
+        }
         let start = self.text.len();
         write!(self.text, "{}", context.from).expect("writing to memory cannot fail");
         self.last_sequence += 1;
@@ -109,6 +113,21 @@ impl MessageHistory {
 mod tests {
     use super::*;
     use crate::message::MessageOrigin;
+
+    #[test]
+    fn short_and_full_histories_have_no_spare_records() {
+        let context = TraceContext {
+            from: MessageOrigin::Local(None),
+            message_id: EnvelopeId(1),
+            trace: TraceId(1),
+            cause: EnvelopeId::NONE,
+        };
+        for (n_messages, capacity) in [(1, 1), (2, 2), (3, 3), (200, RECORDS_MAX)] {
+            let mut history = MessageHistory::default();
+            (0..n_messages).for_each(|nth| history.push(Timestamp(nth), "Ping", &context));
+            assert_eq!(history.records.capacity(), capacity);
+        }
+    }
 
     #[test]
     fn keeps_the_text_of_the_newest_records_together() {
