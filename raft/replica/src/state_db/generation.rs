@@ -20,11 +20,13 @@ use super::sled_rows::SledRows;
 use super::version_file::{VersionFile, VersionLocation};
 use super::{
     CheckpointMeta, CheckpointRecord, DirtyRows, LoadedCheckpoint, STATE_DB_FORMAT, StateDbError,
-    garbage, io_error, verify_checksum,
+    io_error, verify_checksum,
 };
 
 /// A rewrite holds this many versions in memory at a time, and syncs two files after each batch.
 const REWRITE_BATCH_LEN: usize = 2048;
+/// This many rows fill about two of sled's write buffers. sled allocates more for as long as the disk lags behind.
+const REWRITE_BUFFERED_ROWS_MAX: usize = REWRITE_BATCH_LEN / 4;
 
 pub(super) struct Generation {
     pub number: u64,
@@ -196,12 +198,16 @@ impl Generation {
                 let version = batch.next().expect("each version has a location");
                 self.cold_rows.push(&version, batch.as_slice().first().or(versions.peek()));
                 rows.push(self.add_row(version, location, &record)?);
+                if rows.len().is_multiple_of(REWRITE_BUFFERED_ROWS_MAX)
+                    && let Some(sled) = &mut self.sled
+                {
+                    sled.release_buffers()?;
+                }
             }
             if versions.peek().is_none() {
                 return self.commit(rows, &[], &record);
             }
             self.checkpoint_file().append_rows(&rows).map_err(io_error("writing", &self.path))?;
-            garbage::collect();
         }
     }
 
