@@ -6,9 +6,8 @@ use kactor_tests::harness::{ClientAccess, NodeRuntime, TestCluster};
 use serde_json::Value;
 
 use crate::metric::{Goal, Metric, Unit, compare, table};
-use crate::pods::PODS;
 use crate::ready::{poll, restart, wait_for, wait_schedulable};
-use crate::rollout::deploy;
+use crate::rollout::{DEPLOYMENTS, deploy};
 use crate::{scaled, setting, stub_kubelet, usage};
 
 const NODES: usize = 5_000;
@@ -29,15 +28,17 @@ fn name(what: &str) -> String {
     format!("{} nodes, {} pods: {what}", scaled(NODES), scaled(NODES) * PODS_PER_NODE)
 }
 
-/// Returns the peak memory, which is only a lower bound if pods are missing.
+/// Returns the peak memory, and how much of the rollout it does not cover.
 async fn measure_memory(access: &ClientAccess, pids: &[u32]) -> [Metric; 2] {
     let peak = usage::peak_mb(pids);
-    let list = poll(access, &mut None, &format!("{PODS}?limit=1"), |_| true).await;
-    let n_pods = list["metadata"]["remainingItemCount"].as_f64().map_or(0.0, |it| it + 1.0);
+    println!("  peak memory: {peak:.0} MB");
+    let list = poll(access, &mut None, &format!("{DEPLOYMENTS}?resourceVersion=0"), |_| true).await;
+    let deployments = list["items"].as_array().unwrap().iter();
+    let n_pods: f64 = deployments.filter_map(|it| it["status"]["readyReplicas"].as_f64()).sum();
     let missing = 100.0 * (1.0 - n_pods / (scaled(NODES) * PODS_PER_NODE) as f64);
     [
         Metric::new(name("peak memory"), peak, Unit::Megabytes).goal(Goal::Value(2500.0)),
-        Metric::new(name("pods not created at that time"), missing, Unit::Percent),
+        Metric::new(name("pods not reported ready by then"), missing, Unit::Percent),
     ]
 }
 
@@ -49,7 +50,7 @@ async fn measure_peer(n_nodes: usize, timeout: Duration) -> Vec<Metric> {
             metrics.push(Metric::duration(name("all ready"), start.elapsed()));
         }
         () = tokio::time::sleep(timeout) => {
-            println!("  Kubernetes did not finish in {timeout:?}, so its memory is a lower bound");
+            println!("  stopping Kubernetes, which did not finish in {timeout:?}");
         }
         never = stub_kubelet::start_pods(access) => never,
     }

@@ -15,7 +15,7 @@ use crate::{scaled, stub_kubelet, usage, wait_seconds};
 
 const NODES: usize = 250;
 const REPLICAS: usize = 10_000;
-const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+pub const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
 pub async fn measure() -> Vec<Metric> {
     let n_nodes = scaled(NODES);

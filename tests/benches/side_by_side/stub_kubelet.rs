@@ -4,6 +4,7 @@
 //! and watch Services, so this puts less load on the control plane than they do.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::{StreamExt, TryFutureExt, stream};
@@ -76,11 +77,12 @@ pub async fn start_cluster(n_nodes: usize) -> Option<Kubernetes> {
 
 /// Reports each bound pod as ready.
 pub async fn start_pods(access: &ClientAccess) -> ! {
-    let mut n_ready = 0;
+    // A pod keeps its address, so that a repeated report changes nothing.
+    let mut numbers = BTreeMap::new();
     handle_pods(access, "spec.nodeName!%3D,status.phase%3DPending", |name, event| {
         (event["type"] == "ADDED").then(|| {
-            n_ready += 1;
-            report_ready(name, n_ready)
+            let next = numbers.len() as u32 + 1;
+            report_ready(name, *numbers.entry(name.to_owned()).or_insert(next))
         })
     })
     .await
@@ -104,12 +106,19 @@ async fn handle_pods(
 ) -> ! {
     // The client panics if a watch is silent for a minute, as it is while the controllers catch up.
     let path =
-        format!("{PODS}?watch=1&timeoutSeconds=30&resourceVersion=0&fieldSelector={selector}");
+        format!("{PODS}?watch=1&timeoutSeconds=45&resourceVersion=0&fieldSelector={selector}");
     // Each watch starts with all selected pods, so it also repeats the requests that an overloaded server failed.
     loop {
         // They last only as long as one watch, because the server closes idle connections.
         let connections = &Mutex::new(Vec::new());
-        let watch = RestConnection::open(access).await.unwrap().watch(&path).await.unwrap();
+        let watch = match RestConnection::open(access).and_then(|it| it.watch(&path)).await {
+            Ok(it) => it,
+            Err(error) => {
+                println!("  a watch of pods failed; will retry: {error:#}");
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                continue;
+            }
+        };
         let events = stream::unfold(watch, async |mut it| Some((it.next().await?, it)));
         let requests = events.filter_map(|event| {
             let name = event["object"]["metadata"]["name"].as_str();
