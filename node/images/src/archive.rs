@@ -5,8 +5,10 @@
 //! leaves only unreferenced blobs for the next garbage collection.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Read;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -23,10 +25,13 @@ use crate::manifest::{
 };
 use crate::platform::candidates;
 use crate::reference::ImageReference;
-use crate::rooted_dir::normalize_path;
+use crate::rooted_dir::clean_path;
 use crate::store::ImageStore;
+use crate::tar_reader::for_each_entry;
 
 const FILES_MAX: usize = 10_000;
+/// Also counts directories and extension headers.
+const HEADERS_MAX: usize = 10 * FILES_MAX;
 const IMAGES_MAX: usize = 100;
 const LINKS_FOLLOWED_MAX: usize = 8;
 const INDEX_DEPTH_MAX: usize = 3;
@@ -64,33 +69,24 @@ struct TarballFiles {
 impl TarballFiles {
     fn read(store: &ImageStore, tarball: impl Read) -> Result<Self, ImageError> {
         let mut files = TarballFiles { blobs: BTreeMap::new(), links: BTreeMap::new() };
-        let mut archive = tar::Archive::new(decompress(tarball)?);
-        let malformed = |reason| ImageError::malformed("the tarball", reason);
-        for entry in archive.entries().map_err(malformed)?.raw(true) {
-            let mut entry = entry.map_err(malformed)?;
-            let display_path = String::from_utf8_lossy(&entry.header().path_bytes()).into_owned();
-            let path = normalize_path(&entry.header().path_bytes()).map_err(|it| {
-                ImageError::PathEscape { path: display_path.clone(), reason: it.reason() }
-            })?;
-            match entry.header().entry_type() {
-                EntryType::Regular | EntryType::Continuous => {
-                    let blob = store.write_blob(&display_path, &mut entry, None)?;
+        for_each_entry(&mut decompress(tarball)?, "the tarball", HEADERS_MAX, |entry, content| {
+            let path = clean_path(&entry.path)
+                .map_err(|it| ImageError::malformed("the tarball", it.reason()))?;
+            match entry.kind {
+                EntryType::Regular => {
+                    let blob = store.write_blob(&path.to_string_lossy(), content, None)?;
                     files.blobs.insert(path, blob);
                 }
                 EntryType::Symlink => {
-                    let target = entry.header().link_name_bytes().unwrap_or_default();
-                    let base_dir = path.parent().unwrap_or(Path::new(""));
-                    if let Some(target) = resolve_link(base_dir, &target) {
-                        files.links.insert(path, target);
-                    }
+                    let target = path.with_file_name(OsStr::from_bytes(&entry.link_target));
+                    files
+                        .links
+                        .extend(clean_path(target.as_os_str().as_bytes()).map(|it| (path, it)));
                 }
                 EntryType::Link => {
-                    let target = entry.header().link_name_bytes().unwrap_or_default();
-                    if let Ok(target) = normalize_path(&target) {
-                        files.links.insert(path, target);
-                    }
+                    files.links.extend(clean_path(&entry.link_target).map(|it| (path, it)))
                 }
-                _ => {} // Directories and metadata entries are never looked up.
+                _ => {} // Directories are never looked up.
             }
             if files.blobs.len() + files.links.len() > FILES_MAX {
                 return Err(ImageError::TooManyEntries {
@@ -98,13 +94,14 @@ impl TarballFiles {
                     n_max: FILES_MAX,
                 });
             }
-        }
+            Ok(())
+        })?;
         Ok(files)
     }
 
     /// Looks up a file, following links. Old versions of `docker save` link duplicate layers.
     fn find(&self, name: &str) -> Option<&(Digest, u64)> {
-        let mut path = normalize_path(name.as_bytes()).ok()?;
+        let mut path = clean_path(name.as_bytes()).ok()?;
         for _ in 0..LINKS_FOLLOWED_MAX {
             match (self.blobs.get(&path), self.links.get(&path)) {
                 (Some(blob), _) => return Some(blob),
@@ -129,30 +126,13 @@ impl TarballFiles {
     }
 }
 
-/// Resolves a link target lexically against its directory. Returns `None` if it escapes the tarball.
-fn resolve_link(base_dir: &Path, target: &[u8]) -> Option<PathBuf> {
-    let target = std::str::from_utf8(target).ok()?;
-    let mut path = base_dir.to_owned();
-    for component in target.split('/') {
-        match component {
-            "" | "." => {}
-            ".." => {
-                if !path.pop() {
-                    return None;
-                }
-            }
-            name => path.push(name),
-        }
-    }
-    Some(path)
-}
-
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct DockerImage {
     config: String,
     #[serde(default)]
     repo_tags: Option<Vec<String>>,
+    #[serde(default)]
     layers: Vec<String>,
 }
 
@@ -249,7 +229,7 @@ fn resolve_manifest(
         return Err(ImageError::DigestMismatch { name, expected, actual: actual.clone() });
     }
     let bytes = store.read_json_blob(actual)?;
-    if let Ok(index) = manifest::parse::<ImageIndex>("the index", &bytes) {
+    if let Some(index) = manifest::parse_index(&bytes) {
         for entry in candidates(manifest::host_architecture(), &index.manifests) {
             if depth_remaining > 0
                 && files.find(&blob_name(entry)).is_some() // Most tools omit the blobs of other platforms.

@@ -74,4 +74,11 @@ mod tests {
         let image_with_path = ImageConfig { env: list("PATH=/only"), ..ImageConfig::default() };
         assert_eq!(environment(&image_with_path, &[]), ["PATH=/only"]);
     }
+
+    #[test]
+    fn entrypoint_of_one_empty_string_counts_as_none() {
+        let json = br#"{"config":{"Entrypoint":[""],"Cmd":["sh"]},"rootfs":{}}"#;
+        let config: crate::manifest::ConfigBlob = crate::manifest::parse("", json).unwrap();
+        assert_eq!(command_line(&config.to_image_config(), &[], &[]), ["sh"]);
+    }
 }

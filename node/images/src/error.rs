@@ -39,10 +39,6 @@ pub enum ImageError {
     /// A layer entry would escape the layer's root directory.
     #[error("layer entry {path:?} escapes the image root: {reason}")]
     PathEscape { path: String, reason: &'static str },
-    #[error(
-        "layer entry {path:?} is a device file, which is not allowed; the runtime provides devices"
-    )]
-    DeviceFile { path: String },
     #[error("layer entry {path:?} has unsupported type {kind:?}")]
     UnsupportedEntryType { path: String, kind: char },
     #[error("unsupported media type {media_type}")]

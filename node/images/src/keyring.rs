@@ -14,6 +14,7 @@ use kactor_json::{Value, json};
 use kactor_protocol::ErrorChain;
 use serde::Deserialize;
 
+use crate::go_json::{self, GoJsonError};
 use crate::node_credentials::{CredentialLookup, PullServiceAccount};
 use crate::pull_records::PullCredentials;
 use crate::reference::ImageReference;
@@ -119,20 +120,20 @@ impl PullKeyring {
             let text = secret["data"][key].as_str().unwrap_or_default();
             BASE64.decode(text).map_err(|source| PullSecretError::Base64 { key, source })
         };
-        let malformed = |key, it: serde_json::Error| PullSecretError::Malformed {
+        let malformed = |key, it: GoJsonError| PullSecretError::Malformed {
             key,
-            line: it.line(),
-            column: it.column(),
+            line: it.line,
+            column: it.column,
         };
         let auth_entries = match secret["type"].as_str().unwrap_or_default() {
             "kubernetes.io/dockerconfigjson" => {
                 let key = ".dockerconfigjson";
-                let config: Result<DockerConfigJson, _> = serde_json::from_slice(&content(key)?);
+                let config: Result<DockerConfigJson, _> = go_json::from_slice(&content(key)?);
                 config.map_err(|it| malformed(key, it))?.auths.unwrap_or_default()
             }
             "kubernetes.io/dockercfg" => {
                 let key = ".dockercfg";
-                serde_json::from_slice(&content(key)?).map_err(|it| malformed(key, it))?
+                go_json::from_slice(&content(key)?).map_err(|it| malformed(key, it))?
             }
             other => return Err(PullSecretError::WrongType(other.to_owned())),
         };

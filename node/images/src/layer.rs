@@ -1,7 +1,7 @@
 //! Unpacks one untrusted layer tar stream into a directory.
 //!
-//! Rejects entries that escape the directory, unsupported file types, and layers over the limits. The tar stream is
-//! parsed here because the size of a file over 8 GiB is in a preceding PAX record. Whiteouts (OCI image-spec, "Layer
+//! Entries are applied as containerd applies them. The directory is the root for `..` and for symlinks, so no entry can
+//! leave it. Unsupported file types and layers over the limits are rejected. Whiteouts (OCI image-spec, "Layer
 //! Filesystem Changeset") become overlayfs whiteouts, or deletions when layers are flattened into one directory. When a
 //! layer depends on lower layers (an implicit parent directory, a hard link), the needed parts are copied up, as
 //! overlayfs would.
@@ -14,23 +14,22 @@ use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use tar::{EntryType, Header};
+use rustix::fs::Timespec;
+use tar::EntryType;
 
 use crate::digest::{Digest, HashingStream};
 use crate::error::{ImageError, IoContext};
-use crate::rooted_dir::{RootedDir, normalize_path};
+use crate::rooted_dir::{RootedDir, clean_path};
+use crate::tar_reader::{EntryMetadata, TarContent, TarEntry, for_each_entry, tar_error};
 
 mod comparison;
 mod compression;
-mod extension;
 mod extract;
 mod lower;
+mod xattrs;
 
 pub use comparison::is_unpacked;
 pub use compression::decompress;
-use extension::{TarExtension, numeric_field};
-use extract::{EntryMetadata, extract_entry};
-use lower::LowerEntry;
 
 /// Limits for one layer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,11 +91,18 @@ pub(crate) fn unpack_beside(
     let name = format!("layer {diff_id}");
     let mut tar_stream = HashingStream::new(decompress(stream)?);
     let root = RootedDir::open(dir).io_context(|| format!("opening {}", dir.display()))?;
-    let (created, dir_mtimes) = (BTreeSet::new(), BTreeMap::new());
-    let mut unpacker =
-        LayerUnpacker { root, whiteouts, limits, others, created, dir_mtimes, n_bytes: 0 };
-    for_each_entry(&mut tar_stream, &name, limits, |header, size, extension, content| {
-        unpacker.unpack_entry(header, size, extension, content, &name)
+    let mut unpacker = LayerUnpacker {
+        root,
+        whiteouts,
+        limits,
+        others,
+        created: BTreeSet::new(),
+        omitted_devices: BTreeSet::new(),
+        dir_mtimes: BTreeMap::new(),
+        n_bytes: 0,
+    };
+    for_each_entry(&mut tar_stream, &name, limits.entries_max, |entry, content| {
+        unpacker.unpack_entry(&entry, content, &name)
     })?;
     for (path, modified) in &unpacker.dir_mtimes {
         let result = extract::set_dir_mtime(&unpacker.root, path, *modified);
@@ -119,143 +125,93 @@ struct LayerUnpacker<'a> {
     others: &'a dyn OtherLayers,
     /// With `WhiteoutMode::Delete`, the paths created by this layer, which its own whiteouts must not remove.
     created: BTreeSet<PathBuf>,
+    /// Hard links to these paths are omitted too.
+    omitted_devices: BTreeSet<PathBuf>,
     /// Directory mtimes. They are set at the end, because adding a file changes them.
-    dir_mtimes: BTreeMap<PathBuf, u64>,
+    dir_mtimes: BTreeMap<PathBuf, Timespec>,
     n_bytes: u64,
-}
-
-const BLOCK_BYTES: u64 = 512;
-
-/// Reads the next header. Returns `None` at a zero block or the end of the stream.
-fn next_header(tar_stream: &mut impl Read, layer: &str) -> Result<Option<Header>, ImageError> {
-    let mut block = Vec::with_capacity(BLOCK_BYTES as usize);
-    tar_stream.take(BLOCK_BYTES).read_to_end(&mut block).map_err(|it| tar_error(layer, it))?;
-    if block.iter().all(|it| *it == 0) {
-        return Ok(None);
-    }
-    let malformed = |reason: &str| ImageError::malformed(layer, reason);
-    if block.len() as u64 != BLOCK_BYTES {
-        return Err(malformed("truncated tar header"));
-    }
-    let mut header = Header::new_old();
-    header.as_mut_bytes().copy_from_slice(&block);
-    let expected = header.cksum().map_err(|it| malformed(&it.to_string()))?;
-    block[148..156].fill(b' '); // The checksum field itself counts as spaces.
-    let checksum: u32 = block.iter().map(|it| u32::from(*it)).sum();
-    match checksum == expected {
-        true => Ok(Some(header)),
-        false => Err(malformed("invalid tar header checksum")),
-    }
-}
-
-/// Links, directories and devices have no content, regardless of their size field (Go's `isHeaderOnly`).
-fn has_content(kind: EntryType) -> bool {
-    use EntryType::*;
-    !matches!(kind, Link | Symlink | Char | Block | Directory | Fifo)
-}
-
-/// Calls `visit` with the header, size, extension values and content of each entry.
-fn for_each_entry<R: Read>(
-    tar_stream: &mut R,
-    name: &str,
-    limits: LayerLimits,
-    mut visit: impl FnMut(&Header, u64, TarExtension, &mut io::Take<&mut R>) -> Result<(), ImageError>,
-) -> Result<(), ImageError> {
-    let mut n_entries = 0;
-    let mut extension = TarExtension::default();
-    while let Some(header) = next_header(tar_stream, name)? {
-        n_entries += 1;
-        if n_entries > limits.entries_max {
-            let n_max = limits.entries_max;
-            return Err(ImageError::TooManyEntries { name: name.to_owned(), n_max });
-        }
-        let kind = header.entry_type();
-        // An extension applies to the next real entry, not to another extension header.
-        let overrides = extension.size.filter(|_| !extension::is_extension(kind));
-        let size = match has_content(kind) {
-            true => numeric_field(overrides, &header.as_old().size, || header.size(), name)?,
-            false => 0,
-        };
-        let mut content = tar_stream.by_ref().take(size);
-        if !extension.read(&header, &mut content, name)? {
-            let overrides = std::mem::take(&mut extension);
-            visit(&header, size, overrides, &mut content)?;
-        }
-        let unread = content.limit();
-        let skipped = io::copy(&mut content, &mut io::sink()).map_err(|it| tar_error(name, it))?;
-        if skipped < unread {
-            return Err(ImageError::malformed(name, "truncated file content"));
-        }
-        let padding = size.next_multiple_of(BLOCK_BYTES) - size;
-        let padding = io::copy(&mut tar_stream.by_ref().take(padding), &mut io::sink());
-        padding.map_err(|it| tar_error(name, it))?;
-    }
-    Ok(())
 }
 
 impl LayerUnpacker<'_> {
     fn unpack_entry(
         &mut self,
-        header: &Header,
-        size: u64,
-        extension: TarExtension,
-        content: &mut impl Read,
+        entry: &TarEntry,
+        content: &mut TarContent<'_>,
         layer: &str,
     ) -> Result<(), ImageError> {
-        let raw_path = extension.path.unwrap_or_else(|| header.path_bytes().into_owned());
-        let display_path = String::from_utf8_lossy(&raw_path).into_owned();
-        let escape = |reason| ImageError::PathEscape { path: display_path.clone(), reason };
-        let path = normalize_path(&raw_path).map_err(|it| escape(it.reason()))?;
-        let raw_header = header.as_old();
-        let mode = numeric_field(None, &raw_header.mode, || header.mode().map(u64::from), layer)?;
-        let metadata = EntryMetadata {
-            uid: numeric_field(extension.uid, &raw_header.uid, || header.uid(), layer)? as u32,
-            gid: numeric_field(extension.gid, &raw_header.gid, || header.gid(), layer)? as u32,
-            mode: mode as u32 & 0o7777,
-            mtime: numeric_field(extension.mtime, &raw_header.mtime, || header.mtime(), layer)?,
-        };
-        if path.as_os_str().is_empty() {
+        let path =
+            clean_path(&entry.path).map_err(|it| ImageError::malformed(layer, it.reason()))?;
+        let display_path = path.to_string_lossy();
+        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             // containerd also ignores the entry `./`. A mode such as 0700 would lock out non-root users.
             return Ok(());
-        }
-        let parent = path.parent().unwrap_or(Path::new(""));
-        if path.iter().next().is_some_and(|it| it.as_bytes().starts_with(AUFS_METADATA_PREFIX))
-            && path.as_os_str().as_bytes() != OPAQUE_WHITEOUT
-        {
+        };
+        let path_bytes = path.as_os_str().as_bytes();
+        if path_bytes.starts_with(AUFS_METADATA_PREFIX) && path_bytes != OPAQUE_WHITEOUT {
             return Ok(());
         }
-        self.create_parents(parent)
-            .io_context(|| format!("creating the parent directory of {display_path}"))?;
+        let path = self
+            .create_parents(parent)
+            .io_context(|| format!("creating the parent directory of {display_path}"))?
+            .join(name);
         if self.apply_whiteout(&path, &display_path)? {
             return Ok(());
         }
-        let link =
-            extension.link_target.or_else(|| header.link_name_bytes().map(|it| it.into_owned()));
-        let link = link.unwrap_or_default();
-        let kind = header.entry_type();
-        if kind == EntryType::Regular || kind == EntryType::Continuous {
-            self.add_bytes(size, layer)?;
-        }
-        if kind == EntryType::Link {
-            self.copy_up(&link, layer)
-                .map_err(|it| ImageError::io(format!("linking {display_path}"), it))?;
-        }
-        extract_entry(
-            &self.root,
-            &path,
-            kind,
-            &link,
-            content,
-            &metadata,
-            &extension.xattrs,
-            &display_path,
-        )?;
-        if kind == EntryType::Directory {
-            self.dir_mtimes.insert(path.clone(), metadata.mtime);
-        }
+        self.omitted_devices.remove(&path);
+        let metadata = &entry.metadata;
+        let result = match entry.kind {
+            EntryType::Regular => {
+                self.add_bytes(entry.size, layer)?; // Holes count too, since a copy of the file may fill them.
+                extract::write_file(&self.root, &path, content, metadata)
+            }
+            EntryType::Directory => {
+                self.dir_mtimes.insert(path.clone(), metadata.mtime);
+                extract::write_dir(&self.root, &path, metadata)
+            }
+            EntryType::Symlink => {
+                extract::write_symlink(&self.root, &path, &entry.link_target, metadata)
+            }
+            EntryType::Fifo => extract::write_fifo(&self.root, &path, metadata),
+            EntryType::Link => self.link(&path, entry, layer),
+            EntryType::Char | EntryType::Block => self.omit_device(&path),
+            other => {
+                let (path, kind) = (display_path.into_owned(), char::from(other.as_byte()));
+                return Err(ImageError::UnsupportedEntryType { path, kind });
+            }
+        };
+        result.io_context(|| format!("unpacking {display_path}"))?;
         if self.whiteouts == WhiteoutMode::Delete {
             self.created.insert(path);
         }
+        Ok(())
+    }
+
+    fn link(&mut self, path: &Path, entry: &TarEntry, layer: &str) -> io::Result<()> {
+        let invalid = |reason| {
+            io::Error::other(ImageError::PathEscape { path: path.display().to_string(), reason })
+        };
+        clean_path(&entry.link_target).map_err(|it| invalid(it.reason()))?;
+        // Unlike in an entry's name, `..` here applies to the target of a symlink before it.
+        let target = Path::new(OsStr::from_bytes(&entry.link_target));
+        let (Some(parent), Some(name)) = (target.parent(), target.file_name()) else {
+            return Err(invalid("it is a hard link to a directory"));
+        };
+        let target = self.root.resolve(parent)?.join(name);
+        if self.omitted_devices.contains(&target) {
+            return self.omit_device(path);
+        }
+        self.copy_up(&target, layer)?;
+        extract::write_hard_link(&self.root, path, &target, &entry.metadata)
+    }
+
+    /// A device file would give access to the host's device, so it only removes what had its path. That is also the
+    /// meaning of the device 0/0, which some builders copy from overlayfs.
+    fn omit_device(&mut self, path: &Path) -> io::Result<()> {
+        extract::remove(&self.root, path)?;
+        if lower::find(self.lower_layers()?, path)?.is_some() {
+            extract::create_whiteout(&self.root, path)?;
+        }
+        self.omitted_devices.insert(path.to_owned());
         Ok(())
     }
 
@@ -268,70 +224,48 @@ impl LayerUnpacker<'_> {
         }
     }
 
-    fn find_in_lower(&self, path: &Path) -> io::Result<Option<LowerEntry>> {
+    fn lower_layers(&self) -> io::Result<&[PathBuf]> {
         match self.whiteouts {
-            WhiteoutMode::Overlay(layers) => {
-                self.others.wait_for_lower()?;
-                lower::find(layers, path)
-            }
-            WhiteoutMode::Delete => Ok(None),
+            WhiteoutMode::Overlay(layers) => self.others.wait_for_lower().map(|()| layers),
+            WhiteoutMode::Delete => Ok(&[]),
         }
     }
 
-    /// Creates parent directories that have no entry in this layer. They get the metadata from the lower layers, or
-    /// else owner root and mode 0755.
-    fn create_parents(&mut self, dir: &Path) -> io::Result<()> {
-        if self.root.open_dir(dir).is_ok() {
-            return Ok(());
+    /// Creates parent directories that have no entry in this layer, with the metadata from the lower layers, and returns
+    /// the path without symlinks. As in containerd, a symlink of a lower overlayfs layer is hidden and not followed.
+    fn create_parents(&mut self, dir: &Path) -> io::Result<PathBuf> {
+        if self.root.is_real_dir(dir) {
+            return Ok(dir.to_owned());
         }
         let mut path = PathBuf::new();
-        for component in dir.iter() {
+        for component in &self.root.resolve(dir)? {
             path.push(component);
-            if self.root.open_dir(&path).is_ok() {
+            if self.root.is_real_dir(&path) {
                 continue;
             }
-            let metadata = match self.find_in_lower(&path)? {
-                Some(it) if it.metadata.is_dir() => it.entry_metadata(),
-                _ => EntryMetadata { uid: 0, gid: 0, mode: 0o755, mtime: 0 },
-            };
             let (parent, name) = self.root.open_parent(&path)?;
+            let metadata = match lower::find_parent(self.lower_layers()?, &path)? {
+                Some(it) => it.entry_metadata()?,
+                None => extract::default_dir_metadata(&parent)?,
+            };
             extract::create_parent(&parent, &name, &metadata)?;
             self.dir_mtimes.insert(path.clone(), metadata.mtime);
         }
-        Ok(())
+        Ok(path)
     }
 
     /// Copies a hard link's target up from a lower layer, since overlayfs cannot link across layers.
-    fn copy_up(&mut self, link_target: &[u8], layer: &str) -> io::Result<()> {
-        let Ok(path) = normalize_path(link_target) else {
-            return Ok(()); // `hard_link` rejects the path later.
-        };
-        if path.as_os_str().is_empty() || extract::exists(&self.root, &path) {
+    fn copy_up(&mut self, path: &Path, layer: &str) -> io::Result<()> {
+        if extract::exists(&self.root, path) {
             return Ok(());
         }
-        let Some(lower_entry) = self.find_in_lower(&path)?.filter(|it| it.metadata.is_file())
-        else {
-            return Ok(());
-        };
-        self.add_bytes(lower_entry.metadata.len(), layer).map_err(io::Error::other)?;
+        let source = lower::find(self.lower_layers()?, path)?;
+        let Some(source) = source.filter(|it| it.metadata.is_file()) else { return Ok(()) };
+        let (mut file, size) = (File::open(&source.path)?, source.metadata.len());
+        self.add_bytes(size, layer).map_err(io::Error::other)?;
         self.create_parents(path.parent().unwrap_or(Path::new("")))?;
-        let capability = lower::get_xattr(&lower_entry.path, c"security.capability")?;
-        let attributes: Vec<(String, Vec<u8>)> =
-            capability.into_iter().map(|it| ("security.capability".to_owned(), it)).collect();
-        let (mut content, metadata) =
-            (File::open(&lower_entry.path)?, lower_entry.entry_metadata());
-        let (kind, display_path) = (EntryType::Regular, path.display().to_string());
-        extract_entry(
-            &self.root,
-            &path,
-            kind,
-            &[],
-            &mut content,
-            &metadata,
-            &attributes,
-            &display_path,
-        )
-        .map_err(io::Error::other)
+        let mut content = TarContent::new(&mut file, size);
+        extract::write_file(&self.root, path, &mut content, &source.entry_metadata()?)
     }
 
     /// Applies the entry if it is a whiteout, and returns whether it was. A whiteout affects only lower layers, never
@@ -380,29 +314,6 @@ impl LayerUnpacker<'_> {
             }
         }
         Ok(())
-    }
-}
-
-/// Treats an empty numeric field as zero, like Go's tar reader in Docker and containerd. Some tools omit owners and
-/// timestamps.
-fn zero_if_empty(field: &[u8], parsed: io::Result<u64>) -> io::Result<u64> {
-    match field.iter().all(|it| matches!(it, 0 | b' ')) {
-        true => Ok(0),
-        false => parsed,
-    }
-}
-
-/// Converts an I/O error. The tar crate also reports malformed headers as I/O errors.
-fn tar_error(name: &str, error: io::Error) -> ImageError {
-    match error.kind() {
-        io::ErrorKind::Other
-        | io::ErrorKind::InvalidData
-        | io::ErrorKind::InvalidInput
-        | io::ErrorKind::UnexpectedEof => match error.downcast::<ImageError>() {
-            Ok(inner) => inner,
-            Err(error) => ImageError::malformed(name, error),
-        },
-        _ => ImageError::io(format!("reading {name}"), error),
     }
 }
 

@@ -12,6 +12,7 @@ pub mod digest;
 pub mod elf;
 pub mod error;
 pub mod export;
+mod go_json;
 pub mod keyring;
 pub mod layer;
 pub mod manifest;
@@ -25,6 +26,7 @@ pub mod registry;
 pub mod rooted_dir;
 pub mod rootfs;
 pub mod store;
+mod tar_reader;
 pub mod user_namespace;
 
 pub use digest::Digest;

@@ -5,10 +5,12 @@
 use std::collections::BTreeMap;
 
 use kactor_drivers::ImageConfig;
-use serde::{Deserialize, Serialize};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::digest::Digest;
 use crate::error::ImageError;
+use crate::go_json;
 use crate::platform::{Platform, rank};
 
 pub const JSON_BLOB_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -20,8 +22,10 @@ pub const LAYER_MEDIA_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Descriptor {
+    #[serde(default)]
     pub media_type: String,
     pub digest: Digest,
+    #[serde(default)]
     pub size: u64,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
@@ -32,16 +36,19 @@ pub struct Descriptor {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ImageManifest {
+    #[serde(default)]
     pub schema_version: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub media_type: Option<String>,
     pub config: Descriptor,
+    #[serde(default)]
     pub layers: Vec<Descriptor>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ImageIndex {
+    #[serde(default)]
     pub schema_version: u32,
     pub manifests: Vec<Descriptor>,
 }
@@ -102,23 +109,30 @@ pub struct ImageRunConfig {
     pub stop_signal: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub labels: Option<BTreeMap<String, String>>,
-    /// An object whose keys are paths. Any JSON is accepted, because this field was not validated when existing images
-    /// were stored.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub volumes: Option<kactor_json::Value>,
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "deserialize_volumes")]
+    pub volumes: Option<ImageVolumes>,
+}
+
+/// The keys are paths.
+type ImageVolumes = BTreeMap<String, kactor_json::Value>;
+
+/// Ignores anything but an object, because this field was not validated when existing images were stored.
+fn deserialize_volumes<'a, D: Deserializer<'a>>(it: D) -> Result<Option<ImageVolumes>, D::Error> {
+    Ok(Option::deserialize(it).unwrap_or_default())
 }
 
 impl ConfigBlob {
     /// The paths of the image's `VOLUME` instructions.
     pub fn volumes(&self) -> Vec<&str> {
-        let volumes = self.config.as_ref().and_then(|it| it.volumes.as_ref()?.as_object());
+        let volumes = self.config.as_ref().and_then(|it| it.volumes.as_ref());
         volumes.into_iter().flat_map(|it| it.keys()).map(|it| it.as_str()).collect()
     }
 
     pub fn to_image_config(&self) -> ImageConfig {
         let it = self.config.clone().unwrap_or_default();
         ImageConfig {
-            entrypoint: it.entrypoint.unwrap_or_default(),
+            // `ENTRYPOINT [""]` resets the entrypoint of the base image.
+            entrypoint: it.entrypoint.filter(|it| *it != [""]).unwrap_or_default(),
             cmd: it.cmd.unwrap_or_default(),
             env: it.env.unwrap_or_default(),
             user: it.user.unwrap_or_default(),
@@ -210,6 +224,12 @@ fn check_layer_type(media_type: &str) -> Result<(), ImageError> {
         "application/vnd.docker.image.rootfs.diff.tar",
         "application/vnd.docker.image.rootfs.diff.tar.gzip",
         "application/vnd.docker.image.rootfs.diff.tar.zstd",
+        // These are fetched from the registry like any other layer, never from their own URLs.
+        "application/vnd.oci.image.layer.nondistributable.v1.tar",
+        "application/vnd.oci.image.layer.nondistributable.v1.tar+gzip",
+        "application/vnd.oci.image.layer.nondistributable.v1.tar+zstd",
+        "application/vnd.docker.image.rootfs.foreign.diff.tar",
+        "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip",
     ];
     match supported.contains(&media_type) {
         true => Ok(()),
@@ -217,8 +237,47 @@ fn check_layer_type(media_type: &str) -> Result<(), ImageError> {
     }
 }
 
-pub fn parse<T: for<'a> Deserialize<'a>>(name: &str, bytes: &[u8]) -> Result<T, ImageError> {
+/// Parses a document of an image as Go does.
+pub fn parse<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T, ImageError> {
+    go_json::from_slice(bytes).map_err(|reason| ImageError::malformed(name, reason))
+}
+
+/// Parses a document whose keys count only in their exact spelling.
+pub(crate) fn parse_exact<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T, ImageError> {
     serde_json::from_slice(bytes).map_err(|reason| ImageError::malformed(name, reason))
+}
+
+/// Returns `None` unless the document is an index. A manifest may have an empty list of manifests.
+pub(crate) fn parse_index(bytes: &[u8]) -> Option<ImageIndex> {
+    let index: ImageIndex = go_json::from_slice(bytes).ok()?;
+    let is_manifest =
+        index.manifests.is_empty() && go_json::from_slice::<ImageManifest>(bytes).is_ok();
+    (!is_manifest).then_some(index)
+}
+
+/// Parses a stored config. If Go rejects it, returns only its layers, which garbage collection needs.
+pub(crate) fn parse_stored_config(bytes: &[u8]) -> Result<ConfigBlob, ImageError> {
+    #[derive(Deserialize)]
+    struct ConfigLayers {
+        rootfs: RootFs,
+    }
+    let name = "the image's config";
+    parse(name, bytes).or_else(|_| {
+        let ConfigLayers { rootfs } = parse_exact(name, bytes)?;
+        Ok(ConfigBlob { rootfs, ..ConfigBlob::default() })
+    })
+}
+
+/// Whether version 0.2.0 can parse an image's documents. It needs exact keys, and the fields that the specification
+/// requires.
+pub(crate) fn is_strictly_valid(manifest: &[u8], config: &[u8]) -> bool {
+    let tree = serde_json::from_slice(manifest).unwrap_or(kactor_json::Value::Null);
+    let is_complete = |it: &kactor_json::Value| !it["mediaType"].is_null() && !it["size"].is_null();
+    !tree["schemaVersion"].is_null()
+        && is_complete(&tree["config"])
+        && tree["layers"].as_array().is_some_and(|it| it.iter().all(is_complete))
+        && serde_json::from_slice::<ImageManifest>(manifest).is_ok()
+        && serde_json::from_slice::<ConfigBlob>(config).is_ok()
 }
 
 /// Serializes a document deterministically: fields in struct order, maps sorted.

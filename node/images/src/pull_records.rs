@@ -292,13 +292,13 @@ fn detect_loss(path: &Path) -> io::Result<()> {
 
 fn parse_file(path: &Path, bytes: &[u8]) -> Result<PullRecordsFile, ImageError> {
     let name = path.display().to_string();
-    if let Ok(FileVersion { version }) = manifest::parse::<FileVersion>(&name, bytes)
+    if let Ok(FileVersion { version }) = manifest::parse_exact::<FileVersion>(&name, bytes)
         && version > VERSION
     {
         let reason = format!("version {version} is newer than this kactor supports ({VERSION})");
         return Err(ImageError::malformed(name, reason));
     }
-    match manifest::parse::<PullRecordsFile>(&name, bytes) {
+    match manifest::parse_exact::<PullRecordsFile>(&name, bytes) {
         Ok(saved) => Ok(saved),
         Err(error) => {
             durable::rename_synced(path, &damaged_path(path))

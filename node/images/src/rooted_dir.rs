@@ -12,7 +12,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{
-    Dev, FileType, Mode, OFlags, ResolveFlags, mkdirat, mknodat, openat2, readlinkat,
+    Dev, FileType, Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, mknodat, openat, openat2,
+    readlinkat,
 };
 use rustix::io::Errno;
 
@@ -43,6 +44,15 @@ const PATH_BYTES_MAX: usize = 4096;
 
 /// Normalizes a path to a relative one: `./a//b/` and `/a/b` both become `a/b`. An empty result is the root itself.
 pub fn normalize_path(path: &[u8]) -> Result<PathBuf, InvalidPath> {
+    let cleaned = clean_path(path)?;
+    match path.split(|it| *it == b'/').any(|it| it == b"..") {
+        true => Err(InvalidPath::ParentDir),
+        false => Ok(cleaned),
+    }
+}
+
+/// Like `normalize_path`, but `..` removes the component before it, and has no effect at the root.
+pub fn clean_path(path: &[u8]) -> Result<PathBuf, InvalidPath> {
     if path.len() > PATH_BYTES_MAX {
         return Err(InvalidPath::TooLong);
     }
@@ -53,7 +63,7 @@ pub fn normalize_path(path: &[u8]) -> Result<PathBuf, InvalidPath> {
     for component in Path::new(OsStr::from_bytes(path)).components() {
         match component {
             Component::Normal(name) => out.push(name),
-            Component::ParentDir => return Err(InvalidPath::ParentDir),
+            Component::ParentDir => drop(out.pop()),
             Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
         }
     }
@@ -96,6 +106,13 @@ impl RootedDir {
         self.open_at(path, OFlags::PATH | OFlags::DIRECTORY)
     }
 
+    /// Whether `path` is a directory that is reached without any symlink.
+    pub(crate) fn is_real_dir(&self, path: &Path) -> bool {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
+        openat2(&self.dir, path, flags, Mode::empty(), resolve).is_ok()
+    }
+
     /// Opens the parent directory of `path`, creating it if needed, and returns it with the last component.
     pub fn open_parent(&self, path: &Path) -> io::Result<(OwnedFd, CString)> {
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
@@ -103,7 +120,8 @@ impl RootedDir {
         Ok((self.create_dir_all(parent)?, c_string(name)?))
     }
 
-    /// Creates missing directories. Existing ones, including symlinks to directories, are kept.
+    /// Creates missing directories with mode 0755, regardless of the umask. Existing ones, including symlinks to
+    /// directories, are kept.
     pub fn create_dir_all(&self, path: &Path) -> io::Result<OwnedFd> {
         match self.open_dir(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -155,6 +173,7 @@ impl RootedDir {
     fn link_target(&self, path: &Path) -> io::Result<Option<PathBuf>> {
         let file = match self.open_at(path, OFlags::PATH | OFlags::NOFOLLOW) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(None),
             other => File::from(other?),
         };
         if !file.metadata()?.is_symlink() {
@@ -164,7 +183,8 @@ impl RootedDir {
         Ok(Some(PathBuf::from(OsStr::from_bytes(target.as_bytes()))))
     }
 
-    /// Creates a file or device node and its parent directories, unless the path already exists.
+    /// Creates a file or device node and its parent directories, unless the path already exists. The umask does not
+    /// apply to a regular file.
     pub fn create_node(
         &self,
         path: &Path,
@@ -177,6 +197,11 @@ impl RootedDir {
             return Err(Errno::INVAL.into());
         }
         let (parent, name) = self.open_parent(path)?;
+        if kind == FileType::RegularFile {
+            let flags = OFlags::RDONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            let file = openat(&parent, &name, flags, Mode::from(mode));
+            return allow_existing(file.and_then(|it| undo_umask(&it, mode)));
+        }
         allow_existing(mknodat(&parent, &name, kind, Mode::from(mode), device))
     }
 
@@ -203,9 +228,25 @@ pub(crate) fn c_string(name: &OsStr) -> io::Result<CString> {
     CString::new(name.as_bytes()).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))
 }
 
-/// `mkdirat` that succeeds if the name already exists.
+/// `mkdirat` that ignores the umask, and succeeds if the name already exists.
 pub(crate) fn create_dir(parent: &OwnedFd, name: &CStr, mode: u32) -> io::Result<()> {
-    allow_existing(mkdirat(parent, name, Mode::from(mode)))
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let created = mkdirat(parent, name, Mode::from(mode));
+    allow_existing(
+        created.and_then(|()| undo_umask(&openat(parent, name, flags, Mode::empty())?, mode)),
+    )
+}
+
+/// Adds the missing bits of `mode`, and so keeps an inherited setgid bit.
+fn undo_umask(file: &OwnedFd, mode: u32) -> Result<(), Errno> {
+    let actual = fstat(file)?.st_mode & 0o7777;
+    if actual & mode == mode {
+        return Ok(());
+    }
+    match fchmod(file, Mode::from(actual | mode)) {
+        Err(Errno::PERM | Errno::OPNOTSUPP) => Ok(()), // The file systems of some volumes have fixed modes.
+        result => result,
+    }
 }
 
 fn allow_existing(result: Result<(), Errno>) -> io::Result<()> {
@@ -280,6 +321,19 @@ mod tests {
         let result = rooted.create_node(Path::new("node"), FileType::CharacterDevice, 0, device);
         assert_eq!(Errno::from_io_error(&result.unwrap_err()), Some(Errno::INVAL));
         assert!(!root.path().join("node").exists());
+    }
+
+    #[test]
+    fn new_entries_ignore_the_umask() {
+        let root = tempfile::tempdir().unwrap();
+        let rooted = RootedDir::open(root.path()).unwrap();
+        // Every usual umask takes something from this mode.
+        create_dir(&rooted.dir, c"dir", 0o777).unwrap();
+        rooted.create_node(Path::new("file"), FileType::RegularFile, 0o777, 0).unwrap();
+        for name in ["dir", "file"] {
+            rooted.create_node(Path::new(name), FileType::RegularFile, 0o600, 0).unwrap();
+            assert_eq!(rustix::fs::stat(root.path().join(name)).unwrap().st_mode & 0o777, 0o777);
+        }
     }
 
     #[test]

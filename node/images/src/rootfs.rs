@@ -38,6 +38,7 @@ pub fn prepare(
     dir: &Path,
     strategy: RootfsStrategy,
 ) -> Result<RootfsKind, ImageError> {
+    store.check_config(image)?;
     let root = dir.join("rootfs");
     create_root_dir(&root)?;
     if strategy == RootfsStrategy::Overlay && try_overlay(store, image, dir, None)? {
@@ -58,6 +59,7 @@ pub fn prepare_idmapped(
     dir: &Path,
     user_namespace: &IdmapNamespace,
 ) -> Result<(), ImageError> {
+    store.check_config(image)?;
     create_root_dir(&dir.join("rootfs"))?;
     match try_overlay(store, image, dir, Some(user_namespace))? {
         true => Ok(()),
@@ -103,7 +105,7 @@ fn try_overlay(
 ) -> Result<bool, ImageError> {
     let (upper, work) = (dir.join("upper"), dir.join("work"));
     create_root_dir(&upper)?; // overlayfs takes the mode and owner of its root from here.
-    create_dir(&work)?;
+    create_root_dir(&work)?;
     let layers = match store.layer_dirs(image) {
         Ok(layers) if !layers.is_empty() => layers,
         // This process is not permitted to create whiteout devices.
@@ -166,9 +168,10 @@ impl IdmappedLayers {
         user_namespace: &IdmapNamespace,
     ) -> Result<Self, ImageError> {
         let mut idmapped = Self { mount_points: Vec::new() };
+        create_root_dir(&dir.join(IDMAPPED_LAYERS_DIR))?;
         for (index, layer) in layers.iter().enumerate() {
             let mount_point = dir.join(IDMAPPED_LAYERS_DIR).join(index.to_string());
-            create_dir(&mount_point)?;
+            create_root_dir(&mount_point)?;
             let bound = user_namespace.bind_read_only(layer, &mount_point);
             bound.io_context(|| format!("creating an idmapped mount of {}", layer.display()))?;
             idmapped.mount_points.push(mount_point);
@@ -188,10 +191,6 @@ impl Drop for IdmappedLayers {
 /// Escapes colons and commas, which are separators in overlayfs options.
 fn escape(path: &str) -> String {
     path.replace('\\', "\\\\").replace(':', "\\:").replace(',', "\\,")
-}
-
-fn create_dir(dir: &Path) -> Result<(), ImageError> {
-    fs::create_dir_all(dir).io_context(|| format!("creating {}", dir.display()))
 }
 
 fn mount_overlay(target: &Path, options: &str) -> io::Result<()> {

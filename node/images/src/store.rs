@@ -81,6 +81,9 @@ struct StoreIndex {
     tags: BTreeMap<String, Digest>,
     /// Maps `registry/repository@sha256:…`, as pulled, to a manifest.
     digests: BTreeMap<String, Digest>,
+    /// Manifests of images that only Go's lenient rules can parse. `index_file` hides them from version 0.2.0.
+    #[serde(skip)]
+    lenient: BTreeSet<Digest>,
 }
 
 /// Blocks garbage collection. It is held during a pull or import, whose blobs are unreferenced until it completes. It
@@ -233,12 +236,22 @@ impl ImageStore {
         }
     }
 
+    /// Version 0.2.0 ignored keys in another letter case, so it may have stored documents that Go rejects, as with
+    /// `"user": 1`. Such an image is still listed and keeps its layers, but fails `check_config`.
     fn resolve(&self, manifest_digest: &Digest) -> Result<ResolvedImage, ImageError> {
         let bytes = self.read_json_blob(manifest_digest)?;
-        let manifest: ImageManifest = manifest::parse("the manifest", &bytes)?;
-        let config = self.read_json_blob(&manifest.config.digest)?;
-        let config: ConfigBlob = manifest::parse("the image's config", &config)?;
+        let manifest: ImageManifest = manifest::parse("the manifest", &bytes)
+            .or_else(|_| manifest::parse_exact("the manifest", &bytes))?;
+        let config = manifest::parse_stored_config(&self.read_json_blob(&manifest.config.digest)?)?;
         Ok(ResolvedImage { manifest_digest: manifest_digest.clone(), manifest, config })
+    }
+
+    /// Fails if the config is malformed. A container must then not be created, because its user is unknown.
+    pub(crate) fn check_config(&self, image: &ResolvedImage) -> Result<(), ImageError> {
+        if image.config.config.is_none() {
+            manifest::parse::<ConfigBlob>("the image's config", &self.read_json_blob(image.id())?)?;
+        }
+        Ok(())
     }
 
     /// Registers images under their names, all or none. Fails if any content is missing.
@@ -253,7 +266,9 @@ impl ImageStore {
         let mut next = index.clone();
         next.version = 1;
         for (manifest, references) in images {
-            next.manifests.insert(manifest.clone());
+            if next.manifests.insert(manifest.clone()) && !self.is_strictly_valid(manifest)? {
+                next.lenient.insert(manifest.clone());
+            }
             for reference in references {
                 // A tag next to a digest is not recorded, since it may point to a newer image by now.
                 let name = reference.canonical().to_string();
@@ -271,8 +286,14 @@ impl ImageStore {
         images.iter().map(|(manifest, _)| self.describe(&index, manifest)).collect()
     }
 
+    fn is_strictly_valid(&self, digest: &Digest) -> Result<bool, ImageError> {
+        let config = self.read_json_blob(self.resolve(digest)?.id())?;
+        Ok(manifest::is_strictly_valid(&self.read_json_blob(digest)?, &config))
+    }
+
     fn check_complete(&self, digest: &Digest) -> Result<(), ImageError> {
         let resolved = self.resolve(digest)?;
+        self.check_config(&resolved)?;
         validate(&resolved.manifest, &resolved.config)?;
         for layer in &resolved.manifest.layers {
             if !self.has_blob(&layer.digest) {
@@ -545,7 +566,8 @@ impl ImageStore {
         self.index.lock()
     }
 
-    fn save(&self, index: &mut StoreIndex, next: StoreIndex) -> Result<(), ImageError> {
+    fn save(&self, index: &mut StoreIndex, mut next: StoreIndex) -> Result<(), ImageError> {
+        next.lenient.retain(|it| next.manifests.contains(it));
         if *index == next {
             return Ok(());
         }
@@ -555,7 +577,7 @@ impl ImageStore {
     }
 }
 
-/// Creates a root directory with the default mode 0755, regardless of the umask.
+/// Creates a directory with the default mode 0755, regardless of the umask.
 pub(crate) fn create_root_dir(dir: &Path) -> Result<(), ImageError> {
     let context = || format!("creating {}", dir.display());
     fs::create_dir_all(dir).io_context(context)?;

@@ -183,3 +183,14 @@ fn importing_again_repairs_an_unpacked_layer() {
     store.layer_dirs(&image).unwrap();
     assert_eq!(std::fs::read(&file).unwrap(), b"#!");
 }
+
+#[test]
+fn imports_long_names_and_keys_in_any_case() {
+    let long = "l".repeat(150);
+    let manifest =
+        json!([{ "config": "x/../c", "repotags": ["app:1"], "LAYERS": [long.as_str()] }]);
+    let manifest = manifest.to_string().into_bytes();
+    let files = [(long.as_str(), layer()), ("c", config(&[&layer()])), ("manifest.json", manifest)];
+    let (_dir, _store, result) = try_import(&tarball(&files, &[]));
+    assert_eq!(result.unwrap()[0].tags, ["docker.io/library/app:1"]);
+}

@@ -119,3 +119,13 @@ fn unreadable_secret_is_reported_without_content_and_skipped() {
     }
     assert!(!errors.contains("s3cret") && !errors.contains("4711"), "{errors}");
 }
+
+#[test]
+fn docker_config_keys_may_have_any_case() {
+    let json = r#"{"Auths":{"a.io":null,"r.io":{"Username":"me","PASSWORD":"x"}}}"#;
+    let found = PullKeyring::from_docker_config(json).credentials(&"r.io/app".parse().unwrap());
+    assert_eq!(
+        found,
+        [RegistryAuth::Basic { username: "me".to_owned(), password: "x".to_owned() }]
+    );
+}

@@ -1,5 +1,5 @@
 //! Compares an unpacked layer with its tar stream, to find what a power cut or an interrupted removal has taken from
-//! it.
+//! it, and what an earlier version has left out.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -12,47 +12,47 @@ use rustix::fs::OFlags;
 use tar::EntryType;
 
 use super::{
-    AUFS_METADATA_PREFIX, LayerLimits, WHITEOUT_PREFIX, decompress, extract, for_each_entry,
+    AUFS_METADATA_PREFIX, LayerLimits, WHITEOUT_PREFIX, decompress, extract, for_each_entry, xattrs,
 };
 use crate::error::{ImageError, IoContext};
-use crate::rooted_dir::{RootedDir, normalize_path};
+use crate::rooted_dir::{RootedDir, clean_path};
 
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Whether `dir`, an overlayfs layer, has every entry of `stream` and the content of every file. An unusual layer, such
+/// Whether `dir`, an overlayfs layer, has every entry of `stream` with its content and ACLs. An unusual layer, such
 /// as one that replaces its own directories, may be reported as different although it is intact.
 pub fn is_unpacked(stream: impl Read, dir: &Path, limits: LayerLimits) -> Result<bool, ImageError> {
     let root = RootedDir::open(dir).io_context(|| format!("opening {}", dir.display()))?;
     let (mut different, mut seen) = (BTreeSet::new(), BTreeSet::<PathBuf>::new());
     let mut buffers = [vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]];
     let mut tar_stream = decompress(stream)?;
-    for_each_entry(&mut tar_stream, "the layer", limits, |header, size, extension, content| {
-        let raw_path = extension.path.unwrap_or_else(|| header.path_bytes().into_owned());
-        let path = normalize_path(&raw_path)
+    for_each_entry(&mut tar_stream, "the layer", limits.entries_max, |entry, content| {
+        let path = clean_path(&entry.path)
             .map_err(|it| ImageError::malformed("the layer", it.reason()))?;
         let name = path.file_name().unwrap_or_default().as_bytes();
-        let is_equal = match (name.strip_prefix(WHITEOUT_PREFIX), header.entry_type()) {
+        let is_equal = match (name.strip_prefix(WHITEOUT_PREFIX), entry.kind) {
             _ if path.iter().any(|it| it.as_bytes().starts_with(AUFS_METADATA_PREFIX)) => true,
             (Some(hidden), _) => {
                 extract::exists(&root, &path.with_file_name(OsStr::from_bytes(hidden)))
             }
-            (None, EntryType::Regular | EntryType::Continuous) => {
-                has_content(&root, &path, size, content, &mut buffers).unwrap_or(false)
+            (None, EntryType::Regular) => {
+                has_content(&root, &path, entry.size, content, &mut buffers).unwrap_or(false)
             }
             (None, EntryType::Link) => {
                 // A target in a lower layer was copied up, and the stream has no content to compare that copy with.
-                let target = extension
-                    .link_target
-                    .or_else(|| header.link_name_bytes().map(|it| it.into_owned()));
-                let target = target.and_then(|it| normalize_path(&it).ok());
-                target.is_some_and(|it| seen.contains(&it)) && extract::exists(&root, &path)
+                clean_path(&entry.link_target).is_ok_and(|it| seen.contains(&it))
+                    && extract::exists(&root, &path)
             }
             (None, EntryType::Char | EntryType::Block) => true, // They are not unpacked.
             (None, _) => extract::exists(&root, &path),
         };
+        let lacks_acl = !entry.metadata.xattrs.is_empty()
+            && root
+                .open_at(&path, OFlags::PATH | OFlags::NOFOLLOW)
+                .is_ok_and(|it| xattrs::lacks_acl(&it, &entry.metadata));
         seen.insert(path.clone());
         // The last entry for a path counts.
-        if is_equal {
+        if is_equal && !lacks_acl {
             different.remove(&path);
         } else {
             different.insert(path);

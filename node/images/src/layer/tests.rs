@@ -1,10 +1,10 @@
 //! Tests of unpacking valid, malformed and malicious layers.
 
 use super::*;
-use extension::EXTENSION_BYTES_MAX;
+use crate::tar_reader::tests::{entry, pax, sparse_file};
 use proptest::prelude::*;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use tar::Builder;
+use tar::{Builder, Header};
 
 const LIMITS: LayerLimits = LayerLimits { bytes_max: 1 << 20, entries_max: 100 };
 
@@ -90,10 +90,53 @@ fn entry_for_the_root_leaves_its_mode() {
 }
 
 #[test]
-fn rejects_paths_outside_root() {
-    assert!(matches!(unpack_error("file ../x y"), ImageError::PathEscape { .. }));
-    assert!(matches!(unpack_error("file a/../../x y"), ImageError::PathEscape { .. }));
-    assert!(matches!(unpack_error("hard x ../../etc/passwd"), ImageError::PathEscape { .. }));
+fn dot_dot_and_dangling_symlinks_stay_inside_root() {
+    let (host, lower_dirs, root) = two_layers("link outside ../lower\nfile marker intact");
+    let marker = lower_dirs[0].join("marker");
+    std::fs::set_permissions(&marker, std::fs::Permissions::from_mode(0o600)).unwrap();
+    let lines = "file ../a 1\nfile x/../../b 1\nlink l ../new/dir\nfile l/c 1\nhard d ../l/../dir/c
+        file outside/marker 1\nlink s ../lower/marker\nhard h s\nfile ../lower/marker 1";
+    unpack_into(&root, &layer(lines), WhiteoutMode::Overlay(&lower_dirs)).unwrap();
+    for name in ["a", "b", "new/dir/c", "d", "outside/marker", "lower/marker"] {
+        assert_eq!(std::fs::read(root.join(name)).unwrap(), b"1", "{name}");
+    }
+    assert_eq!(std::fs::read_dir(host.path()).unwrap().count(), 2);
+    assert_eq!(std::fs::read(&marker).unwrap(), b"intact");
+    assert_eq!(std::fs::metadata(&marker).unwrap().mode() & 0o777, 0o600);
+    let link = layer("hard e ../upper/a");
+    assert!(unpack_into(&root, &link, WhiteoutMode::Delete).is_err());
+}
+
+#[test]
+fn holes_are_not_written_but_count_toward_the_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = |size: u64| sparse_file(&format!("size={size} numblocks=1 map=9000,2"), b"ok");
+    unpack_into(dir.path(), &file(1 << 20), WhiteoutMode::Delete).unwrap();
+    assert!(std::fs::metadata(dir.path().join("f")).unwrap().blocks() < 1000);
+    assert!(is_unpacked(&file(1 << 20)[..], dir.path(), LIMITS).unwrap());
+    let result = unpack_into(dir.path(), &file(1 << 62), WhiteoutMode::Delete);
+    assert!(matches!(result, Err(ImageError::TooLarge { .. })), "{result:?}");
+}
+
+#[test]
+fn sets_and_compares_acls_but_drops_trusted_xattrs() {
+    let dir = tempfile::tempdir().unwrap();
+    // User 1 may read. The kernel ignores the ID in the entries of the owner, the group, the mask and others.
+    let acl = [1, 2, 4, 16, 32].map(|tag| [tag, 0, 4, 0, 1, 0, 0, 0]).concat();
+    let record = [b"85 SCHILY.xattr.system.posix_acl_access=\x02\0\0\0", &acl[..], b"\n"].concat();
+    let [without_acl, with_acl] =
+        [pax("SCHILY.xattr.trusted.overlay.opaque=y"), entry(b'x', "", &record, &[])]
+            .map(|it| [it, layer("dir d")].concat());
+    for (bytes, expected) in [(&without_acl, false), (&with_acl, true)] {
+        unpack_into(dir.path(), bytes, WhiteoutMode::Delete).unwrap();
+        assert_eq!(is_unpacked(&with_acl[..], dir.path(), LIMITS).unwrap(), expected);
+    }
+    assert_eq!(lower::get_xattr(&dir.path().join("d"), c"trusted.overlay.opaque").unwrap(), None);
+}
+
+#[test]
+fn rejects_loops_and_links_or_whiteouts_that_name_no_file() {
+    assert!(matches!(unpack_error("link a a\nfile a/b x"), ImageError::Io { .. }));
     assert!(matches!(unpack_error("hard x /"), ImageError::PathEscape { .. }));
     assert!(matches!(unpack_error("file .wh... x"), ImageError::PathEscape { .. }));
 }
@@ -114,13 +157,17 @@ fn symlinks_from_earlier_entries_cannot_escape() {
 }
 
 #[test]
-fn rejects_devices_and_unknown_entry_types() {
-    assert!(matches!(unpack_error("char sda"), ImageError::DeviceFile { path } if path == "sda"));
+fn omits_devices_and_rejects_unknown_entry_types() {
     let error = unpack_error("multivolume s");
     assert!(matches!(error, ImageError::UnsupportedEntryType { .. }), "{error:?}");
     let dir = tempfile::tempdir().unwrap();
-    unpack_into(dir.path(), &layer("char dev/null"), WhiteoutMode::Delete).unwrap();
-    assert!(!dir.path().join("dev/null").exists());
+    unpack_into(
+        dir.path(),
+        &layer("char dev/null\nfile a x\nchar a\nhard b a"),
+        WhiteoutMode::Delete,
+    )
+    .unwrap();
+    assert_eq!(["dev/null", "a", "b"].map(|it| dir.path().join(it).exists()), [false; 3]);
 }
 
 #[test]
@@ -149,7 +196,7 @@ fn rejects_huge_long_name_without_buffering_it() {
     let stream = bytes.as_slice().chain(io::repeat(b'a'));
     let dir = tempfile::tempdir().unwrap();
     let result = unpack(stream, dir.path(), &Digest::of(b""), WhiteoutMode::Delete, LIMITS);
-    assert!(matches!(result, Err(ImageError::TooLarge { bytes_max: EXTENSION_BYTES_MAX, .. })));
+    assert!(result.unwrap_err().to_string().contains("larger than 1 MiB"));
 }
 
 #[test]

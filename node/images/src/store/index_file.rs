@@ -5,11 +5,15 @@
 //!
 //! The first field, `checksum`, is the digest of the file's text without that field. It is optional, because earlier
 //! versions ignore it and do not write it.
+//!
+//! One image that version 0.2.0 cannot parse would stop it from listing and collecting all the others. Such images are
+//! therefore in the field `lenient`, which it ignores, so after a rollback they count as absent.
 
 use std::path::Path;
 use std::{fs, io};
 
 use kactor_runtime::env::durable::{self, FileAccess};
+use serde::{Deserialize, Serialize};
 
 use super::StoreIndex;
 use crate::digest::Digest;
@@ -77,8 +81,38 @@ pub(super) fn save(root: &Path, index: &StoreIndex) -> Result<(), ImageError> {
     Ok(())
 }
 
+#[derive(Serialize, Deserialize)]
+struct IndexFile {
+    #[serde(flatten)]
+    strict: StoreIndex,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lenient: Option<StoreIndex>,
+}
+
+impl IndexFile {
+    fn split(index: &StoreIndex) -> Self {
+        let [strict, lenient] = [false, true].map(|is_lenient| {
+            let belongs = |it: &Digest| index.lenient.contains(it) == is_lenient;
+            let mut part = index.clone();
+            part.manifests.retain(belongs);
+            part.tags.retain(|_, it| belongs(it));
+            part.digests.retain(|_, it| belongs(it));
+            part
+        });
+        Self { strict, lenient: Some(lenient).filter(|it| !it.manifests.is_empty()) }
+    }
+
+    fn merge(self) -> StoreIndex {
+        let (mut index, lenient) = (self.strict, self.lenient.unwrap_or_default());
+        index.manifests.extend(lenient.manifests.iter().cloned());
+        index.tags.extend(lenient.tags);
+        index.digests.extend(lenient.digests);
+        StoreIndex { lenient: lenient.manifests, ..index }
+    }
+}
+
 fn encode(index: &StoreIndex) -> Vec<u8> {
-    let text = manifest::serialize(index);
+    let text = manifest::serialize(&IndexFile::split(index));
     let mut bytes = format!("{CHECKSUM_PREFIX}{}\",", Digest::of(&text)).into_bytes();
     bytes.extend(text.iter().skip(1)); // The prefix has the opening brace.
     bytes
@@ -99,7 +133,7 @@ fn decode(bytes: &[u8]) -> Result<StoreIndex, IndexDecodeError> {
             return Err(IndexDecodeError::ChecksumMismatch);
         }
     }
-    Ok(serde_json::from_slice(bytes)?)
+    Ok(serde_json::from_slice::<IndexFile>(bytes)?.merge())
 }
 
 fn read(path: &Path) -> Result<Option<StoreIndex>, ImageError> {

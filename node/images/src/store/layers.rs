@@ -1,9 +1,12 @@
 //! Unpacked layers, and the repair of those that were never synced.
 //!
-//! `layers/<hex of chain ID>` is a layer, and the empty file `<hex>.synced` says that it was durable before it was
+//! `layers/<hex of chain ID>` is a layer, and the file `<hex>.synced` says that it was durable before it was
 //! used. Earlier versions did not sync layers, so a layer without that file is compared with its blob once. If it
 //! differs, it is replaced, and kept as `<hex>.damaged` for the containers that may still run on it. An earlier version
 //! removes these two entries as garbage, so they never describe a layer that it has unpacked.
+//!
+//! Version 0.2.0 left `<hex>.synced` empty, and unpacked sparse files and ACLs wrongly. Its layers are compared once
+//! too. It only checks that the file exists, so it accepts the layers of later versions.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,6 +23,8 @@ use crate::layer::{OtherLayers, WhiteoutMode, is_unpacked, unpack_beside};
 pub(super) const DIR: &str = "layers";
 const SYNCED_EXTENSION: &str = "synced";
 const DAMAGED_EXTENSION: &str = "damaged";
+/// The content of `<hex>.synced`: the version of the rules by which the layer was unpacked or compared.
+const UNPACK_VERSION: &[u8] = b"2\n";
 
 /// Returns the names in [`DIR`] that belong to a layer.
 pub(super) fn entry_names(chain_id: &Digest) -> [String; 3] {
@@ -28,7 +33,8 @@ pub(super) fn entry_names(chain_id: &Digest) -> [String; 3] {
 }
 
 fn is_synced(dir: &Path) -> bool {
-    dir.is_dir() && dir.with_extension(SYNCED_EXTENSION).exists()
+    dir.is_dir()
+        && fs::read(dir.with_extension(SYNCED_EXTENSION)).is_ok_and(|it| it == UNPACK_VERSION)
 }
 
 impl ImageStore {
@@ -58,7 +64,7 @@ impl ImageStore {
                 self.unpack_layer(blob, diff_id, dir, &dirs[..nth], others)?;
             }
             // Without the file, the layer is only compared again.
-            let _ = File::create(dir.with_extension(SYNCED_EXTENSION));
+            let _ = fs::write(dir.with_extension(SYNCED_EXTENSION), UNPACK_VERSION);
             Ok(())
         })?;
         Ok(dirs)
@@ -106,7 +112,7 @@ impl ImageStore {
         if !dir.exists() {
             return Ok(());
         }
-        tracing::warn!(layer = %dir.display(), "an unpacked image layer is damaged; replacing it from its blob");
+        tracing::warn!(layer = %dir.display(), "an unpacked image layer is damaged or outdated; replacing it from its blob");
         let damaged = dir.with_extension(DAMAGED_EXTENSION);
         if damaged.exists() {
             self.discard_tree(&damaged)?;

@@ -363,3 +363,54 @@ fn missing_index_with_a_damaged_copy_is_reported() {
     fs::write(dir.path().join("index.copy.json"), "").unwrap();
     assert!(open(dir.path()).take_damage().is_some());
 }
+
+#[test]
+fn layer_with_the_empty_marker_of_0_2_0_is_compared_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    build_image(&store, "a", "content", "x");
+    let image = store.find("a").unwrap().unwrap();
+    let layer = store.layer_dirs(&image).unwrap().remove(0);
+    fs::write(layer.with_extension("synced"), "").unwrap();
+    for expected in ["content", "other"] {
+        fs::write(layer.join("file"), "other").unwrap();
+        store.layer_dirs(&image).unwrap();
+        assert_eq!(fs::read_to_string(layer.join("file")).unwrap(), expected);
+    }
+}
+
+#[test]
+fn stored_config_with_lowercase_user_never_runs_as_root() {
+    use crate::rootfs::{RootfsStrategy, prepare};
+
+    for (user, expected) in [(r#""7""#, Some("7")), ("7", None)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        let write = |text: String| store.write_blob("", text.as_bytes(), None).unwrap().0;
+        let config = write(format!(r#"{{"config":{{"user":{user}}},"rootfs":{{}}}}"#));
+        let manifest = write(format!(r#"{{"config":{{"digest":"{config}"}}}}"#));
+        store.lock().manifests.insert(manifest.clone());
+        store.prune(&|_| 1).unwrap();
+        let listed = store.images().unwrap().remove(0);
+        let image = store.find(&listed.id).unwrap().unwrap();
+        let prepared = prepare(&store, &image, dir.path(), RootfsStrategy::Copy);
+        assert_eq!(prepared.ok().map(|_| listed.config.user.as_str()), expected);
+        assert_eq!(store.register(&[(manifest, Vec::new())]).is_ok(), expected.is_some());
+    }
+}
+
+#[test]
+fn image_that_0_2_0_cannot_parse_is_hidden_from_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let config = build_image(&store, "strict:1", "x", "x").id;
+    let text = manifest::serialize(&store.find(&config).unwrap().unwrap().manifest);
+    let text = String::from_utf8(text).unwrap().replace("layers", "Layers");
+    let (manifest, _) = store.write_blob("", text.as_bytes(), None).unwrap();
+    store.register(&[(manifest, vec!["lenient:1".parse().unwrap()])]).unwrap();
+    assert_eq!(*open(dir.path()).lock(), *store.lock());
+    let bytes = fs::read(dir.path().join("index.json")).unwrap();
+    let old: StoreIndex = serde_json::from_slice(&bytes).unwrap();
+    assert_eq!(old.manifests.len(), 1);
+    assert_eq!(Vec::from_iter(old.tags.keys()), ["docker.io/library/strict:1"]);
+}
