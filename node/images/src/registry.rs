@@ -14,8 +14,7 @@ use kactor_protocol::ErrorChain;
 use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::manifest::{
-    self, ConfigBlob, Descriptor, ImageIndex, ImageManifest, JSON_BLOB_BYTES_MAX,
-    platform_mismatch, validate,
+    self, ConfigBlob, Descriptor, ImageManifest, JSON_BLOB_BYTES_MAX, platform_mismatch, validate,
 };
 use crate::platform::candidates;
 use crate::pull_failure::PullFailure;
@@ -26,6 +25,7 @@ mod blob;
 mod challenge;
 mod client;
 pub mod hosts;
+mod redirect;
 
 use client::{CONNECT_TIMEOUT, RegistryClient, RegistryRequestError};
 use hosts::{RegistryEndpoint, RegistryHosts};
@@ -226,7 +226,7 @@ impl<'a> ImagePuller<'a> {
         let mut lacks_platform = false;
         for _ in 0..MANIFESTS_MAX {
             let (digest, bytes) = next;
-            if let Ok(index) = manifest::parse::<ImageIndex>("the index", &bytes) {
+            if let Some(index) = manifest::parse_index(&bytes) {
                 let platforms = index.manifests.iter().filter_map(|it| it.platform.as_ref());
                 other_platforms.extend(platforms.map(ToString::to_string));
                 let compatible = candidates(manifest::host_architecture(), &index.manifests);

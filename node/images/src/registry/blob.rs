@@ -118,6 +118,7 @@ impl ImagePuller<'_> {
                 Ok(Some(chunk)) => chunk,
                 Ok(None) => return Ok(TransferOutcome::Complete),
                 Err(error) => {
+                    let error = error.with_url(response.url().clone());
                     return Ok(TransferOutcome::Interrupted(self.pull_error(error.into())));
                 }
             };

@@ -1,9 +1,11 @@
 //! The OCI distribution API requests that pull an image, sent to one repository at one endpoint.
 //!
 //! oci-client is not used for them, because it supports neither client certificates, nor a custom certificate verifier,
-//! nor endpoints with a path. A password is sent only after the endpoint has asked for it, and never to the target of a
-//! redirect. A token that expires during a long pull is renewed.
+//! nor endpoints with a path. A password is sent only after the endpoint has asked for it. A token that expires during
+//! a long pull is renewed. Redirects are followed here and not by reqwest, because their target may be another registry
+//! that asks for its own token. That token is fetched anonymously, and each token goes only to the host that asked.
 
+use std::collections::BTreeMap;
 use std::sync::Once;
 use std::time::Duration;
 
@@ -17,7 +19,9 @@ use serde::Deserialize;
 
 use super::challenge::BearerChallenge;
 use super::hosts::RegistryEndpoint;
+use super::redirect::RedirectChain;
 use crate::digest::Digest;
+use crate::go_json;
 use crate::manifest::JSON_BLOB_BYTES_MAX;
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,13 +33,18 @@ const MANIFEST_MEDIA_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, 
 const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of tokens that are fetched for one request.
 const TOKENS_PER_REQUEST_MAX: u32 = 2;
+/// Maximum number of redirect targets whose tokens are kept.
+const REDIRECT_TOKENS_MAX: usize = 8;
+/// Maximum length of a quoted error response, which leaves room for the host in a pod's status.
+const QUOTE_CHARS_MAX: usize = 300;
 
 pub(super) struct RegistryClient<'a> {
     endpoint: &'a RegistryEndpoint,
-    idle_timeout: Duration,
     http: Client,
     /// Shared by the concurrent downloads of one pull.
     authorization: Mutex<Authorization>,
+    /// The tokens of redirect targets, by origin.
+    redirect_tokens: Mutex<BTreeMap<String, Authorization>>,
 }
 
 /// The credentials to send with the next request.
@@ -55,6 +64,7 @@ struct ErrorResponse {
 #[derive(Deserialize)]
 struct ErrorEntry {
     /// Not an enum, because registries add their own codes.
+    #[serde(default)]
     code: String,
     #[serde(default)]
     message: String,
@@ -80,12 +90,19 @@ impl RegistryRequestError {
         Self { status: None, detail, retry_after_s: None }
     }
 
+    /// Names the host whose response was unusable.
+    fn from_host(url: &Url, reason: impl ToString) -> Self {
+        let reason: String = reason.to_string().chars().take(QUOTE_CHARS_MAX).collect();
+        Self::without_status(format!("{reason}, from {}", url.origin().ascii_serialization()))
+    }
+
     async fn from_response(response: Response) -> Self {
+        let url = response.url().clone();
         let mut status = response.status().as_u16();
         let retry_after = response.headers().get(RETRY_AFTER).and_then(|it| it.to_str().ok());
         let retry_after_s = retry_after.and_then(|it| it.trim().parse().ok());
         let body = read_body(response, RESPONSE_BYTES_MAX).await.unwrap_or_default();
-        let detail = match serde_json::from_slice::<ErrorResponse>(&body) {
+        let detail = match go_json::from_slice::<ErrorResponse>(&body) {
             Ok(envelope) => {
                 // Some registries report these conditions with the status 400.
                 let implied_status = envelope.errors.iter().find_map(|it| match it.code.as_str() {
@@ -101,7 +118,7 @@ impl RegistryRequestError {
             Err(_) if body.is_empty() => format!("status {status}"),
             Err(_) => format!("status {status}: {}", String::from_utf8_lossy(&body).trim()),
         };
-        Self { status: Some(status), detail, retry_after_s }
+        Self { status: Some(status), retry_after_s, ..Self::from_host(&url, detail) }
     }
 }
 
@@ -126,8 +143,13 @@ impl<'a> RegistryClient<'a> {
             RegistryAuth::Bearer { token } => Authorization::Token(token.clone()),
             _ => Authorization::None,
         };
-        let http = new_http_client(endpoint, idle_timeout, Policy::default())?;
-        Ok(Self { endpoint, idle_timeout, http, authorization: Mutex::new(authorization) })
+        let http = new_http_client(endpoint, idle_timeout)?;
+        Ok(Self {
+            endpoint,
+            http,
+            authorization: Mutex::new(authorization),
+            redirect_tokens: Mutex::default(),
+        })
     }
 
     /// Resolves a tag or digest, which proves that the credentials grant access to it. Returns `None` if the registry
@@ -167,45 +189,45 @@ impl<'a> RegistryClient<'a> {
     ) -> Result<Response, RegistryRequestError> {
         let endpoint = self.endpoint;
         let url = format!("{}/{}/{collection}/{name}", endpoint.url, endpoint.repository);
-        let mut url = Url::parse(&url).map_err(|it| {
-            RegistryRequestError::without_status(format!("invalid URL {url}: {it}"))
-        })?;
+        let mut url = parse_url(&url)?;
         if let Some((key, value)) = &endpoint.query {
             url.query_pairs_mut().append_pair(key, value);
         }
-        let mut n_tokens = 0;
+        let (mut chain, mut n_tokens) = (RedirectChain::new(url), 0);
         loop {
-            let mut request = self.http.request(method.clone(), url.clone());
+            let mut request = self.http.request(method.clone(), chain.url.clone());
             if collection == "manifests" {
                 request = request.header(ACCEPT, MANIFEST_MEDIA_TYPES);
             }
             if offset > 0 {
                 request = request.header(RANGE, format!("bytes={offset}-"));
             }
-            let authorization = self.authorization.lock().clone();
+            let (auth, authorization) = self.credentials_for(&chain);
             request = match &authorization {
                 Authorization::None => request,
-                Authorization::Password => self.with_password(request),
+                Authorization::Password => with_password(request, auth),
                 Authorization::Token(token) => request.bearer_auth(token),
             };
             let response = request.send().await?;
             if response.status().is_success() {
                 return Ok(response);
             }
-            // The target of a redirect must not choose where the credentials go.
-            let is_challenge = response.status() == StatusCode::UNAUTHORIZED
-                && response.url().origin() == url.origin();
+            if follow_redirect(&mut chain, &response)? {
+                n_tokens = 0;
+                continue;
+            }
             let challenges = response.headers().get_all(WWW_AUTHENTICATE);
             let bearer = challenges.iter().find_map(|it| BearerChallenge::parse(it.to_str().ok()?));
-            let renewed = match (bearer, &endpoint.auth, &authorization) {
-                _ if !is_challenge => {
+            let renewed = match (bearer, auth, &authorization) {
+                _ if response.status() != StatusCode::UNAUTHORIZED => {
                     return Err(RegistryRequestError::from_response(response).await);
                 }
                 (Some(challenge), RegistryAuth::Anonymous | RegistryAuth::Basic { .. }, _)
                     if n_tokens < TOKENS_PER_REQUEST_MAX =>
                 {
                     n_tokens += 1;
-                    Authorization::Token(self.fetch_token(&challenge).await?)
+                    let repository = chain.other_repository().unwrap_or(&endpoint.repository);
+                    Authorization::Token(self.fetch_token(&challenge, auth, repository).await?)
                 }
                 (None, RegistryAuth::Basic { username, .. }, Authorization::None)
                     if !username.is_empty() =>
@@ -214,16 +236,44 @@ impl<'a> RegistryClient<'a> {
                 }
                 _ => return Err(RegistryRequestError::from_response(response).await),
             };
-            *self.authorization.lock() = renewed;
+            self.save_authorization(&chain, renewed);
         }
     }
 
-    fn with_password(&self, request: RequestBuilder) -> RequestBuilder {
-        match &self.endpoint.auth {
-            RegistryAuth::Basic { username, password } => {
-                request.basic_auth(username, Some(password))
+    /// Returns what may answer a challenge of the current host, and what to send to it now.
+    fn credentials_for(&self, chain: &RedirectChain) -> (&RegistryAuth, Authorization) {
+        if !chain.has_left_origin {
+            return (&self.endpoint.auth, self.authorization.lock().clone());
+        }
+        let token = self.redirect_tokens.lock().get(&chain.origin()).cloned();
+        (&RegistryAuth::Anonymous, token.unwrap_or(Authorization::None))
+    }
+
+    fn save_authorization(&self, chain: &RedirectChain, authorization: Authorization) {
+        if !chain.has_left_origin {
+            *self.authorization.lock() = authorization;
+            return;
+        }
+        let mut tokens = self.redirect_tokens.lock();
+        if tokens.len() == REDIRECT_TOKENS_MAX {
+            tokens.pop_first();
+        }
+        tokens.insert(chain.origin(), authorization);
+    }
+
+    /// Sends a GET whose password does not follow a redirect to another host.
+    async fn get_with_password(
+        &self,
+        url: Url,
+        auth: &RegistryAuth,
+    ) -> Result<Response, RegistryRequestError> {
+        let mut chain = RedirectChain::new(url);
+        loop {
+            let auth = if chain.has_left_origin { &RegistryAuth::Anonymous } else { auth };
+            let response = with_password(self.http.get(chain.url.clone()), auth).send().await?;
+            if !follow_redirect(&mut chain, &response)? {
+                return Ok(response);
             }
-            _ => request,
         }
     }
 
@@ -231,13 +281,16 @@ impl<'a> RegistryClient<'a> {
     async fn fetch_token(
         &self,
         challenge: &BearerChallenge,
+        auth: &RegistryAuth,
+        repository: &str,
     ) -> Result<String, RegistryRequestError> {
         // If the endpoint's URL has a path, only the registry knows the repository's full name.
-        let default_scope = format!("repository:{}:pull", self.endpoint.repository);
+        let default_scope = format!("repository:{repository}:pull");
         let scopes = challenge.scope.as_ref().unwrap_or(&default_scope);
         let service = challenge.service.as_deref().map(|it| ("service", it));
         let mut parameters: Vec<(&str, &str)> = service.into_iter().collect();
-        let request = match &self.endpoint.auth {
+        let mut realm = parse_url(&challenge.realm)?;
+        let response = match auth {
             // For some registries, `docker login` stores an identity token, which is an OAuth2 refresh token.
             RegistryAuth::Basic { username, password } if username.is_empty() => {
                 if self.endpoint.url.starts_with("https:") && !challenge.realm.starts_with("https:")
@@ -251,30 +304,47 @@ impl<'a> RegistryClient<'a> {
                     ("scope", scopes.as_str()),
                     ("refresh_token", password.as_str()),
                 ]);
-                // A redirect would pass the body, and so the token, on to another host.
-                let http = new_http_client(self.endpoint, self.idle_timeout, Policy::none())?;
-                http.post(&challenge.realm).form(&parameters)
+                // No redirect is followed, since it would pass the body, and so the token, on to another host.
+                self.http.post(realm).form(&parameters).send().await?
             }
             _ => {
                 parameters.extend(scopes.split(' ').map(|it| ("scope", it)));
-                self.with_password(self.http.get(&challenge.realm).query(&parameters))
+                realm.query_pairs_mut().extend_pairs(parameters);
+                self.get_with_password(realm, auth).await?
             }
         };
-        let response = request.send().await?;
         if !response.status().is_success() {
             let error = RegistryRequestError::from_response(response).await;
             // OAuth2 reports invalid credentials with 400, and a 404 here is not about the image.
             let status = error.status.map(|it| if matches!(it, 400 | 404) { 401 } else { it });
             return Err(RegistryRequestError { status, ..error });
         }
+        let url = response.url().clone();
         let body = read_body(response, RESPONSE_BYTES_MAX).await?;
-        let token = serde_json::from_slice::<TokenResponse>(&body).ok();
+        let token = go_json::from_slice::<TokenResponse>(&body).ok();
         let token = token.and_then(|it| it.token.filter(|it| !it.is_empty()).or(it.access_token));
         token.ok_or_else(|| {
-            RegistryRequestError::without_status(
-                "the token server's response contains no token".to_owned(),
-            )
+            RegistryRequestError::from_host(&url, "the token server's response contains no token")
         })
+    }
+}
+
+fn parse_url(url: &str) -> Result<Url, RegistryRequestError> {
+    Url::parse(url)
+        .map_err(|it| RegistryRequestError::without_status(format!("invalid URL {url}: {it}")))
+}
+
+fn follow_redirect(
+    chain: &mut RedirectChain,
+    response: &Response,
+) -> Result<bool, RegistryRequestError> {
+    chain.follow(response).map_err(|it| RegistryRequestError::from_host(response.url(), it))
+}
+
+fn with_password(request: RequestBuilder, auth: &RegistryAuth) -> RequestBuilder {
+    match auth {
+        RegistryAuth::Basic { username, password } => request.basic_auth(username, Some(password)),
+        _ => request,
     }
 }
 
@@ -285,7 +355,8 @@ async fn read_body(
 ) -> Result<Vec<u8>, RegistryRequestError> {
     let mut body = Vec::new();
     while body.len() as u64 <= bytes_max
-        && let Some(chunk) = response.chunk().await?
+        && let Some(chunk) =
+            response.chunk().await.map_err(|it| it.with_url(response.url().clone()))?
     {
         body.extend_from_slice(&chunk);
     }
@@ -295,13 +366,12 @@ async fn read_body(
 fn new_http_client(
     endpoint: &RegistryEndpoint,
     idle_timeout: Duration,
-    redirects: Policy,
 ) -> Result<Client, RegistryRequestError> {
     let mut builder = Client::builder()
         .user_agent("kactor")
         .read_timeout(idle_timeout)
         .connect_timeout(CONNECT_TIMEOUT)
-        .redirect(redirects);
+        .redirect(Policy::none());
     if !endpoint.uses_proxy {
         builder = builder.no_proxy();
     }

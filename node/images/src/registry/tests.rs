@@ -603,23 +603,56 @@ async fn falls_back_from_mirror_and_reports_both_failures() {
     assert!(n_requests(&mirror, "HEAD /v2/app/manifests/1?ns=127.0.0.1") > 0);
 }
 
-#[tokio::test]
-async fn ignores_challenge_of_redirect_target() {
-    let (mut origin, _) = fake_registry(None);
-    let (mut target, _) = fake_registry(None);
-    target.interceptor =
-        with_token_auth(|_, _| http_response("200 OK", "", r#"{"token":"fresh"}"#));
-    let target = Arc::new(target);
+/// Pulls from a registry that checks the password and then redirects to the repository `moved` of a second one, which
+/// must not receive the password. Returns the second registry and its address too.
+async fn pull_redirected(
+    interceptor: Interceptor,
+) -> (Result<Image, ImageError>, Arc<FakeRegistry>, String) {
+    let (mut origin, _) = fake_registry(Some("Basic bWU6c2VjcmV0"));
+    let responses =
+        origin.responses.iter().map(|it| (it.0.replace("/app/", "/moved/"), it.1.clone()));
+    let target = Arc::new(FakeRegistry {
+        interceptor,
+        responses: responses.collect(),
+        ..fake_registry(None).0
+    });
     let (_dir, store) = empty_store();
-    let result = with_registry(&target, async |address| {
-        origin.interceptor = Box::new(move |_, _| {
-            let location = format!("location: http://{address}/v2/app/manifests/1\r\n");
-            http_response("307 Temporary Redirect", &location, "")
+    let (result, address) = with_registry(&target, async |address| {
+        let prefix = format!("location: http://{address}/v2/moved");
+        origin.interceptor = Box::new(move |request, _| {
+            assert!(!request.contains("fresh"), "{request}");
+            let path = request.split(' ').nth(1).filter(|_| request.contains("bWU6c2VjcmV0"))?;
+            http_response("307 Moved", &(path.replace("/v2/app", &prefix) + "\r\n"), "")
         });
         let auth = RegistryAuth::Basic { username: "me".to_owned(), password: "secret".to_owned() };
-        pull_from(Arc::new(origin), &store, "app:1", &auth).await
+        (pull_from(Arc::new(origin), &store, "app:1", &auth).await, address.to_string())
     })
     .await;
-    assert_eq!(failure(&result), PullFailure::Denied);
-    assert_eq!(n_requests(&target, "GET /token"), 0);
+    assert!(!target.requests.lock().concat().contains("Basic"));
+    (result, target, address)
+}
+
+#[tokio::test]
+async fn fetches_anonymous_token_for_redirect_target() {
+    let token = with_token_auth(|_, _| http_response("200 OK", "", r#"{"Token":"fresh"}"#));
+    let (result, target, _) = pull_redirected(token).await;
+    result.unwrap();
+    assert_eq!(n_requests(&target, "GET /token?service=s&scope=repository%3Amoved%3Apull"), 1);
+}
+
+#[tokio::test]
+async fn names_the_redirect_target_that_failed() {
+    let interceptors: [Interceptor; 6] = [
+        with_token_auth(|_, _| http_response("403 Forbidden", "", "")),
+        with_token_auth(|_, _| http_response("200 OK", "", r#"{"token":"stale"}"#)),
+        with_token_auth(|_, _| http_response("200 OK", "", "{}")),
+        Box::new(|_, _| http_response("401 Unauthorized", "www-authenticate: Basic\r\n", "")),
+        Box::new(|_, _| http_response("503 Unavailable", "", &"long ".repeat(200))),
+        Box::new(|_, _| http_response("302 Found", "location: /loop?signature=x\r\n", "")),
+    ];
+    for interceptor in interceptors {
+        let (result, _, address) = pull_redirected(interceptor).await;
+        let message = result.unwrap_err().to_string();
+        assert!(message.contains(&address) && !message.contains("signature"), "{message}");
+    }
 }
