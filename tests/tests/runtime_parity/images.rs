@@ -1,6 +1,8 @@
-//! Builds image layers for these tests.
+//! Builds image layers for these tests, and compares how the runtimes read unusual images.
 
 use kactor_tests::harness::busybox;
+
+mod comparison;
 
 pub struct Layer(tar::Builder<Vec<u8>>);
 
