@@ -92,14 +92,15 @@ fn attach_supports_stdin_and_tty() {
         let never = "restartPolicy: Never";
         kubectl.set_up(&pod_manifest(
             "once",
-            "while read line; do echo got-$line; done; echo end",
+            "while read line; do echo got-$line; done; echo end; exit 3",
             "stdin: true, stdinOnce: true",
             never,
         ));
         wait_pod_ready(kubectl, "once");
         let output = kubectl.ok_with_stdin(&["attach", "-i", "once"], "one\ntwo\n");
         assert!(output.contains("got-one\ngot-two\nend\n"), "{output}");
-        wait_pod_field(kubectl, "once", ".status.phase", |it| it == "Succeeded");
+        // Only the pod reports the exit code.
+        wait_pod_field(kubectl, "once", ".status.phase", |it| it == "Failed");
 
         kubectl.set_up(&pod_manifest(
             "ticks",

@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use kactor_drivers::DriverError;
 use kactor_drivers::driver::Driver;
-use kactor_drivers::session::{AttachSpec, ExecSession, ExecSpec, OnDrop};
+use kactor_drivers::session::{AttachSpec, ExecExit, ExecSession, ExecSpec, OnDrop};
 use kactor_drivers::spec::{ContainerId, Stdin, Terminal};
 use kactor_drivers::status::{ContainerState, ContainerStatus, SandboxState, SandboxStatus};
 use kactor_interfaces::{Duplex, LogStream, PodDialError, PodDialer, PodStreams, StreamSource};
@@ -90,7 +91,7 @@ async fn open(ctx: &StreamOpener, request: &OpenStream) -> Result<StreamSource, 
             if channels.stdin && detach::ends_with_input(attempt.spec.stdin, channels.tty) {
                 session = session.map(|it| detach::detach_after_input(&ctx.env, it));
             }
-            session_or_failure(session)
+            session_or_failure(session.map(without_exit_code))
         }
         StreamPurpose::Dial { address } => connection_or_failure(ctx.dialer.dial(*address).await),
         StreamPurpose::Connect { port } => {
@@ -103,6 +104,12 @@ async fn open(ctx: &StreamOpener, request: &OpenStream) -> Result<StreamSource, 
             Err(OpenStreamError::Failed("the kubelet API is not a pod stream".to_owned()))
         }
     }
+}
+
+/// An attach succeeds however the container exits. kubectl takes an exit code for a failure to attach, and then prints
+/// the output again from the log.
+fn without_exit_code(session: ExecSession) -> ExecSession {
+    ExecSession { exit: Box::pin(session.exit.map_ok(|_| ExecExit { code: 0 })), ..session }
 }
 
 fn connection_or_failure(
