@@ -17,6 +17,7 @@ use kactor_drivers::spec::ContainerId;
 use kactor_pod::action_outcome::{ActionOutcome, apply};
 use kactor_pod::container_map::ContainerMap;
 use kactor_pod::event::{PodEvent, PodEventCorrelator, normal};
+use kactor_pod::exit_time::date_unknown_exits;
 use kactor_pod::failure::PodStep;
 use kactor_pod::image_update::{delay_image_restarts, discard_outdated_pulls, record_pull};
 use kactor_pod::observe;
@@ -261,6 +262,7 @@ impl PodActor {
                 let now = self.deps.env.wall();
                 let previous = self.observed.clone();
                 observe::merge(&pod, &mut self.observed, it.sandbox.as_ref());
+                date_unknown_exits(&previous, &mut self.observed, now);
                 self.deps.termination_counts.count_new(&pod, &previous, &self.observed);
                 for outcome in &outcomes {
                     apply(&mut self.observed, outcome, now);

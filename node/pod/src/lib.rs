@@ -11,6 +11,7 @@ pub mod container_spec;
 pub mod downward;
 pub mod environment;
 pub mod event;
+pub mod exit_time;
 pub mod failure;
 pub mod huge_pages;
 pub mod image_update;

@@ -52,3 +52,20 @@ fn keeps_sandbox_until_the_exit_code_is_stored() {
         node.wait_until("the removal", async || runtime.sandbox(&id.sandbox).await.err()).await;
     });
 }
+
+#[test]
+fn lost_container_finishes_when_the_node_notices() {
+    with_simulated_time(async |env, runtime| {
+        let pods = [pod("p", json!({}), json!({}))];
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
+        node.wait_for_phase("p", "Running").await;
+        env.sleep(Duration::from_secs(600)).await;
+        let lost_at = env.wall().to_string();
+        runtime.remove_sandbox(&SandboxId("p".to_owned())).await.unwrap();
+        node.send_pod(&pods[0]).await;
+        let exit = |it: &Value| it["containerStatuses"][0]["lastState"]["terminated"].clone();
+        let reported = async || node.find_status("p", |it| exit(it).is_object());
+        let exit = exit(&node.wait_until("the exit", reported).await.1);
+        assert!(exit["finishedAt"].as_str().unwrap() >= lost_at.as_str(), "{exit}");
+    });
+}
