@@ -57,8 +57,10 @@ impl DiskUsageProvider for DiskUsageMeter {
             }
         }
         usage.containers = storage_eviction::container_usage(&self.storage, pod).await;
+        let files = self.volumes.volumes.file_usage(&pod.metadata.uid).await;
         let containers = usage.containers.values().map(|it| it.total_bytes());
-        usage.ephemeral_bytes = containers.chain(sizes.into_values()).fold(0, u64::saturating_add);
+        usage.ephemeral_bytes =
+            containers.chain(sizes.into_values()).fold(files, u64::saturating_add);
         usage
     }
 }

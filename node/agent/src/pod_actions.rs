@@ -43,7 +43,7 @@ use crate::resources::cpu_policy::TOPOLOGY_AFFINITY_ERROR;
 use crate::resources::devices::{self, PodDeviceError};
 use crate::resources::resize::{resize_container, resize_sandbox};
 use crate::shutdown::untracked;
-use crate::volumes::backend::VolumeBackendError;
+use crate::volumes::backend::{CONTAINER_FILES_DIR, VolumeBackendError};
 use crate::volumes::setup::{mount_all, sync_volumes, unmount_all};
 use crate::volumes::{env_files, nested_mounts, sub_paths};
 
@@ -498,7 +498,7 @@ async fn write_files(
 
 /// Returns the path of a container's termination log, relative to the pod directory.
 pub fn termination_log_path(container: &str) -> String {
-    format!("containers/{container}/termination-log")
+    format!("{CONTAINER_FILES_DIR}/{container}/termination-log")
 }
 
 /// Removes old attempts, keeping the previous one for `logs --previous`.

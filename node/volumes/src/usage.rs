@@ -32,6 +32,13 @@ pub fn used_bytes(dir: &Path) -> io::Result<u64> {
     }
 }
 
+/// Returns the disk usage of the regular files directly in `dir`.
+pub fn top_level_file_bytes(dir: &Path) -> u64 {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let files = entries.filter_map(|it| it.metadata().ok()).filter(|it| it.is_file());
+    files.map(|it| it.blocks().saturating_mul(BLOCK_BYTES)).fold(0, u64::saturating_add)
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;

@@ -38,12 +38,14 @@ pub struct PodResourceUsage {
     pub volumes: BTreeMap<String, u64>,
     /// By container. Its disk usage is its logs plus its writable layer.
     pub containers: BTreeMap<String, u64>,
+    /// The files that the node mounts into the containers, such as `/etc/hosts` and the termination logs.
+    pub files: u64,
 }
 
 impl PodResourceUsage {
     pub fn total(&self) -> u64 {
         let sizes = self.volumes.values().chain(self.containers.values());
-        sizes.fold(0, |sum, it| sum.saturating_add(*it))
+        sizes.fold(self.files, |sum, it| sum.saturating_add(*it))
     }
 }
 
@@ -129,6 +131,7 @@ async fn measure(ctx: &EvictionContext, pod: &Pod, volumes: &[Volume]) -> PodRes
     PodResourceUsage {
         volumes: ctx.volumes.disk_usage(&pod.metadata.uid, volumes).await,
         containers: containers.map(|(name, it)| (name, it.total_bytes())).collect(),
+        files: ctx.volumes.file_usage(&pod.metadata.uid).await,
     }
 }
 
@@ -140,7 +143,7 @@ pub(crate) async fn container_usage(
     let mut used = BTreeMap::new();
     let id = SandboxId(pod.metadata.uid.clone());
     let Ok(sandbox) = ctx.driver.sandbox(&id).await else { return used };
-    for container in pod.spec.init_containers.iter().chain(&pod.spec.containers) {
+    for container in pod.spec.all_containers() {
         let Some(id) = observe::latest_attempt(&sandbox, &container.name) else { continue };
         let writable_layer_bytes = ctx.driver.writable_layer_bytes(&id).await.ok();
         let log_bytes = log_bytes(ctx, pod, &container.name);
@@ -227,6 +230,7 @@ mod tests {
             let used = PodResourceUsage {
                 volumes: BTreeMap::from([("v".to_owned(), v)]),
                 containers: BTreeMap::from([("a".to_owned(), a), ("b".to_owned(), b)]),
+                files: 0,
             };
             let reason = eviction_reason(&it, &volumes, &used);
             assert!(reason.iter().all(|it| it.reason == "Evicted"));

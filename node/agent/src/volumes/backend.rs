@@ -23,6 +23,9 @@ use crate::volumes::node_trash::NodeTrash;
 /// The standard kubelet directory.
 pub(crate) const KUBELET_DIR: &str = "/var/lib/kubelet";
 
+/// The subdirectory of a pod's directory for the files that belong to one container.
+pub(crate) const CONTAINER_FILES_DIR: &str = "containers";
+
 /// A failure to set up a pod's volumes or files. The message is used in the pod's Event.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
@@ -168,6 +171,10 @@ pub trait VolumeBackend: Send + Sync {
     /// Returns the disk usage of the pod's ephemeral volumes, by name.
     async fn disk_usage(&self, _pod_uid: &str, _volumes: &[Volume]) -> BTreeMap<String, u64> {
         BTreeMap::new()
+    }
+    /// Returns the disk usage of the files from `write_file`, which containers can write to.
+    async fn file_usage(&self, _pod_uid: &str) -> u64 {
+        0
     }
     /// Where the volume is on the host; `None` with simulated pods.
     fn host_path(&self, _pod_uid: &str, _volume: &Volume) -> Option<PathBuf> {

@@ -29,7 +29,9 @@ use kactor_volumes::volume_spec::{Volume, VolumeSource};
 use kactor_volumes::{local_dir, payload, usage};
 
 use self::iscsi::IscsiInitiator;
-use crate::volumes::backend::{KUBELET_DIR, NestedMount, VolumeBackend, VolumeBackendError};
+use crate::volumes::backend::{
+    CONTAINER_FILES_DIR, KUBELET_DIR, NestedMount, VolumeBackend, VolumeBackendError,
+};
 use crate::volumes::node_transfers::NodeTransfers;
 use crate::volumes::node_trash::NodeTrash;
 
@@ -548,6 +550,16 @@ impl VolumeBackend for HostVolumes {
         let pod_volumes = PodVolumes::new(&self.root, pod_uid, None);
         let desired = volumes.to_vec();
         self.blocking(move || Ok(measure_usage(&pod_volumes, &desired))).await.unwrap_or_default()
+    }
+
+    async fn file_usage(&self, pod_uid: &str) -> u64 {
+        let dir = self.pod_dir(pod_uid);
+        let measure = move || {
+            // A failed measurement is retried at the next check.
+            let container_files = usage::used_bytes(&dir.join(CONTAINER_FILES_DIR)).unwrap_or(0);
+            Ok(container_files.saturating_add(usage::top_level_file_bytes(&dir)))
+        };
+        self.blocking(measure).await.unwrap_or(0)
     }
 
     fn host_path(&self, pod_uid: &str, volume: &Volume) -> Option<PathBuf> {
