@@ -337,13 +337,12 @@ fn with_context<T>(
 fn prepare_host_path(volume: &Volume, path: &Path, kind: HostPathKind) -> Result<(), VolumeError> {
     use HostPathKind::{Any, DirectoryOrCreate, FileOrCreate};
     if matches!(kind, Any | DirectoryOrCreate | FileOrCreate) && !path.exists() {
-        let (created, mode) = match kind {
-            FileOrCreate => (fs::File::create_new(path).map(drop), 0o644),
-            _ => (fs::create_dir_all(path), 0o755),
+        let created = match kind {
+            FileOrCreate => fs::File::create_new(path)
+                .and_then(|it| it.set_permissions(fs::Permissions::from_mode(0o644))),
+            _ => create_public_dirs(path),
         };
-        with_context(volume, "create", path, created)?;
-        let chmod = fs::set_permissions(path, fs::Permissions::from_mode(mode));
-        return with_context(volume, "change the mode of", path, chmod);
+        return with_context(volume, "create", path, created);
     }
     if kind == Any {
         return Ok(());
@@ -363,6 +362,20 @@ fn prepare_host_path(volume: &Volume, path: &Path, kind: HostPathKind) -> Result
         expected: kind,
     };
     if is_expected_type { Ok(()) } else { Err(wrong_type_error()) }
+}
+
+/// Creates a directory and its missing parents with mode 755, regardless of the umask.
+fn create_public_dirs(path: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> =
+        path.ancestors().take_while(|it| !it.as_os_str().is_empty() && !it.exists()).collect();
+    for dir in missing.into_iter().rev() {
+        match fs::create_dir(dir) {
+            Ok(()) => fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?,
+            Err(_) if dir.is_dir() => {} // Another pod created it first.
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// Unmounts everything at or under `dir`, so that removing it cannot reach mounted data such as a host directory. After
@@ -495,6 +508,9 @@ mod tests {
 
     #[test]
     fn creates_or_checks_host_path_by_type() {
+        // This gives the test's thread a umask of its own.
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS).unwrap();
+        let umask = nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
         let root = tempfile::tempdir().unwrap();
         let volumes = PodVolumes::new(root.path(), "uid", None);
         let path = |name: &str| root.path().join(name);
@@ -505,7 +521,7 @@ mod tests {
         let mode = |name: &str| fs::metadata(path(name)).unwrap().permissions().mode() & 0o777;
         assert!(set_up_host_path("dir", HostPathKind::Directory).is_err());
         set_up_host_path("dir/deep", HostPathKind::DirectoryOrCreate).unwrap();
-        assert_eq!(mode("dir/deep"), 0o755);
+        assert_eq!((mode("dir"), mode("dir/deep")), (0o755, 0o755));
         set_up_host_path("any/deep", HostPathKind::Any).unwrap();
         assert_eq!(mode("any/deep"), 0o755);
         set_up_host_path("file", HostPathKind::FileOrCreate).unwrap();
@@ -516,6 +532,7 @@ mod tests {
         );
         let error = set_up_host_path("dir", HostPathKind::File).unwrap_err();
         assert!(error.to_string().ends_with("is not of type File"), "{error}");
+        nix::sys::stat::umask(umask);
     }
 
     #[test]
