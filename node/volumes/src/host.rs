@@ -16,11 +16,15 @@ use parking_lot::Mutex;
 
 use crate::content::VolumePayload;
 use crate::file_system;
+use crate::kubelet_mounts::KubeletMounts;
 use crate::local_dir;
 use crate::ownership::{self, FsGroupChangePolicy};
 use crate::payload::{self, PayloadError, WriteOutcome};
 use crate::volume_spec::{HostPathKind, Volume, VolumeSource};
 
+mod placement;
+
+const EMPTY_DIR: &str = "kubernetes.io~empty-dir";
 const PROJECTED_DIR: &str = "kubernetes.io~projected";
 const DETACH_FLAGS: MntFlags = MntFlags::MNT_DETACH.union(MntFlags::UMOUNT_NOFOLLOW);
 
@@ -56,16 +60,19 @@ static CREATE_LOCK: Mutex<()> = Mutex::new(());
 pub struct PodVolumes {
     pub(crate) dir: PathBuf,
     root: PathBuf,
+    /// `None` if the mounts are under `dir` too.
+    kubelet: Option<KubeletMounts>,
     fs_group: Option<u32>,
     policy: FsGroupChangePolicy,
 }
 
 impl PodVolumes {
-    /// `root` is the kubelet directory, usually `/var/lib/kubelet`.
+    /// `root` holds the volumes' data, in the layout of a kubelet directory.
     pub fn new(root: &Path, pod_uid: &str, fs_group: Option<u32>) -> Self {
         Self {
             dir: root.join("pods").join(pod_uid),
             root: root.to_owned(),
+            kubelet: None,
             fs_group,
             policy: FsGroupChangePolicy::Always,
         }
@@ -76,8 +83,8 @@ impl PodVolumes {
         Self { policy, ..self }
     }
 
-    /// Returns the volume's host path, which need not exist yet.
-    pub fn path(&self, volume: &Volume) -> PathBuf {
+    /// Returns the path that the volume has unless it is mounted in the kubelet directory.
+    fn data_path(&self, volume: &Volume) -> PathBuf {
         let kind = match &volume.source {
             VolumeSource::HostPath { path, .. } => return PathBuf::from(path),
             VolumeSource::LocalDir { volume } => return volume.dir(&self.root),
@@ -88,9 +95,7 @@ impl PodVolumes {
             VolumeSource::Iscsi(_) => "kubernetes.io~iscsi",
             VolumeSource::FileSystem(it) => it.plugin_dir(),
             VolumeSource::Image { .. } => "kubernetes.io~image",
-            VolumeSource::EmptyDir { .. } | VolumeSource::HugePages { .. } => {
-                "kubernetes.io~empty-dir"
-            }
+            VolumeSource::EmptyDir { .. } | VolumeSource::HugePages { .. } => EMPTY_DIR,
             VolumeSource::Projected { .. } => PROJECTED_DIR,
         };
         self.dir.join("volumes").join(kind).join(&volume.name)
@@ -223,6 +228,7 @@ impl PodVolumes {
         kind: &str,
         options: &str,
     ) -> Result<(), VolumeError> {
+        with_context(volume, "link to", path, self.link_mount_point(volume, path))?;
         with_context(volume, "create", path, fs::create_dir_all(path))?;
         if with_context(volume, "stat", path, is_memory_fs_mounted(path))? {
             return Ok(());
@@ -250,6 +256,9 @@ impl PodVolumes {
             path: path.to_owned(),
             source,
         };
+        if let Some(kubelet) = &self.kubelet {
+            kubelet.remove().map_err(|it| failed("unmount the volumes in", &kubelet.dir, it))?;
+        }
         let sub_paths = self.dir.join(crate::sub_path::SUB_PATHS_DIR);
         crate::sub_path::unbind_all(&sub_paths)
             .map_err(|it| failed("unmount the subPaths in", &sub_paths, it))?;
@@ -300,7 +309,7 @@ pub(crate) fn create_dir_once(path: &Path, mode: u32, group: Option<u32>) -> io:
 /// Removes the mount points with `rmdir` only. A timed-out mount may still complete, and the NFS server's data must not
 /// be deleted with the directory. `rmdir` fails on a directory that has been mounted on meanwhile, and the next attempt
 /// unmounts it; once the directory is removed, nothing can be mounted on it.
-fn remove_mount_points(dir: &Path) -> io::Result<()> {
+pub(crate) fn remove_mount_points(dir: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?,

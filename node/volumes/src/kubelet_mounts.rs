@@ -1,7 +1,8 @@
 //! Exposes a pod's volumes at the kubelet's paths: `KUBELET_DIR/pods/UID/volumes/kubernetes.io~KIND/NAME`.
 //!
-//! The data is in kactor's data directory, but CSI drivers and backup agents mount `/var/lib/kubelet/pods` and look for
-//! it there, so each volume is also bind-mounted at that path. CSI volumes are published there directly.
+//! CSI drivers and backup agents look for volumes there, and node-exporter ignores mounts only there. A volume that is
+//! a file system of its own is mounted at that path directly. Any other keeps its data in kactor's data directory and is
+//! bind-mounted.
 
 use std::fs;
 use std::io;
@@ -12,7 +13,9 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use parking_lot::Mutex;
 
+use crate::host::remove_mount_points;
 use crate::volume_spec::{Projection, Volume, VolumeSource};
+use crate::{file_system, sub_path};
 
 const EMPTY_DIR: &str = "kubernetes.io~empty-dir";
 const LOCAL: &str = "kubernetes.io~local-volume";
@@ -28,19 +31,22 @@ static MOUNT_LOCK: Mutex<()> = Mutex::new(());
 
 /// One pod's directory under the kubelet directory.
 #[derive(Debug, Clone)]
-pub struct KubeletBindMounts {
-    dir: PathBuf,
+pub struct KubeletMounts {
+    pub(crate) dir: PathBuf,
 }
 
-impl KubeletBindMounts {
+impl KubeletMounts {
     pub fn new(kubelet_dir: &Path, pod_uid: &str) -> Self {
         Self { dir: kubelet_dir.join("pods").join(pod_uid) }
     }
 
-    /// Bind-mounts the volume whose data is at `source`, if it is of a type that the node stores itself. Idempotent.
-    pub fn expose(&self, volume: &Volume, source: &Path) -> io::Result<()> {
+    /// Returns the volume's path, if it is of a type that the node stores or mounts itself.
+    pub(crate) fn path(&self, volume: &Volume) -> Option<PathBuf> {
         let (kind, name) = match &volume.source {
-            VolumeSource::EmptyDir { .. } => (EMPTY_DIR, &volume.name),
+            VolumeSource::EmptyDir { .. } | VolumeSource::HugePages { .. } => {
+                (EMPTY_DIR, &volume.name)
+            }
+            VolumeSource::FileSystem(it) => (it.plugin_dir(), &volume.name),
             VolumeSource::LocalDir { volume: persistent_volume } => {
                 (LOCAL, &persistent_volume.name)
             }
@@ -50,9 +56,16 @@ impl KubeletBindMounts {
                 [Projection::DownwardApi { .. }] => (DOWNWARD_API, &volume.name),
                 _ => (PROJECTED, &volume.name),
             },
-            _ => return Ok(()),
+            _ => return None,
         };
-        let target = self.dir.join("volumes").join(kind).join(name);
+        Some(self.dir.join("volumes").join(kind).join(name))
+    }
+
+    /// Bind-mounts the volume whose data is at `source`, if it is of a type that the node stores itself. Idempotent.
+    pub(crate) fn expose(&self, volume: &Volume, source: &Path) -> io::Result<()> {
+        // A stat of an unresponsive NFS server or disk would hang with the lock held.
+        let is_stored = !matches!(volume.source, VolumeSource::FileSystem(_));
+        let Some(target) = self.path(volume).filter(|_| is_stored) else { return Ok(()) };
         let _guard = MOUNT_LOCK.lock();
         if !source.exists() || is_same_dir(source, &target) {
             return Ok(());
@@ -60,20 +73,30 @@ impl KubeletBindMounts {
         bind(source, &target)
     }
 
-    /// Unmounts what `expose` mounted. It removes only empty directories, so it can never delete a volume's data.
+    /// Unmounts all volumes but those of CSI drivers. It removes only empty directories, so it can never delete data on
+    /// a disk.
     pub fn remove(&self) -> io::Result<()> {
+        sub_path::unbind_all(&self.dir.join(sub_path::SUB_PATHS_DIR))?;
         let volumes = self.dir.join("volumes");
-        let _guard = MOUNT_LOCK.lock();
-        for plugin_dir in PLUGIN_DIRS.map(|it| volumes.join(it)) {
-            for entry in fs::read_dir(&plugin_dir).into_iter().flatten() {
-                unbind(&entry?.path())?;
-            }
-            let _ = fs::remove_dir(plugin_dir);
+        // These do not hold the lock, because unmounting a disk waits for its writes.
+        for plugin_dir in file_system::PLUGIN_DIRS.map(|it| volumes.join(it)) {
+            unbind_entries(&plugin_dir)?;
+            remove_mount_points(&plugin_dir)?;
         }
+        let _guard = MOUNT_LOCK.lock();
+        PLUGIN_DIRS.iter().try_for_each(|it| unbind_entries(&volumes.join(it)))?;
         // These directories cannot be removed while a CSI volume is published under them.
         let _ = fs::remove_dir(volumes).and_then(|()| fs::remove_dir(&self.dir));
         Ok(())
     }
+}
+
+fn unbind_entries(plugin_dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(plugin_dir).into_iter().flatten() {
+        unbind(&entry?.path())?;
+    }
+    let _ = fs::remove_dir(plugin_dir);
+    Ok(())
 }
 
 /// The UIDs of the pods that have the local PV `name`, whose data is in `dir`, mounted.

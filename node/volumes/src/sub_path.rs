@@ -44,7 +44,7 @@ impl PodVolumes {
             other => other?,
         };
         let container_dir =
-            self.dir.join(SUB_PATHS_DIR).join(&sub_path.volume).join(&sub_path.container);
+            self.mounts_dir().join(SUB_PATHS_DIR).join(&sub_path.volume).join(&sub_path.container);
         fs::create_dir_all(&container_dir)?;
         let mount_point = container_dir.join(sub_path.index.to_string());
         // Remove the mount of the previous attempt.
@@ -60,7 +60,7 @@ impl PodVolumes {
 
     /// Removes a container's subPath bind mounts. A running container has its own copies.
     pub fn unbind_sub_paths(&self, container: &str) -> io::Result<()> {
-        for volume in entries(&self.dir.join(SUB_PATHS_DIR))? {
+        for volume in entries(&self.mounts_dir().join(SUB_PATHS_DIR))? {
             for mount_point in entries(&volume.join(container))? {
                 remove_mount_point(&mount_point)?;
             }

@@ -94,9 +94,18 @@ fn volumes_nest_in_read_only_ones_and_show_in_the_kubelet_directory() {
     for (path, expected) in [
         ("kubernetes.io~empty-dir/cache/x", "cached"),
         ("kubernetes.io~configmap/config/main.conf", "2"),
+        ("kubernetes.io~secret/secret/password", "only-for-pods"),
     ] {
         assert_eq!(fs::read_to_string(dir.join("volumes").join(path)).unwrap(), expected);
     }
+    // node-exporter ignores a pod's mounts only in the kubelet directory.
+    let table = fs::read_to_string("/proc/thread-self/mountinfo").unwrap();
+    let mount_points = || table.lines().filter_map(|it| it.split(' ').nth(4)).map(Path::new);
+    assert!(mount_points().any(|it| it.starts_with(&dir)));
+    let data = cluster.data_dir().join("kubelet/pods");
+    assert_eq!(mount_points().find(|it| it.starts_with(&data)), None);
+    let cached = data.join(uid(&kubectl, "app")).join("volumes/kubernetes.io~empty-dir/cache/x");
+    assert!(cached.exists());
     kubectl.ok(&["delete", "pod", "app"]);
     wait_until("the pod's directory is removed", || match dir.exists() {
         true => Err(format!("{} exists", dir.display())),

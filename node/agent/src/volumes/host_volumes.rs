@@ -20,13 +20,14 @@ use kactor_volumes::confined_dir::ConfinedDir;
 use kactor_volumes::content::VolumePayload;
 use kactor_volumes::host::{PodVolumes, VolumeError};
 use kactor_volumes::iscsi::Lun;
-use kactor_volumes::kubelet_mounts::KubeletBindMounts;
+use kactor_volumes::kubelet_mounts::KubeletMounts;
 use kactor_volumes::local_dir::LocalVolume;
 use kactor_volumes::ownership::FsGroupChangePolicy;
 use kactor_volumes::quota::{self, QuotaUnavailable, QuotaUsage};
 use kactor_volumes::sub_path::SubPath;
 use kactor_volumes::volume_spec::{Volume, VolumeSource};
 use kactor_volumes::{local_dir, payload, usage};
+use nix::unistd::{AccessFlags, access};
 
 use self::iscsi::IscsiInitiator;
 use crate::volumes::backend::{
@@ -52,11 +53,11 @@ pub use kactor_volumes::host::{unmount_below, unmount_inside};
 pub use kactor_volumes::kubelet_mounts::{bind, is_same_dir, unbind};
 pub use kactor_volumes::local_dir::{is_reserved_dir, is_volume_path};
 
-/// Removes the bind mounts in `kubelet_dir` of all pods whose volumes are under `root`.
+/// Removes the mounts in `kubelet_dir` of all pods whose volumes are under `root`.
 pub fn remove_kubelet_bind_mounts(root: &Path, kubelet_dir: &Path) -> io::Result<()> {
     let mut pods = std::fs::read_dir(root.join("pods")).into_iter().flatten();
     pods.try_for_each(|it| {
-        KubeletBindMounts::new(kubelet_dir, &it?.file_name().to_string_lossy()).remove()
+        KubeletMounts::new(kubelet_dir, &it?.file_name().to_string_lossy()).remove()
     })
 }
 
@@ -80,6 +81,8 @@ pub struct HostVolumes {
     env: Env,
     root: PathBuf,
     kubelet_dir: PathBuf,
+    /// Whether `kubelet_dir` is writable and separate from `root`.
+    mounts_in_kubelet_dir: bool,
     csi_manager: Option<Arc<CsiManager>>,
     initiator: Option<IscsiInitiator>,
     /// Locks by device number, held while a disk is inspected and mounted.
@@ -100,6 +103,7 @@ impl HostVolumes {
             trash: Arc::new(NodeTrash::new(env.clone(), root.clone())),
             env,
             kubelet_dir: root.clone(),
+            mounts_in_kubelet_dir: false,
             root,
             csi_manager: None,
             initiator: None,
@@ -110,6 +114,7 @@ impl HostVolumes {
     }
 
     /// Enables CSI and iSCSI. CSI drivers put their sockets under `dir`, which they treat as `/var/lib/kubelet`.
+    /// The node makes its own mounts there too.
     pub fn with_csi(self, dir: &Path) -> io::Result<Self> {
         // The path must be absolute, because CSI drivers have a different working directory.
         let dir = &std::path::absolute(dir)?;
@@ -118,7 +123,24 @@ impl HostVolumes {
         let sessions_path = self.root.join("iscsi.json");
         let initiator =
             Some(IscsiInitiator::open(self.env.clone(), sessions_path, csi_manager.clone())?);
-        Ok(Self { csi_manager: Some(csi_manager), initiator, kubelet_dir: dir.clone(), ..self })
+        let is_writable = access(&dir.join("pods"), AccessFlags::W_OK).is_ok();
+        let volumes = Self {
+            csi_manager: Some(csi_manager),
+            initiator,
+            kubelet_dir: dir.clone(),
+            mounts_in_kubelet_dir: is_writable && !is_same_dir(dir, &self.root),
+            ..self
+        };
+        for uid in volumes.pods_with_dirs() {
+            if let Err(error) = volumes.pod_volumes(&uid, None).adopt_memory_volumes() {
+                tracing::warn!(
+                    uid,
+                    error = %ErrorChain(&error),
+                    "failed to move a pod's volumes to the new kubelet directory; recreate the pod"
+                );
+            }
+        }
+        Ok(volumes)
     }
 
     /// Maintains symlinks to container logs in `dir`, which must be a sibling of the pod log directory.
@@ -131,8 +153,10 @@ impl HostVolumes {
         Self { new_volumes_dir: dir, ..self }
     }
 
-    fn kubelet_bind_mounts(&self, uid: &str) -> Option<KubeletBindMounts> {
-        (self.kubelet_dir != self.root).then(|| KubeletBindMounts::new(&self.kubelet_dir, uid))
+    fn pod_volumes(&self, uid: &str, fs_group: Option<u32>) -> PodVolumes {
+        let kubelet =
+            self.mounts_in_kubelet_dir.then(|| KubeletMounts::new(&self.kubelet_dir, uid));
+        PodVolumes::new(&self.root, uid, fs_group).with_kubelet_mounts(kubelet)
     }
 
     fn initiator(&self) -> Result<&IscsiInitiator, VolumeBackendError> {
@@ -251,20 +275,16 @@ impl VolumeBackend for HostVolumes {
             Some("OnRootMismatch") => FsGroupChangePolicy::OnRootMismatch,
             _ => FsGroupChangePolicy::Always,
         };
-        let pod_volumes = PodVolumes::new(&self.root, &pod.metadata.uid, security.fs_group)
+        let pod_volumes = self
+            .pod_volumes(&pod.metadata.uid, security.fs_group)
             .with_fs_group_policy(change_policy);
         let (desired, version) = (volumes.to_vec(), version.to_owned());
-        let kubelet_mounts = self.kubelet_bind_mounts(&pod.metadata.uid);
         self.blocking(move || {
             let paths = mount_all(&pod_volumes, &desired, &contents, &version)
                 .map_err(|it| to_failure(&it))?;
             // The bind mounts in the kubelet directory are for other software on the host. The pod itself does not need
             // them, so a failure is only logged.
-            if let Some(kubelet_mounts) = kubelet_mounts
-                && let Err(error) = desired
-                    .iter()
-                    .try_for_each(|it| kubelet_mounts.expose(it, &pod_volumes.path(it)))
-            {
+            if let Err(error) = desired.iter().try_for_each(|it| pod_volumes.expose(it)) {
                 tracing::warn!(
                     error = %ErrorChain(&error),
                     "failed to bind-mount a volume into the kubelet directory"
@@ -281,8 +301,13 @@ impl VolumeBackend for HostVolumes {
         volume: &Volume,
     ) -> Result<Option<VolumeSource>, VolumeBackendError> {
         let VolumeSource::FileSystem(desired) = &volume.source else { return Ok(None) };
-        let target = PodVolumes::new(&self.root, pod_uid, None).path(volume);
-        self.ensure_mounted_at(desired, target).await
+        let (pod_volumes, volume) = (self.pod_volumes(pod_uid, None), volume.clone());
+        let target = self.blocking(move || {
+            pod_volumes.reserve_path(&volume).map_err(|it| VolumeBackendError {
+                message: format!("failed to create the pod's directory: {it}"),
+            })
+        });
+        self.ensure_mounted_at(desired, target.await?).await
     }
 
     async fn mark_lun_in_use(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeBackendError> {
@@ -311,11 +336,9 @@ impl VolumeBackend for HostVolumes {
         if let Some(csi_manager) = &self.csi_manager {
             csi_manager.unpublish(pod_uid).await.map_err(|it| to_failure(&it))?;
         }
-        let pod_volumes = PodVolumes::new(&self.root, pod_uid, None);
+        let pod_volumes = self.pod_volumes(pod_uid, None);
         let dir = self.pod_dir(pod_uid);
-        let kubelet_mounts = self.kubelet_bind_mounts(pod_uid);
         self.blocking(move || {
-            kubelet_mounts.map_or(Ok(()), |it| it.remove()).map_err(|it| to_failure(&it))?;
             pod_volumes.remove().map_err(|it| to_failure(&it))?;
             match kactor_runtime::env::tree::remove(&dir) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -480,7 +503,7 @@ impl VolumeBackend for HostVolumes {
         pod_uid: &str,
         sub_path: SubPath,
     ) -> Result<PathBuf, VolumeBackendError> {
-        let pod_volumes = PodVolumes::new(&self.root, pod_uid, None);
+        let pod_volumes = self.pod_volumes(pod_uid, None);
         self.blocking(move || {
             let (volume, path) = (&sub_path.volume, sub_path.path.display());
             let failed =
@@ -491,7 +514,7 @@ impl VolumeBackend for HostVolumes {
     }
 
     async fn unbind_sub_paths(&self, pod_uid: &str, container: &str) {
-        let pod_volumes = PodVolumes::new(&self.root, pod_uid, None);
+        let pod_volumes = self.pod_volumes(pod_uid, None);
         let container = container.to_owned();
         let result = self.blocking(move || {
             let failed =
@@ -547,7 +570,7 @@ impl VolumeBackend for HostVolumes {
     }
 
     async fn disk_usage(&self, pod_uid: &str, volumes: &[Volume]) -> BTreeMap<String, u64> {
-        let pod_volumes = PodVolumes::new(&self.root, pod_uid, None);
+        let pod_volumes = self.pod_volumes(pod_uid, None);
         let desired = volumes.to_vec();
         self.blocking(move || Ok(measure_usage(&pod_volumes, &desired))).await.unwrap_or_default()
     }
@@ -563,7 +586,7 @@ impl VolumeBackend for HostVolumes {
     }
 
     fn host_path(&self, pod_uid: &str, volume: &Volume) -> Option<PathBuf> {
-        Some(PodVolumes::new(&self.root, pod_uid, None).path(volume))
+        Some(self.pod_volumes(pod_uid, None).path(volume))
     }
 
     async fn host_names(&self) -> HostNameConfig {
