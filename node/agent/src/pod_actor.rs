@@ -22,7 +22,6 @@ use kactor_pod::failure::PodStep;
 use kactor_pod::image_update::{delay_image_restarts, discard_outdated_pulls, record_pull};
 use kactor_pod::observe;
 use kactor_pod::probes::ContainerProbes;
-use kactor_pod::references::has_projected_metadata_changed;
 use kactor_pod::spec::Pod;
 use kactor_pod::state_machine::{
     ActionTarget, ActionUpdate, AttemptState, LifecycleStage, ObservedPod, ObservedSandbox,
@@ -45,9 +44,8 @@ use crate::dependencies::AgentDependencies;
 use crate::eviction::storage_eviction;
 use crate::pod_actions::perform_action;
 use crate::pod_actor::runtime_status::{PodRuntimeStatus, read_runtime_status};
-use crate::start_limiter::{RefreshPermit, StartPermit};
+use crate::start_limiter::StartPermit;
 use crate::status_json::StatusJson;
-use crate::volumes::setup::refresh_volumes;
 
 pub mod evict;
 mod host_address;
@@ -55,13 +53,12 @@ mod inspection;
 pub mod node_shutdown;
 mod probing;
 mod quarantine;
+mod refresh;
 mod reporting;
 mod runtime_status;
 mod start_permit;
 mod status_delay;
 
-/// How often projected volumes are refreshed (kubelet syncFrequency).
-const VOLUME_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay before retrying after the container runtime failed to respond, or a running pod could not be attached.
 const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -127,8 +124,9 @@ pub struct PodActor {
     is_status_write_in_flight: bool,
     final_status: FinalStatus,
     is_condition_reconcile_scheduled: bool,
-    /// Number of volume refreshes that are in flight or wait for a permit.
-    n_volume_refreshes: u32,
+    /// The refresh that is in flight or waits for a permit.
+    refresh_task: Option<SpawnHandle>,
+    is_refresh_due: bool,
     events: Box<PodEventCorrelator>,
     /// Whether an Event has reported that the pod is quarantined: skipped because it repeatedly crashed kactor.
     has_reported_quarantine: bool,
@@ -198,7 +196,8 @@ impl PodActor {
             is_status_write_in_flight: false,
             final_status: FinalStatus::NotSent,
             is_condition_reconcile_scheduled: false,
-            n_volume_refreshes: 0,
+            refresh_task: None,
+            is_refresh_due: false,
             events: Box::default(),
             has_reported_quarantine: false,
             has_reattach_failed: false,
@@ -214,12 +213,7 @@ impl PodActor {
     /// Starts the first sync and the periodic tasks.
     fn begin(&mut self, ctx: &mut Context<Self>) {
         self.sync(ctx);
-        ctx.run_interval(VOLUME_REFRESH_INTERVAL, |actor, ctx| {
-            // Do not pile up calls to a hung CSI driver.
-            if actor.n_volume_refreshes == 0 {
-                actor.refresh_volumes_when_permitted(ctx);
-            }
-        });
+        self.start_periodic_refresh(ctx);
         if self.pod().is_some_and(|it| storage_eviction::has_storage_limit(&it)) {
             self.check_storage_limits(storage_eviction::MONITORING_PERIOD, ctx);
         }
@@ -382,6 +376,7 @@ impl PodActor {
             self.record_event(pod, it, ctx);
         }
         self.run_due_probes(pod, ctx);
+        self.refresh_if_due(ctx);
         let resync_in = plan.resync_at.map(|it| it.since(now).max(Duration::from_millis(1)));
         let probed =
             pod.spec.all_containers().filter(|it| !is_awaiting_post_start(it, &self.observed));
@@ -411,6 +406,9 @@ impl PodActor {
         self.trace_pod(pod, &format!("started: {action}"));
         if let PodSyncAction::EnsureImage { container } = &action {
             record_pull(&mut self.observed, pod, container);
+        }
+        if action == PodSyncAction::UnmountVolumes {
+            self.cancel_refresh(ctx);
         }
         let kill_at = match &action {
             PodSyncAction::Stop { container, grace, .. } => {
@@ -544,31 +542,6 @@ impl PodActor {
         self.observed.termination = Some(reason);
         self.run_state_machine(&pod, ctx);
     }
-
-    /// Refreshes the pod's volumes from their API objects, and holds `permit` until then.
-    fn refresh_volumes(&mut self, permit: Option<RefreshPermit>, ctx: &mut Context<Self>) {
-        let Some(pod) = self.pod() else { return };
-        let is_mounted = self.observed.volumes == SetupState::Ready;
-        if !is_mounted || pod.metadata.deletion_timestamp.is_some() || pod.spec.volumes.is_empty() {
-            return;
-        }
-        let (deps, observed) = (self.deps.clone(), self.observed.clone());
-        self.n_volume_refreshes += 1;
-        let work = self.track_for_quarantine(&pod.clone(), async move {
-            refresh_volumes(&deps.volume_context(), &pod, &observed).await
-        });
-        ctx.spawn(work.into_actor(self).map(move |result, actor, _| {
-            drop(permit);
-            actor.n_volume_refreshes -= 1;
-            if let (Err(error), Some(pod)) = (result, actor.pod()) {
-                let reason = ErrorChain(&error);
-                actor.trace_pod(
-                    &pod,
-                    &format!("failed to refresh volumes; keeping the old files: {reason}"),
-                );
-            }
-        }));
-    }
 }
 
 /// The span of a sync and of the actions that it starts. It has no parent, because a sync may start the next one.
@@ -609,9 +582,7 @@ impl Handler<Tell<UpdatePod>> for PodActor {
         }
         self.reconcile_conditions(ctx);
         delay_image_restarts(&mut self.observed, &old, &new, self.deps.env.wall());
-        if has_projected_metadata_changed(&old, &new) {
-            self.refresh_volumes(None, ctx);
-        }
+        self.is_refresh_due |= old != new;
         self.sync(ctx);
     }
 }

@@ -56,14 +56,6 @@ pub fn required_by_volumes(volumes: &[Volume]) -> RequiredObjects {
     required
 }
 
-/// Whether the pod's labels or annotations changed and a volume exposes them.
-pub fn has_projected_metadata_changed(old: &Pod, new: &Pod) -> bool {
-    let (old_meta, new_meta) = (&old.metadata, &new.metadata);
-    let is_same =
-        old_meta.labels == new_meta.labels && old_meta.annotations == new_meta.annotations;
-    !is_same && new.spec.volumes.parse().is_ok_and(|it| exposes_mutable_metadata(&it))
-}
-
 /// Whether a volume exposes the pod's mutable metadata: its labels or annotations.
 pub fn exposes_mutable_metadata(volumes: &[Volume]) -> bool {
     let is_mutable = |item: &DownwardFile| {

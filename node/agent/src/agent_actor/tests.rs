@@ -28,6 +28,7 @@ mod pending_admission;
 mod pods_api;
 mod policy_watch;
 mod problem_conditions;
+mod references;
 mod restart_all;
 mod start_limiter;
 mod status_writes;
@@ -42,6 +43,9 @@ struct FakeControlPlane {
     watches: Mutex<Vec<NodeWatchKind>>,
     request_gate: tokio::sync::RwLock<()>,
     node_object: Mutex<Value>,
+    /// What a GET of any Secret returns.
+    secret: Mutex<Value>,
+    n_secret_reads: AtomicU64,
     /// The `resourceVersion` in the replies to writes.
     reply_revision: AtomicU64,
     /// Makes the next write to a pod panic, which fails the actor that sent it.
@@ -56,6 +60,10 @@ impl ControlPlaneClient for FakeControlPlane {
         let _guard = self.request_gate.read().await;
         if call.verb == ApiVerb::Get && call.target.resource == "nodes" {
             return Ok(ApiReply { code: 200, body: self.node_object.lock().to_string().into() });
+        }
+        if call.target.resource == "secrets" {
+            self.n_secret_reads.fetch_add(1, Ordering::Relaxed);
+            return Ok(ApiReply { code: 200, body: self.secret.lock().to_string().into() });
         }
         if call.target.resource == "pods" && self.fails_pod_requests.load(Ordering::Relaxed) {
             return Ok(ApiReply { code: 503, body: Bytes::new() });

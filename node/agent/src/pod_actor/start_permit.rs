@@ -1,5 +1,4 @@
 //! Makes a pod wait for the host's `PodStartLimiter`, and holds the permit until the pod has reported its start.
-//! Periodic volume refreshes wait for it too.
 
 use kactor_runtime::prelude::*;
 
@@ -18,17 +17,6 @@ impl PodActor {
             (actor.start_permit, actor.sync_state) = (Some(permit), SyncState::Idle);
             ctx.run_later(PERMIT_TIME_MAX, |actor, _| actor.start_permit = None);
             actor.begin(ctx);
-        }));
-    }
-
-    pub(super) fn refresh_volumes_when_permitted(&mut self, ctx: &mut Context<Self>) {
-        let Some(limiter) = self.deps.start_limiter.clone() else {
-            return self.refresh_volumes(None, ctx);
-        };
-        self.n_volume_refreshes += 1;
-        ctx.spawn(limiter.acquire_for_refresh().into_actor(self).map(|permit, actor, ctx| {
-            actor.n_volume_refreshes -= 1;
-            actor.refresh_volumes(Some(permit), ctx);
         }));
     }
 

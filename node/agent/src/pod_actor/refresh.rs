@@ -1,0 +1,76 @@
+//! Refreshes a pod's volumes from the API, periodically and whenever its metadata or spec changes.
+//!
+//! The kubelet does so at every pod sync, and operators annotate a pod to deliver a new ConfigMap or Secret at once.
+//! One refresh runs at a time, so that calls to a hung CSI driver do not pile up and old content never replaces new.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kactor_pod::spec::Pod;
+use kactor_pod::state_machine::{ActionTarget, SetupState};
+use kactor_protocol::ErrorChain;
+use kactor_runtime::prelude::*;
+
+use super::PodActor;
+use crate::start_limiter::RefreshPermit;
+use crate::volumes::setup::refresh_volumes;
+
+/// The kubelet's syncFrequency.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+
+impl PodActor {
+    pub(super) fn start_periodic_refresh(&mut self, ctx: &mut Context<Self>) {
+        ctx.run_interval(REFRESH_INTERVAL, |actor, ctx| {
+            actor.is_refresh_due |= actor.refresh_task.is_none();
+            actor.refresh_if_due(ctx);
+        });
+    }
+
+    /// A refresh stays due during the first mount or another refresh, which may have read the objects too early.
+    pub(super) fn refresh_if_due(&mut self, ctx: &mut Context<Self>) {
+        if !self.is_refresh_due || self.refresh_task.is_some() || self.pod_to_refresh().is_none() {
+            return;
+        }
+        let Some(limiter) = self.deps.start_limiter.clone() else { return self.refresh(None, ctx) };
+        let permit = limiter.acquire_for_refresh().into_actor(self);
+        self.refresh_task =
+            Some(ctx.spawn(permit.map(|it, actor, ctx| actor.refresh(Some(it), ctx))));
+    }
+
+    /// A refresh that outlived the pod's teardown would mount its volumes again.
+    pub(super) fn cancel_refresh(&mut self, ctx: &mut Context<Self>) {
+        if let Some(task) = self.refresh_task.take() {
+            ctx.cancel_future(task);
+        }
+    }
+
+    fn pod_to_refresh(&self) -> Option<Arc<Pod>> {
+        let is_mounted = self.observed.volumes == SetupState::Ready
+            && !self.observed.actions_in_flight.contains(&ActionTarget::Volumes);
+        let pod = self.pod().filter(|it| is_mounted && it.metadata.deletion_timestamp.is_none());
+        pod.filter(|it| !it.spec.volumes.is_empty())
+    }
+
+    /// Holds `permit` until the refresh has finished.
+    fn refresh(&mut self, permit: Option<RefreshPermit>, ctx: &mut Context<Self>) {
+        (self.is_refresh_due, self.refresh_task) = (false, None);
+        let Some(pod) = self.pod_to_refresh() else { return };
+        let (deps, observed) = (self.deps.clone(), self.observed.clone());
+        let work = self.track_for_quarantine(&pod.clone(), async move {
+            refresh_volumes(&deps.volume_context(), &pod, &observed).await
+        });
+        self.refresh_task =
+            Some(ctx.spawn(work.into_actor(self).map(move |result, actor, ctx| {
+                drop(permit);
+                actor.refresh_task = None;
+                if let (Err(error), Some(pod)) = (result, actor.pod()) {
+                    let reason = ErrorChain(&error);
+                    actor.trace_pod(
+                        &pod,
+                        &format!("failed to refresh volumes; keeping the old files: {reason}"),
+                    );
+                }
+                actor.refresh_if_due(ctx);
+            })));
+    }
+}
