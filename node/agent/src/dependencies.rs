@@ -27,6 +27,7 @@ use crate::logs::pod_logs::PodLogs;
 use crate::node::host_addresses::HostAddresses;
 use crate::node::node_config::NodeConfig;
 use crate::node::pod_problems::PodProblems;
+use crate::object_cache::{CachingClient, ObjectCache, SlowReadPolicy};
 use crate::offline::OfflineStart;
 use crate::reference_fetcher::ReferenceFetcher;
 use crate::resources::cpu_manager::{CpuContext, CpuManager};
@@ -63,6 +64,7 @@ pub struct AgentDependencies {
     pub services: Arc<dyn ServiceLinkProvider>,
     pub prober: Arc<dyn Prober>,
     pub tokens: Arc<TokenCache>,
+    pub objects: Arc<ObjectCache>,
     pub certificates: Arc<PodCertificates>,
     pub probe_counts: Arc<ProbeCounts>,
     pub termination_counts: Arc<TerminationCounts>,
@@ -113,6 +115,18 @@ impl AgentDependencies {
         self.pod_metrics.runtime.measure(&self.env, operation, call)
     }
 
+    /// Returns these dependencies with an API client that caches what it reads for the pod.
+    pub(crate) fn with_cached_reads(&self, pod_uid: &str, policy: SlowReadPolicy) -> Box<Self> {
+        let control_plane = Arc::new(CachingClient {
+            env: self.env.clone(),
+            live: self.control_plane.clone(),
+            cache: self.objects.clone(),
+            pod_uid: pod_uid.to_owned(),
+            policy,
+        });
+        Box::new(Self { control_plane, ..self.clone() })
+    }
+
     pub(crate) fn volume_context(&self) -> VolumeContext {
         VolumeContext {
             env: self.env.clone(),
@@ -120,6 +134,7 @@ impl AgentDependencies {
             control_plane: self.control_plane.clone(),
             volumes: self.volumes.clone(),
             references: self.reference_fetcher(),
+            objects: self.objects.clone(),
             certificates: self.certificates.clone(),
             config: self.config.clone(),
             addresses: self.addresses.clone(),

@@ -14,7 +14,7 @@ pub(crate) mod access;
 pub(crate) mod ensure;
 pub mod image_gc;
 pub(crate) mod image_volumes;
-mod service_account;
+pub(crate) mod service_account;
 
 /// The dependencies for pulling and mounting images.
 pub(crate) struct ImageContext {

@@ -18,6 +18,7 @@ pub mod kubelet_config;
 pub mod lifecycle;
 mod logs;
 mod node;
+mod object_cache;
 pub mod offline;
 pub mod pod_actions;
 pub mod pod_actor;

@@ -37,6 +37,7 @@ use crate::images::image_volumes;
 use crate::lifecycle::hooks;
 use crate::lifecycle::stop::stop_container;
 use crate::node::node_config::node_values;
+use crate::object_cache::SlowReadPolicy;
 use crate::prepare_error::PrepareError;
 use crate::resources::cpu_manager;
 use crate::resources::cpu_policy::TOPOLOGY_AFFINITY_ERROR;
@@ -88,10 +89,12 @@ async fn run_action(
     match &task.action {
         PodSyncAction::MountVolumes => Box::pin(mount(deps, task, events)).await,
         PodSyncAction::UnmountVolumes => unmount(deps, task, events).await,
-        PodSyncAction::CreateSandbox => Box::pin(create_sandbox(deps, task, events)).await,
+        PodSyncAction::CreateSandbox => {
+            Box::pin(create_sandbox(&with_last_known(deps, &task.pod), task, events)).await
+        }
         PodSyncAction::RemoveSandbox => remove_sandbox(deps, task, events).await,
         PodSyncAction::EnsureImage { container } => {
-            let images = deps.image_context();
+            let images = with_last_known(deps, &task.pod).image_context();
             let outcome = Box::pin(ensure_image(&images, &task.pod, container, events)).await;
             Box::pin(image_volumes::ensure(&images, &task.pod, outcome, events)).await
         }
@@ -112,6 +115,11 @@ async fn run_action(
         PodSyncAction::ResizeSandbox => resize_sandbox(deps.driver.as_ref(), &task.pod).await,
         PodSyncAction::DeletePod => delete_pod(deps, task, events).await,
     }
+}
+
+/// The dependencies for the steps of a restart, which must work without the API server.
+fn with_last_known(deps: &AgentDependencies, pod: &Pod) -> Box<AgentDependencies> {
+    deps.with_cached_reads(&pod.metadata.uid, SlowReadPolicy::UseLastKnown)
 }
 
 async fn mount(
@@ -185,6 +193,7 @@ async fn release_resources(deps: &AgentDependencies, uid: &str) -> Result<(), Ac
         deps.pod_network.detach(uid).await?;
     }
     deps.quotas.forget_pod(uid);
+    deps.objects.remove_pod(uid);
     let devices = devices::release(&deps.device_context(), uid).await;
     unmount_all(&deps.volume_context(), uid).await?;
     Ok(devices?)
@@ -388,12 +397,12 @@ async fn prepare_container(
     events: &mut ActionEventSender,
 ) -> Result<kactor_drivers::spec::ContainerSpec, PrepareError> {
     let pod = &task.pod;
+    let fetcher = with_last_known(deps, pod).reference_fetcher();
+    let mut fetched = fetcher.fetch(pod, &references::required_by_env(container)).await?;
     // All volumes were mounted before the first start, so a restart uses their existing files even if refreshing them
     // fails.
     let (mut volumes, _) = sync_volumes(&deps.volume_context(), pod, &task.observed).await?;
     volumes.extend(image_volumes::mount(&deps.image_context(), pod, container).await?);
-    let mut fetched =
-        deps.reference_fetcher().fetch(pod, &references::required_by_env(container)).await?;
     // Simulated containers write no files.
     if !deps.driver.is_ephemeral() {
         fetched.file_keys =

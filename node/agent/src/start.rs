@@ -106,6 +106,7 @@ impl NodeBackends {
             services: self.services.clone(),
             prober: self.prober.clone(),
             tokens: Arc::new(TokenCache::default()),
+            objects: Arc::default(),
             certificates: Arc::default(),
             probe_counts: Arc::default(),
             termination_counts: Arc::default(),

@@ -38,6 +38,7 @@ use kactor_runtime::env::Env;
 use crate::kubelet_config::KubeletConfig;
 use crate::node::host_addresses::HostAddresses;
 use crate::node::node_config::NodeConfig;
+use crate::object_cache::ObjectCache;
 use crate::reference_fetcher::ReferenceFetcher;
 use crate::volumes::backend::VolumeBackend;
 use crate::volumes::local_volume_quota::QuotaTracker;
@@ -52,6 +53,7 @@ pub(crate) struct VolumeContext {
     pub control_plane: Arc<dyn ControlPlaneClient>,
     pub volumes: Arc<dyn VolumeBackend>,
     pub references: ReferenceFetcher,
+    pub objects: Arc<ObjectCache>,
     pub certificates: Arc<PodCertificates>,
     pub config: Arc<NodeConfig>,
     pub kubelet_config: Arc<KubeletConfig>,

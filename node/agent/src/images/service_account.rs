@@ -1,14 +1,14 @@
 //! Reads a pod's ServiceAccount, and requests its tokens, for image credential provider plugins.
 
 use kactor_images::ImageReference;
-use kactor_images::node_credentials::{CredentialLookup, PullServiceAccount};
+use kactor_images::node_credentials::{CredentialLookup, NodeCredentials, PullServiceAccount};
 use kactor_images::pull_records::PullCredentials;
 use kactor_pod::references::{RequiredObjects, TokenSpec};
 use kactor_pod::spec::Pod;
 use kactor_protocol::ErrorChain;
 
 use crate::api::{ApiCallError, get_namespaced};
-use crate::images::ImageContext;
+use crate::images::{ImageContext, image_volumes};
 
 /// The API server's default, which the kubelet's requests get.
 const TOKEN_SECONDS: u64 = 3600;
@@ -42,6 +42,14 @@ async fn read_account(
         annotations: annotations.collect(),
         ..PullServiceAccount::default()
     }))
+}
+
+/// Returns the pod's ServiceAccount if a plugin needs it for one of the pod's images.
+pub(crate) fn account_for_pulls<'a>(source: &dyn NodeCredentials, pod: &'a Pod) -> Option<&'a str> {
+    let images = pod.spec.all_containers().map(|it| it.image.clone());
+    let mut images = images.chain(image_volumes::references(pod)).filter_map(|it| it.parse().ok());
+    let is_needed = images.any(|it: ImageReference| !source.token_requirements(&it).is_empty());
+    pod.spec.service_account_name.as_deref().filter(|_| is_needed)
 }
 
 /// Returns the identity of the pod's ServiceAccount, if a plugin for this image serves that account.

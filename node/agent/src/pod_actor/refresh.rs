@@ -1,4 +1,4 @@
-//! Refreshes a pod's volumes from the API, periodically and whenever its metadata or spec changes.
+//! Refreshes a pod's volumes and cached API objects, periodically and whenever its metadata or spec changes.
 //!
 //! The kubelet does so at every pod sync, and operators annotate a pod to deliver a new ConfigMap or Secret at once.
 //! One refresh runs at a time, so that calls to a hung CSI driver do not pile up and old content never replaces new.
@@ -12,6 +12,9 @@ use kactor_protocol::ErrorChain;
 use kactor_runtime::prelude::*;
 
 use super::PodActor;
+use crate::api::{ApiCallError, get_object};
+use crate::dependencies::AgentDependencies;
+use crate::object_cache::{SlowReadPolicy, restart_targets};
 use crate::start_limiter::RefreshPermit;
 use crate::volumes::setup::refresh_volumes;
 
@@ -20,6 +23,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 impl PodActor {
     pub(super) fn start_periodic_refresh(&mut self, ctx: &mut Context<Self>) {
+        // A new pod fills the cache as it starts, but a pod from before an agent restart does not.
+        self.is_refresh_due |=
+            self.starting_since.is_none() && self.pod().is_some_and(|it| self.has_objects(&it));
         ctx.run_interval(REFRESH_INTERVAL, |actor, ctx| {
             actor.is_refresh_due |= actor.refresh_task.is_none();
             actor.refresh_if_due(ctx);
@@ -48,7 +54,11 @@ impl PodActor {
         let is_mounted = self.observed.volumes == SetupState::Ready
             && !self.observed.actions_in_flight.contains(&ActionTarget::Volumes);
         let pod = self.pod().filter(|it| is_mounted && it.metadata.deletion_timestamp.is_none());
-        pod.filter(|it| !it.spec.volumes.is_empty())
+        pod.filter(|it| !it.spec.volumes.is_empty() || self.has_objects(it))
+    }
+
+    fn has_objects(&self, pod: &Pod) -> bool {
+        !restart_targets(pod, self.deps.node_credentials.as_deref()).is_empty()
     }
 
     /// Holds `permit` until the refresh has finished.
@@ -57,6 +67,7 @@ impl PodActor {
         let Some(pod) = self.pod_to_refresh() else { return };
         let (deps, observed) = (self.deps.clone(), self.observed.clone());
         let work = self.track_for_quarantine(&pod.clone(), async move {
+            refresh_objects(&deps, &pod).await;
             refresh_volumes(&deps.volume_context(), &pod, &observed).await
         });
         self.refresh_task =
@@ -72,5 +83,15 @@ impl PodActor {
                 }
                 actor.refresh_if_due(ctx);
             })));
+    }
+}
+
+/// An object that cannot be read keeps its last known version.
+async fn refresh_objects(deps: &AgentDependencies, pod: &Pod) {
+    let api = deps.with_cached_reads(&pod.metadata.uid, SlowReadPolicy::Wait).control_plane;
+    for target in restart_targets(pod, deps.node_credentials.as_deref()) {
+        if let Err(ApiCallError::NoResponse(_)) = get_object(api.as_ref(), target).await {
+            return;
+        }
     }
 }

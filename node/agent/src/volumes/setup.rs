@@ -123,7 +123,8 @@ pub(crate) async fn refresh_volumes(
 
 /// Refreshes the volumes of a pod that has mounted them before. A volume whose files cannot be built keeps its old
 /// files and does not block the others, so that a deleted ConfigMap cannot prevent a service account token from being
-/// renewed. Returns the volume paths and the first error.
+/// renewed. All keep their files if the API server does not reply promptly. Returns the volume paths and the first
+/// error.
 pub(crate) async fn sync_volumes(
     ctx: &VolumeContext,
     pod: &Pod,
@@ -131,12 +132,15 @@ pub(crate) async fn sync_volumes(
 ) -> Result<(BTreeMap<String, PathBuf>, Option<PodVolumeError>), PodVolumeError> {
     let mut volumes = desired_volumes(ctx, pod)?;
     pvc::apply_resolved(&observed.pvc_sources, &mut volumes);
-    // The first containers use the files that `mount_all` has just written, as with the kubelet. A label that changed
-    // during that mount triggered no refresh, so volumes that expose labels are always rebuilt.
+    // The first containers use the files that `mount_all` has just written, as with the kubelet. A label may have
+    // changed during that mount, so volumes that expose labels are always rebuilt.
     if is_first_start(observed) && !references::exposes_mutable_metadata(&volumes) {
         return Ok((ctx.volumes.mount(pod, &volumes, BTreeMap::new(), "").await?, None));
     }
-    set_up_volumes(ctx, pod, observed, &volumes).await
+    let fetch = Box::pin(fetch_contents(ctx, pod, observed, &volumes));
+    let (contents, first_error) =
+        ctx.objects.run_if_responsive(&ctx.env, fetch).await.unwrap_or_default();
+    Ok((write_contents(ctx, pod, &volumes, contents).await?, first_error))
 }
 
 /// Whether the volumes are mounted and no container has tried to start yet.
@@ -155,20 +159,35 @@ async fn set_up_volumes(
     observed: &ObservedPod,
     volumes: &[volume_spec::Volume],
 ) -> Result<(BTreeMap<String, PathBuf>, Option<PodVolumeError>), PodVolumeError> {
-    let (contents, first_error) =
-        match ctx.references.fetch(pod, &references::required_by_volumes(volumes)).await {
-            Ok(fetched) => {
-                let certificates = certificate_files::fetch(ctx, pod, volumes).await;
-                let values = node_values(&ctx.config, &ctx.addresses, pod, observed);
-                let resolver = PodReferences { pod, node: &values, fetched: &fetched };
-                build_contents(&resolver, volumes, certificates)
-            }
-            // A pod that already has its files can run without the control plane.
-            Err(error) => (BTreeMap::new(), Some(error.into())),
-        };
-    let version = ctx.env.wall().0.to_string();
-    let mounted = ctx.volumes.mount(pod, volumes, contents, &version).await;
-    Ok((mounted?, first_error))
+    let (contents, first_error) = fetch_contents(ctx, pod, observed, volumes).await;
+    Ok((write_contents(ctx, pod, volumes, contents).await?, first_error))
+}
+
+async fn write_contents(
+    ctx: &VolumeContext,
+    pod: &Pod,
+    volumes: &[volume_spec::Volume],
+    contents: BTreeMap<String, VolumePayload>,
+) -> Result<BTreeMap<String, PathBuf>, VolumeBackendError> {
+    ctx.volumes.mount(pod, volumes, contents, &ctx.env.wall().0.to_string()).await
+}
+
+async fn fetch_contents(
+    ctx: &VolumeContext,
+    pod: &Pod,
+    observed: &ObservedPod,
+    volumes: &[volume_spec::Volume],
+) -> (BTreeMap<String, VolumePayload>, Option<PodVolumeError>) {
+    match ctx.references.fetch(pod, &references::required_by_volumes(volumes)).await {
+        Ok(fetched) => {
+            let certificates = certificate_files::fetch(ctx, pod, volumes).await;
+            let values = node_values(&ctx.config, &ctx.addresses, pod, observed);
+            let resolver = PodReferences { pod, node: &values, fetched: &fetched };
+            build_contents(&resolver, volumes, certificates)
+        }
+        // A pod that already has its files can run without the control plane.
+        Err(error) => (BTreeMap::new(), Some(error.into())),
+    }
 }
 
 /// Builds the files of each projected volume, and returns them with the first error.

@@ -1,5 +1,8 @@
 //! Tests when a node reads the objects that a pod references. Time is simulated.
 
+use kactor_drivers::hollow::HollowExit;
+use kactor_drivers::{ContainerId, ContainerSpec, ExitReason, RegistryAuth, SandboxSpec};
+
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -33,5 +36,61 @@ fn change_to_pod_refreshes_volumes_and_bursts_are_coalesced() {
             env.sleep(SECOND).await;
             assert_eq!(api.n_secret_reads.load(Ordering::Relaxed), expected_reads, "{case}");
         }
+    });
+}
+
+/// Starts a node whose pod `p` reads a Secret with `K=old`, and other objects, in every way that a restart does.
+async fn start_with_references(env: &Env, runtime: &Arc<HollowDriver>, status: Value) -> TestNode {
+    let sources = json!([{ "secretRef": { "name": "env" } }, { "configMapRef": { "name": "c" } }]);
+    let mut pod =
+        pod("p", json!({ "envFrom": sources, "imagePullPolicy": "Always" }), secret_volume());
+    pod["spec"]["imagePullSecrets"] = json!([{ "name": "pull" }]);
+    pod["status"] = status;
+    let node = TestNode::start_unsynced(env, runtime, KubeletConfig::default());
+    *node.api.secret.lock() = json!({ "data": { "K": "b2xk" } });
+    node.with_initial_pods(&[pod]).await
+}
+
+/// Crashes the container and returns the value of `K` in the container that runs a second later.
+async fn value_after_crash(node: &TestNode) -> String {
+    let id = node.running_container("p").await.unwrap().id;
+    let exit = HollowExit { code: 1, signal: None, reason: ExitReason::Error };
+    assert!(node.runtime.simulate_exit(&id, exit));
+    node.env.sleep(SECOND).await;
+    let container = node.running_container("p").await.expect("the container has restarted");
+    container.env.into_iter().find(|it| it.0 == "K").unwrap().1
+}
+
+#[test]
+fn restart_uses_current_values_or_else_the_last_known_ones() {
+    for (seconds_after_change, is_api_down, expected) in
+        [(0, false, "new"), (0, true, "old"), (61, true, "new")]
+    {
+        with_simulated_time(async |env, runtime| {
+            let node = start_with_references(&env, &runtime, json!({})).await;
+            node.wait_for_phase("p", "Running").await;
+            *node.api.secret.lock() = json!({ "data": { "K": "bmV3" } });
+            env.sleep(SECOND * seconds_after_change).await;
+            let _outage = is_api_down.then_some(node.api.request_gate.write().await);
+            assert_eq!(value_after_crash(&node).await, expected);
+        });
+    }
+}
+
+#[test]
+fn pod_from_before_an_agent_restart_restarts_without_the_api() {
+    with_simulated_time(async |env, runtime| {
+        let sandbox = SandboxSpec::new("p", "d", "p");
+        let id = ContainerId { sandbox: sandbox.id.clone(), name: "main".into(), attempt: 0 };
+        runtime.create_sandbox(&sandbox).await.unwrap();
+        runtime.pull_image("i", &RegistryAuth::Anonymous).await.unwrap();
+        let container = ContainerSpec::new(id, "i", "/log");
+        runtime.create_container(&container).await.unwrap();
+        runtime.run_container(&container.id).unwrap();
+        let status = json!({ "startTime": env.wall().to_string() });
+        let node = start_with_references(&env, &runtime, status).await;
+        env.sleep(SECOND).await;
+        let _outage = node.api.request_gate.write().await;
+        assert_eq!(value_after_crash(&node).await, "old");
     });
 }
