@@ -18,16 +18,38 @@ fn pod_exceeding_storage_limit_is_evicted_but_not_deleted() {
     let long_grace = pod_manifest("volume", &ignore_term, mount, &volume("5Mi"))
         .replace("terminationGracePeriodSeconds: 1,", "terminationGracePeriodSeconds: 3600,");
     kubectl.set_up(&long_grace);
-    kubectl.set_up(&pod_manifest("root", &write("/big"), &limit("5Mi"), ""));
+    for (name, path) in
+        [("root", "/big"), ("hosts", "/etc/hosts"), ("message", "/dev/termination-log")]
+    {
+        kubectl.set_up(&pod_manifest(name, &write(path), &limit("5Mi"), ""));
+    }
+    kubectl.set_up(&pod_manifest("debugged", "exec sleep 1d", &limit("5Mi"), ""));
+    wait_pod_ready(&kubectl, "debugged");
+    let image = kubectl.field("pod/debugged", ".spec.containers[0].image");
+    kubectl.ok(&[
+        "debug",
+        "debugged",
+        "--image",
+        &image,
+        "--image-pull-policy=Never",
+        "--",
+        "sh",
+        "-c",
+        &write("/big"),
+    ]);
     kubectl.set_up(&pod_manifest(
         "within-limit",
         &write("/scratch/big"),
         &format!("{mount}, {}", limit("60Mi")),
         &volume("30Mi"),
     ));
+    let total = "Pod ephemeral local storage usage exceeds the total limit of containers 5Mi.";
     for (name, message) in [
         ("volume", r#"Usage of EmptyDir volume "scratch" exceeds the limit "5Mi"."#),
-        ("root", "Pod ephemeral local storage usage exceeds the total limit of containers 5Mi."),
+        ("root", total),
+        ("hosts", total),
+        ("message", total),
+        ("debugged", total),
     ] {
         wait_pod_field(&kubectl, name, ".status.phase", |it| it == "Failed");
         let status = kubectl.json(&["get", "pod", name])["status"].clone();
