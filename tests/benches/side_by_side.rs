@@ -1,5 +1,5 @@
 //! Compares kactor with Kubernetes and etcd on the same machine and disk. `tests/benches/compare` installs them and
-//! runs this program; docs/performance.md describes the parts and the method.
+//! runs this program; docs/benchmarks.md describes the parts and the method.
 //!
 //! It asserts nothing about the metrics, because they depend more on the machine than on a change. The baselines
 //! ("peers") are the etcd on PATH and the Kubernetes binaries in the directory `KUBERNETES`.

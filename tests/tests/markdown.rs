@@ -6,7 +6,8 @@ use std::path::Path;
 use kactor_tests::tidy;
 
 const COLUMNS_MAX: usize = 120;
-const FORMATS_PAGE: &str = "docs/compatibility.md";
+const FORMATS_PAGE: &str = "docs/formats.md";
+const INDEX_PAGE: &str = "docs/README.md";
 const SITE_SUMMARY: &str = "docs/site/SUMMARY.md";
 
 /// The lines outside fenced code blocks, numbered from 1.
@@ -92,11 +93,16 @@ fn lines_outside_code_blocks_are_not_too_long() {
 }
 
 #[test]
-fn readme_links_to_every_page() {
-    let readme = std::fs::read_to_string(tidy::root().join("README.md")).unwrap();
-    let links: Vec<&str> = readme.lines().flat_map(relative_links).collect();
-    for page in tidy::files(&["docs/*.md"]).into_iter().filter(|it| it.path != SITE_SUMMARY) {
-        assert!(links.contains(&page.path.as_str()), "README.md does not link to {}", page.path);
+fn every_page_is_two_links_from_the_readme() {
+    let links_to = |page: &str, target: &str| {
+        let text = std::fs::read_to_string(tidy::root().join(page)).unwrap();
+        text.lines().flat_map(relative_links).any(|it| it == target)
+    };
+    assert!(links_to("README.md", INDEX_PAGE), "README.md does not link to {INDEX_PAGE}");
+    for page in tidy::files(&["docs/*.md"]) {
+        let is_list = [INDEX_PAGE, SITE_SUMMARY].contains(&page.path.as_str());
+        let name = page.path.trim_start_matches("docs/");
+        assert!(is_list || links_to(INDEX_PAGE, name), "{INDEX_PAGE} does not link to {name}");
     }
 }
 

@@ -1,5 +1,5 @@
 //! Each file of a data directory outside the store is removed, emptied, or has a bit flipped. kactor repairs it, or
-//! names it and a remedy that keeps the volumes. docs/troubleshooting.md has the same table.
+//! names it and a remedy that keeps the volumes. docs/files.md lists the remedies.
 
 use std::collections::BTreeMap;
 use std::fs;
