@@ -42,8 +42,8 @@ fn change_to_pod_refreshes_volumes_and_bursts_are_coalesced() {
 /// Starts a node whose pod `p` reads a Secret with `K=old`, and other objects, in every way that a restart does.
 async fn start_with_references(env: &Env, runtime: &Arc<HollowDriver>, status: Value) -> TestNode {
     let sources = json!([{ "secretRef": { "name": "env" } }, { "configMapRef": { "name": "c" } }]);
-    let mut pod =
-        pod("p", json!({ "envFrom": sources, "imagePullPolicy": "Always" }), secret_volume());
+    let container = json!({ "args": ["$(K)"], "envFrom": sources, "imagePullPolicy": "Always" });
+    let mut pod = pod("p", container, secret_volume());
     pod["spec"]["imagePullSecrets"] = json!([{ "name": "pull" }]);
     pod["status"] = status;
     let node = TestNode::start_unsynced(env, runtime, KubeletConfig::default());
@@ -58,7 +58,7 @@ async fn value_after_crash(node: &TestNode) -> String {
     assert!(node.runtime.simulate_exit(&id, exit));
     node.env.sleep(SECOND).await;
     let container = node.running_container("p").await.expect("the container has restarted");
-    container.env.into_iter().find(|it| it.0 == "K").unwrap().1
+    container.args.concat()
 }
 
 #[test]
