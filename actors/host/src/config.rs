@@ -58,6 +58,7 @@ pub struct HostConfig {
     pub runtime: RuntimeKind,
     /// The value of `--cri-endpoint`.
     pub cri_endpoint: Option<String>,
+    pub runtime_handlers: Vec<kactor_embedded::RuntimeHandler>,
     /// The value of `--network`.
     pub network: Option<PodNetwork>,
     pub pod_encryption: Option<PodEncryption>,

@@ -41,7 +41,8 @@ pub(crate) async fn create_node_dependencies(
         RuntimeKind::Hollow => return Ok(Some(config.hollow_backends(env))),
         RuntimeKind::Embedded => {
             let registries = config.images.registry_hosts(&config.dir, config.listen)?;
-            components::build_embedded(env, dirs, registries, node, services, domain)?
+            let handlers = config.runtime_handlers.clone();
+            components::build_embedded(env, dirs, registries, handlers, (node, services, domain))?
         }
         RuntimeKind::Docker => components::build_docker(env, dirs, node, services, domain).await?,
         RuntimeKind::Cri => {

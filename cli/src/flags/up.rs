@@ -92,6 +92,10 @@ pub struct UpArgs {
     /// unix:///run/containerd/containerd.sock.
     #[arg(long, value_name = "unix://PATH", help_heading = NODE_HEADING)]
     pub cri_endpoint: Option<String>,
+    /// With --runtime embedded: the OCI runtime for the RuntimeClass handler NAME. crun, runsc and NVIDIA's runtimes
+    /// are found without this flag. Can be repeated.
+    #[arg(long, value_name = "NAME=PATH", help_heading = NODE_HEADING)]
+    pub runtime_handler: Vec<kactor_embedded::RuntimeHandler>,
     /// With --runtime hollow: the number of nodes to simulate, named NAME, NAME-2 and so on. For scale tests and demos.
     /// Each node needs a /24 of --pod-cidr, so the default range is enough for 256.
     #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u32).range(1..=5000), help_heading = NODE_HEADING)]

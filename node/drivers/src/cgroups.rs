@@ -3,7 +3,7 @@
 //!
 //! The mapping from limits to cgroup files is a pure function (`limit_files`), for both v1 (one tree per controller)
 //! and v2 (one tree, identified by its root so that tests can use a temporary directory). The pod cgroup is created
-//! here, and libcontainer creates one cgroup per container inside it. If two containers shared a cgroup, the exit of
+//! here, and the runtime creates one cgroup per container inside it. If two containers shared a cgroup, the exit of
 //! one would kill the other.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +16,10 @@ use crate::spec::{CgroupLimits, QosCgroup, SandboxId};
 use crate::status::ContainerStats;
 use crate::usage_counters::{IoUnit, UsageCounters};
 
+mod container;
+
+pub use container::tracking_dirs;
+
 /// Where the cgroup controllers are mounted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Hierarchy {
@@ -26,7 +30,7 @@ pub enum Hierarchy {
 
 /// Controllers that the pod cgroup uses.
 const POD_CONTROLLERS: [&str; 4] = ["cpu", "cpuacct", "memory", "pids"];
-/// The v1 controllers in which libcontainer creates a cgroup for each container.
+/// The v1 controllers in which each container has a cgroup.
 const CONTAINER_CONTROLLERS: [&str; 12] = [
     "blkio",
     "cpu",
@@ -248,7 +252,9 @@ impl Hierarchy {
 
     /// Removes the cgroup and its descendants, which must have no processes. Succeeds if it does not exist.
     pub fn remove(&self, path: &str) -> io::Result<()> {
-        self.dirs(path).iter().try_for_each(|it| remove_tree(it))
+        let tracking =
+            if matches!(self, Hierarchy::V1(_)) { tracking_dirs(path) } else { Vec::new() };
+        tracking.iter().chain(&self.dirs(path)).try_for_each(|it| remove_tree(it))
     }
 
     pub fn stats(&self, path: &str) -> ContainerStats {
@@ -363,7 +369,7 @@ fn v2_limit_files(limits: &CgroupLimits) -> Vec<(&'static str, &'static str, Str
 
 /// In v2, a controller is available in a cgroup only if every ancestor enables it in `cgroup.subtree_control`.
 ///
-/// These are the controllers for the pod's limits. libcontainer enables the others that the host has, such as `io` for
+/// These are the controllers for the pod's limits. The runtime enables the others that the host has, such as `io` for
 /// the disk metrics, when it creates a container.
 fn enable_subtree_controllers(root: &Path, path: &str) -> io::Result<()> {
     let available = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();

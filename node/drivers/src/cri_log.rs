@@ -6,6 +6,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use kactor_runtime::env::durable::rename_disposable;
@@ -27,7 +28,7 @@ impl CriLog {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir)?;
         }
-        let file = OpenOptions::new().create(true).append(true).open(path)?;
+        let file = open_for_appending(path)?;
         let n_bytes = file.metadata()?.len();
         let bytes_max = bytes_max.max(LINE_BYTES_MAX as u64 * 2);
         Ok(Self { path: path.to_owned(), file, n_bytes, bytes_max, files_max })
@@ -59,10 +60,15 @@ impl CriLog {
             }
             rename_disposable(&self.path, &rotated_path(&self.path, 1))?;
         }
-        self.file = OpenOptions::new().create(true).append(true).open(&self.path)?;
+        self.file = open_for_appending(&self.path)?;
         self.n_bytes = 0;
         Ok(())
     }
+}
+
+/// Follows no link: a log collector's pod may write to the directory, and must not redirect the log to another file.
+fn open_for_appending(path: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).custom_flags(libc::O_NOFOLLOW).open(path)
 }
 
 /// Returns the path of a rotated file; 1 is the newest.
@@ -70,4 +76,17 @@ pub fn rotated_path(path: &Path, n: u32) -> PathBuf {
     let mut name = path.to_owned().into_os_string();
     name.push(format!(".{n}"));
     PathBuf::from(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_is_not_written_through_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("marker", dir.path().join("0.log")).unwrap();
+        assert!(CriLog::open(&dir.path().join("0.log"), 1, 1).is_err());
+        assert!(!dir.path().join("marker").exists());
+    }
 }

@@ -6,6 +6,7 @@
 //! `AlreadyExists`, and stopping or removing something that is gone succeeds. Drivers keep no authoritative state in
 //! memory, so `list` returns the same result after a restart.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -49,6 +50,11 @@ pub trait Driver: Send + Sync {
     /// Whether the runtime itself resolves RuntimeClass handlers (`SandboxSpec::runtime_handler`).
     fn has_runtime_handlers(&self) -> bool {
         false
+    }
+
+    /// The handlers that this node is known to have besides the default one, for its status.
+    async fn installed_handlers(&self) -> BTreeSet<String> {
+        BTreeSet::new()
     }
 
     /// Whether its containers can be confined by AppArmor on this host.

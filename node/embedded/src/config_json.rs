@@ -1,8 +1,7 @@
 //! Builds the OCI runtime spec (`config.json`) from a container spec. No IO, so tests can check the JSON directly.
 //!
 //! The default capabilities, masked and read-only paths and mounts are those of Docker and containerd's CRI. See OCI
-//! runtime-spec 1.2. Settings that libcontainer would apply to the shim itself (oom_score_adj, rlimits) are omitted;
-//! the shim applies them to the container's process.
+//! runtime-spec 1.2. The OOM score and the seccomp filter are in `launch.json`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -51,7 +50,7 @@ pub struct ContainerCgroupMounts {
     pub mount_points_dir: Option<PathBuf>,
     /// Paths under `/sys/fs/cgroup`, each with the host directory to mount there.
     pub mounts: Vec<(String, PathBuf)>,
-    /// Whether a privileged container also gets `mounts`, instead of libcontainer's own cgroup mounts.
+    /// Whether a privileged container also gets `mounts`, instead of the shim's own cgroup mounts.
     pub binds_if_privileged: bool,
     pub swap: Option<SwapAccounting>,
     pub has_hugetlb: bool,
@@ -102,12 +101,6 @@ const DEFAULT_CAPABILITIES: &[&str] = &[
 pub fn build_config_json(input: &RuntimeSpecInput<'_>) -> Result<Value, DriverError> {
     let security = &input.container.security;
     let capabilities = capabilities(security, &input.bounding_set)?;
-    // CAP_SYS_ADMIN is needed only to install the seccomp filter. It is not in the container's bounding set, so execve
-    // drops it.
-    let mut capabilities_before_exec = capabilities.clone();
-    if needs_sys_admin_for_seccomp(security) {
-        capabilities_before_exec.insert("CAP_SYS_ADMIN".to_owned());
-    }
     let unmasked = security.privileged || security.unmasked_proc;
     let masked = MASKED_PATHS.iter().copied().chain(input.masked_paths.iter().map(String::as_str));
     let masked: Vec<&str> = masked.filter(|_| !unmasked).collect();
@@ -120,8 +113,7 @@ pub fn build_config_json(input: &RuntimeSpecInput<'_>) -> Result<Value, DriverEr
             "user": {
                 "uid": input.identity.uid,
                 "gid": input.identity.gid,
-                // Includes the primary group: a setgid binary must not be able to drop it, and libcontainer would treat
-                // an empty list as the shim's own groups.
+                // Includes the primary group: a setgid binary must not be able to drop it.
                 "additionalGids": input.identity.to_container_user().groups,
             },
             "args": input.args,
@@ -131,8 +123,8 @@ pub fn build_config_json(input: &RuntimeSpecInput<'_>) -> Result<Value, DriverEr
             "noNewPrivileges": security.no_new_privileges,
             "capabilities": {
                 "bounding": capabilities,
-                "effective": capabilities_before_exec,
-                "permitted": capabilities_before_exec,
+                "effective": capabilities,
+                "permitted": capabilities,
                 "inheritable": [],
                 "ambient": [],
             },
@@ -150,11 +142,6 @@ pub fn build_config_json(input: &RuntimeSpecInput<'_>) -> Result<Value, DriverEr
     }))
 }
 
-/// Without no_new_privs, installing a seccomp filter requires CAP_SYS_ADMIN.
-fn needs_sys_admin_for_seccomp(security: &Security) -> bool {
-    has_seccomp_filter(security) && !security.no_new_privileges
-}
-
 /// Returns whether a seccomp filter is installed.
 pub fn has_seccomp_filter(security: &Security) -> bool {
     security.seccomp != Seccomp::Unconfined && !security.privileged
@@ -162,6 +149,7 @@ pub fn has_seccomp_filter(security: &Security) -> bool {
 
 fn env_with_defaults(input: &RuntimeSpecInput<'_>) -> Vec<String> {
     let mut env = input.env.clone();
+    env.retain(|it| it != "HOME="); // runc treats an empty value as none.
     if !env.iter().any(|line| line.starts_with("HOME=")) {
         env.push(format!("HOME={}", input.identity.home));
     }
@@ -303,7 +291,7 @@ fn resources(input: &RuntimeSpecInput<'_>) -> Value {
     out
 }
 
-/// Returns the devices in addition to null, zero, full, random, urandom and tty, which libcontainer creates.
+/// Returns the devices in addition to null, zero, full, random, urandom and tty, which the shim creates.
 fn devices(input: &RuntimeSpecInput<'_>) -> Vec<Value> {
     let list = input.devices.iter().map(|it| {
         json!({
@@ -363,9 +351,8 @@ fn mounts(input: &RuntimeSpecInput<'_>) -> Result<Vec<Value>, DriverError> {
     Ok(list)
 }
 
-/// Mounts the container's cgroup read-only, for language runtimes that read their limits from it. libcontainer's cgroup
-/// v1 mounts are writable regardless of their options, so these are plain bind mounts, which older shims also mount
-/// read-only.
+/// Mounts the container's cgroup read-only, for language runtimes that read their limits from it. These are plain bind
+/// mounts, because the shims of 0.2 and earlier make a mount of the type `cgroup` writable regardless of its options.
 fn cgroup_mounts(input: &RuntimeSpecInput<'_>) -> Vec<Value> {
     let common_options = ["nosuid", "noexec", "nodev", "relatime"];
     let privileged = input.container.security.privileged;

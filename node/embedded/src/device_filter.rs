@@ -1,16 +1,14 @@
-//! Device access control for cgroup v2, where the kernel runs an eBPF program whenever a device is created or opened.
-//!
-//! libcontainer writes the rule files of cgroup v1. For v2 it would need the C library libbpf, so the program is
-//! generated and attached here. It is freed with its cgroup.
+//! Device access control. cgroup v1 takes rules as text. With v2 the kernel runs an eBPF program whenever a device is
+//! created or opened; the program is generated here, and is freed with its cgroup.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 
-use libcontainer::oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceType};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::oci_spec::{DeviceKind, OciDeviceRule};
 use program::{BpfInstruction, DeviceRule, DeviceType, MKNOD, READ, WRITE};
 
 mod program;
@@ -38,14 +36,17 @@ pub enum DeviceFilterError {
     Load(#[source] io::Error),
     #[error("failed to attach the device filter to {}", cgroup.display())]
     Attach { cgroup: PathBuf, source: io::Error },
-    #[error("failed to deny access to the host's console")]
-    DenyConsole(#[source] io::Error),
+    #[error("failed to write a device rule")]
+    WriteRule(#[source] io::Error),
 }
 
 /// Enforces a container's device rules on its cgroups.
-pub fn enforce(cgroups: &[PathBuf], rules: &[LinuxDeviceCgroup]) -> Result<(), DeviceFilterError> {
+pub fn enforce(cgroups: &[PathBuf], rules: &[OciDeviceRule]) -> Result<(), DeviceFilterError> {
     if let Some(v1) = cgroups.iter().find(|it| it.join("devices.allow").exists()) {
-        return deny_console(v1, rules);
+        let mut lines = with_defaults(rules)?.into_iter().flat_map(v1_lines);
+        return lines
+            .try_for_each(|(file, line)| std::fs::write(v1.join(file), line))
+            .map_err(DeviceFilterError::WriteRule);
     }
     let instructions = program::compile(&with_defaults(rules)?);
     let program = load(&instructions).map_err(DeviceFilterError::Load)?;
@@ -55,16 +56,20 @@ pub fn enforce(cgroups: &[PathBuf], rules: &[LinuxDeviceCgroup]) -> Result<(), D
     })
 }
 
-/// Denies access to the host's console, which libcontainer allows for every container under cgroup v1. A container's
-/// own console is a pseudo-terminal.
-fn deny_console(cgroup: &Path, rules: &[LinuxDeviceCgroup]) -> Result<(), DeviceFilterError> {
-    let allows_console = |it: &LinuxDeviceCgroup| {
-        it.allow() && it.major().is_none_or(|it| it == 5) && it.minor().is_none_or(|it| it == 1)
+/// Returns the files of cgroup v1 and what to write to each. The type `a` ignores numbers and permissions.
+fn v1_lines(rule: DeviceRule) -> Vec<(&'static str, String)> {
+    let file = if rule.allow { "devices.allow" } else { "devices.deny" };
+    let kinds = match (rule.kind, rule.major.or(rule.minor)) {
+        (None, None) if rule.access == READ | WRITE | MKNOD => "a",
+        (None, _) => "bc",
+        (Some(DeviceType::Block), _) => "b",
+        (Some(DeviceType::Character), _) => "c",
     };
-    if rules.iter().any(allows_console) {
-        return Ok(());
-    }
-    std::fs::write(cgroup.join("devices.deny"), "c 5:1 rwm").map_err(DeviceFilterError::DenyConsole)
+    let [major, minor] =
+        [rule.major, rule.minor].map(|it| it.map_or("*".to_owned(), |it| it.to_string()));
+    let permissions = [('r', READ), ('w', WRITE), ('m', MKNOD)].into_iter();
+    let access: String = permissions.filter(|it| rule.access & it.1 != 0).map(|it| it.0).collect();
+    kinds.chars().map(|kind| (file, format!("{kind} {major}:{minor} {access}"))).collect()
 }
 
 /// Checks that the kernel supports device filters (`CONFIG_CGROUP_BPF`). The test program is never attached.
@@ -72,9 +77,9 @@ pub fn check_device_filter_support() -> io::Result<()> {
     load(&program::compile(&[])).map(drop)
 }
 
-fn with_defaults(rules: &[LinuxDeviceCgroup]) -> Result<Vec<DeviceRule>, DeviceFilterError> {
+fn with_defaults(rules: &[OciDeviceRule]) -> Result<Vec<DeviceRule>, DeviceFilterError> {
     // Some device plugins specify an empty access string, which grants nothing.
-    let rules = rules.iter().filter(|it| it.access().as_deref() != Some(""));
+    let rules = rules.iter().filter(|it| !it.access.is_empty());
     let mut device_rules =
         rules.map(convert_rule).collect::<Result<Vec<DeviceRule>, DeviceFilterError>>()?;
     // Allow mknod for any device. Access is restricted when the node is opened.
@@ -95,15 +100,15 @@ fn with_defaults(rules: &[LinuxDeviceCgroup]) -> Result<Vec<DeviceRule>, DeviceF
     Ok(device_rules)
 }
 
-fn convert_rule(it: &LinuxDeviceCgroup) -> Result<DeviceRule, DeviceFilterError> {
-    let invalid = || DeviceFilterError::InvalidRule { rule: it.to_string() };
+fn convert_rule(it: &OciDeviceRule) -> Result<DeviceRule, DeviceFilterError> {
+    let invalid = || DeviceFilterError::InvalidRule { rule: format!("{it:?}") };
     let number = |it: Option<i64>| match it.map(i32::try_from) {
         None => Ok(None),
         Some(Ok(number @ 0..)) => Ok(Some(number)),
         Some(_) => Err(invalid()),
     };
     let mut access = 0;
-    for permission in it.access().as_deref().unwrap_or_default().chars() {
+    for permission in it.access.chars() {
         access |= match permission {
             'm' => MKNOD,
             'r' => READ,
@@ -114,14 +119,14 @@ fn convert_rule(it: &LinuxDeviceCgroup) -> Result<DeviceRule, DeviceFilterError>
     if access == 0 {
         return Err(invalid());
     }
-    let kind = match it.typ() {
-        None | Some(LinuxDeviceType::A) => None,
-        Some(LinuxDeviceType::B) => Some(DeviceType::Block),
-        Some(LinuxDeviceType::C | LinuxDeviceType::U) => Some(DeviceType::Character),
-        Some(LinuxDeviceType::P) => return Err(invalid()),
+    let kind = match it.kind {
+        DeviceKind::Any => None,
+        DeviceKind::Block => Some(DeviceType::Block),
+        DeviceKind::Character => Some(DeviceType::Character),
+        DeviceKind::Fifo => return Err(invalid()),
     };
-    let (major, minor) = (number(it.major())?, number(it.minor())?);
-    Ok(DeviceRule { allow: it.allow(), kind, major, minor, access })
+    let (major, minor) = (number(it.major)?, number(it.minor)?);
+    Ok(DeviceRule { allow: it.allow, kind, major, minor, access })
 }
 
 const PROGRAM_LOAD: libc::c_int = 5;

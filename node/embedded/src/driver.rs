@@ -18,13 +18,11 @@ use kactor_drivers::validation;
 use kactor_drivers::{
     AttachSpec, CgroupLimits, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet,
     Driver, DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession,
-    ExecSpec, Image, OnDrop, RegistryAuth, SandboxId, SandboxSpec, SandboxState, SandboxStatus,
-    Stdin, Terminal,
+    ExecSpec, Image, OnDrop, RegistryAuth, SandboxId, SandboxSpec, SandboxStatus, Stdin, Terminal,
 };
 use kactor_images::ImageStore;
 use kactor_images::error::driver_error;
 use kactor_images::registry::hosts::RegistryHosts;
-use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_volumes::usage;
 use parking_lot::Mutex;
@@ -35,14 +33,18 @@ use crate::cgroups::{Hierarchy, pod_path};
 use crate::config_json::RUNTIME_NAME;
 use crate::layout::{NodeLayout, container_dir_name, parse_container_dir_name};
 use crate::protocol::{KillScope, ShimErrorKind, ShimReply, ShimRequest};
+use crate::runtime_handlers::{RuntimeHandler, RuntimeHandlers};
 use crate::sealed_executable::SealedExecutable;
 
 mod connection;
+mod container_cgroup;
 mod declared_volumes;
 mod exec_files;
 mod image_eviction;
 mod image_volume;
+mod installed_runtime;
 mod launcher_client;
+mod legacy_shim;
 mod pid_target;
 mod prepare;
 mod pulls;
@@ -50,6 +52,7 @@ mod remove;
 mod resize;
 mod run_dir;
 mod sessions;
+mod startup;
 mod status;
 mod unsaved_exits;
 mod user_namespace;
@@ -80,6 +83,9 @@ pub struct EmbeddedConfig {
     pub state_dir: PathBuf,
     /// Directory on tmpfs for sockets and namespaces. Keep the path short.
     pub run_dir: PathBuf,
+    /// Directory for the pods' mounts. Monitoring agents skip the mounts below the kubelet directory.
+    pub mounts_dir: PathBuf,
+    pub runtime_handlers: Vec<RuntimeHandler>,
     pub images: Arc<ImageStore>,
     pub registries: Arc<RegistryHosts>,
     pub shim: ShimProgram,
@@ -97,9 +103,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay before reconnecting to a shim that closed the watch connection.
 const REWATCH_DELAY: Duration = Duration::from_secs(1);
-/// The content that a failed pull downloaded is kept for at least this long and at most twice as long. Pods retry
-/// within five minutes.
-const FAILED_PULL_RETENTION: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Clone)]
 pub struct EmbeddedDriver {
@@ -109,6 +112,8 @@ pub struct EmbeddedDriver {
 struct EmbeddedDriverInner {
     node_id: String,
     layout: NodeLayout,
+    mounts_dir: PathBuf,
+    runtime_handlers: RuntimeHandlers,
     images: Arc<ImageStore>,
     registries: Arc<RegistryHosts>,
     hierarchy: Hierarchy,
@@ -131,94 +136,6 @@ struct EmbeddedDriverInner {
 }
 
 impl EmbeddedDriver {
-    /// Starts the driver and watches the existing shims. Fails with an explanation if root, a recent kernel or cgroups
-    /// are missing.
-    pub fn start(config: EmbeddedConfig, env: Env) -> Result<Self, DriverError> {
-        if !rustix::process::geteuid().is_root() {
-            let reason =
-                "the embedded runtime needs root: start kactor as root, or with --runtime hollow";
-            return Err(DriverError::Runtime {
-                operation: "starting the embedded runtime".to_owned(),
-                reason: reason.to_owned(),
-            });
-        }
-        if features::kernel_version() < LINUX_MIN {
-            let (major, minor) = LINUX_MIN;
-            let reason = format!(
-                "the embedded runtime needs Linux {major}.{minor} or later; boot a newer kernel, or use --runtime cri or docker"
-            );
-            return Err(DriverError::Runtime {
-                operation: "starting the embedded runtime".to_owned(),
-                reason,
-            });
-        }
-        let io_error = |context: &str, it| DriverError::io(context.to_owned(), it);
-        let hierarchy = Hierarchy::detect().map_err(|it| io_error("detecting cgroups", it))?;
-        let hierarchy = hierarchy.ok_or_else(|| DriverError::Runtime {
-            operation: "starting the embedded runtime".to_owned(),
-            reason: "no cgroups are mounted at /sys/fs/cgroup: mount cgroup2 there".to_owned(),
-        })?;
-        let layout = NodeLayout { state_dir: config.state_dir, run_dir: config.run_dir };
-        for dir in [layout.pods(), layout.run_dir.join("pods")] {
-            // Try twice: `kactor down --purge` for another node on this host may remove the shared parent directory
-            // while it is still empty.
-            std::fs::create_dir_all(&dir)
-                .or_else(|_| std::fs::create_dir_all(&dir))
-                .map_err(|it| io_error(&format!("creating {}", dir.display()), it))?;
-        }
-        let shim_executable =
-            SealedExecutable::open(&config.shim.program, &layout.empty_layer_dir())
-                .map_err(|it| io_error("opening the shim binary", it))?;
-        let bounding_set = kactor_drivers::capabilities::bounding_set()
-            .map_err(|it| io_error("reading the capability bounding set", it))?;
-        let driver = Self {
-            inner: Arc::new(EmbeddedDriverInner {
-                node_id: config.node_id,
-                layout,
-                images: config.images,
-                registries: config.registries,
-                hierarchy,
-                shim: config.shim,
-                shim_executable,
-                launcher: Mutex::default(),
-                bounding_set,
-                env,
-                events: DriverEventPublisher::default(),
-                image_mount_lock: Mutex::default(),
-                id_range_lock: Mutex::default(),
-                resize_lock: Mutex::default(),
-                unsaved_exits: Default::default(),
-                image_uses: ImageUses::default(),
-            }),
-        };
-        driver.inner.remove_unrecorded_pods()?;
-        for status in driver.inner.list()? {
-            // Earlier versions did not restrict this directory. It does not exist after a reboot.
-            let pod = driver.inner.layout.pod(&status.spec.id);
-            if pod.run_dir.exists()
-                && let Err(error) = run_dir::restrict(&pod)
-            {
-                tracing::warn!(error = %ErrorChain(&error), "failed to restrict a pod's run directory; other users of this host can access it");
-            }
-            if status.state == SandboxState::Ready {
-                driver.remove_exec_files(status.spec.id.clone());
-                driver.watch(status.spec.id);
-            }
-        }
-        let weak = Arc::downgrade(&driver.inner);
-        let env = driver.inner.env.clone();
-        driver.inner.env.spawn(Executor::Node, async move {
-            loop {
-                env.sleep(FAILED_PULL_RETENTION).await;
-                let Some(inner) = weak.upgrade() else { return };
-                if inner.images.expire_failed_pulls() {
-                    Self { inner }.prune_images().await;
-                }
-            }
-        });
-        Ok(driver)
-    }
-
     /// Spawns a task that publishes a pod's container exits until its shim is gone.
     fn watch(&self, id: SandboxId) {
         let inner = self.inner.clone();
@@ -412,6 +329,14 @@ impl Driver for EmbeddedDriver {
         Ok(Some(host_features()))
     }
 
+    fn has_runtime_handlers(&self) -> bool {
+        true
+    }
+
+    async fn installed_handlers(&self) -> BTreeSet<String> {
+        self.blocking(|inner| Ok(inner.runtime_handlers.installed())).await.unwrap_or_default()
+    }
+
     fn enforces_apparmor(&self) -> bool {
         kactor_drivers::features::has_apparmor()
     }
@@ -478,8 +403,11 @@ impl Driver for EmbeddedDriver {
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, DriverError> {
         validation::validate_ids(&spec.id, None)?;
         let id = spec.id.clone();
-        let spec = spec.clone();
-        self.blocking(move |inner| inner.prepare_sandbox(&spec)).await?;
+        let runtime = self.find_runtime(spec).await?;
+        // In the status, a handler means that the pod may have a kernel of its own.
+        let runtime_handler = spec.runtime_handler.clone().filter(|_| runtime.is_some());
+        let spec = SandboxSpec { runtime_handler, ..spec.clone() };
+        self.blocking(move |inner| inner.prepare_sandbox(&spec, runtime)).await?;
         if let Err(error) = self.start_shim(&id).await {
             // Report the first error. The next `list` finds any leftovers.
             let _ = self.remove_sandbox(&id).await;
@@ -627,17 +555,7 @@ impl Driver for EmbeddedDriver {
 
     async fn stats(&self, id: &ContainerId) -> Result<ContainerStats, DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
-        let id = id.clone();
-        self.blocking(move |inner| {
-            let status = inner.sandbox(&id.sandbox)?;
-            let status = status.ok_or_else(|| DriverError::SandboxNotFound(id.sandbox.clone()))?;
-            if !status.containers.iter().any(|it| *it.id() == id) {
-                return Err(DriverError::ContainerNotFound(id.clone()));
-            }
-            let path = format!("{}/{}", inner.cgroup(&status.spec), container_dir_name(&id));
-            Ok(inner.hierarchy.stats(&path))
-        })
-        .await
+        self.container_stats(id.clone()).await
     }
 
     async fn writable_layer_bytes(&self, id: &ContainerId) -> Result<u64, DriverError> {

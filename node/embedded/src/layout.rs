@@ -8,6 +8,11 @@ use std::path::{Path, PathBuf};
 use kactor_drivers::{ContainerId, SandboxId};
 use kactor_runtime::env::durable::{self, FileAccess};
 
+/// The name of the procfs of a shared PID namespace, beside the pinned namespaces.
+pub const PINNED_PROCFS: &str = "proc";
+/// The name of a gVisor sandbox's cgroup, in the pod's cgroup.
+pub const GVISOR_CGROUP: &str = "sandbox";
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLayout {
     pub state_dir: PathBuf,
@@ -81,11 +86,27 @@ impl PodLayout {
         self.run_dir.join("ns").join(kind)
     }
 
+    /// The `--root` of an installed runtime.
+    pub fn installed_runtime_state(&self) -> PathBuf {
+        self.run_dir.join("runtime")
+    }
+
+    /// A link to the pod's directory in `EmbeddedConfig::mounts_dir`. Pods of 0.2 and earlier have none.
+    pub fn mounts_link(&self) -> PathBuf {
+        self.state_dir.join("mounts")
+    }
+
+    /// The idmapped volumes of a container in a user namespace.
+    pub fn idmapped_volumes(&self, container: &str) -> PathBuf {
+        self.mounts_link().read_link().unwrap_or_else(|_| self.idmapped_root()).join(container)
+    }
+
+    /// A link into the directory of `mounts_link`, if the pod has one.
     pub fn shm(&self) -> PathBuf {
         self.run_dir.join("shm")
     }
 
-    /// The idmapped mounts of a container in a user namespace.
+    /// Holds the root of a container in a user namespace.
     pub fn idmapped_dir(&self, container: &str) -> PathBuf {
         self.idmapped_root().join(container)
     }
@@ -161,25 +182,15 @@ impl ContainerLayout {
         self.dir.join("volumes")
     }
 
-    /// The bundle that the shim derives from `bundle` for libcontainer.
+    /// The bundle that the shim derives from `bundle` for an installed runtime.
     pub fn runtime_bundle(&self) -> PathBuf {
         self.dir.join("runtime-bundle")
     }
 
-    /// The mount hook's error, if any.
-    pub fn mount_error(&self) -> PathBuf {
-        self.dir.join("mount.err")
-    }
-
-    /// libcontainer's state directory.
-    pub fn libcontainer_state_dir(&self) -> PathBuf {
-        self.dir.join("runtime")
-    }
-
-    /// Lists the sockets and terminal links that libcontainer creates for each exec and never removes. They are in use
-    /// only while the shim starts the process.
+    /// Lists the sockets and terminal links that the shims of 0.1 create for each exec and never remove. They are in
+    /// use only while the shim starts the process.
     pub fn exec_files(&self) -> impl Iterator<Item = PathBuf> + use<> {
-        let dir = self.libcontainer_state_dir().join(self.dir.file_name().unwrap_or_default());
+        let dir = self.dir.join("runtime").join(self.dir.file_name().unwrap_or_default());
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
         entries
             .filter(|it| it.file_name().as_encoded_bytes().starts_with(b"tenant-"))

@@ -1,4 +1,4 @@
-//! The embedded container runtime: libcontainer, run by one shim per pod.
+//! The embedded container runtime, with one shim per pod.
 //!
 //! The crate has code for two processes. `EmbeddedDriver` runs in the node agent: it prepares root file systems,
 //! `config.json` and cgroups, and sends requests to the shims. The shim (`shim_main`) is a single-threaded process per
@@ -13,8 +13,10 @@ mod device_filter;
 pub mod driver;
 pub mod layout;
 mod named_netns;
+mod oci_spec;
 pub mod protocol;
 pub mod records;
+mod runtime_handlers;
 pub mod sealed_executable;
 pub mod seccomp;
 pub mod shim;
@@ -24,4 +26,5 @@ pub(crate) use kactor_drivers::cgroups;
 
 pub use device_filter::check_device_filter_support;
 pub use driver::{EmbeddedConfig, EmbeddedDriver, LINUX_MIN, ShimProgram, purge_node};
+pub use runtime_handlers::RuntimeHandler;
 pub use shim::shim_main;

@@ -8,7 +8,7 @@
 //! Where a JSON name differs from the Rust name (`serde(rename)`), the JSON name is fixed by protocol v1.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +41,41 @@ pub struct ShimConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "first_user")]
     pub userns_host_id_base: Option<u32>,
+    /// The `SHIM_REVISION` of the kactor that started the shim. 0 up to kactor 0.2.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub revision: u32,
+    /// `None` is the built-in runtime.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<InstalledRuntime>,
+}
+
+/// Increase this with each fix of a shim's confinement. `kactor status` then names the pods of older shims.
+pub const SHIM_REVISION: u32 = 1;
+
+fn is_zero(it: &u32) -> bool {
+    *it == 0
+}
+
+impl ShimConfig {
+    /// The runtime's program, if the pod runs under gVisor.
+    pub fn runsc(&self) -> Option<&Path> {
+        let gvisor = self.runtime.as_ref().filter(|it| it.flavor == RuntimeFlavor::Gvisor);
+        gvisor.map(|it| it.program.as_path())
+    }
+}
+
+/// The OCI runtime of a pod with a RuntimeClass.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstalledRuntime {
+    pub program: PathBuf,
+    pub flavor: RuntimeFlavor,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RuntimeFlavor {
+    Runc,
+    Gvisor,
 }
 
 /// The size of a pod's ID range, the same as in the kubelet.

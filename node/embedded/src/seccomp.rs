@@ -1,6 +1,6 @@
 //! Compiles seccomp profiles to BPF filters.
 //!
-//! libcontainer would need the C library libseccomp, so the filters are generated here. The shim builds
+//! The filters are generated here, because libseccomp is a C library. The shim builds
 //! `RuntimeDefault` from the process's capabilities. The agent builds a `Localhost` profile, so that errors in it are
 //! reported before anything starts.
 
@@ -15,8 +15,15 @@ mod program;
 mod syscalls;
 
 pub use allow_list::{AllowedCall, MaskedArgument, allow_list};
-pub use default_profile::default_profile;
-pub use localhost_profile::{SeccompProfileError, read_profile};
+pub use default_profile::{default_profile, default_profile_json};
+pub use localhost_profile::{SeccompProfileError, read_profile, read_profile_json};
+
+/// Returns whether a filter lets this process make a system call.
+pub fn allows(filter: &[SockFilter], number: u32, arguments: [u64; 6]) -> bool {
+    let native = syscalls::architectures()[0].audit_arch;
+    [program::ALLOW, libc::SECCOMP_RET_LOG]
+        .contains(&program::evaluate(filter, native, number, arguments))
+}
 
 /// Installs a filter for this process and its descendants. Requires no_new_privs or CAP_SYS_ADMIN.
 pub fn install(instructions: &[SockFilter]) -> io::Result<()> {

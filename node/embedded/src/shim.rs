@@ -3,7 +3,7 @@
 //! It holds what must survive a crash of the agent: the containers' output pipes, the ability to reap them, and the
 //! pod's namespaces. A container's exit is written to `state.json` before it is reported. The shim has no tokio runtime
 //! and allocates little, because there is one per pod. It has no policy for restarts, grace periods or images. If the
-//! shim dies, its containers are killed (PDEATHSIG), so nothing in a pod runs unsupervised.
+//! shim dies, its containers are killed: by PDEATHSIG, or else when the driver removes the lost pod.
 
 #![expect(
     clippy::disallowed_methods,
@@ -15,40 +15,45 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use nix::sys::signalfd::SignalFd;
 use rustix::fs::Mode;
-use rustix::process::{WaitOptions, WaitStatus};
+use rustix::process::{Pid, WaitOptions, WaitStatus};
 
 use crate::layout::{ContainerLayout, PodLayout, read_json};
 use crate::protocol::wire::{FrameReader, frame, send};
-use crate::protocol::{ProcessExit, ShimConfig, ShimErrorKind, ShimReply, ShimRequest, VERSION};
+use crate::protocol::{
+    KillScope, ProcessExit, ShimConfig, ShimErrorKind, ShimReply, ShimRequest, VERSION,
+};
 
-mod console;
+mod builtin;
+mod cgroup;
 mod container;
-mod error_capture;
+mod credentials;
 mod error_context;
-mod exec_user;
-mod execute;
+mod external;
 mod guard;
 mod launcher;
 mod log;
-mod mount_hook;
-mod mount_plan;
+mod mounts;
 mod namespaces;
+mod pause;
 mod poll;
 mod process;
 mod requests;
+mod runtime;
 mod stdio;
+mod subprocess;
 
 use container::ShimContainer;
 use error_context::with_context;
 pub(crate) use guard::GUARD_FLAG;
 use launcher::{LAUNCHER_FLAG, LaunchRequest};
 use poll::{PollEvent, PollSet};
+use runtime::OciRuntime;
 
 /// Maximum number of concurrent connections. Further ones are closed.
 const CLIENTS_MAX: usize = 64;
@@ -58,15 +63,14 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(8);
 /// How often the shim wakes up while a container's state still has to be saved, or the host is shutting down.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs the hidden command `kactor shim`: the guard (which keeps the binary from being overwritten), the launcher
-/// (which forks the shims), or the OCI hook that mounts volumes. `trim_heap` returns the allocator's free memory to the
-/// kernel. No other thread may have been started, because this forks.
+/// Runs the hidden command `kactor shim`: the guard (which keeps the binary from being overwritten) or the launcher
+/// (which forks the shims). `trim_heap` returns the allocator's free memory to the kernel. No other thread may
+/// have been started, because this forks.
 pub fn shim_main(args: &[String], trim_heap: fn()) -> ExitCode {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match args[..] {
         [GUARD_FLAG, pods_dir, cgroup] => guard::main(pods_dir, cgroup),
         [LAUNCHER_FLAG, pods_dir, _] => launcher::main(pods_dir, |it| run_shim(it, trim_heap)),
-        [mount_plan::HOOK_FLAG, dir] => mount_hook::main(&ContainerLayout::new(PathBuf::from(dir))),
         _ => {
             eprintln!("shim is an internal command (kactor starts this itself)");
             ExitCode::from(2)
@@ -103,8 +107,8 @@ struct Shim {
     /// Exec processes, by PID.
     execs: BTreeMap<i32, ExecProcess>,
     pause_pid: Option<i32>,
-    n_consoles: u64,
-    /// The host is shutting down, and containers have `SHUTDOWN_GRACE` to exit.
+    runtime: Box<dyn OciRuntime>,
+    /// The host is shutting down or the runtime is lost, so the shim exits with its last container.
     is_terminating: bool,
     trim_heap: fn(),
     /// Held for as long as this process lives.
@@ -136,7 +140,6 @@ enum ExitSubscription {
 impl Shim {
     fn start(dir: &Path, trim_heap: fn()) -> io::Result<Self> {
         exit_on_panic();
-        error_capture::start_capture();
         let lock =
             File::create(dir.join("shim.lock")).map_err(with_context("creating the lock file"))?;
         acquire_lock(&lock)?;
@@ -163,6 +166,10 @@ impl Shim {
         let _ = fs::remove_file("shim.sock"); // Removes the socket of an earlier shim, which must have exited because this process holds the lock.
         let listener = UnixListener::bind("shim.sock").map_err(with_context("listening"))?;
         listener.set_nonblocking(true)?;
+        let runtime = match &launch.runtime {
+            Some(installed) => external::new(installed, &layout, &launch),
+            None => Box::new(builtin::BuiltinRuntime),
+        };
         Ok(Self {
             layout,
             config: launch,
@@ -173,7 +180,7 @@ impl Shim {
             containers: BTreeMap::new(),
             execs: BTreeMap::new(),
             pause_pid: pause,
-            n_consoles: 0,
+            runtime,
             is_terminating: false,
             trim_heap,
             _lock: lock,
@@ -191,7 +198,7 @@ impl Shim {
                         if poll::received_sigterm(&self.signals) {
                             self.is_terminating = true;
                             kill_at = kill_at.or(Some(Instant::now() + SHUTDOWN_GRACE));
-                            self.containers.values().for_each(ShimContainer::stop);
+                            self.containers.values().for_each(|it| it.stop(&mut *self.runtime));
                         }
                         self.reap()?;
                     }
@@ -210,12 +217,13 @@ impl Shim {
                 }
             }
             let must_kill = kill_at.is_some_and(|it| Instant::now() >= it);
+            self.is_terminating |= self.runtime.is_lost();
             let mut needs_tick = self.is_terminating;
             for container in self.containers.values_mut() {
                 container.drop_closed_streams();
                 needs_tick |= container.retry_save();
                 if must_kill {
-                    container.kill_all(libc::SIGKILL);
+                    let _ = container.signal(&mut *self.runtime, libc::SIGKILL, KillScope::All);
                 }
             }
             timeout = needs_tick.then_some(TICK_INTERVAL);
@@ -316,17 +324,15 @@ impl Shim {
         }
         let orphaned =
             self.execs.iter().filter(|(_, it)| it.client_id == id && it.kill_on_disconnect);
-        for (pid, _) in orphaned {
-            // The PID is an unreaped child, so neither it nor its process group (libcontainer gives each process its
-            // own session) can have been reused.
-            let _ = process::kill(-*pid, libc::SIGKILL);
-            let _ = process::kill(*pid, libc::SIGKILL);
+        for pid in orphaned.filter_map(|(pid, _)| Pid::from_raw(*pid)) {
+            let _ = self.runtime.signal(pid, libc::SIGKILL, KillScope::All);
         }
     }
 
     /// Reaps all exited children.
     fn reap(&mut self) -> io::Result<()> {
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
+            let exit = self.runtime.on_reaped(pid, decode_wait_status(status));
             let pid = pid.as_raw_pid();
             if Some(pid) == self.pause_pid {
                 return Err(io::Error::other(
@@ -334,7 +340,6 @@ impl Shim {
                 ));
             }
             if let Some(exec) = self.execs.remove(&pid) {
-                let exit = decode_wait_status(status);
                 self.reply(
                     exec.client_id,
                     &ShimReply::Exited { container: String::new(), exit },
@@ -344,7 +349,7 @@ impl Shim {
             }
             let exited = self.containers.values_mut().find(|it| it.has_pid(pid));
             if let Some(container) = exited {
-                let exit = container.handle_exit(decode_wait_status(status));
+                let exit = container.handle_exit(&mut *self.runtime, exit);
                 let name = container.name().to_owned();
                 self.notify_exit(&name, &exit);
             }
@@ -390,7 +395,7 @@ fn decode_wait_status(status: WaitStatus) -> ProcessExit {
     ProcessExit { finished_ms: now_ms(), code, signal, oom_killed: false }
 }
 
-/// Exits on panic instead of unwinding. libcontainer forks, and a child that unwound would continue as a second shim.
+/// Exits on panic instead of unwinding. A forked child that unwound would continue as a second shim.
 fn exit_on_panic() {
     std::panic::set_hook(Box::new(|_| process::exit(70)));
 }

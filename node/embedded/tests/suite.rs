@@ -58,7 +58,9 @@ fn pid_of_shim(node_id: &str, uid: &str) -> Option<i32> {
     let file = format!("kactor-{node_id}/kubepods/besteffort/pod{uid}/shim/cgroup.procs");
     let trees = ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"];
     let pids = trees.iter().find_map(|it| std::fs::read_to_string(Path::new(it).join(&file)).ok());
-    pids?.lines().next()?.parse().ok()
+    let name =
+        |pid: &&str| std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+    pids?.lines().find(|it| name(it) == "kactor-shim\n")?.parse().ok()
 }
 
 /// Returns a shim's private memory, which is reported because there is one shim per pod.
@@ -159,6 +161,8 @@ fn embedded_driver_passes_suite() {
                 node_id: node_id.clone(),
                 state_dir: state_dir.clone(),
                 run_dir: run_dir.clone(),
+                mounts_dir: run_dir.join("mounts"),
+                runtime_handlers: Vec::new(),
                 images: images.clone(),
                 registries: Arc::default(),
                 shim,

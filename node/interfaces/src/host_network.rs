@@ -19,6 +19,7 @@ pub enum ProtectionGapKind {
     NetworkPolicyNotEnforced,
     AntiSpoofingDisabled,
     AppArmorNotApplied,
+    UnsafeShim,
     /// The user has disabled the enforcement of NetworkPolicies, which is not a problem.
     NetworkPolicyDisabled,
     /// A CNI plugin enforces NetworkPolicies, which is not a problem.
@@ -32,6 +33,7 @@ impl ProtectionGapKind {
             Self::NetworkPolicyNotEnforced => "NetworkPolicyNotEnforced",
             Self::AntiSpoofingDisabled => "AntiSpoofingDisabled",
             Self::AppArmorNotApplied => "AppArmorNotApplied",
+            Self::UnsafeShim => "UnsafeShim",
             Self::NetworkPolicyDisabled => "NetworkPolicyDisabled",
             Self::NetworkPolicyDelegated => "NetworkPolicyDelegated",
         }

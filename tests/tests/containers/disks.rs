@@ -97,12 +97,7 @@ fn block_volume_is_writable_or_read_only() {
     kubectl
         .wait_for(&["exec", "writer", "--", "head", "-c", "10", "/dev/xvda"], |it| it == CONTENT);
     kubectl.set_up(&pod_manifest("reader", read, device, &volumes("raw", ", readOnly: true")));
-    if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
-        let message = "read-only block devices are not supported";
-        kubectl.wait_for(&["get", "events"], |it| it.contains(message));
-    } else {
-        kubectl.wait_for(&["logs", "reader"], |it| it == "hello disk read-only\n");
-    }
+    kubectl.wait_for(&["logs", "reader"], |it| it == "hello disk read-only\n");
     // Readers see the content in the device's page cache before the writer's fsync has finished.
     wait_until("the content reaches the backing file", || {
         let mut start = [0; CONTENT.len()];

@@ -78,6 +78,7 @@ fn execs_leave_no_files() {
     start_idle_pod(&kubectl, "idle");
     let uid = kubectl.field("pod/idle", ".metadata.uid");
     let dir = cluster.data_dir().join(format!("pods/pods/{uid}/containers/main.0/runtime/main.0"));
+    fs::create_dir_all(&dir).unwrap();
     let files =
         || fs::read_dir(&dir).unwrap().map(|it| it.unwrap().file_name()).collect::<Vec<_>>();
     let before = files();

@@ -12,9 +12,18 @@ use super::{DataDir, stored_file};
 
 /// Where plugins look for the kubelet by default.
 pub const DEFAULT_DIR: &str = "/var/lib/kubelet";
+/// The subdirectory for the embedded runtime's mounts.
+pub const RUNTIME_MOUNTS: &str = "kactor-runtime";
 /// The subdirectories that a node creates.
-const SUBDIRECTORIES: [&str; 6] =
-    ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods", "pods-api"];
+const SUBDIRECTORIES: [&str; 7] = [
+    "device-plugins",
+    "plugins",
+    "plugins_registry",
+    "pod-resources",
+    "pods",
+    "pods-api",
+    RUNTIME_MOUNTS,
+];
 const SOCKETS: [&str; 3] =
     ["device-plugins/kubelet.sock", "pod-resources/kubelet.sock", "pods-api/pods-api.sock"];
 

@@ -16,7 +16,7 @@ use kactor_cri::{CriConfig, CriDriver};
 use kactor_devices::{NodeDevices, PluginTimeouts};
 use kactor_docker::{DockerConfig, DockerDriver, PauseProgram};
 use kactor_drivers::driver::Driver;
-use kactor_embedded::{EmbeddedConfig, EmbeddedDriver, ShimProgram};
+use kactor_embedded::{EmbeddedConfig, EmbeddedDriver, RuntimeHandler, ShimProgram};
 use kactor_images::PullRecords;
 use kactor_images::registry::hosts::RegistryHosts;
 use kactor_images::store::{ImageStore, ImageStoreLimits};
@@ -45,9 +45,8 @@ pub fn build_embedded(
     env: &Env,
     dirs: NodeDirs<'_>,
     registries: RegistryHosts,
-    node_name: &str,
-    service_cidr: &str,
-    domain: &str,
+    runtime_handlers: Vec<RuntimeHandler>,
+    (node_name, service_cidr, domain): (&str, &str, &str),
 ) -> anyhow::Result<(NodeBackends, Arc<NodeNetwork>)> {
     let dir = dirs.data;
     let node_id = data_dir_id(dir);
@@ -57,6 +56,8 @@ pub fn build_embedded(
         node_id: node_id.clone(),
         state_dir: dir.pods(),
         run_dir: run_dir(&node_id),
+        mounts_dir: std::path::absolute(dirs.kubelet_root)?.join(kubelet_dir::RUNTIME_MOUNTS),
+        runtime_handlers,
         images: Arc::new(images),
         registries: Arc::new(registries),
         shim: ShimProgram::current_exe(),

@@ -68,6 +68,11 @@ pub(super) fn preflight(args: &UpArgs, dir: &DataDir, options: &JoinOptions) -> 
     {
         bail!("--cri-endpoint {endpoint} requires --runtime cri");
     }
+    if !args.runtime_handler.is_empty() && options.runtime != RuntimeKind::Embedded {
+        bail!(
+            "--runtime-handler requires --runtime embedded; a CRI runtime has its own configuration"
+        );
+    }
     if let Some(file) = &args.kubeconfig {
         kubeconfig_file::check(file).context("--kubeconfig")?;
     }

@@ -189,6 +189,7 @@ pub(super) fn host_config(
         saved: Default::default(),
         settings: Vec::new(),
         runtime: options.runtime,
+        runtime_handlers: args.runtime_handler.clone(),
         cri_endpoint: args.cri_endpoint.clone(),
         network: args.network,
         pod_encryption: args.pod_encryption,

@@ -26,6 +26,7 @@ impl AgentActor {
         let mut gaps =
             self.deps.host_network.as_ref().map(|it| it.protection_gaps()).unwrap_or_default();
         gaps.extend(problems.protection_gap());
+        gaps.extend(problems.unsafe_shims());
         gaps.sort();
         let since = &mut self.housekeeping.unprotected_since;
         *since = (!gaps.is_empty()).then(|| since.unwrap_or(now));

@@ -8,9 +8,12 @@ use super::AgentActor;
 impl AgentActor {
     pub(super) fn poll_runtime(&mut self, ctx: &mut Context<Self>) {
         let driver = self.deps.driver.clone();
-        let poll = async move { (driver.images().await, driver.features().await) };
-        ctx.spawn(poll.into_actor(self).map(|(images, features), actor, ctx| {
+        let poll = async move {
+            (driver.images().await, driver.features().await, driver.installed_handlers().await)
+        };
+        ctx.spawn(poll.into_actor(self).map(|(images, features, handlers), actor, ctx| {
             let previous = actor.node_state.clone();
+            actor.node_state.installed_handlers = handlers;
             match images {
                 Ok(images) => actor.node_state.images = images,
                 Err(error) => {

@@ -4,7 +4,7 @@
 //! status. Heartbeats are actor messages rather than API writes, so an idle node writes only its status, once every
 //! five minutes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -84,6 +84,7 @@ pub struct NodeState {
     pub devices: DeviceCounts,
     /// The container runtime's features, once known.
     pub features: Option<Features>,
+    pub installed_handlers: BTreeSet<String>,
     /// Number of CPUs that are not allocatable.
     pub n_reserved_cpus: u32,
     pub options: NodeOptions,
@@ -225,7 +226,7 @@ pub fn status(
         status["nodeInfo"]["swap"] = json!({ "capacity": machine_info.swap_bytes });
     }
     if let Some(features) = node_state.features {
-        status["runtimeHandlers"] = runtime_handlers(features);
+        status["runtimeHandlers"] = runtime_handlers(features, &node_state.installed_handlers);
         status["features"] = json!({ "supplementalGroupsPolicy": features.strict_groups });
     }
     let images = images(&node_state.images);
@@ -236,13 +237,14 @@ pub fn status(
     status
 }
 
-/// Returns the unnamed default handler, and the same handler under its RuntimeClass name.
-fn runtime_handlers(features: Features) -> Value {
+/// Returns the unnamed default handler, the same handler under its RuntimeClass name, and the installed ones.
+fn runtime_handlers(features: Features, installed: &BTreeSet<String>) -> Value {
     let features = json!({
         "recursiveReadOnlyMounts": features.recursive_read_only,
         "userNamespaces": features.user_namespaces,
     });
-    json!([{ "name": "", "features": features }, { "name": "runc", "features": features }])
+    let default = ["", "runc"].map(|name| json!({ "name": name, "features": features }));
+    default.into_iter().chain(installed.iter().map(|name| json!({ "name": name }))).collect()
 }
 
 /// Maximum number of images in the node status, and of names per image (kubelet nodeStatusMaxImages,

@@ -1,8 +1,8 @@
 //! Resolves a pod's RuntimeClass handler and checks that this node supports it.
 //!
-//! Upstream: kubelet pkg/kubelet/runtimeclass and containerd's `getSandboxRuntime`. A CRI runtime receives the handler
-//! name and validates it itself. The other runtimes have a single handler, `runc`, the conventional name of the default
-//! runtime.
+//! Upstream: kubelet pkg/kubelet/runtimeclass and containerd's `getSandboxRuntime`. The embedded and CRI runtimes
+//! receive the handler name and validate it themselves. Docker has a single handler, `runc`, the conventional name of
+//! the default runtime.
 
 use kactor_drivers::driver::Driver;
 use kactor_interfaces::ControlPlaneClient;

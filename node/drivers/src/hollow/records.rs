@@ -51,6 +51,7 @@ impl SandboxRecord {
             created: self.created,
             netns: None,
             addresses: self.addresses.clone(),
+            has_unsafe_shim: false,
             containers: self.containers.iter().map(ContainerRecord::status).collect(),
         }
     }

@@ -1,8 +1,8 @@
-//! Tests of the runtime spec for typical containers, parsed back with libcontainer's types.
+//! Tests of the runtime spec for typical containers, parsed back with the shim's types.
 
 use super::*;
+use crate::oci_spec::OciSpec;
 use kactor_drivers::{ContainerId, Mount, SandboxId};
-use libcontainer::oci_spec::runtime::Spec;
 
 #[derive(Debug)]
 struct FakeNamespacePaths;
@@ -58,8 +58,8 @@ fn build_with_devices(
         apparmor_profile: None,
     };
     let spec_json = build_config_json(&prepared)?;
-    let parsed: Spec = serde_json::from_value(spec_json.clone()).unwrap();
-    assert_eq!(parsed.process().as_ref().unwrap().user().uid(), 7);
+    let parsed: OciSpec = serde_json::from_value(spec_json.clone()).unwrap();
+    assert_eq!(parsed.process.user.uid, 7);
     Ok(spec_json)
 }
 

@@ -6,7 +6,7 @@ use super::program::{compile, exit_with, run};
 use super::*;
 
 /// Parses a rule: `+ c 1:3 rw` allows, `- a *:* rwm` denies.
-fn parse(text: &str) -> LinuxDeviceCgroup {
+fn parse(text: &str) -> OciDeviceRule {
     let words: Vec<&str> = text.split(' ').collect();
     let (major, minor) = words[2].split_once(':').unwrap();
     let number = |it: &str| it.parse::<i64>().ok();
@@ -17,7 +17,7 @@ fn parse(text: &str) -> LinuxDeviceCgroup {
     serde_json::from_value(rule).unwrap()
 }
 
-fn parse_all(texts: &[&str]) -> Vec<LinuxDeviceCgroup> {
+fn parse_all(texts: &[&str]) -> Vec<OciDeviceRule> {
     texts.iter().map(|it| parse(it)).collect()
 }
 
@@ -30,16 +30,15 @@ fn bits(access: &str) -> i32 {
 }
 
 /// The reference implementation: each permission is decided by the last matching rule that covers it.
-fn is_allowed(rules: &[LinuxDeviceCgroup], kind: &str, numbers: (i64, i64), access: &str) -> bool {
+fn is_allowed(rules: &[OciDeviceRule], kind: &str, numbers: (i64, i64), access: &str) -> bool {
     access.chars().all(|permission| {
         let last = rules.iter().rev().find(|it| {
-            let rule_type = it.typ().unwrap_or_default();
-            (rule_type.as_str() == "a" || rule_type.as_str() == kind)
-                && it.major().is_none_or(|it| it == numbers.0)
-                && it.minor().is_none_or(|it| it == numbers.1)
-                && it.access().as_deref().unwrap_or_default().contains(permission)
+            [DeviceKind::Any, serde_json::from_value(json!(kind)).unwrap()].contains(&it.kind)
+                && it.major.is_none_or(|it| it == numbers.0)
+                && it.minor.is_none_or(|it| it == numbers.1)
+                && it.access.contains(permission)
         });
-        last.is_some_and(|it| it.allow())
+        last.is_some_and(|it| it.allow)
     })
 }
 
@@ -98,15 +97,21 @@ fn allows_mknod_but_opens_only_assigned_devices() {
 fn rejects_invalid_rules() {
     for text in ["+ p 1:3 rw", "+ c 1:3 rx", "+ c -1:3 r", "- c 1:4294967296 r", "- c 1:3 "] {
         let error = convert_rule(&parse(text)).unwrap_err();
-        assert_eq!(error.to_string(), format!("invalid device rule {}", &text[2..]));
+        assert!(matches!(error, DeviceFilterError::InvalidRule { .. }), "{text}");
     }
 }
 
 #[test]
-fn leaves_cgroup_v1_rules_to_libcontainer() {
-    let cgroup = tempfile::tempdir().unwrap();
-    std::fs::write(cgroup.path().join("devices.allow"), "").unwrap();
-    enforce(&[cgroup.path().to_owned()], &parse_all(&["+ p 1:3 rw"])).unwrap();
+fn cgroup_v1_gets_the_type_a_only_for_all_access_to_all_devices() {
+    for (rule, file, expected) in [
+        ("- a *:* rwm", "devices.deny", &["a *:* rwm"][..]),
+        ("+ a *:* m", "devices.allow", &["b *:* m", "c *:* m"]),
+        ("+ a 8:* rwm", "devices.allow", &["b 8:* rwm", "c 8:* rwm"]),
+        ("+ b 8:1 r", "devices.allow", &["b 8:1 r"]),
+    ] {
+        let expected = Vec::from_iter(expected.iter().map(|it| (file, (*it).to_owned())));
+        assert_eq!(v1_lines(convert_rule(&parse(rule)).unwrap()), expected);
+    }
 }
 
 /// Returns the cgroup v2 mount point, or `None` after reporting a skip.

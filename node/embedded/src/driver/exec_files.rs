@@ -1,4 +1,4 @@
-//! Removes the files that execs leave in the pods of shims from earlier versions. Current shims remove their own.
+//! Removes the files that execs leave in the pods of shims from earlier versions. Current shims leave none.
 
 use std::path::PathBuf;
 

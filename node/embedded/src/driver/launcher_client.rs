@@ -12,12 +12,11 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use kactor_runtime::env::NOTIFY_SOCKET_VARIABLE;
-
 use super::{EmbeddedDriverInner, SHIM_START_TIMEOUT};
 use crate::cgroups::instance_path;
 use crate::layout::PodLayout;
 use crate::protocol::wire::{frame, send};
+use crate::runtime_handlers::search_dirs;
 use crate::shim::GUARD_FLAG;
 
 const ERROR_BYTES_MAX: u64 = 4096;
@@ -52,7 +51,10 @@ impl EmbeddedDriverInner {
             .arg(GUARD_FLAG)
             .arg(self.layout.pods())
             .arg(cgroup)
-            .env_remove(NOTIFY_SOCKET_VARIABLE)
+            // Each container begins as a copy of its shim, and kactor's variables may hold credentials.
+            .env_clear()
+            .env("PATH", std::env::join_paths(search_dirs()).map_err(io::Error::other)?)
+            .envs(std::env::var_os("LD_LIBRARY_PATH").map(|it| ("LD_LIBRARY_PATH", it)))
             .current_dir("/")
             .stdin(launcher_end)
             .stdout(self.shim_executable.sealed_file()?)

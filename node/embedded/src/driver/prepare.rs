@@ -1,37 +1,40 @@
 //! Prepares the directories, cgroups and launch files of sandboxes and containers before the shim is involved.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use kactor_drivers::{
-    ContainerSpec, DriverError, IpcMode, NetworkMode, PidMode, Propagation, SandboxSpec, Seccomp,
-    Security, Stdin, Terminal,
+    ContainerSpec, DriverError, IpcMode, NetworkMode, PidMode, SandboxSpec, Seccomp, Security,
+    Stdin, Terminal,
 };
 use kactor_drivers::{devices, validation};
 use kactor_images::error::driver_error;
-use kactor_images::rooted_dir::{RootedDir, normalize_path};
+use kactor_images::rooted_dir::clean_path;
 use kactor_images::{command, store};
 use kactor_runtime::env::durable;
 
 use super::status::is_shim_alive;
 use super::user_namespace::bind_idmapped;
-use super::{EmbeddedDriverInner, declared_volumes};
+use super::{EmbeddedDriverInner, declared_volumes, legacy_shim, run_dir};
 use crate::apparmor::AppArmorConfinement;
 use crate::cdi;
-use crate::cgroups::{self, Hierarchy};
+use crate::cgroups::Hierarchy;
 use crate::config_json::{
-    CGROUP_ROOT, ContainerCgroupMounts, NamespacePaths, OciDevice, RUNTIME_NAME, RuntimeSpecInput,
+    ContainerCgroupMounts, NamespacePaths, OciDevice, RUNTIME_NAME, RuntimeSpecInput,
     build_config_json, has_seccomp_filter,
 };
-use crate::layout::{ContainerLayout, PodLayout, container_dir_name, write_json, write_record};
+use crate::layout::{
+    ContainerLayout, GVISOR_CGROUP, PodLayout, container_dir_name, read_json, write_json,
+    write_record,
+};
 use crate::protocol::{
-    ContainerLaunchConfig, NamespaceOwner, PidScope, SeccompMode, ShimConfig, StdinMode, VERSION,
+    ContainerLaunchConfig, InstalledRuntime, NamespaceOwner, PidScope, SHIM_REVISION, SeccompMode,
+    ShimConfig, StdinMode, VERSION,
 };
 use crate::records::{self, ContainerRecord, FORMAT_VERSION, SandboxRecord};
-use crate::seccomp::{SockFilter, read_profile};
+use crate::seccomp::{SeccompProfileError, read_profile, read_profile_json};
 use crate::user::resolve_user;
 
 fn io_error(context: impl Into<String>) -> impl FnOnce(io::Error) -> DriverError {
@@ -47,7 +50,11 @@ fn write_first_record(path: &Path, record: &impl serde::Serialize) -> io::Result
 }
 
 impl EmbeddedDriverInner {
-    pub(super) fn prepare_sandbox(&self, spec: &SandboxSpec) -> Result<(), DriverError> {
+    pub(super) fn prepare_sandbox(
+        &self,
+        spec: &SandboxSpec,
+        runtime: Option<InstalledRuntime>,
+    ) -> Result<(), DriverError> {
         validation::validate_sandbox(RUNTIME_NAME, spec)?;
         if spec.user_namespace && spec.pid == PidMode::Pod {
             return Err(DriverError::Unsupported {
@@ -60,11 +67,17 @@ impl EmbeddedDriverInner {
         if pod.sandbox_json().exists() {
             return Err(DriverError::AlreadyExists { what: format!("sandbox {}", spec.id) });
         }
-        if pod.state_dir.exists() {
+        if pod.state_dir.exists() || pod.run_dir.exists() {
             self.remove_sandbox(&spec.id)?; // Left over from a crash before its record was written.
         }
         for dir in [pod.containers(), pod.run_dir.clone()] {
             fs::create_dir_all(&dir).map_err(io_error(format!("creating {}", dir.display())))?;
+        }
+        // An installed runtime opens mount sources as the pod's root user, who can enter only the run directory.
+        if runtime.is_none() || !spec.user_namespace {
+            let dir = self.mounts_dir.join(format!("{}-{}", self.node_id, spec.id));
+            run_dir::link_mounts_dir(&pod, &dir)
+                .map_err(io_error(format!("creating {}", dir.display())))?;
         }
         // Other pods need no lock, and must not wait for each other's syncs.
         let _guard = spec.user_namespace.then(|| self.id_range_lock.lock());
@@ -98,9 +111,11 @@ impl EmbeddedDriverInner {
             sysctls: spec.sysctls.clone(),
             cgroups: self.hierarchy.managed_dirs(&shim_cgroup),
             userns_host_id_base,
+            revision: SHIM_REVISION,
+            runtime,
         };
         write_json(&pod.shim_json(), &launch).map_err(io_error("writing shim.json"))?;
-        super::run_dir::restrict(&pod)
+        run_dir::restrict(&pod)
     }
 
     pub(super) fn prepare_container(
@@ -163,12 +178,15 @@ impl EmbeddedDriverInner {
         let args = command::command_line(&image_config, &spec.command, &spec.args);
         let stop_signal = spec.stop_signal.as_deref().or(image_config.stop_signal.as_deref());
         let identity = resolve_user(&layout.rootfs(), &image_config.user, &spec.security)?;
+        let shim: Option<ShimConfig> = read_json(&pod.shim_json());
+        let shim = shim.filter(|it| it.revision > 0); // `None` is a legacy shim.
+        let public_id = self.new_container_id(&spec.id);
+        let cgroup_name = if shim.is_some() { &public_id } else { &container_dir_name(&spec.id) };
+        let cgroup = format!("{}/{cgroup_name}", self.cgroup(sandbox));
         let record = ContainerRecord {
             format: FORMAT_VERSION,
             spec: spec.clone(),
-            reported_container_id: Some(
-                (0..4).map(|_| format!("{:016x}", self.env.random_u64())).collect(),
-            ),
+            reported_container_id: Some(public_id),
             image_id: image.id().to_string(),
             reported_image_id: self
                 .images
@@ -179,10 +197,9 @@ impl EmbeddedDriverInner {
             warnings: apparmor.warning.into_iter().collect(),
             user: Some(identity.to_container_user()),
         };
-        let cgroup = format!("{}/{}", self.cgroup(sandbox), container_dir_name(&spec.id));
         let root_uid = user_namespace.as_ref().map_or(0, |it| it.host_id_base);
         let spec = &declared_volumes::add_mounts(spec, &image.config.volumes(), layout, root_uid)?;
-        let working_dir = working_dir(&layout.rootfs(), spec, &image_config.working_dir)?;
+        let working_dir = working_dir(spec, &image_config.working_dir)?;
         let idmapped =
             user_namespace.as_ref().map(|it| bind_idmapped(it, pod, layout, spec)).transpose()?;
         let spec_input = RuntimeSpecInput {
@@ -196,35 +213,57 @@ impl EmbeddedDriverInner {
             cgroup: cgroup.clone(),
             namespace_paths: pid_target.as_ref().map_or(pod as &dyn NamespacePaths, |it| it),
             bounding_set: self.bounding_set.clone(),
-            devices: container_devices(spec, &self.hierarchy)?,
+            devices: container_devices(spec)?,
             shm: match sandbox.ipc {
                 IpcMode::Pod => pod.shm(),
                 IpcMode::Host => PathBuf::from("/dev/shm"),
             },
-            cgroup_mounts: self.cgroup_mounts(spec, sandbox, pod, &cgroup)?,
+            cgroup_mounts: self.cgroup_mounts(spec, sandbox, pod, &cgroup, shim.as_ref())?,
             masked_paths: thermal_throttle_paths(),
             apparmor_profile: apparmor.profile,
         };
-        let mut runtime_spec = build_config_json(&spec_input)?;
-        cdi::inject_devices(&mut runtime_spec, &spec.cdi_devices, &cdi::SPEC_DIRS.map(Path::new))?;
-        write_json(&layout.config_json(), &runtime_spec)
-            .map_err(io_error("writing config.json"))?;
-        let launch = ContainerLaunchConfig {
-            seccomp_filter: localhost_seccomp_filter(&spec.security)?,
-            ..self.container_launch(spec, sandbox, &cgroup, record.stop_signal)
-        };
-        write_json(&layout.launch_json(), &launch).map_err(io_error("writing launch.json"))?;
+        self.write_launch_files(&spec_input, layout, shim.as_ref(), record.stop_signal)?;
         write_first_record(&layout.container_json(), &record)
             .map_err(io_error("writing container.json"))
     }
 
-    /// Determines how the container's cgroup is mounted. libcontainer creates the cgroup itself before it mounts.
+    fn write_launch_files(
+        &self,
+        input: &RuntimeSpecInput<'_>,
+        layout: &ContainerLayout,
+        shim: Option<&ShimConfig>,
+        stop_signal: i32,
+    ) -> Result<(), DriverError> {
+        let (spec, sandbox) = (input.container, input.sandbox);
+        let mut runtime_spec = build_config_json(input)?;
+        cdi::inject_devices(&mut runtime_spec, &spec.cdi_devices, &cdi::SPEC_DIRS.map(Path::new))?;
+        let mut launch = self.container_launch(spec, sandbox, &input.cgroup, stop_signal);
+        if shim.is_none_or(|it| it.runtime.is_none()) {
+            launch.seccomp_filter =
+                localhost_seccomp(&spec.security, read_profile)?.unwrap_or_default();
+        } else if let Some(profile) = localhost_seccomp(&spec.security, read_profile_json)? {
+            runtime_spec["linux"]["seccomp"] = profile;
+        }
+        if shim.and_then(ShimConfig::runsc).is_some() {
+            launch.oom_file =
+                self.hierarchy.oom_file(&format!("{}/{GVISOR_CGROUP}", self.cgroup(sandbox)));
+        }
+        if shim.is_none() {
+            legacy_shim::adapt(&mut runtime_spec, spec, &layout.rootfs())?;
+        }
+        write_json(&layout.config_json(), &runtime_spec)
+            .map_err(io_error("writing config.json"))?;
+        write_json(&layout.launch_json(), &launch).map_err(io_error("writing launch.json"))
+    }
+
+    /// Determines how the container's cgroup is mounted. The shim creates the cgroup itself before it mounts.
     fn cgroup_mounts(
         &self,
         spec: &ContainerSpec,
         sandbox: &SandboxSpec,
         pod: &PodLayout,
         cgroup: &str,
+        shim: Option<&ShimConfig>,
     ) -> Result<ContainerCgroupMounts, DriverError> {
         let mounts = self.hierarchy.container_mounts(cgroup);
         let mount_points_dir =
@@ -232,15 +271,14 @@ impl EmbeddedDriverInner {
         if let Some(mount_points_dir) = &mount_points_dir {
             for (name, _) in &mounts {
                 let mount_point = mount_points_dir.join(name);
-                fs::create_dir_all(&mount_point)
+                run_dir::create_traversable(&mount_point)
                     .map_err(io_error(format!("creating {}", mount_point.display())))?;
             }
         }
-        // libcontainer binds a cgroup v1 hierarchy once for each mount of it on the host. With a Bidirectional volume
-        // the first bind mount is shared, so the second would propagate to the host and block the cgroup's removal.
         let binds_if_privileged = mount_points_dir.is_some()
-            && spec.mounts.iter().any(|it| it.propagation == Propagation::Bidirectional)
-            && is_any_hierarchy_mounted_twice().map_err(io_error("listing cgroup mounts"))?;
+            && shim.is_none()
+            && legacy_shim::would_leak_cgroup_mounts(spec)
+                .map_err(io_error("listing cgroup mounts"))?;
         Ok(ContainerCgroupMounts {
             binds_if_privileged,
             mount_points_dir,
@@ -284,20 +322,13 @@ impl EmbeddedDriverInner {
     }
 }
 
-/// Like libcontainer, considers only the mounts under `CGROUP_ROOT`, and identifies them by their last component.
-fn is_any_hierarchy_mounted_twice() -> io::Result<bool> {
-    let mount_points = cgroups::mount_points()?;
-    let mut names = BTreeSet::new();
-    Ok(mount_points.iter().any(|it| it.starts_with(CGROUP_ROOT) && !names.insert(it.file_name())))
-}
-
-/// Compiles the container's `Localhost` seccomp profile. Empty if it has none.
-fn localhost_seccomp_filter(security: &Security) -> Result<Vec<SockFilter>, DriverError> {
-    let Seccomp::Localhost(path) = &security.seccomp else { return Ok(Vec::new()) };
-    if !has_seccomp_filter(security) {
-        return Ok(Vec::new());
-    }
-    read_profile(path).map_err(|error| {
+/// Reads the container's `Localhost` seccomp profile, if it has one.
+fn localhost_seccomp<T>(
+    security: &Security,
+    read: fn(&Path) -> Result<T, SeccompProfileError>,
+) -> Result<Option<T>, DriverError> {
+    let Seccomp::Localhost(path) = &security.seccomp else { return Ok(None) };
+    has_seccomp_filter(security).then(|| read(path)).transpose().map_err(|error| {
         let cause = std::error::Error::source(&error).map(|it| format!(": {it}"));
         DriverError::Invalid {
             field: "securityContext.seccompProfile.localhostProfile",
@@ -329,27 +360,17 @@ fn check_container(spec: &ContainerSpec) -> Result<(), DriverError> {
     validation::validate_container(spec)
 }
 
-/// Returns the container's working directory, else the image's, else `/`. Creates it in the root file system if it is
-/// missing.
-fn working_dir(
-    root: &Path,
-    spec: &ContainerSpec,
-    image_working_dir: &str,
-) -> Result<String, DriverError> {
+/// Returns the container's working directory, else the image's, else `/`.
+fn working_dir(spec: &ContainerSpec, image_working_dir: &str) -> Result<String, DriverError> {
     let dir = spec.working_dir.as_deref().filter(|it| !it.is_empty()).unwrap_or(image_working_dir);
-    let dir = if dir.is_empty() { "/" } else { dir };
     let invalid =
         |reason: String| DriverError::Invalid { field: "containers[].workingDir", reason };
-    if !dir.starts_with('/') {
+    if !dir.is_empty() && !dir.starts_with('/') {
         return Err(invalid(format!("{dir:?} is not absolute")));
     }
-    let relative = normalize_path(dir.as_bytes())
-        .map_err(|it| invalid(format!("{dir:?}: {}", it.reason())))?;
-    let rooted = RootedDir::open(root).map_err(io_error(format!("opening {}", root.display())))?;
-    match rooted.resolve(&relative).and_then(|it| rooted.create_dir_all(&it)) {
-        Ok(_) => Ok(dir.to_owned()),
-        Err(error) => Err(invalid(format!("failed to create {dir:?} in the image: {error}"))),
-    }
+    let cleaned =
+        clean_path(dir.as_bytes()).map_err(|it| invalid(format!("{dir:?}: {}", it.reason())))?;
+    Ok(format!("/{}", cleaned.display()))
 }
 
 /// Parses a signal such as `SIGTERM`, `TERM` or `15`. The default is SIGTERM.
@@ -423,10 +444,7 @@ fn thermal_throttle_paths() -> Vec<String> {
 }
 
 /// Returns the container's assigned devices, plus all host devices if it is privileged.
-fn container_devices(
-    spec: &ContainerSpec,
-    hierarchy: &Hierarchy,
-) -> Result<Vec<OciDevice>, DriverError> {
+fn container_devices(spec: &ContainerSpec) -> Result<Vec<OciDevice>, DriverError> {
     let mut assigned: Vec<OciDevice> = Vec::new();
     for it in &spec.devices {
         // A source that is a directory stands for all devices in it.
@@ -446,14 +464,6 @@ fn container_devices(
             if !metadata.file_type().is_char_device() && !metadata.file_type().is_block_device() {
                 let reason = format!("{} is not a device", source.display());
                 return Err(DriverError::Invalid { field: "devices", reason });
-            }
-            let is_read_only_disk =
-                metadata.file_type().is_block_device() && !it.access.contains('w');
-            if is_read_only_disk && matches!(hierarchy, Hierarchy::V2(_)) {
-                // libcontainer has no device rules for cgroup v2 without its `cgroupsv2_devices` feature.
-                let reason = "read-only block devices are not supported with cgroup v2".to_owned();
-                let field = "spec.containers[].volumeDevices";
-                return Err(DriverError::Unsupported { driver: RUNTIME_NAME, field, reason });
             }
             assigned.push(device(target, &metadata, &it.access));
         }

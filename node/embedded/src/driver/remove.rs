@@ -18,9 +18,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::EmbeddedDriverInner;
 use super::status::is_shim_alive;
-use super::user_namespace::{unbind_idmapped, unmount_tree};
+use super::user_namespace::unmount_tree;
 use crate::cgroups::{Hierarchy, instance_path, pod_path};
-use crate::layout::{ContainerLayout, NodeLayout, PodLayout, container_dir_name};
+use crate::layout::{ContainerLayout, NodeLayout, PINNED_PROCFS, PodLayout, container_dir_name};
 
 /// How many times to poll for killed processes to exit. A process that is still alive after that is stuck in the
 /// kernel.
@@ -51,7 +51,7 @@ impl EmbeddedDriverInner {
         }
         for class in QOS_CLASSES {
             let pod_cgroup = pod_path(&self.node_id, class, &id.sandbox);
-            let cgroup = format!("{pod_cgroup}/{}", container_dir_name(&previous));
+            let cgroup = self.container_cgroup(&pod_cgroup, &previous);
             if !self.hierarchy.pids(&cgroup).is_empty() {
                 tracing::warn!(
                     container = %previous,
@@ -69,9 +69,14 @@ impl EmbeddedDriverInner {
         let layout = pod.container(id);
         for class in QOS_CLASSES {
             let pod_cgroup = pod_path(&self.node_id, class, &id.sandbox);
-            destroy_cgroup(&self.hierarchy, &format!("{pod_cgroup}/{}", container_dir_name(id)))?;
+            destroy_cgroup(&self.hierarchy, &self.container_cgroup(&pod_cgroup, id))?;
         }
-        unbind_idmapped(&pod, id)?;
+        let name = container_dir_name(id);
+        for dir in
+            [pod.idmapped_dir(&name), pod.idmapped_volumes(&name)].iter().filter(|it| it.exists())
+        {
+            unmount_tree(dir).and_then(|()| remove_dir(dir))?;
+        }
         remove_container_dir(&layout)?;
         self.unsaved_exits.remove_matching(|it| it == id);
         Ok(())
@@ -116,10 +121,14 @@ fn remove_pod(
     {
         tracing::warn!(path = %named_netns.display(), %error, "failed to remove a network namespace");
     }
-    for kind in ["user", "net", "uts", "ipc", "pid"] {
+    for kind in ["user", "net", "uts", "ipc", "pid", PINNED_PROCFS] {
         unmount(&pod.namespace(kind))?;
     }
     unmount(&pod.shm())?;
+    if let Ok(dir) = pod.mounts_link().read_link() {
+        unmount(&dir.join("shm"))?;
+        remove_dir(&dir)?;
+    }
     remove_dir(&pod.run_dir)?;
     // Remove the sandbox's state file first, so that a remaining directory is recognized as a leftover.
     match fs::remove_file(pod.sandbox_json()) {

@@ -4,7 +4,7 @@
 use kactor_drivers::{CgroupLimits, ContainerId, CpuSet, DriverError, SandboxId};
 
 use super::EmbeddedDriverInner;
-use crate::layout::{container_dir_name, write_record};
+use crate::layout::write_record;
 use crate::records::{self, ContainerRecord, SandboxRecord};
 
 impl EmbeddedDriverInner {
@@ -45,7 +45,7 @@ impl EmbeddedDriverInner {
         let sandbox: Option<SandboxRecord> =
             records::read(&self.layout.pod(&id.sandbox).sandbox_json())?;
         let sandbox = sandbox.ok_or_else(|| DriverError::SandboxNotFound(id.sandbox.clone()))?;
-        let cgroup = format!("{}/{}", self.cgroup(&sandbox.spec), container_dir_name(id));
+        let cgroup = self.container_cgroup(&self.cgroup(&sandbox.spec), id);
         let io_error = |it| DriverError::io(format!("pinning {id} to CPUs {cpus}"), it);
         self.hierarchy.set_cpuset(&cgroup, cpus).map_err(io_error)
     }
@@ -63,7 +63,7 @@ impl EmbeddedDriverInner {
         let file = pod.container(id).container_json();
         let record: Option<ContainerRecord> = records::read(&file)?;
         let mut record = record.ok_or_else(|| DriverError::ContainerNotFound(id.clone()))?;
-        let cgroup = format!("{}/{}", self.cgroup(&sandbox.spec), container_dir_name(id));
+        let cgroup = self.container_cgroup(&self.cgroup(&sandbox.spec), id);
         let io_error = |it| DriverError::io(format!("changing the limits of {id}"), it);
         self.hierarchy.update(&cgroup, limits).map_err(io_error)?;
         let previous = std::mem::replace(&mut record.spec.resources, limits.clone());

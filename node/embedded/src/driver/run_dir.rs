@@ -1,7 +1,9 @@
-//! Keeps other host users out of a pod's run directory, which holds its /dev/shm and may hold mounts of its volumes.
+//! The directories that hold a pod's sockets, its /dev/shm and mounts of its volumes. Other host users are kept out.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown, symlink};
+use std::path::Path;
 
 use kactor_drivers::DriverError;
 
@@ -19,4 +21,20 @@ pub(super) fn restrict(pod: &PodLayout) -> Result<(), DriverError> {
         .map_err(|it| {
             DriverError::io(format!("restricting access to {}", pod.run_dir.display()), it)
         })
+}
+
+/// Makes `dir` the place of the pod's mounts. The link comes first, so that a removal always finds the directory.
+pub(super) fn link_mounts_dir(pod: &PodLayout, dir: &Path) -> io::Result<()> {
+    symlink(dir, pod.mounts_link())?;
+    dir.parent().map_or(Ok(()), fs::create_dir_all)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir.join("shm"))?;
+    symlink(dir.join("shm"), pod.shm())
+}
+
+/// Creates directories that the users of a pod can traverse, whatever kactor's umask is.
+pub(super) fn create_traversable(dir: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = dir.ancestors().take_while(|it| !it.exists()).collect();
+    fs::create_dir_all(dir)?;
+    let named = missing.into_iter().filter(|it| !it.as_os_str().is_empty());
+    named.rev().try_for_each(|it| fs::set_permissions(it, Permissions::from_mode(0o755)))
 }

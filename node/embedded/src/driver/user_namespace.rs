@@ -1,8 +1,7 @@
 //! Pods with a user namespace (`hostUsers: false`): ID range allocation and idmapped mounts.
 //!
-//! Users in such a namespace cannot access the data directory, so everything that a container mounts is bind-mounted
-//! again under the pod's run directory, with the ID mapping. libcontainer 0.7 has no idmapped mounts and creates a user
-//! namespace only under systemd, so the driver and the shim do both.
+//! Users in such a namespace cannot access the data directory, so the driver mounts a container's root again under the
+//! pod's run directory. It also mounts each volume again, with the ID mapping.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -10,9 +9,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use kactor_drivers::{
-    ContainerId, ContainerSpec, DriverError, MountSource, SandboxId, SandboxSpec,
-};
+use kactor_drivers::{ContainerSpec, DriverError, MountSource, SandboxId, SandboxSpec};
 use kactor_images::ImageError;
 use kactor_images::rootfs::{self, RootfsStrategy};
 use kactor_images::store::ResolvedImage;
@@ -20,6 +17,7 @@ use kactor_images::user_namespace::IdmapNamespace;
 use kactor_volumes::host::unmount_below;
 
 use super::EmbeddedDriverInner;
+use super::run_dir::create_traversable;
 use crate::config_json::RUNTIME_NAME;
 use crate::layout::{ContainerLayout, PodLayout, container_dir_name, read_json};
 use crate::protocol::{IDS_PER_POD, ShimConfig};
@@ -111,8 +109,8 @@ pub(super) fn bind_idmapped(
     layout: &ContainerLayout,
     spec: &ContainerSpec,
 ) -> Result<(PathBuf, ContainerSpec), DriverError> {
-    let mount_point = pod.idmapped_dir(&container_dir_name(&spec.id));
-    let root = mount_point.join("root");
+    let name = container_dir_name(&spec.id);
+    let (root, mount_point) = (pod.idmapped_dir(&name).join("root"), pod.idmapped_volumes(&name));
     let bind_error = |host_path: &Path, it: io::Error| {
         unsupported(format!(
             "failed to bind-mount {} for the user namespace: {it}",
@@ -143,17 +141,11 @@ pub(super) fn bind_idmapped(
 /// Creates a mount point: a directory for a directory, otherwise a file.
 fn create_mount_point(source: &Path, target: &Path) -> io::Result<()> {
     if fs::metadata(source)?.is_dir() {
-        return fs::create_dir_all(target);
+        return create_traversable(target);
     }
-    fs::create_dir_all(target.parent().unwrap_or(target))?;
+    create_traversable(target.parent().unwrap_or(target))?;
     // Do not truncate: a host file may still be mounted there.
     File::options().create(true).append(true).open(target).map(drop)
-}
-
-/// Unmounts what `bind_idmapped` mounted for a container. Nothing in that directory may be removed before this call,
-/// because the mounted files belong to the host.
-pub(super) fn unbind_idmapped(pod: &PodLayout, id: &ContainerId) -> Result<(), DriverError> {
-    unmount_tree(&pod.idmapped_dir(&container_dir_name(id)))
 }
 
 pub(super) fn unmount_tree(dir: &Path) -> Result<(), DriverError> {

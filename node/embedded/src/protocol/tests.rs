@@ -76,9 +76,15 @@ fn golden_shim_config_with_user_namespace() {
         sysctls: BTreeMap::new(),
         cgroups: Vec::new(),
         userns_host_id_base: Some(1 << 28),
+        revision: 0,
+        runtime: None,
     };
     assert_eq!(serde_json::to_string(&config).unwrap(), GOLDEN);
     assert_eq!(serde_json::from_str::<ShimConfig>(GOLDEN).unwrap(), config);
+
+    let added = r#"{"revision":1,"runtime":{"program":"/bin/runsc","flavor":"gvisor"},"#;
+    let read: ShimConfig = serde_json::from_str(&GOLDEN.replacen('{', added, 1)).unwrap();
+    assert_eq!((read.revision, read.runsc()), (1, Some(Path::new("/bin/runsc"))));
 }
 
 #[test]

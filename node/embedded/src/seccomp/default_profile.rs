@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::{Value, json};
+
 use super::program::{
     ALLOW, ARM_PRIVATE_BASE, ArchitectureRules, ArgCompare, ArgCondition, SockFilter, SyscallRule,
     compile_filter, errno,
@@ -14,8 +16,10 @@ use super::syscalls::{self, Architecture, Syscall};
 /// CLONE_NEWCGROUP, NEWUTS, NEWIPC, NEWUSER, NEWPID, NEWNET, NEWNS.
 const CLONE_NEW: u64 = 0x7e02_0000;
 
-/// AF_ALG (the kernel crypto API) and AF_VSOCK (sockets to a VM's host).
-const DENIED_SOCKET_FAMILIES: [u64; 2] = [38, 40];
+/// The kernel's crypto API (AF_ALG) and sockets to a VM's host (AF_VSOCK) are denied. The others are listed, because the
+/// kernel reads only 32 bits of the argument: a rule that denies a family would miss it with an upper bit set.
+const AF_ALG: u64 = 38;
+const ALLOWED_FAMILIES_ABOVE_AF_ALG: [u64; 6] = [39, 41, 42, 43, 44, 45];
 
 /// PER_LINUX, PER_LINUX32, UNAME26, the last two combined, and the query value.
 const PERSONALITIES: [u64; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
@@ -25,6 +29,42 @@ pub fn default_profile(capability_set: &BTreeSet<String>) -> Vec<SockFilter> {
     let section = |it: &Architecture| architecture_rules(*it, capability_set);
     let sections: Vec<ArchitectureRules> = syscalls::architectures().iter().map(section).collect();
     compile_filter(&sections, errno(libc::ENOSYS))
+}
+
+/// The same rules in the format of the OCI runtime spec, for an installed runtime.
+pub fn default_profile_json(capability_set: &BTreeSet<String>) -> Value {
+    let architectures = syscalls::architectures();
+    let calls = architectures.iter().flat_map(|it| syscalls::for_architecture(*it));
+    let calls: BTreeMap<&str, Syscall> = calls.map(|it| (it.name, it)).collect();
+    let (mut always_allowed, mut entries) = (Vec::new(), Vec::new());
+    for (name, call) in calls {
+        for SyscallRule { conditions, action } in rules(call, capability_set) {
+            let args: Vec<Value> = conditions.iter().map(condition_json).collect();
+            if action == ALLOW && args.is_empty() {
+                always_allowed.push(name);
+            } else if action == ALLOW {
+                entries.push(json!({ "names": [name], "action": "SCMP_ACT_ALLOW", "args": args }));
+            } else if action == errno(libc::ENOSYS) {
+                entries.push(json!({ "names": [name], "action": "SCMP_ACT_ERRNO", "errnoRet": libc::ENOSYS }));
+            }
+        }
+    }
+    entries.push(json!({ "names": always_allowed, "action": "SCMP_ACT_ALLOW" }));
+    let names: Vec<&str> = architectures.iter().map(|it| it.name).collect();
+    json!({ "defaultAction": "SCMP_ACT_ERRNO", "architectures": names, "syscalls": entries })
+}
+
+fn condition_json(it: &ArgCondition) -> Value {
+    let (op, value, value_two) = match it.compare {
+        ArgCompare::Equal { mask: u64::MAX } => ("SCMP_CMP_EQ", it.value, 0),
+        ArgCompare::Equal { mask } => ("SCMP_CMP_MASKED_EQ", mask, it.value),
+        ArgCompare::NotEqual => ("SCMP_CMP_NE", it.value, 0),
+        ArgCompare::Less => ("SCMP_CMP_LT", it.value, 0),
+        ArgCompare::AtMost => ("SCMP_CMP_LE", it.value, 0),
+        ArgCompare::Greater => ("SCMP_CMP_GT", it.value, 0),
+        ArgCompare::AtLeast => ("SCMP_CMP_GE", it.value, 0),
+    };
+    json!({ "index": it.argument, "op": op, "value": value, "valueTwo": value_two })
 }
 
 fn architecture_rules(
@@ -65,11 +105,9 @@ fn rules(call: Syscall, capability_set: &BTreeSet<String>) -> Vec<SyscallRule> {
         // clone3 passes its flags in memory, which a filter cannot read. ENOSYS makes programs fall back to clone.
         "clone3" => vec![SyscallRule::always(errno(libc::ENOSYS))],
         "socket" => {
-            let rule_for = |it| SyscallRule {
-                conditions: first_arg_is(equals, it),
-                action: errno(libc::EPERM),
-            };
-            DENIED_SOCKET_FAMILIES.map(rule_for).into_iter().chain(allowed).collect()
+            let listed = ALLOWED_FAMILIES_ABOVE_AF_ALG.map(|it| first_arg_is(equals, it));
+            let families = [first_arg_is(ArgCompare::Less, AF_ALG)].into_iter().chain(listed);
+            families.map(|conditions| SyscallRule { conditions, action: ALLOW }).collect()
         }
         "personality" => {
             let rule_for = |it| SyscallRule { conditions: first_arg_is(equals, it), action: ALLOW };
@@ -131,7 +169,10 @@ mod tests {
             ("clone", libc::CLONE_NEWUSER as u64, EPERM),
             ("clone3", 0, ENOSYS),
             ("socket", libc::AF_INET as u64, ALLOW),
+            ("socket", 38, EPERM),
             ("socket", 40, EPERM),
+            ("socket", 1 << 32 | 38, EPERM),
+            ("socket", libc::AF_XDP as u64, ALLOW),
             ("personality", 0xffff_ffff, ALLOW),
             ("personality", 0x4_0000, EPERM), // ADDR_NO_RANDOMIZE
         ] {

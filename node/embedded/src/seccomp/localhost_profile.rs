@@ -62,6 +62,15 @@ pub fn read_profile(path: &Path) -> Result<Vec<SockFilter>, SeccompProfileError>
     compile_profile(&std::fs::read(path).map_err(SeccompProfileError::Read)?)
 }
 
+/// Reads a profile file for an installed runtime, which takes an empty profile as none.
+pub fn read_profile_json(path: &Path) -> Result<serde_json::Value, SeccompProfileError> {
+    let text = text_encoding::decode(&std::fs::read(path).map_err(SeccompProfileError::Read)?)?;
+    let profile: SeccompProfileFile =
+        serde_json::from_str(&text).map_err(SeccompProfileError::Json)?;
+    action(&profile.default_action, None)?;
+    serde_json::from_str(&text).map_err(SeccompProfileError::Json)
+}
+
 fn compile_profile(text: &[u8]) -> Result<Vec<SockFilter>, SeccompProfileError> {
     let profile: SeccompProfileFile =
         serde_json::from_str(&text_encoding::decode(text)?).map_err(SeccompProfileError::Json)?;

@@ -235,8 +235,7 @@ fn compile_condition(it: &ArgCondition) -> Vec<SockFilter> {
     }
 }
 
-/// Interprets a filter for tests. Supports only the instructions generated here.
-#[cfg(test)]
+/// Interprets a filter. Supports only the instructions generated here.
 pub fn evaluate(
     program: &[SockFilter],
     architecture: u32,

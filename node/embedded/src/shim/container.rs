@@ -4,31 +4,24 @@
 //! container's output, so no buffer is needed. Chunks are at most PIPE_BUF bytes, so a writable pipe accepts a whole
 //! chunk.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::PathBuf;
 
-use kactor_protocol::ErrorChain;
-use libcontainer::container::builder::ContainerBuilder;
-use libcontainer::error::LibcontainerError;
-use libcontainer::oci_spec::runtime::Spec;
-use libcontainer::syscall::syscall::SyscallType;
 use rustix::io::{Errno, ioctl_fionbio};
-use serde_json::Value;
+use rustix::process::Pid;
 
-use super::console::ConsoleSocket;
-use super::error_capture;
-use super::execute::CommandExecutor;
+use super::error_context::with_context;
 use super::log::{ContainerLogWriter, LineBuffer};
-use super::mount_plan::{HOOK_FLAG, has_dev_volume, runtime_spec};
 use super::poll::{PollEvent, PollSet, is_writable};
-use super::stdio::{chown_terminal, host_uid, open_host_pty, owned_pipe};
+use super::runtime::{Bundle, OciRuntime};
+use super::stdio::ProcessStdio;
 use super::{now_ms, pipe, process};
 use crate::cgroups::parse_keyed_value;
-use crate::device_filter;
-use crate::layout::{ContainerLayout, read_json, write_json, write_record};
-use crate::protocol::{ContainerLaunchConfig, ProcessExit, ShimRecord, StdinMode, VERSION};
+use crate::layout::{ContainerLayout, read_json, write_record};
+use crate::protocol::{
+    ContainerLaunchConfig, KillScope, ProcessExit, ShimRecord, StdinMode, VERSION,
+};
 
 const CHUNK_BYTES: usize = 4096;
 /// Limit on the output drained at exit, so that another process holding the pipe cannot block the shim.
@@ -38,6 +31,9 @@ pub struct ShimContainer {
     name: String,
     layout: ContainerLayout,
     launch: ContainerLaunchConfig,
+    userns_host_id_base: Option<u32>,
+    /// The shim's child that exits with the container, until it is reaped and its PID may be reused.
+    child: Option<Pid>,
     record: ShimRecord,
     /// The last attempt to write `record` failed.
     is_unsaved: bool,
@@ -86,37 +82,13 @@ pub struct AttachStreams {
     pub terminal: bool,
 }
 
-/// The container process's ends of its standard streams.
-struct ChildStdio {
-    stdin: OwnedFd,
-    stdout: OwnedFd,
-    stderr: OwnedFd,
-}
-
-/// Failure to create or start a container.
-#[derive(Debug, thiserror::Error)]
-enum ContainerStartError {
-    #[error("config.json is missing or malformed")]
-    InvalidConfig,
-    #[error("failed to reset the CPU affinity")]
-    CpuAffinity(#[source] io::Error),
-    #[error("libcontainer returned no PID")]
-    NoPid,
-    #[error(transparent)]
-    Libcontainer(#[from] Box<LibcontainerError>),
-    #[error(transparent)]
-    DeviceFilter(#[from] device_filter::DeviceFilterError),
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
-
 impl ShimContainer {
     /// Starts the container. A failure is recorded as its exit.
     pub fn start(
         name: &str,
         layout: ContainerLayout,
         launch: ContainerLaunchConfig,
-        console: Option<ConsoleSocket>,
+        runtime: &mut dyn OciRuntime,
         userns_host_id_base: Option<u32>,
     ) -> Result<Self, (String, Option<ProcessExit>)> {
         let log =
@@ -126,6 +98,8 @@ impl ShimContainer {
             name: name.to_owned(),
             layout,
             launch,
+            userns_host_id_base,
+            child: None,
             record: ShimRecord { version: VERSION, ..ShimRecord::default() },
             is_unsaved: false,
             log,
@@ -133,14 +107,12 @@ impl ShimContainer {
             stdin: None,
             attached: Vec::new(),
         };
-        error_capture::clear();
-        match container.run(console, userns_host_id_base) {
+        match container.run(runtime) {
             Ok(()) => Ok(container),
             Err(error) => {
-                let hook_error = fs::read_to_string(container.layout.mount_error()).ok();
-                let reason = hook_error
-                    .filter(|it| !it.is_empty())
-                    .unwrap_or_else(|| error_capture::root_cause(ErrorChain(&error).to_string()));
+                container.signal_cgroup(libc::SIGKILL);
+                container.delete(runtime);
+                let reason = error.to_string();
                 let exit =
                     ProcessExit { finished_ms: now_ms(), code: 128, ..ProcessExit::default() };
                 (container.record.pid, container.record.started_ms) = (None, None);
@@ -152,90 +124,43 @@ impl ShimContainer {
         }
     }
 
-    fn run(
-        &mut self,
-        console: Option<ConsoleSocket>,
-        userns_host_id_base: Option<u32>,
-    ) -> Result<(), ContainerStartError> {
-        let root = self.layout.libcontainer_state_dir();
-        fs::create_dir_all(&root)?;
-        let spec: Value =
-            read_json(&self.layout.config_json()).ok_or(ContainerStartError::InvalidConfig)?;
-        let uid = host_uid(&spec["process"], userns_host_id_base);
-        let uses_host_pty = console.is_some() && has_dev_volume(&spec);
-        let console = console.filter(|_| !uses_host_pty);
-        let bundle = self.write_runtime_bundle(spec)?;
-        if self.launch.has_cpuset {
-            reset_cpu_affinity().map_err(ContainerStartError::CpuAffinity)?;
+    fn run(&mut self, runtime: &mut dyn OciRuntime) -> io::Result<()> {
+        let (layout, launch) = (self.layout.clone(), self.launch.clone());
+        let bundle = Bundle::read(&layout, &launch, self.userns_host_id_base)?;
+        if launch.has_cpuset {
+            reset_cpu_affinity().map_err(with_context("failed to reset the CPU affinity"))?;
         }
-        let mut builder = ContainerBuilder::new(self.name.clone(), SyscallType::default())
-            .with_root_path(root)
-            .map_err(Box::new)?
-            .with_executor(
-                CommandExecutor::new(&self.launch).with_controlling_terminal(uses_host_pty),
-            );
-        match &console {
-            Some(console) => builder = builder.with_console_socket(Some(console.path())),
-            None if uses_host_pty => {
-                let (master, [stdin, stdout, stderr]) = open_host_pty(uid)?;
-                self.register_pty_master(master)?;
-                builder = builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr);
-            }
-            None => {
-                let stdio = self.open_stdio(uid)?;
-                builder = builder
-                    .with_stdin(stdio.stdin)
-                    .with_stdout(stdio.stdout)
-                    .with_stderr(stdio.stderr);
-            }
+        // When the pod reaches its memory limit, the kernel must kill a container and not the shim, which is in the
+        // pod's cgroup too. If the host rejects this, it rejects the container's score as well.
+        if launch.oom_score_adj.is_some_and(|it| it < 0) {
+            let _ = process::set_oom_score(-999);
         }
-        let container = builder.as_init(bundle).with_systemd(false).with_detach(true).build();
-        let mut container = container.map_err(Box::new)?;
-        if let Some(console) = console {
-            let master = console.receive_master()?;
-            chown_terminal(&master, uid)?;
-            self.register_pty_master(master)?;
-        }
-        let pid = container.pid().ok_or(ContainerStartError::NoPid)?.as_raw();
-        self.adjust_oom_score(pid);
-        if let Err(error) = self.enforce_device_rules() {
-            self.kill_all(libc::SIGKILL); // The container's init process is still waiting to be started.
-            return Err(error);
-        }
+        let stdio = self.open_stdio(bundle.host_uid())?;
         // Save first: after a power cut, a container without a record counts as never started, and would run again
         // regardless of its restart policy.
-        self.record.pid = u32::try_from(pid).ok();
-        self.record.started_ms = Some(now_ms());
-        self.save();
-        container.start().map_err(Box::new)?;
-        Ok(())
+        let started = runtime.start(&bundle, stdio, &mut |created| {
+            self.record.pid = u32::try_from(created.pid.as_raw_pid()).ok();
+            self.record.started_ms = Some(now_ms());
+            self.record.warnings.clone_from(&created.warnings);
+            self.save();
+        })?;
+        self.child = Some(started.pid);
+        if self.record.warnings != started.warnings {
+            self.record.warnings = started.warnings;
+            self.save();
+        }
+        started.terminal.map_or(Ok(()), |it| self.register_pty_master(it))
     }
 
-    fn write_runtime_bundle(&self, spec: Value) -> io::Result<PathBuf> {
-        // The OCI hook that mounts the volumes is this executable, with another flag and directory in place of `--pod
-        // DIR`.
-        let mut args = process::command_prefix();
-        args.extend([HOOK_FLAG.to_owned(), self.layout.dir.display().to_string()]);
-        let bundle = self.layout.runtime_bundle();
-        fs::create_dir_all(&bundle)?;
-        write_json(&bundle.join("config.json"), &runtime_spec(spec, &args))?;
-        Ok(bundle)
-    }
-
-    fn open_stdio(&mut self, uid: u32) -> io::Result<ChildStdio> {
-        let stdin = match self.launch.stdin {
-            StdinMode::Closed => OwnedFd::from(File::open("/dev/null")?),
-            StdinMode::Open | StdinMode::Once => {
-                let (reader, writer) = owned_pipe(uid)?;
-                self.stdin = Some(writer);
-                reader
-            }
-        };
-        let (stdout_reader, stdout) = owned_pipe(uid)?;
-        let (stderr_reader, stderr) = owned_pipe(uid)?;
-        self.add_stream(stdout_reader, OutputKind::Stdout)?;
-        self.add_stream(stderr_reader, OutputKind::Stderr)?;
-        Ok(ChildStdio { stdin, stdout, stderr })
+    fn open_stdio(&mut self, uid: u32) -> io::Result<ProcessStdio> {
+        if self.launch.terminal {
+            return Ok(ProcessStdio::terminal(0, 0));
+        }
+        let (stdio, ends) = ProcessStdio::pipes(uid, self.launch.stdin != StdinMode::Closed)?;
+        self.stdin = ends.stdin;
+        self.add_stream(ends.stdout, OutputKind::Stdout)?;
+        self.add_stream(ends.stderr, OutputKind::Stderr)?;
+        Ok(stdio)
     }
 
     fn register_pty_master(&mut self, master: OwnedFd) -> io::Result<()> {
@@ -256,31 +181,6 @@ impl ShimContainer {
         Ok(())
     }
 
-    /// Enforces the device rules, after the device nodes are created and before the command runs.
-    fn enforce_device_rules(&self) -> Result<(), ContainerStartError> {
-        let spec = Spec::load(self.layout.config_json());
-        let spec = spec.map_err(|_| ContainerStartError::InvalidConfig)?;
-        let resources = spec.linux().as_ref().and_then(|it| it.resources().as_ref());
-        let rules = resources.and_then(|it| it.devices().as_deref());
-        Ok(device_filter::enforce(&self.launch.cgroups, rules.unwrap_or_default())?)
-    }
-
-    /// Sets `oom_score_adj` on the container's process.
-    fn adjust_oom_score(&mut self, pid: i32) {
-        let Some(score) = self.launch.oom_score_adj else {
-            return;
-        };
-        // When the pod reaches its memory limit, the kernel must kill a container and not the shim, which is in the
-        // pod's cgroup too. If the host rejects this, it rejects the container's score as well.
-        if score < 0 {
-            let _ = fs::write("/proc/self/oom_score_adj", "-999");
-        }
-        if let Err(error) = set_oom_score(pid, score) {
-            let warning = format!("failed to set oom_score_adj {score}: {error}");
-            self.record.warnings.push(warning);
-        }
-    }
-
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -290,35 +190,42 @@ impl ShimContainer {
     }
 
     pub fn has_pid(&self, pid: i32) -> bool {
-        self.record.exit.is_none() && self.pid() == Some(pid)
+        self.child.is_some_and(|it| it.as_raw_pid() == pid)
     }
 
-    /// Returns the PID of the running process, or `None` once it has been reaped and the PID may be reused.
-    pub fn pid(&self) -> Option<i32> {
-        match self.record.exit {
-            None => self.record.pid.and_then(|it| i32::try_from(it).ok()),
-            Some(_) => None,
+    /// Returns `None` once the container has exited.
+    pub fn pid(&self) -> Option<Pid> {
+        self.child
+    }
+
+    pub fn bundle(&self) -> io::Result<Bundle<'_>> {
+        Bundle::read(&self.layout, &self.launch, self.userns_host_id_base)
+    }
+
+    fn delete(&self, runtime: &mut dyn OciRuntime) {
+        if let Ok(bundle) = self.bundle() {
+            runtime.delete(&bundle);
         }
-    }
-
-    pub fn launch(&self) -> &ContainerLaunchConfig {
-        &self.launch
-    }
-
-    pub fn layout(&self) -> &ContainerLayout {
-        &self.layout
     }
 
     /// Sends the stop signal to the container's init process.
-    pub fn stop(&self) {
-        if let Some(pid) = self.pid() {
-            // The PID is an unreaped child, so it cannot have been reused.
-            let _ = process::kill(pid, self.launch.stop_signal);
-        }
+    pub fn stop(&self, runtime: &mut dyn OciRuntime) {
+        let _ = self.signal(runtime, self.launch.stop_signal, KillScope::InitProcess);
     }
 
-    /// Signals every process in the container's cgroup.
-    pub fn kill_all(&self, signal: i32) {
+    pub fn signal(
+        &self,
+        runtime: &mut dyn OciRuntime,
+        signal: i32,
+        scope: KillScope,
+    ) -> io::Result<()> {
+        if scope == KillScope::All {
+            self.signal_cgroup(signal);
+        }
+        self.child.map_or(Ok(()), |it| runtime.signal(it, signal, scope))
+    }
+
+    fn signal_cgroup(&self, signal: i32) {
         for cgroup in &self.launch.cgroups {
             let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
             for pid in text.lines().filter_map(|it| it.parse::<i32>().ok()).filter(|it| *it > 1) {
@@ -328,9 +235,14 @@ impl ShimContainer {
     }
 
     /// Handles the exit of the init process: drains the remaining output and records the exit.
-    pub fn handle_exit(&mut self, mut exit: ProcessExit) -> ProcessExit {
+    pub fn handle_exit(
+        &mut self,
+        runtime: &mut dyn OciRuntime,
+        mut exit: ProcessExit,
+    ) -> ProcessExit {
+        self.child = None;
         if self.launch.kill_all_on_exit {
-            self.kill_all(libc::SIGKILL);
+            self.signal_cgroup(libc::SIGKILL);
         }
         for index in 0..self.streams.len() {
             let mut n_bytes = 0;
@@ -349,6 +261,7 @@ impl ShimContainer {
         self.save();
         self.stdin = None;
         self.attached.clear(); // Closes their streams.
+        self.delete(runtime);
         exit
     }
 
@@ -501,10 +414,6 @@ impl AttachedClient {
             OutputKind::Stderr => &mut self.stderr,
         }
     }
-}
-
-pub fn set_oom_score(pid: i32, score: i32) -> io::Result<()> {
-    fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string())
 }
 
 /// Reads the record of a container that was started before, if any.

@@ -2,7 +2,7 @@
 //!
 //! A short-lived child creates them and waits while the shim bind-mounts its `/proc/<pid>/ns` files under `run/ns`. The
 //! shim itself stays in the host's namespaces. The network namespace starts empty, and the caller configures it. A
-//! shared PID namespace needs a process: the pause process is its PID 1, reaps orphans, and dies with the shim.
+//! PID namespace needs a process, which is the pod's `pause`.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -10,22 +10,21 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use nix::sched::{CloneFlags, unshare};
-use nix::sys::signal::{SigSet, Signal};
 use rustix::mount::{MountFlags, mount, mount_bind};
-use rustix::process::{Gid, Pid, Uid, WaitOptions, wait, waitpid};
+use rustix::process::{Gid, Pid, Uid, WaitOptions, waitpid};
 use rustix::thread::{
     LinkNameSpaceType, move_into_link_name_space, set_thread_res_gid, set_thread_res_uid,
 };
 
 use super::error_context::with_context;
-use super::process;
+use super::{pause, process};
 use crate::layout::PodLayout;
 use crate::protocol::{IDS_PER_POD, NamespaceOwner, PidScope, ShimConfig};
 
 /// Mount options of the /dev/shm that a pod's containers share. The size is Docker's default.
 const SHM_OPTIONS: &std::ffi::CStr = c"size=64m,mode=1777";
 
-/// Creates and pins the pod's namespaces. Returns the PID of the pause process, if there is one.
+/// Creates and pins the pod's namespaces. Returns the PID of the pause process, if the containers die with it.
 pub fn pin(layout: &PodLayout, config: &ShimConfig) -> io::Result<Option<i32>> {
     let mut kinds: Vec<&str> = Vec::new();
     if config.network == NamespaceOwner::Pod {
@@ -48,18 +47,13 @@ pub fn pin(layout: &PodLayout, config: &ShimConfig) -> io::Result<Option<i32>> {
         let result = crate::named_netns::create(layout);
         result.map_err(with_context("adding the network namespace to /run/netns"))?;
     }
-    match config.pid {
-        PidScope::Pod => {
-            // `with_context` allocates, which the child must not do.
-            let context = with_context("starting the pause process");
-            let forked = process::fork_into_pid_namespace();
-            let Some(pause_pid) = forked.transpose() else { run_pause() };
-            let pause_pid = pause_pid.map_err(context)?;
-            bind(&PathBuf::from(format!("/proc/{pause_pid}/ns/pid")), &layout.namespace("pid"))?;
-            Ok(Some(pause_pid.as_raw_pid()))
-        }
-        PidScope::Container | PidScope::Host => Ok(None),
+    let pause =
+        pause::start(layout, config, &kinds).map_err(with_context("starting the pause process"))?;
+    if config.pid != PidScope::Pod {
+        return Ok(None);
     }
+    bind(&PathBuf::from(format!("/proc/{pause}/ns/pid")), &layout.namespace("pid"))?;
+    Ok(Some(pause.as_raw_pid()))
 }
 
 fn create_and_pin(layout: &PodLayout, config: &ShimConfig, kinds: &[&str]) -> io::Result<()> {
@@ -105,8 +99,7 @@ fn write_id_maps(child: Pid, config: &ShimConfig, kinds: &[&str]) -> io::Result<
 
 /// Joins the pod's user namespace as its root. The process must be single-threaded, because only the
 /// calling thread changes its IDs.
-pub(super) fn join_user_namespace(namespace: &Path) -> io::Result<()> {
-    let namespace = File::open(namespace)?;
+pub(super) fn join_user_namespace(namespace: &File) -> io::Result<()> {
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::User))?;
     set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT)?;
     Ok(set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT)?)
@@ -116,7 +109,7 @@ pub(super) fn join_user_namespace(namespace: &Path) -> io::Result<()> {
 fn unshare_namespaces(layout: &PodLayout, config: &ShimConfig, kinds: &[&str]) -> io::Result<()> {
     let creates_user_namespace = kinds.contains(&"user");
     if config.userns_host_id_base.is_some() && !creates_user_namespace {
-        join_user_namespace(&layout.namespace("user"))
+        join_user_namespace(&File::open(layout.namespace("user"))?)
             .map_err(with_context("joining the pod's user namespace"))?;
     }
     let flags = kinds.iter().map(|it| match *it {
@@ -150,17 +143,4 @@ fn mount_shm(target: &Path) -> io::Result<()> {
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     mount(c"shm", target, c"tmpfs", flags, SHM_OPTIONS)
         .map_err(with_context("mounting the pod's /dev/shm"))
-}
-
-/// Reaps orphans until the shim dies. Makes only async-signal-safe calls.
-fn run_pause() -> ! {
-    process::die_with_parent();
-    process::set_name(c"kactor-pause");
-    // SAFETY: the closed descriptors are copies of the shim's. This function never returns to their owners.
-    unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
-    let sigchld = SigSet::from(Signal::SIGCHLD);
-    loop {
-        while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
-        let _ = sigchld.wait();
-    }
 }

@@ -64,8 +64,8 @@ pub fn is_writable(fd: BorrowedFd<'_>) -> Option<bool> {
     (!is_closed).then_some(events.contains(PollFlags::OUT))
 }
 
-/// Returns a signalfd for SIGCHLD and SIGTERM. Both stay blocked in the shim; the `execute` module resets the signal
-/// mask for containers.
+/// Returns a signalfd for SIGCHLD and SIGTERM. Both stay blocked in the shim; its children reset their signal
+/// mask.
 pub fn open_signalfd() -> io::Result<SignalFd> {
     let set = SigSet::from_iter([Signal::SIGCHLD, Signal::SIGTERM]);
     set.thread_block()?;

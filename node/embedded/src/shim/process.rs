@@ -4,10 +4,14 @@ use std::ffi::CStr;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 
-use rustix::process::{Pid, Signal, getpid, set_child_subreaper, set_parent_process_death_signal};
+use nix::sys::signal::SigSet;
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, getpid, set_child_subreaper,
+    set_parent_process_death_signal, waitid,
+};
 use rustix::stdio::{dup2_stdin, dup2_stdout};
 
 use super::error_context::with_context;
@@ -18,10 +22,11 @@ pub fn fork() -> io::Result<Option<Pid>> {
     child_pid(unsafe { libc::fork() }.into())
 }
 
-/// Like `fork`, but the child is PID 1 of a new PID namespace. libc does not know of the child, which must therefore
-/// call only async-signal-safe functions.
-pub fn fork_into_pid_namespace() -> io::Result<Option<Pid>> {
-    let flags = (libc::CLONE_NEWPID | libc::SIGCHLD) as libc::c_ulong;
+/// Like `fork`, with `CLONE_PARENT` or the flags of new namespaces. libc keeps the parent's thread ID in the child, which
+/// must therefore not use the pthread functions.
+pub fn clone(flags: libc::c_int) -> io::Result<Option<Pid>> {
+    assert_eq!(flags & libc::CLONE_VM, 0);
+    let flags = (flags | libc::SIGCHLD) as libc::c_ulong;
     // SAFETY: `clone` without a stack or shared memory is a fork, and this process is single-threaded.
     child_pid(unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) })
 }
@@ -58,6 +63,52 @@ pub fn become_subreaper() {
 
 pub fn die_with_parent() {
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
+}
+
+/// Checks a PID that another process has reported, before the shim signals it or waits for it.
+pub fn own_child(pid: i32) -> io::Result<Pid> {
+    let pid = Pid::from_raw(pid.max(0)).ok_or(io::ErrorKind::InvalidData)?;
+    let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    waitid(WaitId::Pid(pid), peek)?;
+    Ok(pid)
+}
+
+/// Closes all descriptors except the standard streams and `kept`. Call this only in a forked child that never returns
+/// to their owners.
+pub fn close_descriptors_except(kept: BorrowedFd<'_>) -> io::Result<()> {
+    let kept = kept.as_raw_fd();
+    assert!(kept > 2);
+    for (first, last) in [(3, kept - 1), (kept + 1, i32::MAX)] {
+        // SAFETY: the call takes integers, and the closed descriptors are not used again.
+        if first <= last && unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) } < 0 {
+            return Err(io::Error::last_os_error());
+        }
+    }
+    Ok(())
+}
+
+pub fn set_oom_score(score: i32) -> io::Result<()> {
+    fs::write("/proc/self/oom_score_adj", score.to_string())
+}
+
+/// Resets what a program would inherit from the shim or its ancestors (`nohup`, a service manager).
+pub fn reset_inherited_state() {
+    /// The highest signal number. Resetting SIGKILL and SIGSTOP fails harmlessly.
+    const LAST_SIGNAL: libc::c_long = 64;
+    /// The kernel's `struct sigaction`, zeroed: SIG_DFL, no flags, no restorer, an empty mask.
+    const DEFAULT_ACTION: [u64; 4] = [0; 4];
+    let _ = SigSet::empty().thread_set_mask();
+    // Use the raw system call: libc refuses to change its internal signals 32 and 33, which some ancestors leave
+    // ignored.
+    for signal in 1..=LAST_SIGNAL {
+        let (size, old) = (size_of::<u64>(), std::ptr::null_mut::<u64>());
+        // SAFETY: the action outlives the call, and installs no handler.
+        unsafe {
+            libc::syscall(libc::SYS_rt_sigaction, signal, DEFAULT_ACTION.as_ptr(), old, size)
+        };
+    }
+    // kactor's allocator disables transparent huge pages.
+    let _ = rustix::thread::disable_transparent_huge_pages(false);
 }
 
 pub fn join_cgroups(dirs: &[PathBuf]) -> io::Result<()> {

@@ -1,23 +1,12 @@
 //! Handlers for the shim's requests.
 
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::io;
+use std::os::fd::OwnedFd;
 
-use kactor_protocol::ErrorChain;
-use libcontainer::container::builder::ContainerBuilder;
-use libcontainer::syscall::syscall::SyscallType;
-use serde_json::{Value, json};
-
-use super::console::{self, ConsoleSocket};
-use super::container::{ShimContainer, read_existing_record, set_oom_score};
-use super::error_capture;
-use super::exec_user::ExecUser;
-use super::execute::CommandExecutor;
-use super::mount_plan::has_dev_volume;
-use super::stdio::{chown_terminal, host_uid, open_host_pty, owned_pipe};
-use super::{ExecProcess, ExitSubscription, Shim, pipe, process};
-use crate::layout::{read_json, write_json};
+use super::container::{ShimContainer, read_existing_record};
+use super::stdio::ProcessStdio;
+use super::{ExecProcess, ExitSubscription, Shim};
+use crate::layout::read_json;
 use crate::protocol::{
     ContainerLaunchConfig, KillScope, ShimErrorKind, ShimReply, ShimRequest, VERSION,
 };
@@ -52,9 +41,11 @@ pub fn handle(shim: &mut Shim, client: u64, request: ShimRequest) {
 }
 
 fn find<'a>(shim: &'a mut Shim, name: &str) -> Result<&'a mut ShimContainer, ShimRequestError> {
-    let missing =
-        || (ShimErrorKind::NoContainer, format!("container {name} was not started by this shim"));
-    shim.containers.get_mut(name).ok_or_else(missing)
+    shim.containers.get_mut(name).ok_or_else(|| not_found(name))
+}
+
+fn not_found(name: &str) -> ShimRequestError {
+    (ShimErrorKind::NoContainer, format!("container {name} was not started by this shim"))
 }
 
 fn subscribe(shim: &mut Shim, client: u64, subscription: ExitSubscription) {
@@ -64,7 +55,6 @@ fn subscribe(shim: &mut Shim, client: u64, subscription: ExitSubscription) {
 }
 
 fn start(shim: &mut Shim, name: &str) -> Result<(), ShimRequestError> {
-    let to_failure = |it: &dyn ToString| (ShimErrorKind::Failed, it.to_string());
     if shim.is_terminating {
         return Err((ShimErrorKind::Failed, "the shim is shutting down".to_owned()));
     }
@@ -81,11 +71,13 @@ fn start(shim: &mut Shim, name: &str) -> Result<(), ShimRequestError> {
     if shim.containers.contains_key(name) || read_existing_record(&layout).is_some() {
         return Err((ShimErrorKind::AlreadyStarted, format!("{name} was already started")));
     }
-    let console = match launch.terminal {
-        true => Some(new_console(shim).map_err(|it| to_failure(&it))?),
-        false => None,
-    };
-    match ShimContainer::start(name, layout, launch, console, shim.config.userns_host_id_base) {
+    match ShimContainer::start(
+        name,
+        layout,
+        launch,
+        &mut *shim.runtime,
+        shim.config.userns_host_id_base,
+    ) {
         Ok(container) => {
             shim.containers.insert(name.to_owned(), container);
             Ok(())
@@ -99,34 +91,19 @@ fn start(shim: &mut Shim, name: &str) -> Result<(), ShimRequestError> {
     }
 }
 
-fn new_console(shim: &mut Shim) -> io::Result<ConsoleSocket> {
-    shim.n_consoles += 1;
-    ConsoleSocket::listen(&shim.config.run_dir, shim.n_consoles)
-}
-
 fn kill(
     shim: &mut Shim,
     name: &str,
     signal: i32,
     scope: KillScope,
 ) -> Result<(), ShimRequestError> {
-    let container = find(shim, name)?;
-    match (scope, container.pid()) {
-        (KillScope::All, _) => container.kill_all(signal),
-        (KillScope::InitProcess, Some(pid)) => {
-            // The PID is an unreaped child, so it cannot have been reused.
-            if let Err(error) = process::kill(pid, signal)
-                && error.raw_os_error() != Some(libc::ESRCH)
-            {
-                return Err((
-                    ShimErrorKind::Failed,
-                    format!("failed to send signal {signal}: {error}"),
-                ));
-            }
+    let container = shim.containers.get(name).ok_or_else(|| not_found(name))?;
+    match container.signal(&mut *shim.runtime, signal, scope) {
+        Err(error) if error.raw_os_error() != Some(libc::ESRCH) => {
+            Err((ShimErrorKind::Failed, format!("failed to send signal {signal}: {error}")))
         }
-        (KillScope::InitProcess, None) => {}
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 fn wait(shim: &mut Shim, client: u64, name: String) {
@@ -185,14 +162,6 @@ fn exec(shim: &mut Shim, client: u64, request: ShimRequest) {
     }
 }
 
-/// Sets a default TERM unless the container has one. `top`, `vi` and `clear` fail without it.
-fn set_default_term(env: &mut Value) {
-    let Some(env) = env.as_array_mut() else { return };
-    if !env.iter().any(|it| it.as_str().is_some_and(|it| it.starts_with("TERM="))) {
-        env.push(json!("TERM=xterm"));
-    }
-}
-
 /// Starts an exec process. Returns its PID, and the reply and descriptors for the client.
 fn try_exec(
     shim: &mut Shim,
@@ -203,93 +172,32 @@ fn try_exec(
         unreachable!("only Exec is handled here");
     };
     let to_failure = |it: io::Error| (ShimErrorKind::Failed, it.to_string());
-    let container = find(shim, &name)?;
-    if container.pid().is_none() {
-        return Err((ShimErrorKind::NotRunning, format!("{name} is not running")));
+    let container = shim.containers.get(&name).ok_or_else(|| not_found(&name))?;
+    let not_running = || (ShimErrorKind::NotRunning, format!("{name} is not running"));
+    let init = container.pid().ok_or_else(not_running)?;
+    let mut bundle = container.bundle().map_err(to_failure)?;
+    let process = &mut bundle.spec.process;
+    process.args = args;
+    // `top`, `vi` and `clear` fail without TERM.
+    if terminal && !process.env.iter().any(|it| it.starts_with("TERM=")) {
+        process.env.push("TERM=xterm".to_owned());
     }
-    let layout = container.layout().clone();
-    let oom_score = container.launch().oom_score_adj;
-    // The process waits for a byte on this pipe. If this function returns early, the process reads EOF and exits.
-    let (start_reader, start_writer) = pipe().map_err(to_failure)?;
-    let executor =
-        CommandExecutor::new(container.launch()).with_start_signal(start_reader.as_raw_fd());
-    shim.n_consoles += 1;
-    let file = shim.config.run_dir.join(format!("exec-{}.json", shim.n_consoles));
-    let config: Option<Value> = read_json(&layout.config_json());
-    let config = config
-        .ok_or_else(|| (ShimErrorKind::Failed, "config.json is missing or malformed".to_owned()))?;
-    let mut process = config["process"].clone();
-    let uid = host_uid(&process, shim.config.userns_host_id_base);
-    let exec_user = ExecUser::take(&config, &mut process).map_err(to_failure)?;
-    let executor = executor.with_exec_user(exec_user);
-    process["args"] = json!(args);
-    let uses_host_pty = terminal && has_dev_volume(&config);
-    process["terminal"] = json!(terminal && !uses_host_pty);
-    if terminal {
-        set_default_term(&mut process["env"]);
-    }
-    write_json(&file, &process).map_err(to_failure)?;
-
-    let mut builder = ContainerBuilder::new(name, SyscallType::default())
-        .with_root_path(layout.libcontainer_state_dir())
-        .map_err(|it| (ShimErrorKind::Failed, ErrorChain(&it).to_string()))?
-        .with_executor(executor.with_controlling_terminal(uses_host_pty));
-    let console = match terminal && !uses_host_pty {
-        true => Some(new_console(shim).map_err(to_failure)?),
-        false => None,
-    };
-    let mut descriptors = Vec::new();
-    let mut master = None;
-    if let Some(console) = &console {
-        builder = builder.with_console_socket(Some(console.path()));
-    } else if uses_host_pty {
-        let (opened, [stdin, stdout, stderr]) = open_host_pty(uid).map_err(to_failure)?;
-        master = Some(opened);
-        builder = builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr);
-    } else {
-        let child_stdin = match stdin {
-            true => {
-                let (reader, writer) = owned_pipe(uid).map_err(to_failure)?;
-                descriptors.push(writer);
-                reader
-            }
-            false => File::open("/dev/null").map_err(to_failure)?.into(),
-        };
-        let (stdout, stdout_writer) = owned_pipe(uid).map_err(to_failure)?;
-        let (stderr, stderr_writer) = owned_pipe(uid).map_err(to_failure)?;
-        descriptors.extend([stdout, stderr]);
-        builder =
-            builder.with_stdin(child_stdin).with_stdout(stdout_writer).with_stderr(stderr_writer);
-    }
-    error_capture::clear();
-    let built = builder.as_tenant().with_detach(true).with_process(Some(&file)).build();
-    for path in layout.exec_files().chain([file]) {
-        let _ = std::fs::remove_file(path); // On failure, the file is removed with the pod.
-    }
-    let pid = built.map_err(|it| {
-        (ShimErrorKind::StartFailed, error_capture::root_cause(ErrorChain(&it).to_string()))
-    })?;
-    if let Some(console) = console {
-        let received = console.receive_master().map_err(to_failure)?;
-        chown_terminal(&received, uid).map_err(to_failure)?;
-        master = Some(received);
-    }
-    if let Some(master) = master {
-        if columns > 0 && rows > 0 {
-            console::resize(&master, columns, rows).map_err(to_failure)?;
+    let (stdio, mut descriptors) = match terminal {
+        true => (ProcessStdio::terminal(columns, rows), Vec::new()),
+        false => {
+            let (stdio, ends) =
+                ProcessStdio::pipes(bundle.host_uid(), stdin).map_err(to_failure)?;
+            (stdio, ends.stdin.into_iter().chain([ends.stdout, ends.stderr]).collect())
         }
-        descriptors.push(master);
-    }
-    if let Some(score) = oom_score {
-        // If the host rejects the score, the container's status already has a warning.
-        let _ = set_oom_score(pid.as_raw(), score);
-    }
-    File::from(start_writer).write_all(&[1]).map_err(to_failure)?;
+    };
+    let started = shim.runtime.exec(&bundle, init, stdio);
+    let started = started.map_err(|it| (ShimErrorKind::StartFailed, it.to_string()))?;
+    descriptors.extend(started.terminal);
     let reply = ShimReply::Streams {
         stdin: stdin || terminal,
         stdout: !terminal,
         stderr: !terminal,
         terminal,
     };
-    Ok((pid.as_raw(), reply, descriptors))
+    Ok((started.pid.as_raw_pid(), reply, descriptors))
 }

@@ -51,8 +51,9 @@ fn bidirectional_volume_leaks_no_cgroup_mounts() {
             no_exec: false,
             recursive_read_only: false,
         });
-        let cgroup = format!("{hierarchy}/kactor-{}/kubepods/besteffort/poda/main.0", node.id);
-        let own_cgroup = if is_v1 { hierarchy } else { &cgroup };
+        let cgroup = format!("{hierarchy}/kactor-{}/kubepods/besteffort/poda", node.id);
+        let own_cgroup =
+            if is_v1 { hierarchy } else { "/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)" };
         let script = format!("cd {own_cgroup} && mkdir child && cat pids.max");
         assert_eq!(node.start_and_exec(&spec, &script).await, "77\n");
         assert_eq!(cgroup_mounts(), before);

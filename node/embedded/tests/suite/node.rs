@@ -42,6 +42,8 @@ pub fn with_prepared_node(name: &str, prepare: fn(&Path), test: impl AsyncFnOnce
         node_id: id.clone(),
         state_dir: dir.join("state"),
         run_dir: dir.join("run"),
+        mounts_dir: dir.join("mounts"),
+        runtime_handlers: Vec::new(),
         images: Arc::new(images),
         registries: Arc::default(),
         shim: ShimProgram { program: binary.clone(), args: Vec::new() },

@@ -1,0 +1,69 @@
+//! Completes a container's spec for an installed runtime, with what the built-in one takes from `launch.json`.
+
+use std::io;
+
+use serde_json::{Value, json};
+
+use crate::config_json::CGROUP_ROOT;
+use crate::oci_spec::{OciMount, RootPropagation};
+use crate::protocol::{IDS_PER_POD, SeccompMode};
+use crate::seccomp;
+use crate::shim::runtime::Bundle;
+
+pub fn derive(bundle: &Bundle<'_>) -> io::Result<Value> {
+    let mut spec = bundle.json.clone();
+    spec["process"] = process(bundle);
+    spec["mounts"] = mounts(bundle);
+    let linux = &mut spec["linux"];
+    // runc applies this to the host's mounts too, from which the volumes then inherit it.
+    linux["rootfsPropagation"] = match bundle.spec.linux.rootfs_propagation {
+        RootPropagation::Shared => json!("rshared"),
+        RootPropagation::Private | RootPropagation::Slave => json!("rslave"),
+    };
+    match bundle.launch.seccomp {
+        SeccompMode::Unconfined => {}
+        SeccompMode::Default => {
+            linux["seccomp"] =
+                seccomp::default_profile_json(&bundle.spec.process.capabilities.bounding);
+        }
+        SeccompMode::Localhost if linux["seccomp"].is_object() => {}
+        SeccompMode::Localhost => {
+            return Err(io::Error::other("config.json has no seccomp profile; recreate the pod"));
+        }
+    }
+    if let Some(base) = bundle.userns_host_id_base {
+        for field in ["uidMappings", "gidMappings"] {
+            linux[field] = json!([{ "containerID": 0, "hostID": base, "size": IDS_PER_POD }]);
+        }
+    }
+    Ok(spec)
+}
+
+pub fn process(bundle: &Bundle<'_>) -> Value {
+    let (mut process, typed) = (bundle.json["process"].clone(), &bundle.spec.process);
+    (process["args"], process["env"]) = (json!(typed.args), json!(typed.env));
+    // After a rollback, the driver of 0.2 adds CAP_SYS_ADMIN to these sets.
+    for set in ["effective", "permitted"] {
+        process["capabilities"][set] = json!(typed.capabilities.bounding);
+    }
+    if let Some(fields) = process.as_object_mut() {
+        fields.retain(|_, it| !it.is_null());
+    }
+    process
+}
+
+/// Replaces the bind mounts of the container's cgroup, which the runtime may create only after it has mounted.
+fn mounts(bundle: &Bundle<'_>) -> Value {
+    // Volumes have the option `rbind`.
+    let is_cgroup =
+        |it: &OciMount| it.destination.starts_with(CGROUP_ROOT) && it.has_option("bind");
+    let entries = bundle.json["mounts"].as_array().into_iter().flatten().zip(&bundle.spec.mounts);
+    let entries = entries.filter_map(|(entry, typed)| match is_cgroup(typed) {
+        false => Some(entry.clone()),
+        true => (entry["destination"] == CGROUP_ROOT).then(|| {
+            let options = ["nosuid", "noexec", "nodev", "relatime", "ro"];
+            json!({ "destination": CGROUP_ROOT, "type": "cgroup", "source": "cgroup", "options": options })
+        }),
+    });
+    entries.collect()
+}
