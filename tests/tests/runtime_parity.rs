@@ -1,10 +1,13 @@
-//! Containers behave the same under the embedded runtime as under containerd.
+//! Containers behave and are confined the same under the embedded runtime as under containerd.
 //!
-//! Needs root and the Debian packages busybox-static, containerd, docker-registry and those listed in `servers`.
+//! Needs root and the Debian packages busybox-static, containerd, crun, runsc, docker-registry and those listed in `servers`.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
+mod confinement;
 mod corpus;
+mod guards;
+mod handlers;
 mod images;
 mod kernel;
 mod memory;

@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 guest_packages=systemd,systemd-sysv,udev,kmod,dbus,iproute2,apparmor,procps,curl,busybox-static,e2fsprogs,xfsprogs,mount
-guest_packages+=,nftables,iptables,containerd,runc,docker.io
+guest_packages+=,nftables,iptables,containerd,runc,crun,runsc,docker.io
 qemu_system=x86_64 qemu_package=qemu-system-x86 console=ttyS0 strip=strip
 debug_dir=$PWD/target/debug
 
@@ -39,7 +39,7 @@ configure_base_system() {
 # The cloud kernel has NVMe and ext4 built in, so it boots without an initrd.
 make_base_system() {
   local root=$cache/base kernel
-  [ ! -e "$cache/vmlinuz" ] || return 0
+  ! grep -qsxF "$guest_packages" "$cache/packages" || return 0
   rm -rf "$root"
   unshare --mount debootstrap --variant=minbase --include="$guest_packages" trixie "$root" \
     ${DEBIAN_MIRROR:+"$DEBIAN_MIRROR"} >"$cache/debootstrap.log" 2>&1 ||
@@ -53,6 +53,7 @@ make_base_system() {
   configure_base_system "$root"
   mv "$cache"/kernel/boot/vmlinuz-* "$cache/vmlinuz"
   rm -r "$cache/kernel"
+  echo "$guest_packages" >"$cache/packages"
 }
 
 # boot DISK LOG: returns when the guest has powered off. It has no network interface.

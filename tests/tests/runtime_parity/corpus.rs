@@ -18,7 +18,7 @@ const GROUP: &str = "root:x:0:\nwheel:x:10:root\nweb:x:101:\nlogs:x:200:web\n";
 const BATCH_SIZE: usize = 20;
 
 /// The sorted lines of each pod's report.
-type Reports = BTreeMap<String, Vec<String>>;
+pub type Reports = BTreeMap<String, Vec<String>>;
 
 #[test]
 fn pods_see_the_same_environment_under_embedded_runtime_and_containerd() {
@@ -113,7 +113,7 @@ fn reporting_pod(name: &str, mut case: Value) -> Value {
 }
 
 /// Removes the lines and fields that differ between the two runtimes for a known reason.
-fn normalize(line: &str) -> Option<String> {
+pub fn normalize(line: &str) -> Option<String> {
     let words: Vec<&str> = line.split(' ').collect();
     match words.as_slice() {
         // Each cluster has its own Service range.
@@ -141,7 +141,7 @@ fn normalize(line: &str) -> Option<String> {
     }
 }
 
-fn compare(expected: &Reports, actual: &Reports) -> String {
+pub fn compare(expected: &Reports, actual: &Reports) -> String {
     // A difference usually shows in many pods, so each is listed once.
     let mut pods_by_line: BTreeMap<(&str, char), Vec<&str>> = BTreeMap::new();
     for (name, expected) in expected {
