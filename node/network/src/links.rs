@@ -16,7 +16,7 @@ use std::path::Path;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
 
-use self::route_socket::{KernelRoute, RouteSocket};
+use self::route_socket::{KernelRoute, NetworkInterface, RouteSocket};
 use crate::cidr::{Cidr, IpFamily};
 use crate::default_route;
 use crate::names::NetworkNames;
@@ -183,11 +183,11 @@ pub fn connect_pod(
             .iter()
             .try_fold(true, |has_all, it| Ok(has_all && netlink.has_address(POD_INTERFACE, it.0)?))
     };
-    if netlink.link_index(&host_veth)?.is_some() {
+    if let Some(link) = find_pod_link(&mut netlink, names, pod_uid)? {
         if netns::run_in(netns, has_addresses)?? {
             return Ok(());
         }
-        netlink.remove_link(&host_veth)?; // The link is incomplete, or belongs to a previous namespace.
+        netlink.remove_link(&link.name)?; // The link is incomplete, or belongs to a previous namespace.
     }
     let bridge = netlink.link(&names.bridge)?;
     let bridge = bridge.ok_or_else(|| LinkError::LinkNotFound { name: names.bridge.clone() })?;
@@ -198,11 +198,21 @@ pub fn connect_pod(
     let pair = LinkVeth::new(&host_veth, POD_INTERFACE).mtu(mtu).set_info_data(peer).build();
     netlink.create_link(pair, format!("create veth {host_veth} into {}", netns.display()))?;
     let index = netlink.require_index(&host_veth)?;
+    // After a rollback, kactor 0.2 looks the link up by this name.
+    netlink.add_alternative_name(index, &names.legacy_pod_link(pod_uid))?;
     netlink.attach_to_bridge(index, bridge.index, &host_veth)?;
     if has_ipv6(addresses) {
         netlink.disable_multicast_flood(index, &host_veth)?;
     }
     netns::run_in(netns, || set_up_pod(addresses, &bridge.mac))?
+}
+
+fn find_pod_link(
+    netlink: &mut RouteSocket,
+    names: &NetworkNames,
+    pod_uid: &str,
+) -> Result<Option<NetworkInterface>, LinkError> {
+    names.pod_link_names(pod_uid).iter().find_map(|it| netlink.link(it).transpose()).transpose()
 }
 
 /// Returns the MTU of the default route's interface, or else the smallest MTU of the host's interfaces. Larger packets
@@ -258,12 +268,13 @@ fn set_up_pod(addresses: &[(IpAddr, IpAddr)], bridge_mac: &[u8]) -> Result<(), L
 
 /// Whether the pod's veth pair exists.
 pub fn is_pod_connected(names: &NetworkNames, pod_uid: &str) -> Result<bool, LinkError> {
-    Ok(RouteSocket::open()?.link_index(&names.pod_link(pod_uid))?.is_some())
+    Ok(find_pod_link(&mut RouteSocket::open()?, names, pod_uid)?.is_some())
 }
 
 /// Removes the pod's veth pair. Succeeds if it does not exist.
 pub fn disconnect_pod(names: &NetworkNames, pod_uid: &str) -> Result<(), LinkError> {
-    RouteSocket::open()?.remove_link(&names.pod_link(pod_uid))
+    let mut netlink = RouteSocket::open()?;
+    names.pod_link_names(pod_uid).iter().try_for_each(|it| netlink.remove_link(it))
 }
 
 /// Removes all links, announced addresses and routes that this node created.

@@ -2,8 +2,8 @@
 //! --purge` finds the resources of one node.
 //!
 //! The names are derived from `NetworkConfig::node_id`. Interface names are limited to 15 bytes, so a long ID is
-//! replaced by a hash. Invariant: every link of a node is its bridge, one of its tunnel devices, or has its pod link
-//! prefix, and no link of another node matches these names.
+//! replaced by a hash. Invariant: every link of a node is its bridge, one of its tunnel devices, or has one of its
+//! pod link prefixes, and no link of another node or program matches these names.
 
 use sha2::{Digest, Sha256};
 
@@ -28,8 +28,10 @@ pub struct NetworkNames {
     pub flannel_tunnel: String,
     /// The metric that identifies this node's routes.
     pub route_metric: u32,
-    /// Name prefix of the host side of each pod's veth pair.
-    pub pod_link_prefix: String,
+    /// Name prefix of the host side of each pod's veth pair. Monitoring tools leave out `veth*`. Docker and CNI
+    /// plugins continue with hex digits, so the `k` keeps their links from matching.
+    pod_link_prefix: String,
+    legacy_pod_link_prefix: String,
     /// The nftables table.
     pub table: String,
     /// The nftables table for NetworkPolicies. `table` never contains a dot, so the names cannot collide.
@@ -54,7 +56,6 @@ impl NetworkNames {
         };
         let tunnel = format!("kx{}", digest(node_id, 13));
         let metric = u32::from_str_radix(&digest(node_id, 6), 16).expect("six hexadecimal digits");
-        let pod_link_prefix = format!("kv{}", digest(node_id, 5));
         let (route_metric, policy_table) = (ROUTE_METRIC_MIN + metric, format!("{table}.policies"));
         let (encrypted_tunnel, encrypted_table) =
             (tunnel.replacen("kx", "ke", 1), format!("{table}.encrypted"));
@@ -65,7 +66,8 @@ impl NetworkNames {
             encrypted_tunnel,
             encrypted_table,
             route_metric,
-            pod_link_prefix,
+            pod_link_prefix: format!("vethk{}", alphanumeric_digest(node_id, 4)),
+            legacy_pod_link_prefix: format!("kv{}", digest(node_id, 5)),
             table,
             policy_table,
         }
@@ -81,9 +83,19 @@ impl NetworkNames {
         format!("{}.dns", self.table)
     }
 
-    /// Returns the name of the host side of a pod's veth pair.
+    /// Returns the name of the host side of a new pod's veth pair.
     pub fn pod_link(&self, pod_uid: &str) -> String {
-        format!("{}{}", self.pod_link_prefix, digest(pod_uid, 8))
+        format!("{}{}", self.pod_link_prefix, alphanumeric_digest(pod_uid, 6))
+    }
+
+    /// Returns the name that kactor 0.2 and earlier give to a pod's link. Running pods keep it.
+    pub fn legacy_pod_link(&self, pod_uid: &str) -> String {
+        format!("{}{}", self.legacy_pod_link_prefix, digest(pod_uid, 8))
+    }
+
+    /// Returns every name that the link of a running pod can have.
+    pub fn pod_link_names(&self, pod_uid: &str) -> [String; 2] {
+        [self.pod_link(pod_uid), self.legacy_pod_link(pod_uid)]
     }
 
     /// Returns the address label (`IFA_LABEL`) for the IP addresses that this node adds to host interfaces. It differs
@@ -93,11 +105,13 @@ impl NetworkNames {
     }
 
     pub fn owns_link(&self, name: &str) -> bool {
+        let pod_prefixes = [&self.pod_link_prefix, &self.legacy_pod_link_prefix];
         name == self.bridge
             || name == self.tunnel
             || name == self.encrypted_tunnel
             || name == self.flannel_tunnel
-            || (name.len() == LINK_NAME_LEN_MAX && name.starts_with(&self.pod_link_prefix))
+            || (name.len() == LINK_NAME_LEN_MAX
+                && pod_prefixes.iter().any(|it| name.starts_with(*it)))
     }
 }
 
@@ -105,9 +119,27 @@ fn digest(text: &str, len: usize) -> String {
     hex::encode(Sha256::digest(text.as_bytes()))[..len].to_owned()
 }
 
+/// Like `digest`, but with almost six bits per character.
+fn alphanumeric_digest(text: &str, len: usize) -> String {
+    const ALPHABET: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+    let character = |byte: &u8| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]);
+    Sha256::digest(text.as_bytes())[..len].iter().map(character).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Running pods are found by these names after an upgrade.
+    #[test]
+    fn pod_link_names_are_stable_and_match_no_foreign_link() {
+        let names = NetworkNames::for_node("one");
+        assert_eq!(names.pod_link_names("4c1f"), ["vethkUm9NUsMQuQ", "kv7692cb41c30ee"]);
+        assert!(names.owns_link(&names.legacy_pod_link("4c1f")));
+        for foreign in ["veth0", "veth1a2b3c4", "veth1a2b3c4d5e6", "vethkUm9Nx"] {
+            assert!(!names.owns_link(foreign), "{foreign}");
+        }
+    }
 
     #[test]
     fn names_fit_kernel_limits_and_differ_between_nodes() {

@@ -40,9 +40,12 @@ fn links(host_hash: &str) -> Vec<String> {
     let digest: String =
         Sha256::digest(host_hash.as_bytes()).iter().map(|it| format!("{it:02x}")).collect();
     let (bridge, veth_prefix) = (format!("kb-{host_hash}"), format!("kv{}", &digest[..5]));
-    let entries = std::fs::read_dir("/sys/class/net").expect("the kernel lists links").flatten();
-    let names = entries.map(|it| it.file_name().to_string_lossy().into_owned());
-    names.filter(|it| *it == bridge || it.starts_with(&veth_prefix)).collect()
+    // A pod's link has this prefix in its alternative name.
+    let result = process::run(Command::new("ip").args(["-oneline", "link", "show"]), "");
+    assert!(result.is_ok(), "{}", result.combined());
+    let is_ours = |line: &&str| line.contains(&bridge) || line.contains(&veth_prefix);
+    let names = result.stdout.lines().filter(is_ours).filter_map(|it| it.split([':', '@']).nth(1));
+    names.map(|it| it.trim().to_owned()).collect()
 }
 
 fn nftables_tables(host_hash: &str) -> Vec<String> {

@@ -235,6 +235,12 @@ impl RouteSocket {
         self.change_link(LinkUnspec::new_with_index(index).up().build(), format!("bring up {name}"))
     }
 
+    /// Lookups by name also find a link by its alternative names, but nftables rules do not.
+    pub(super) fn add_alternative_name(&mut self, index: u32, name: &str) -> Result<(), LinkError> {
+        let request = self.handle.link().property_add(index).alt_ifname(&[name]);
+        self.execute(request.execute(), format!("add the alternative link name {name}"))
+    }
+
     pub(super) fn attach_to_bridge(
         &mut self,
         index: u32,

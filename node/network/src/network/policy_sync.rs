@@ -234,7 +234,11 @@ impl NodeNetwork {
         let addresses = |it: &IpLease| {
             IpFamily::BOTH.into_iter().filter_map(|family| it.address_of(family)).collect()
         };
-        Some(leases.map(|(uid, it)| (self.names.pod_link(uid), addresses(it))).collect())
+        // The rules are written while the link is created, so they cover each name that it can have.
+        let sources = leases.flat_map(|(uid, lease)| {
+            self.names.pod_link_names(uid).map(|it| (it, addresses(lease)))
+        });
+        Some(sources.collect())
     }
 
     /// Builds the filter that blocks pods from the VXLAN port, through which they could spoof any source address.
