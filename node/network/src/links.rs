@@ -25,6 +25,7 @@ use crate::netns::{self, NetnsError};
 pub mod announced;
 pub mod connected_routes;
 pub mod foreign;
+pub mod host_sysctls;
 pub mod ipv6;
 mod netlink;
 pub mod remote;
@@ -131,7 +132,7 @@ fn route_services(
     // Without this route, a host with no default route could not send to a Service.
     let service_route = KernelRoute::new(bridge.service_cidr, None, source);
     netlink.add_route(index, &service_route)?;
-    set_sysctl("/proc/sys/net/ipv4/ip_forward", "1")
+    set_sysctl(host_sysctls::IP_FORWARD, "1")
 }
 
 /// Brings up a pod's loopback interface, which CNI plugins leave to the runtime.
@@ -185,7 +186,7 @@ pub fn connect_pod(
     };
     if let Some(link) = find_pod_link(&mut netlink, names, pod_uid)? {
         if netns::run_in(netns, has_addresses)?? {
-            return Ok(());
+            return host_sysctls::ignore_routers(&link.name);
         }
         netlink.remove_link(&link.name)?; // The link is incomplete, or belongs to a previous namespace.
     }
@@ -200,6 +201,9 @@ pub fn connect_pod(
     let index = netlink.require_index(&host_veth)?;
     // After a rollback, kactor 0.2 looks the link up by this name.
     netlink.add_alternative_name(index, &names.legacy_pod_link(pod_uid))?;
+    host_sysctls::ignore_routers(&names.bridge)?;
+    // The bridge leaves frames for its reserved MAC addresses to the port on which they arrive.
+    host_sysctls::ignore_routers(&host_veth)?;
     netlink.attach_to_bridge(index, bridge.index, &host_veth)?;
     if has_ipv6(addresses) {
         netlink.disable_multicast_flood(index, &host_veth)?;

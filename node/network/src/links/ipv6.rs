@@ -11,7 +11,7 @@ use std::path::Path;
 use rtnetlink::LinkBridgePort;
 
 use super::route_socket::{KernelRoute, RouteSocket};
-use super::{LinkError, POD_INTERFACE, set_sysctl};
+use super::{LinkError, POD_INTERFACE, host_sysctls, set_sysctl};
 use crate::cidr::Cidr;
 use crate::names::NetworkNames;
 
@@ -31,7 +31,7 @@ pub fn set_up_bridge(
     netlink.add_address(index, BRIDGE_LINK_LOCAL, 64)?;
     netlink.add_address(index, gateway, pod_cidr.prefix_len())?;
     netlink.add_route(index, &KernelRoute::new(service_cidr, None, Some(gateway)))?;
-    enable_forwarding(names, &mut netlink)
+    enable_forwarding(names)
 }
 
 /// Like `set_up_bridge`, but for CNI mode. Call after `links::set_up_bridge_for_cni`.
@@ -44,7 +44,7 @@ pub fn set_up_bridge_for_cni(names: &NetworkNames, service_cidr: Cidr) -> Result
     if Path::new(bridge_netfilter).exists() {
         set_sysctl(bridge_netfilter, "1")?;
     }
-    enable_forwarding(names, &mut netlink)
+    enable_forwarding(names)
 }
 
 fn enable_on_bridge(
@@ -57,7 +57,7 @@ fn enable_on_bridge(
     }
     let mut netlink = RouteSocket::open()?;
     netlink.check_overlaps(names, networks)?;
-    set_sysctl(&sysctl_path(&names.bridge, "accept_ra"), "0")?; // A pod must never become the host's router.
+    host_sysctls::ignore_routers(&names.bridge)?;
     set_sysctl(&sysctl_path(&names.bridge, "disable_ipv6"), "0")?;
     let index = netlink.require_index(&names.bridge)?;
     Ok((netlink, index))
@@ -66,11 +66,12 @@ fn enable_on_bridge(
 /// Enables IPv6 forwarding. A forwarding interface drops advertised routes and ignores router advertisements unless
 /// `accept_ra` is 2 (see the kernel's ip-sysctl.rst), so `accept_ra` is first set to 2 on interfaces that currently
 /// accept advertisements.
-fn enable_forwarding(names: &NetworkNames, netlink: &mut RouteSocket) -> Result<(), LinkError> {
+pub(super) fn enable_forwarding(names: &NetworkNames) -> Result<(), LinkError> {
     if sysctl_equals("all", "forwarding", "1") {
         return Ok(());
     }
-    for link in netlink.links()?.iter().filter(|it| it.name != "lo" && !names.owns_link(&it.name)) {
+    let links = RouteSocket::open()?.links()?;
+    for link in links.iter().filter(|it| it.name != "lo" && !names.owns_link(&it.name)) {
         if sysctl_equals(&link.name, "accept_ra", "1")
             && sysctl_equals(&link.name, "forwarding", "0")
         {

@@ -14,7 +14,7 @@ use rtnetlink::LinkVxlan;
 
 use super::route_socket::{KernelRoute, NetworkInterface, RouteMark, RouteSocket};
 use super::vxlan_neighbor::VxlanNeighbor;
-use super::{LinkError, set_sysctl, tun};
+use super::{LinkError, host_sysctls, set_sysctl, tun};
 use crate::cidr::{Cidr, IpFamily, ipv4};
 use crate::names::NetworkNames;
 use crate::peering::FlannelBackend;
@@ -270,6 +270,7 @@ fn configure_device(
         netlink.set_mtu(*index, mtu, name)?;
     }
     if !device.is_up {
+        host_sysctls::ignore_routers(name)?;
         netlink.set_link_up(*index, name)?;
     }
     if endpoint.gateway6.is_some() {

@@ -1,5 +1,5 @@
 //! Keeps kactor's accept rules for pod traffic in the host's firewall, which may start, reload or change its policy at
-//! any time.
+//! any time. Firewalls also reset sysctls, so the same timer restores those.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use super::NodeNetwork;
 use super::leftover_monitor::LeftoverMonitor;
 use super::problems::NetworkComponent;
 use crate::firewall::{self, PodTraffic};
+use crate::links::host_sysctls;
 use crate::nft::forwarding::FirewallRuleWriter;
 use crate::nft::{self, NftError, foreign};
 
@@ -24,6 +25,7 @@ impl NodeNetwork {
         let mut legacy_due = Duration::ZERO;
         let mut leftovers = LeftoverMonitor::default();
         loop {
+            self.restore_sysctls();
             let generation = nft::generation().ok();
             leftovers.check(&self, generation != seen_generation).await;
             if generation.is_none() || generation != seen_generation {
@@ -70,6 +72,16 @@ impl NodeNetwork {
         }
         self.report_firewall(NetworkComponent::Firewall, &problems);
         succeeded
+    }
+
+    fn restore_sysctls(&self) {
+        let error = host_sysctls::restore(&self.names, self.families()).err();
+        let problem = error.map(|it| ErrorChain(&it).to_string());
+        if self.problems.set(NetworkComponent::Sysctls, problem.clone())
+            && let Some(error) = problem
+        {
+            tracing::warn!(error, "failed to restore a sysctl; will retry");
+        }
     }
 
     fn report_firewall(&self, component: NetworkComponent, problems: &[String]) {

@@ -17,6 +17,7 @@ pub(super) enum NetworkComponent {
     Firewall,
     LegacyFirewall,
     Leftovers,
+    Sysctls,
 }
 
 #[derive(Default)]

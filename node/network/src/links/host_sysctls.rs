@@ -1,0 +1,36 @@
+//! The host's sysctls that pod networking depends on, and that other programs can reset at any time.
+
+use std::io::ErrorKind;
+
+use super::{LinkError, ipv6, set_sysctl};
+use crate::cidr::IpFamily;
+use crate::names::NetworkNames;
+
+pub(super) const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
+
+/// Sets the sysctls that have a wrong value. A failure does not affect the others, and the first one is returned.
+pub fn restore(names: &NetworkNames, families: &[IpFamily]) -> Result<(), LinkError> {
+    let mut result = set_sysctl(IP_FORWARD, "1");
+    if families.contains(&IpFamily::V6) {
+        result = result.and(ipv6::enable_forwarding(names));
+    }
+    for link in [&names.bridge, &names.tunnel, &names.flannel_tunnel, &names.encrypted_tunnel] {
+        result = result.and(ignore_routers(link));
+    }
+    result
+}
+
+/// Makes the host ignore router advertisements and redirects on a link that pods can send to, so that no pod becomes
+/// the host's router (CVE-2020-10749). An IPv4 cluster needs this too, because the host still has IPv6.
+pub(super) fn ignore_routers(link: &str) -> Result<(), LinkError> {
+    for (family, name) in
+        [("ipv6", "accept_ra"), ("ipv6", "accept_redirects"), ("ipv4", "accept_redirects")]
+    {
+        match set_sysctl(&format!("/proc/sys/net/{family}/conf/{link}/{name}"), "0") {
+            // The link does not exist, or has no IPv6.
+            Err(LinkError::Sysctl { source, .. }) if source.kind() == ErrorKind::NotFound => {}
+            other => other?,
+        }
+    }
+    Ok(())
+}
