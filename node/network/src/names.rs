@@ -5,6 +5,8 @@
 //! replaced by a hash. Invariant: every link of a node is its bridge, one of its tunnel devices, or has one of its
 //! pod link prefixes, and no link of another node or program matches these names.
 
+use std::net::IpAddr;
+
 use sha2::{Digest, Sha256};
 
 /// IFNAMSIZ without the terminating NUL.
@@ -113,6 +115,11 @@ impl NetworkNames {
             || (name.len() == LINK_NAME_LEN_MAX
                 && pod_prefixes.iter().any(|it| name.starts_with(*it)))
     }
+}
+
+/// Formats an address for the name of a chain or a set. `nft` cannot load a name that contains a colon.
+pub(crate) fn address_in_name(address: IpAddr) -> String {
+    address.to_string().replace(':', "_")
 }
 
 fn digest(text: &str, len: usize) -> String {

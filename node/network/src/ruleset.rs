@@ -22,6 +22,7 @@ use crate::cache::{
 use crate::cidr::{Cidr, IpFamily};
 use crate::conntrack::UdpFrontends;
 use crate::ipam::{HostPortMapping, Protocol};
+use crate::names::address_in_name;
 
 mod budget;
 pub mod planner;
@@ -284,7 +285,7 @@ impl RuleFragment {
             internal_chain: None,
         };
         let address = port.host_address.filter(|it| !it.is_unspecified());
-        let address_text = address.map(|it| it.to_string()).unwrap_or_default();
+        let address_text = address.map(address_in_name).unwrap_or_default();
         let name = format!("host-{address_text}/{}/{}", port.protocol.name(), port.host_port);
         let chain = self.add_chain(name, service_chain);
         let serving = Arc::new(BTreeSet::from([endpoint]));

@@ -36,6 +36,7 @@ pub mod encrypted;
 pub mod peers;
 pub mod policies;
 mod service_chain;
+mod set_metadata;
 pub mod source_filter;
 pub(crate) mod tunnel;
 
@@ -54,6 +55,7 @@ const TYPE_IPV4: u32 = 7;
 const TYPE_IPV6: u32 = 8;
 const TYPE_PROTOCOL: u32 = 12;
 const TYPE_PORT: u32 = 13;
+const TYPE_INTERFACE_NAME: u32 = 41;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
 /// Elements per message. A list's length field has 16 bits, and an element takes at most 350 bytes.
 const ELEMENTS_PER_MESSAGE: usize = 128;
@@ -223,6 +225,7 @@ impl TableWriter<'_> {
     fn set(&mut self, set: &str, set_type: &SetType, elements: &[(Vec<u8>, ElementValue)]) {
         let (table, id) = (self.table_name, self.n_sets);
         self.n_sets += 1;
+        let metadata = set_metadata::encode(self.batch.family(), set_type);
         self.batch.message(NEW_SET, CREATE, format!("set {set}"), |it| {
             it.text(1, table);
             it.text(2, set);
@@ -236,6 +239,9 @@ impl TableWriter<'_> {
                 }
             }
             it.number(10, id);
+            if let Some(metadata) = &metadata {
+                it.bytes(13, metadata);
+            }
         });
         self.add_elements(set, elements);
     }
@@ -511,5 +517,7 @@ fn padded(bytes: &[u8]) -> [u8; 4] {
     out
 }
 
+#[cfg(test)]
+mod reload_tests;
 #[cfg(test)]
 mod tests;

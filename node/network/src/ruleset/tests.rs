@@ -448,11 +448,11 @@ fn rules_are_separate_per_ip_family() {
         2001:db8::7:80/TCP -> external-default/web/tcp/80
         fd00:96::7:80/TCP -> service-default/web/tcp/80
         *:1/UDP -> host-/udp/1
-        host port 2001:db8::1:4/UDP -> host-2001:db8::1/udp/4
+        host port 2001:db8::1:4/UDP -> host-2001_db8__1/udp/4
         2001:db8::7:80/TCP only from
         external-default/web/tcp/80: [fd00:244::2]:8080 masqueraded
         host-/udp/1: [fd00:244::9]:53
-        host-2001:db8::1/udp/4: [fd00:244::9]:53
+        host-2001_db8__1/udp/4: [fd00:244::9]:53
         service-default/web/tcp/80: [fd00:244::2]:8080
         fd00:96::/112 rejected by default"#]]
     .assert_eq(&plan(&context6, &cache).to_string());

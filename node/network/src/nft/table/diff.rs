@@ -15,6 +15,7 @@ use super::{
 };
 use crate::cidr::Cidr;
 use crate::ipam::Protocol;
+use crate::names::address_in_name;
 use crate::ruleset::{Ruleset, ServiceChain};
 
 const DELETE_CHAIN: u16 = 5;
@@ -156,7 +157,7 @@ fn chains(rules: &Ruleset) -> BTreeMap<String, ChainBody<'_>> {
 }
 
 fn sources_chain((address, protocol, port): &(IpAddr, Protocol, u16)) -> String {
-    format!("sources-{address}/{}/{port}", protocol.name())
+    format!("sources-{}/{}/{port}", address_in_name(*address), protocol.name())
 }
 
 /// Returns the elements of the sets that all Services share.

@@ -57,11 +57,16 @@ impl TableWriter<'_> {
     /// The mark lets the connection pass the host's firewall.
     fn redirect_to_dns_server(&mut self, server: Ipv4Addr) {
         self.chain(REDIRECT_CHAIN, None);
-        self.rule(REDIRECT_CHAIN, |it| {
-            mark_connection(it);
-            it.constant(&server.octets(), REG1).constant(&LISTEN_PORT.to_be_bytes(), reg32(4));
-            it.destination_nat(REG1, reg32(4));
-        });
+        for protocol in [Protocol::Udp, Protocol::Tcp] {
+            self.rule(REDIRECT_CHAIN, |it| {
+                // `nft` loads a rule that translates ports only if the same rule matches the protocol.
+                it.meta(MetaKey::Protocol, REG1);
+                it.compare(REG1, CompareOp::Equal, &[protocol.number()]);
+                mark_connection(it);
+                it.constant(&server.octets(), REG1).constant(&LISTEN_PORT.to_be_bytes(), reg32(4));
+                it.destination_nat(REG1, reg32(4));
+            });
+        }
     }
 
     fn select_dns_clients(&mut self, clients: &DnsClients) {

@@ -53,10 +53,15 @@ pub(crate) fn write_with_filters(
     }
     create_table(name, batch);
     let mut table = TableWriter { table_name: name, batch, n_sets: 0 };
-    let sets = PolicySetNames {
+    let sets = PolicySets {
         peers: short_names("peers", policies.peers.keys()),
         // A named port resolves to socket addresses.
         named_ports: short_names("sockets", policies.named_ports.keys()),
+        named_port_protocols: policies
+            .named_ports
+            .iter()
+            .map(|(group, sockets)| (group.as_str(), sockets.iter().map(|it| it.1).collect()))
+            .collect(),
     };
     table.write_group_sets(policies, &sets);
     let (client, server) = (
@@ -88,13 +93,14 @@ fn short_names<'a>(prefix: &str, names: impl Iterator<Item = &'a String>) -> Sho
     names.enumerate().map(|(index, it)| (it.as_str(), format!("{prefix}-{index}"))).collect()
 }
 
-struct PolicySetNames<'a> {
+struct PolicySets<'a> {
     peers: ShortNames<'a>,
     named_ports: ShortNames<'a>,
+    named_port_protocols: BTreeMap<&'a str, BTreeSet<Protocol>>,
 }
 
 impl TableWriter<'_> {
-    fn write_group_sets(&mut self, policies: &PolicyRules, sets: &PolicySetNames<'_>) {
+    fn write_group_sets(&mut self, policies: &PolicyRules, sets: &PolicySets<'_>) {
         for (group, addresses) in &policies.peers {
             let elements = addresses.iter().map(|it| (octets(*it), ElementValue::None));
             let set_type = SetType { key: self.address_type(), data: None };
@@ -123,7 +129,7 @@ struct PolicyDirection<'a> {
 }
 
 impl PolicyDirection<'_> {
-    fn write(&self, priority: i32, sets: &PolicySetNames<'_>, table: &mut TableWriter<'_>) {
+    fn write(&self, priority: i32, sets: &PolicySets<'_>, table: &mut TableWriter<'_>) {
         let (name, direction) = (self.name, self.rules);
         let chains = short_names(name, direction.policies.keys());
         let pod_chains: BTreeSet<&Vec<String>> = direction.pods.values().collect();
@@ -178,7 +184,7 @@ impl PolicyDirection<'_> {
         chain: &str,
         index: usize,
         allow: &AllowRule,
-        sets: &PolicySetNames<'_>,
+        sets: &PolicySets<'_>,
         table: &mut TableWriter<'_>,
     ) {
         let ports_chain = format!("{chain}-{index}");
@@ -186,9 +192,7 @@ impl PolicyDirection<'_> {
             None => NftVerdict::Accept,
             Some(allowed_ports) => {
                 table.chain(&ports_chain, None);
-                allowed_ports
-                    .iter()
-                    .for_each(|port| table.rule(&ports_chain, |it| allow_port(it, port, sets)));
+                allowed_ports.iter().for_each(|port| allow_port(&ports_chain, port, sets, table));
                 NftVerdict::Jump(&ports_chain)
             }
         };
@@ -248,25 +252,36 @@ fn accept_neighbor_discovery(rule: &mut RuleBuilder<'_, '_>) {
     rule.compare(REG1, CompareOp::AtMost, &[ADVERTISEMENT]).verdict(NftVerdict::Accept);
 }
 
-fn allow_port(rule: &mut RuleBuilder<'_, '_>, port: &AllowedPort, sets: &PolicySetNames<'_>) {
+fn allow_port(chain: &str, port: &AllowedPort, sets: &PolicySets<'_>, table: &mut TableWriter<'_>) {
+    let match_protocol = |rule: &mut RuleBuilder<'_, '_>, protocol: &Protocol| {
+        rule.conntrack(ConntrackKey::Protocol, REG1);
+        rule.compare(REG1, CompareOp::Equal, &[protocol.number()]);
+    };
     match port {
-        AllowedPort::Numbers { protocol, first, last } => {
-            rule.conntrack(ConntrackKey::Protocol, REG1);
-            rule.compare(REG1, CompareOp::Equal, &[protocol.number()]);
+        AllowedPort::Numbers { protocol, first, last } => table.rule(chain, |rule| {
+            match_protocol(rule, protocol);
             if (*first, *last) != (0, u16::MAX) {
                 rule.conntrack(ConntrackKey::ServerPort, REG1);
                 rule.compare(REG1, CompareOp::AtLeast, &first.to_be_bytes());
                 rule.compare(REG1, CompareOp::AtMost, &last.to_be_bytes());
             }
-        }
+            rule.verdict(NftVerdict::Accept);
+        }),
         AllowedPort::NamedPort(group) => {
-            let (protocol, port) = (rule.reg_after_address(0), rule.reg_after_address(1));
-            rule.conntrack(ConntrackKey::Server, REG1).conntrack(ConntrackKey::Protocol, protocol);
-            rule.conntrack(ConntrackKey::ServerPort, port);
-            rule.in_set(&sets.named_ports[group.as_str()], REG1);
+            for protocol in &sets.named_port_protocols[group.as_str()] {
+                table.rule(chain, |rule| {
+                    // The set implies this match, but `nft` needs it to load the rule: it gives the port its type.
+                    match_protocol(rule, protocol);
+                    let (second, third) = (rule.reg_after_address(0), rule.reg_after_address(1));
+                    rule.conntrack(ConntrackKey::Server, REG1);
+                    rule.conntrack(ConntrackKey::Protocol, second);
+                    rule.conntrack(ConntrackKey::ServerPort, third);
+                    rule.in_set(&sets.named_ports[group.as_str()], REG1);
+                    rule.verdict(NftVerdict::Accept);
+                });
+            }
         }
     }
-    rule.verdict(NftVerdict::Accept);
 }
 
 /// Ends an isolated pod's chain: resets established TCP connections and silently drops everything else.

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::cache::SessionAffinity;
 use crate::cidr::{Cidr, octets};
+use crate::names::address_in_name;
 use crate::ruleset::{Ruleset, ServiceChain, SourceNat};
 
 /// Maximum number of endpoints for which each gets its own rule.
@@ -44,7 +45,7 @@ pub(super) fn endpoint_map(chain: &str, service: &ServiceChain) -> Option<String
 /// endpoint through every frontend of the Service port.
 fn affinity_set_name(chain: &str, endpoint: &SocketAddr) -> String {
     let (_, port) = chain.split_once('-').unwrap_or(("", chain));
-    format!("clients-{port}/{}/{}", endpoint.ip(), endpoint.port())
+    format!("clients-{port}/{}/{}", address_in_name(endpoint.ip()), endpoint.port())
 }
 
 impl TableWriter<'_> {

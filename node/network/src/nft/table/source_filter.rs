@@ -11,8 +11,8 @@ use std::net::IpAddr;
 
 use super::{
     CompareOp, ElementValue, MetaKey, NftBatch, NftVerdict, PacketField, REG1, RuleBuilder,
-    SetType, TYPE_IPV4, TYPE_IPV6, TableWriter, concat_type, create_table, delete_table,
-    padded_link_name, reg32,
+    SetType, TYPE_INTERFACE_NAME, TYPE_IPV4, TYPE_IPV6, TableWriter, concat_type, create_table,
+    delete_table, padded_link_name, reg32,
 };
 use crate::cidr::{IpFamily, octets};
 
@@ -28,7 +28,7 @@ const IPV6: u16 = 0x86dd;
 const ARP: u16 = 0x0806;
 const PACKET_HOST: u8 = 0;
 /// The nftables type and length of an interface name.
-const INTERFACE_NAME_TYPE: (u32, u32) = (41, 16);
+const INTERFACE_NAME_TYPE: (u32, u32) = (TYPE_INTERFACE_NAME, 16);
 
 /// The allowed source addresses of each pod, by the name of its host-side veth.
 pub type AllowedSources = BTreeMap<String, Vec<IpAddr>>;

@@ -10,7 +10,7 @@ use crate::cache::SessionAffinity;
 use crate::conntrack::UdpFrontends;
 use crate::ruleset::{ServiceChain, SourceNat};
 
-fn rules() -> Ruleset {
+pub(super) fn rules() -> Ruleset {
     let endpoint = |last| SocketAddr::new(IpAddr::from([10, 244, 0, last]), 8080);
     let chain = ServiceChain {
         protocol: Protocol::Tcp,
