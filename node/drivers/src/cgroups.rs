@@ -302,7 +302,9 @@ impl Hierarchy {
             text.and_then(Result::ok).unwrap_or_default()
         };
         let (cpu, memory) = (read("cpu", "cpu.stat"), read("memory", "memory.stat"));
+        let oom_events = self.oom_file(path).and_then(|it| fs::read_to_string(it).ok());
         let mut counters = UsageCounters {
+            oom_kills: oom_events.and_then(|it| parse_keyed_value(&it, "oom_kill")),
             cpu_periods: parse_keyed_value(&cpu, "nr_periods"),
             cpu_throttled_periods: parse_keyed_value(&cpu, "nr_throttled"),
             ..UsageCounters::default()
@@ -589,6 +591,7 @@ mod tests {
         for (file, text) in [
             ("cpu.stat", "usage_usec 1500\nnr_periods 5\nnr_throttled 3\nthrottled_usec 8\n"),
             ("memory.swap.current", "6\n"),
+            ("memory.events", "oom 1\noom_kill 4\noom_group_kill 0\n"),
             ("memory.current", "9000\n"),
             ("memory.stat", "anon 4000\nfile 5000\ninactive_file 3000\npgfault 7\npgmajfault 2\n"),
             ("cgroup.procs", "12\n13\n"),
@@ -609,6 +612,7 @@ mod tests {
                 cpu_throttled_ns: Some(8000),
                 memory_cache_bytes: Some(5000),
                 memory_swap_bytes: Some(6),
+                oom_kills: Some(4),
                 disks: BTreeMap::new(),
             },
         };

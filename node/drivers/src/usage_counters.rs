@@ -1,4 +1,4 @@
-//! The counters of a container that only monitoring needs: CPU throttling, page cache, swap and disk I/O.
+//! The counters of a container that only monitoring needs: CPU throttling, page cache, swap, OOM kills and disk I/O.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,8 @@ pub struct UsageCounters {
     pub cpu_throttled_ns: Option<u64>,
     pub memory_cache_bytes: Option<u64>,
     pub memory_swap_bytes: Option<u64>,
+    /// Processes that the kernel has killed for lack of memory.
+    pub oom_kills: Option<u64>,
     /// By block device, as `MAJOR:MINOR`.
     pub disks: BTreeMap<String, DiskIo>,
 }

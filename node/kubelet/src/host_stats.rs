@@ -17,6 +17,8 @@ const TICKS_PER_SECOND: u64 = 100;
 pub struct HostUsage {
     /// Non-idle time, summed over all CPUs.
     pub cpu_usage_ns: u64,
+    /// Logical CPUs that are online.
+    pub n_cpus: usize,
     pub memory_total_bytes: u64,
     pub memory_available_bytes: u64,
     pub memory_usage_bytes: u64,
@@ -186,6 +188,7 @@ fn parse_usage(stat: &str, meminfo: &str) -> Option<HostUsage> {
     let working_set = usage.saturating_sub(memory("Inactive(file)").unwrap_or_default());
     Some(HostUsage {
         cpu_usage_ns: busy * (1_000_000_000 / TICKS_PER_SECOND),
+        n_cpus: stat.lines().filter(|it| it.starts_with("cpu") && !it.starts_with("cpu ")).count(),
         memory_total_bytes: total,
         memory_available_bytes: available,
         memory_usage_bytes: usage,
@@ -252,7 +255,7 @@ mod tests {
             "cpu  100 10 50 9999 77 5 3 2 40 0\ncpu0 1 1 1 1 1 1 1 1 1 1\nbtime 1700000000\n";
         let memory = "MemTotal: 1000 kB\nMemFree: 200 kB\nMemAvailable: 600 kB\nInactive(file): 300 kB\nAnonPages: 90 kB\nSwapTotal: 8 kB\nSwapFree: 8 kB\n";
         let it = parse_usage(stat, memory).unwrap();
-        assert_eq!(it.cpu_usage_ns, 170 * 10_000_000);
+        assert_eq!((it.cpu_usage_ns, it.n_cpus), (170 * 10_000_000, 1));
         assert_eq!(it.memory_working_set_bytes, 500 * 1024);
         assert_eq!((it.memory_usage_bytes, it.memory_rss_bytes), (800 * 1024, 90 * 1024));
         assert_eq!(it.boot_time, Timestamp::from_seconds(1_700_000_000));

@@ -182,6 +182,12 @@ const CONTAINER_FAMILIES: &[(&str, MetricType, &str, ReadContainerValue)] = &[
         |it| Some(it.stats.memory_working_set_bytes as f64),
     ),
     (
+        "container_oom_events_total",
+        MetricType::Counter,
+        "Number of the container's processes that were killed for lack of memory.",
+        |it| it.stats.counters.oom_kills.map(|it| it as f64),
+    ),
+    (
         "container_processes",
         MetricType::Gauge,
         "Number of processes running inside the container.",
@@ -351,6 +357,8 @@ pub fn render_cadvisor_metrics(sample: &StatsSample) -> String {
         }
     }
     if let Some(node) = &sample.node {
+        let help = "Number of logical CPUs of the machine.";
+        page.add_unlabeled("machine_cpu_cores", MetricType::Gauge, help, node.n_cpus as f64);
         let help = "Amount of memory installed on the machine.";
         page.add_unlabeled(
             "machine_memory_bytes",

@@ -312,6 +312,7 @@ pub mod fixture {
             timestamp: Timestamp(time_ms),
             node: Some(HostUsage {
                 cpu_usage_ns: 5_000_000_000 + cpu_usage_ns,
+                n_cpus: 4,
                 memory_total_bytes: 1 << 30,
                 memory_available_bytes: 1 << 29,
                 memory_usage_bytes: 1 << 29,

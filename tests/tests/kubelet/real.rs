@@ -62,6 +62,8 @@ fn reports_usage_and_serves_logs_and_exec() {
     let page = kubelet.metrics(&cluster, "/metrics/cadvisor");
     let limit = page.single_sample("container_spec_memory_limit_bytes", &main_labels).value;
     assert_eq!(limit, f64::from(64 << 20));
+    assert_eq!(page.single_sample("container_oom_events_total", &main_labels).value, 0.0);
+    assert!(page.single_sample("machine_cpu_cores", &[]).value >= 1.0);
     let pod_labels = [("pod", "busy"), ("namespace", namespace.as_str()), ("interface", "eth0")];
     assert_eq!(page.samples("container_network_receive_bytes_total", &pod_labels).len(), 1);
     wait_until("the summary reports the CPU usage rate", || {

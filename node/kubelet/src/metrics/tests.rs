@@ -60,13 +60,17 @@ fn reports_scrape_error_on_read_failure() {
 
 #[test]
 fn cadvisor_page_has_expected_families_and_labels() {
-    let page = render_cadvisor_metrics(&fixture::with_rates());
+    let mut sample = fixture::with_rates();
+    sample.pods[0].containers[0].stats.counters.oom_kills = Some(2);
+    let page = render_cadvisor_metrics(&sample);
     let lines = [
         r#"container_cpu_usage_seconds_total{container="app",cpu="total",id="/kubepods/burstable/poduid-busy/id-app",image="busybox:latest",name="id-app",namespace="default",pod="busy"} 3 12000"#,
         r#"container_cpu_usage_seconds_total{container="",cpu="total",id="/",image="",name="",namespace="",pod=""} 8 12000"#,
         r#"container_memory_failures_total{container="app",failure_type="pgmajfault",id="/kubepods/burstable/poduid-busy/id-app",image="busybox:latest",name="id-app",namespace="default",pod="busy",scope="container"} 1 12000"#,
         r#"container_network_transmit_bytes_total{container="",id="/kubepods/burstable/poduid-busy",image="",interface="eth0",name="",namespace="default",pod="busy"} 20 12000"#,
         r#"container_spec_memory_limit_bytes{container="side",id="/kubepods/burstable/poduid-busy/id-side",image="busybox:latest",name="id-side",namespace="default",pod="busy"} 8192 12000"#,
+        r#"container_oom_events_total{container="app",id="/kubepods/burstable/poduid-busy/id-app",image="busybox:latest",name="id-app",namespace="default",pod="busy"} 2 12000"#,
+        "machine_cpu_cores 4",
         "machine_memory_bytes 1073741824",
     ];
     for line in lines {
