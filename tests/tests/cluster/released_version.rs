@@ -2,9 +2,10 @@
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use kactor_tests::harness::hosts::TestHost;
-use kactor_tests::harness::{Kubectl, TestHosts, binary, busybox, kubectl, skip};
+use kactor_tests::harness::{Kubectl, TestHosts, binary, busybox, kubectl, process, skip};
 
 use crate::cluster::scenarios::CLIENTS;
 use crate::cluster::upgrade_command::{install, installed_binary, upgrade, write_checksums};
@@ -21,13 +22,25 @@ spec:
   template:
     metadata: {labels: {app: web}}
     spec:
+      terminationGracePeriodSeconds: 1
       containers:
       - name: web
         image: busybox:latest
         imagePullPolicy: Never
-        command: [sh, -c, 'cat /proc/sys/kernel/random/uuid >/tmp/index.html; exec httpd -f -h /tmp']
+        command:
+        - sh
+        - -c
+        - cd /tmp; cat /proc/sys/kernel/random/uuid >index.html; cat index.html; httpd -f & echo $! >pid; wait
         livenessProbe: {tcpSocket: {port: 80}, failureThreshold: 10}
         readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 1}
+";
+
+/// Turns on the policy rules and the anti-spoofing rules, which name each pod's link.
+const POLICY: &str = "
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: web}
+spec: {podSelector: {}, ingress: [{from: [{podSelector: {}}], ports: [{port: 80}]}]}
 ";
 
 /// One line per pod: its address, its container's ID and restart count, and what it serves to a pod on another host.
@@ -43,6 +56,82 @@ fn observe_pods(kubectl: &Kubectl) -> Vec<String> {
         format!("{} {}", pod.join(" "), kubectl.wait_for(&fetch, |it| it.len() > 30).trim())
     };
     pods.iter().enumerate().map(describe).collect()
+}
+
+fn run_on(host: &TestHost, program: &str, args: &[&str]) -> String {
+    let result = host.in_netns(|| process::run(Command::new(program).args(args), ""));
+    assert!(result.is_ok(), "{}", result.combined());
+    result.stdout
+}
+
+/// Returns the names of the pods' links, in the order of the hosts.
+fn pod_links(hosts: &TestHosts) -> Vec<String> {
+    let list = |it| run_on(it, "ip", &["-brief", "link", "show", "type", "bridge_slave"]);
+    let lines: String = hosts.all().iter().map(list).collect();
+    lines.lines().filter_map(|it| it.split_once('@')).map(|it| it.0.to_owned()).collect()
+}
+
+fn pod_names(kubectl: &Kubectl) -> Vec<String> {
+    let names = kubectl.ok(&["get", "pods", "-o", "jsonpath={.items[*].metadata.name}"]);
+    names.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Checks exec, logs and stats of every pod's running container.
+fn check_containers(kubectl: &Kubectl) {
+    for pod in pod_names(kubectl) {
+        let uuid = kubectl.ok(&["exec", &pod, "--", "cat", "/tmp/index.html"]);
+        kubectl.wait_for(&["logs", &pod], |it| it.contains(uuid.trim()));
+        let node = kubectl.field(&format!("pod/{pod}"), ".spec.nodeName");
+        let path = format!("/api/v1/nodes/{node}/proxy/metrics/cadvisor");
+        for metric in [
+            "container_cpu_usage_seconds_total",
+            "container_memory_working_set_bytes",
+            "container_network_receive_bytes_total",
+        ] {
+            kubectl.wait_for(&["get", "--raw", &path], |page| {
+                let mut samples =
+                    page.lines().filter(|it| it.starts_with(metric) && it.contains(&pod));
+                samples.any(|it| !it.contains("} 0 "))
+            });
+        }
+    }
+}
+
+/// Checks the pods that the released version has started, on hosts that run this build.
+fn check_released_pods(hosts: &TestHosts, kubectl: &Kubectl, links: &[String]) {
+    check_containers(kubectl);
+    for (host, link) in hosts.all().iter().zip(links) {
+        let rules = run_on(host, "nft", &["list", "ruleset", "bridge"]);
+        assert!(rules.contains(link), "{link} has no anti-spoofing rules:\n{rules}");
+    }
+    for pod in pod_names(kubectl) {
+        // The container's exit may kill this command too.
+        kubectl.run(&["exec", &pod, "--", "sh", "-c", "kill $(cat /tmp/pid)"]);
+    }
+    let restarts = ["get", "pods", "-o", "jsonpath={..restartCount}"];
+    kubectl.wait_for(&restarts, |it| it.split_whitespace().eq(["1"; N_HOSTS]));
+    observe_pods(kubectl);
+    check_containers(kubectl);
+    assert_eq!(pod_links(hosts), links, "running pods keep their links");
+}
+
+/// Replaces the pods, and checks that the new ones keep running when host-2 returns to the released version.
+fn check_new_pods_and_rollback(hosts: &mut TestHosts, kubectl: &Kubectl, old: &Path) {
+    kubectl.ok(&["delete", "pods", "--all"]);
+    let (pods, links) = (observe_pods(kubectl), pod_links(hosts));
+    assert!(links.len() == N_HOSTS && links.iter().all(|it| it.starts_with("veth")), "{links:?}");
+    restart_with(hosts, 1, old);
+    assert_eq!((observe_pods(kubectl), pod_links(hosts)), (pods, links), "after the rollback");
+    kubectl.ok(&["delete", "daemonset/web", "--cascade=foreground"]);
+    assert_eq!(pod_links(hosts), [""; 0]);
+}
+
+fn restart_with(hosts: &mut TestHosts, index: usize, binary: &Path) {
+    let host = hosts.host(index);
+    install(binary, &installed_binary(host));
+    assert!(host.stop().success());
+    host.start();
+    hosts.wait_voters(N_HOSTS);
 }
 
 /// Returns a copy of the binary under test, with `name` appended so that it has its own checksum.
@@ -79,8 +168,9 @@ fn loses_no_write_and_restarts_no_container() {
     }
     hosts.wait_voters(N_HOSTS);
     let kubectl = Kubectl::for_host(kubectl, &hosts.all()[0], "default");
-    kubectl.apply(WORKLOAD);
-    let before = observe_pods(&kubectl);
+    kubectl.apply(&[POLICY, WORKLOAD].join("---"));
+    let (before, links) = (observe_pods(&kubectl), pod_links(&hosts));
+    assert_eq!(links.len(), N_HOSTS);
     println!("before:\n{}", before.join("\n"));
     let [current, next] = ["current", "next"].map(|it| copy_of_this_build(&hosts.all()[0], it));
     let load = Workload::start(&hosts, CLIENTS);
@@ -90,11 +180,7 @@ fn loses_no_write_and_restarts_no_container() {
     let manual_hosts: &[usize] = if has_upgrade_command { &[1] } else { &[1, 2, 0] };
     for &index in manual_hosts {
         load.wait_for_writes(100);
-        let host = hosts.host(index);
-        install(&current, &installed_binary(host));
-        assert!(host.stop().success());
-        host.start();
-        hosts.wait_voters(N_HOSTS);
+        restart_with(&mut hosts, index, &current);
         assert_eq!(observe_pods(&kubectl), before, "after the restart of host-{}", index + 1);
         if index == 1 {
             let result = upgrade(&hosts.all()[index], &next, &["--dry-run"]);
@@ -121,4 +207,6 @@ fn loses_no_write_and_restarts_no_container() {
     println!("no write was lost: {}", load.finish());
     assert_eq!(observe_pods(&kubectl), before);
     println!("no container restarted");
+    check_released_pods(&hosts, &kubectl, &links);
+    check_new_pods_and_rollback(&mut hosts, &kubectl, &old);
 }
