@@ -11,6 +11,7 @@ mod dns;
 mod firewalls;
 mod leftovers;
 mod local_volume_dir;
+mod released_volumes;
 mod replaced_parts;
 mod volume_move;
 

@@ -74,7 +74,9 @@ fn released_commands_and_flags_exist() {
     let cluster = TestCluster::new_stopped(NodeRuntime::None);
     let mut last_command_flags = (Vec::new(), flags(&cluster, &[]).unwrap());
     let mut incompatible = Vec::new();
-    let later = released!("328a32d7", "flags.txt").chain(released!("6c6b7c95", "flags.txt"));
+    let later = released!("328a32d7", "flags.txt")
+        .chain(released!("6c6b7c95", "flags.txt"))
+        .chain(released!("5e4f1035", "flags.txt"));
     for line in released!("flags.txt").chain(later) {
         let words: Vec<&str> = line.split(' ').collect();
         let (command, flag) = match words.split_last() {
@@ -341,6 +343,7 @@ fn check_resources(hosts: &TwoHosts) -> Vec<String> {
     released!("resources.txt")
         .chain(released!("328a32d7", "resources.txt"))
         .chain(released!("6c6b7c95", "resources.txt"))
+        .chain(released!("5e4f1035", "resources.txt"))
         .filter(|it| !is_served(it))
         .map(str::to_owned)
         .collect()

@@ -30,6 +30,7 @@ pub struct TestHost {
     address: Ipv4Addr,
     namespace: TestNetns,
     dir: PathBuf,
+    data_dir: PathBuf,
     env_vars: Vec<(String, String)>,
     runtime: &'static str,
     /// Replaces the binary under test.
@@ -58,6 +59,7 @@ impl TestHost {
             name,
             address,
             namespace,
+            data_dir: dir.join("disk").join("data"),
             dir,
             env_vars: Vec::new(),
             runtime: "hollow",
@@ -93,7 +95,12 @@ impl TestHost {
     }
 
     pub fn data_dir(&self) -> PathBuf {
-        self.dir.join("disk").join("data")
+        self.data_dir.clone()
+    }
+
+    /// Makes this the host `name` of an existing data directory. Call before the first start.
+    pub fn adopt_data_dir(&mut self, name: &str, data_dir: &Path) {
+        (self.name, self.data_dir) = (name.to_owned(), data_dir.to_owned());
     }
 
     /// Returns the path of the admin kubeconfig that points to this host.
