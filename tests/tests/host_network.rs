@@ -9,6 +9,7 @@ mod addresses;
 mod cni;
 mod dns;
 mod firewalls;
+mod host_settings;
 mod leftovers;
 mod local_volume_dir;
 mod released_volumes;
