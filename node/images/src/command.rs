@@ -3,6 +3,8 @@
 //! See "Define a Command and Arguments for a Container" in the Kubernetes docs: `command` replaces the entrypoint and
 //! drops the image's cmd, while `args` alone replaces cmd.
 
+use std::collections::BTreeMap;
+
 use kactor_drivers::ImageConfig;
 
 /// Returns the executable and its arguments. Empty if neither the image nor the container specifies one.
@@ -21,9 +23,10 @@ pub fn environment(image: &ImageConfig, container: &[(String, String)]) -> Vec<S
     const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     let overrides = container.iter().map(|(name, value)| format!("{name}={value}"));
     let mut lines: Vec<String> = Vec::new();
+    let mut positions = BTreeMap::new();
     for line in std::iter::once(PATH.to_owned()).chain(image.env.iter().cloned()).chain(overrides) {
-        let name = name_of(&line);
-        match lines.iter_mut().find(|it| name_of(it) == name) {
+        let position = *positions.entry(name_of(&line).to_owned()).or_insert(lines.len());
+        match lines.get_mut(position) {
             Some(slot) => *slot = line,
             None => lines.push(line),
         }
@@ -80,5 +83,15 @@ mod tests {
         let json = br#"{"config":{"Entrypoint":[""],"Cmd":["sh"]},"rootfs":{}}"#;
         let config: crate::manifest::ConfigBlob = crate::manifest::parse("", json).unwrap();
         assert_eq!(command_line(&config.to_image_config(), &[], &[]), ["sh"]);
+    }
+
+    /// A search of the list for each variable would take 10^11 comparisons.
+    #[test]
+    fn merges_as_many_variables_as_a_config_can_hold() {
+        let env = (0..450_000).map(|it| format!("{it:x}=")).collect();
+        let image = ImageConfig { env, ..ImageConfig::default() };
+        let lines = environment(&image, &[("0".to_owned(), "new".to_owned())]);
+        assert_eq!(lines[1], "0=new");
+        assert!(lines[2..] == image.env[1..]);
     }
 }
