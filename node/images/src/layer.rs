@@ -22,12 +22,14 @@ use crate::error::{ImageError, IoContext};
 use crate::rooted_dir::{RootedDir, clean_path};
 use crate::tar_reader::{EntryMetadata, TarContent, TarEntry, for_each_entry, tar_error};
 
+mod budget;
 mod comparison;
 mod compression;
 mod extract;
 mod lower;
 mod xattrs;
 
+use budget::EntryBudget;
 pub use comparison::is_unpacked;
 pub use compression::decompress;
 
@@ -35,6 +37,7 @@ pub use compression::decompress;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LayerLimits {
     pub bytes_max: u64,
+    /// Includes implicit parent directories, and also sets the limit for paths kept in memory.
     pub entries_max: usize,
 }
 
@@ -96,7 +99,9 @@ pub(crate) fn unpack_beside(
         whiteouts,
         limits,
         others,
+        budget: EntryBudget::new(&name, limits),
         created: BTreeSet::new(),
+        cleared_dirs: BTreeSet::new(),
         omitted_devices: BTreeSet::new(),
         dir_mtimes: BTreeMap::new(),
         n_bytes: 0,
@@ -123,8 +128,11 @@ struct LayerUnpacker<'a> {
     whiteouts: WhiteoutMode<'a>,
     limits: LayerLimits,
     others: &'a dyn OtherLayers,
+    budget: EntryBudget<'a>,
     /// With `WhiteoutMode::Delete`, the paths created by this layer, which its own whiteouts must not remove.
     created: BTreeSet<PathBuf>,
+    /// With `WhiteoutMode::Delete`, the directories in which nothing of the lower layers is left.
+    cleared_dirs: BTreeSet<PathBuf>,
     /// Hard links to these paths are omitted too.
     omitted_devices: BTreeSet<PathBuf>,
     /// Directory mtimes. They are set at the end, because adding a file changes them.
@@ -139,6 +147,7 @@ impl LayerUnpacker<'_> {
         content: &mut TarContent<'_>,
         layer: &str,
     ) -> Result<(), ImageError> {
+        self.budget.count_entry()?;
         let path =
             clean_path(&entry.path).map_err(|it| ImageError::malformed(layer, it.reason()))?;
         let display_path = path.to_string_lossy();
@@ -165,7 +174,7 @@ impl LayerUnpacker<'_> {
                 extract::write_file(&self.root, &path, content, metadata)
             }
             EntryType::Directory => {
-                self.dir_mtimes.insert(path.clone(), metadata.mtime);
+                self.dir_mtimes.insert(self.budget.keep_path(&path)?, metadata.mtime);
                 extract::write_dir(&self.root, &path, metadata)
             }
             EntryType::Symlink => {
@@ -181,7 +190,7 @@ impl LayerUnpacker<'_> {
         };
         result.io_context(|| format!("unpacking {display_path}"))?;
         if self.whiteouts == WhiteoutMode::Delete {
-            self.created.insert(path);
+            self.created.insert(self.budget.keep_path(&path)?);
         }
         Ok(())
     }
@@ -211,7 +220,7 @@ impl LayerUnpacker<'_> {
         if lower::find(self.lower_layers()?, path)?.is_some() {
             extract::create_whiteout(&self.root, path)?;
         }
-        self.omitted_devices.insert(path.to_owned());
+        self.omitted_devices.insert(self.budget.keep_path(path).map_err(io::Error::other)?);
         Ok(())
     }
 
@@ -243,13 +252,15 @@ impl LayerUnpacker<'_> {
             if self.root.is_real_dir(&path) {
                 continue;
             }
+            self.budget.count_entry().map_err(io::Error::other)?;
+            let kept_path = self.budget.keep_path(&path).map_err(io::Error::other)?;
             let (parent, name) = self.root.open_parent(&path)?;
             let metadata = match lower::find_parent(self.lower_layers()?, &path)? {
                 Some(it) => it.entry_metadata()?,
                 None => extract::default_dir_metadata(&parent)?,
             };
             extract::create_parent(&parent, &name, &metadata)?;
-            self.dir_mtimes.insert(path.clone(), metadata.mtime);
+            self.dir_mtimes.insert(kept_path, metadata.mtime);
         }
         Ok(path)
     }
@@ -294,23 +305,29 @@ impl LayerUnpacker<'_> {
         result.io_context(|| format!("applying whiteout {display_path}")).map(|()| true)
     }
 
-    fn delete_within(&self, dir: &Path) -> io::Result<()> {
-        self.delete(self.children(dir)?)
+    fn delete_within(&mut self, dir: &Path) -> io::Result<()> {
+        let children = self.start_clearing(dir)?;
+        self.delete(children)
     }
 
-    fn children(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+    /// Returns the directory's children only the first time, so that repeated whiteouts do not walk a tree again.
+    fn start_clearing(&mut self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        if self.cleared_dirs.contains(dir) {
+            return Ok(Vec::new());
+        }
+        self.cleared_dirs.insert(self.budget.keep_path(dir).map_err(io::Error::other)?);
         Ok(extract::list_dir(&self.root, dir)?.into_iter().map(|it| dir.join(it)).collect())
     }
 
     /// Deletes these paths, except for what this layer has created at or below them.
-    fn delete(&self, mut pending: Vec<PathBuf>) -> io::Result<()> {
+    fn delete(&mut self, mut pending: Vec<PathBuf>) -> io::Result<()> {
         while let Some(path) = pending.pop() {
             let range = (Bound::Included(path.as_path()), Bound::Unbounded);
             let next_created = self.created.range::<Path, _>(range).next();
             if !next_created.is_some_and(|it| it.starts_with(&path)) {
                 extract::remove(&self.root, &path)?;
             } else if extract::is_dir(&self.root, &path) {
-                pending.extend(self.children(&path)?);
+                pending.extend(self.start_clearing(&path)?);
             }
         }
         Ok(())

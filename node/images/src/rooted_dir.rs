@@ -7,7 +7,7 @@
 use std::ffi::{CStr, CString, OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -205,16 +205,27 @@ impl RootedDir {
         allow_existing(mknodat(&parent, &name, kind, Mode::from(mode), device))
     }
 
-    /// Reads a small regular file. Returns `None` if it is missing or is not a regular file.
-    pub fn read(&self, path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
-        let file = match self.open_at(path, OFlags::RDONLY | OFlags::NONBLOCK) {
-            Ok(fd) => File::from(fd),
+    /// Opens a file for reading, or returns `None` if it is missing or is not a regular file. Merely opening a device or
+    /// FIFO has effects, so the type is checked first, and that same inode is then opened through the host's /proc.
+    pub(crate) fn open_regular(
+        &self,
+        path: &Path,
+        lookup_flags: OFlags,
+    ) -> io::Result<Option<File>> {
+        let handle = match self.open_at(path, lookup_flags | OFlags::PATH) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
+            other => other?,
         };
-        if !file.metadata()?.is_file() {
+        if !FileType::from_raw_mode(fstat(&handle)?.st_mode).is_file() {
             return Ok(None);
         }
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC; // A lease must not block the call.
+        Ok(Some(rustix::fs::open(descriptor_path(&handle), flags, Mode::empty())?.into()))
+    }
+
+    /// Reads a small regular file. Returns `None` if it is missing or is not a regular file. Needs the host's /proc.
+    pub fn read(&self, path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+        let Some(file) = self.open_regular(path, OFlags::empty())? else { return Ok(None) };
         let mut bytes = Vec::new();
         file.take(bytes_max + 1).read_to_end(&mut bytes)?;
         match bytes.len() as u64 > bytes_max {
@@ -222,6 +233,11 @@ impl RootedDir {
             false => Ok(Some(bytes)),
         }
     }
+}
+
+/// A path for the calls that reject `O_PATH` descriptors.
+pub(crate) fn descriptor_path(file: &OwnedFd) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 pub(crate) fn c_string(name: &OsStr) -> io::Result<CString> {
@@ -344,5 +360,16 @@ mod tests {
         assert_eq!(normalize_path(b"a/../b"), Err(InvalidPath::ParentDir));
         assert_eq!(normalize_path(&[b'a'; 5000]), Err(InvalidPath::TooLong));
         assert_eq!(normalize_path(b"a\0b"), Err(InvalidPath::Nul));
+    }
+
+    #[test]
+    fn read_checks_the_type_before_opening() {
+        let root = tempfile::tempdir().unwrap();
+        let rooted = RootedDir::open(root.path()).unwrap();
+        // Opening a socket's file fails, which reveals an attempt without the need for a device.
+        for (name, kind) in [("fifo", FileType::Fifo), ("socket", FileType::Socket)] {
+            rooted.create_node(Path::new(name), kind, 0o600, 0).unwrap();
+            assert_eq!(rooted.read(Path::new(name), 100).unwrap(), None, "{name}");
+        }
     }
 }

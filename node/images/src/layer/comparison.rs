@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -11,6 +10,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 use tar::EntryType;
 
+use super::budget::EntryBudget;
 use super::{
     AUFS_METADATA_PREFIX, LayerLimits, WHITEOUT_PREFIX, decompress, extract, for_each_entry, xattrs,
 };
@@ -25,6 +25,7 @@ pub fn is_unpacked(stream: impl Read, dir: &Path, limits: LayerLimits) -> Result
     let root = RootedDir::open(dir).io_context(|| format!("opening {}", dir.display()))?;
     let (mut different, mut seen) = (BTreeSet::new(), BTreeSet::<PathBuf>::new());
     let mut buffers = [vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]];
+    let mut budget = EntryBudget::new("the layer", limits);
     let mut tar_stream = decompress(stream)?;
     for_each_entry(&mut tar_stream, "the layer", limits.entries_max, |entry, content| {
         let path = clean_path(&entry.path)
@@ -50,7 +51,7 @@ pub fn is_unpacked(stream: impl Read, dir: &Path, limits: LayerLimits) -> Result
             && root
                 .open_at(&path, OFlags::PATH | OFlags::NOFOLLOW)
                 .is_ok_and(|it| xattrs::lacks_acl(&it, &entry.metadata));
-        seen.insert(path.clone());
+        seen.insert(budget.keep_path(&path)?);
         // The last entry for a path counts.
         if is_equal && !lacks_acl {
             different.remove(&path);
@@ -69,10 +70,8 @@ fn has_content(
     content: &mut impl Read,
     [expected, actual]: &mut [Vec<u8>; 2],
 ) -> io::Result<bool> {
-    let mut file =
-        File::from(root.open_at(path, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK)?);
-    let metadata = file.metadata()?;
-    if !metadata.is_file() || metadata.len() != size {
+    let Some(mut file) = root.open_regular(path, OFlags::NOFOLLOW)? else { return Ok(false) };
+    if file.metadata()?.len() != size {
         return Ok(false);
     }
     loop {

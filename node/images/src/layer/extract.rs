@@ -14,9 +14,8 @@ use rustix::fs::{
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
-use super::xattrs::descriptor_path;
 use super::*;
-use crate::rooted_dir::{c_string, create_dir};
+use crate::rooted_dir::{c_string, create_dir, descriptor_path};
 
 pub(super) fn write_file(
     root: &RootedDir,

@@ -428,3 +428,57 @@ fn hard_link_to_a_lower_layer_never_counts_as_unpacked() {
         );
     }
 }
+
+#[test]
+fn implicit_parents_count_as_entries() {
+    let lines: Vec<_> = (0..40).map(|it| format!("file {it}/a/b")).collect();
+    let error = unpack_error(&lines.join("\n"));
+    assert!(matches!(error, ImageError::TooManyEntries { .. }), "{error:?}");
+}
+
+#[test]
+fn limits_the_paths_kept_in_memory() {
+    let (flat, overlay) = (WhiteoutMode::Delete, WhiteoutMode::Overlay(&[]));
+    let long = |kind: &str| {
+        layer(&(0..90).map(|it| format!("{kind} {it:099}")).collect::<Vec<_>>().join("\n"))
+    };
+    let deep = [pax(&format!("path={}f", "directory/".repeat(50))), layer("file f")].concat();
+    for (bytes, whiteouts) in
+        [(deep, overlay), (long("dir"), overlay), (long("char"), overlay), (long("file"), flat)]
+    {
+        let result = unpack_into(tempfile::tempdir().unwrap().path(), &bytes, whiteouts);
+        assert!(matches!(result, Err(ImageError::TooLarge { .. })), "{result:?}");
+    }
+    // With overlayfs, only the comparison keeps the paths of files.
+    let dir = tempfile::tempdir().unwrap();
+    unpack_into(dir.path(), &long("file"), overlay).unwrap();
+    let result = is_unpacked(&long("file")[..], dir.path(), LIMITS);
+    assert!(matches!(result, Err(ImageError::TooLarge { .. })), "{result:?}");
+}
+
+#[test]
+fn repeated_whiteouts_walk_a_directory_once() {
+    /// Writes a marker before each regular file. A later walk of its directory would delete it.
+    struct MarkerWriter(PathBuf);
+    impl OtherLayers for MarkerWriter {
+        fn reserve_space(&self, _: u64) -> Result<(), ImageError> {
+            std::fs::write(&self.0, "").io_context(String::new)
+        }
+    }
+    for second in ["a/.wh..wh..opq", "a/b/.wh..wh..opq", ".wh..wh..opq", ".wh.a"] {
+        let (_dir, [root], _) = two_layers("file a/b/old");
+        let marker = MarkerWriter(root.join("a/b/marker"));
+        let bytes = layer(&format!("dir a/b\nfile a/.wh..wh..opq\nfile a/new\nfile {second}"));
+        unpack_beside(
+            &bytes[..],
+            &root,
+            &Digest::of(&bytes),
+            WhiteoutMode::Delete,
+            LIMITS,
+            &marker,
+        )
+        .unwrap();
+        let exists = ["a/b/old", "a/new", "a/b/marker"].map(|it| root.join(it).exists());
+        assert_eq!(exists, [false, true, true], "{second}");
+    }
+}

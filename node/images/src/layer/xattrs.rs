@@ -2,13 +2,14 @@
 
 use std::ffi::{CStr, OsStr};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use rustix::fs::{XattrFlags, getxattr, lgetxattr, llistxattr, lsetxattr};
 use rustix::io::Errno;
 
+use crate::rooted_dir::descriptor_path;
 use crate::tar_reader::EntryMetadata;
 
 const ACL_NAMES: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
@@ -21,11 +22,6 @@ fn is_allowed(name: &[u8]) -> bool {
         Some(name) => name != b"selinux" && !name.starts_with(b"SMACK"),
         None => name.starts_with(b"user.") || ACL_NAMES.contains(&name),
     }
-}
-
-/// The xattr calls reject `O_PATH` descriptors, so they go through /proc.
-pub(super) fn descriptor_path(file: &OwnedFd) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// Sets the allowed xattrs of an entry, without following it.
