@@ -35,6 +35,8 @@ const HEADERS_MAX: usize = 10 * FILES_MAX;
 const IMAGES_MAX: usize = 100;
 const LINKS_FOLLOWED_MAX: usize = 8;
 const INDEX_DEPTH_MAX: usize = 3;
+/// Maximum number of manifests and nested indexes that one import inspects, including repeated ones.
+const MANIFESTS_MAX: usize = 10 * IMAGES_MAX;
 
 /// Imports all images of a tarball, or none if it fails.
 pub fn import(store: &ImageStore, tarball: &Path) -> Result<Vec<Image>, ImageError> {
@@ -185,8 +187,10 @@ fn oci_layout_images(
     files: &TarballFiles,
 ) -> Result<Vec<TaggedManifest>, ImageError> {
     let index = files.read_json_file(store, "index.json")?;
+    manifest::check_unambiguous("index.json", &index)?;
     let index: ImageIndex = manifest::parse("index.json", &index)?;
     let mut images: Vec<TaggedManifest> = Vec::new();
+    let mut n_visited = 0;
     for entry in candidates(manifest::host_architecture(), &index.manifests) {
         let name = ["io.containerd.image.name", "org.opencontainers.image.ref.name"]
             .iter()
@@ -200,7 +204,9 @@ fn oci_layout_images(
         if !names.is_empty() && images.iter().any(|(_, existing_names)| *existing_names == names) {
             continue;
         }
-        if let Some(manifest) = resolve_manifest(store, files, entry, INDEX_DEPTH_MAX)? {
+        if let Some(manifest) =
+            resolve_manifest(store, files, entry, INDEX_DEPTH_MAX, &mut n_visited)?
+        {
             images.push((manifest, names));
         }
     }
@@ -221,7 +227,13 @@ fn resolve_manifest(
     files: &TarballFiles,
     entry: &Descriptor,
     depth_remaining: usize,
+    n_visited: &mut usize,
 ) -> Result<Option<Digest>, ImageError> {
+    *n_visited += 1;
+    if *n_visited > MANIFESTS_MAX {
+        let name = "index.json with its nested indexes".to_owned();
+        return Err(ImageError::TooManyEntries { name, n_max: MANIFESTS_MAX });
+    }
     let name = format!("blobs/sha256/{}", entry.digest.hex());
     let (actual, _) = files.require(&name)?;
     if *actual != entry.digest {
@@ -229,11 +241,12 @@ fn resolve_manifest(
         return Err(ImageError::DigestMismatch { name, expected, actual: actual.clone() });
     }
     let bytes = store.read_json_blob(actual)?;
+    manifest::check_unambiguous(&name, &bytes)?;
     if let Some(index) = manifest::parse_index(&bytes) {
         for entry in candidates(manifest::host_architecture(), &index.manifests) {
             if depth_remaining > 0
                 && files.find(&blob_name(entry)).is_some() // Most tools omit the blobs of other platforms.
-                && let Some(digest) = resolve_manifest(store, files, entry, depth_remaining - 1)?
+                && let Some(digest) = resolve_manifest(store, files, entry, depth_remaining - 1, n_visited)?
             {
                 return Ok(Some(digest));
             }

@@ -149,10 +149,14 @@ impl<'a> Deserializer<'a> for Occurrences<'a> {
         visitor.visit_map(MapDeserializer::new(entries.filter(|it| !it.1.is_missing())))
     }
 
+    fn deserialize_ignored_any<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, GoJsonError> {
+        visitor.visit_unit()
+    }
+
     forward_to_deserialize_any! {
         <V: Visitor<'a>>
         bool i8 i16 i32 i64 u8 u16 u32 f32 f64 char str bytes byte_buf unit unit_struct newtype_struct tuple
-        tuple_struct enum identifier ignored_any
+        tuple_struct enum identifier
     }
 }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use kactor_drivers::ImageConfig;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::digest::Digest;
@@ -245,6 +245,23 @@ pub fn parse<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T, ImageEr
 /// Parses a document whose keys count only in their exact spelling.
 pub(crate) fn parse_exact<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T, ImageError> {
     serde_json::from_slice(bytes).map_err(|reason| ImageError::malformed(name, reason))
+}
+
+/// Rejects a document that is both an index and a manifest, since a scanner could check one image while the node runs
+/// the other. Other faults are left to the parser of either type.
+pub(crate) fn check_unambiguous(name: &str, bytes: &[u8]) -> Result<(), ImageError> {
+    #[derive(Deserialize)]
+    struct DocumentShape {
+        manifests: Vec<IgnoredAny>,
+        config: Option<IgnoredAny>,
+        layers: Option<IgnoredAny>,
+    }
+    match go_json::from_slice::<DocumentShape>(bytes) {
+        Ok(it) if !it.manifests.is_empty() && (it.config.is_some() || it.layers.is_some()) => {
+            Err(ImageError::malformed(name, "it is both an index and a manifest"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns `None` unless the document is an index. A manifest may have an empty list of manifests.

@@ -34,6 +34,9 @@ use hosts::{RegistryEndpoint, RegistryHosts};
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum number of manifests that one pull inspects, including nested indexes.
 const MANIFESTS_MAX: usize = 32;
+/// Limits for the list of an image's platforms in an error.
+const PLATFORMS_LISTED_MAX: usize = 32;
+const PLATFORM_CHARS_MAX: usize = 64;
 
 /// Pulls an image from the first endpoint that has it, and tags it. Content that is already in the store is not
 /// downloaded again.
@@ -219,23 +222,31 @@ impl<'a> ImagePuller<'a> {
         root_digest: Digest,
         bytes: Vec<u8>,
     ) -> Result<(Digest, ImageManifest), ImageError> {
-        let mut pending: Vec<Descriptor> = Vec::new();
-        let mut other_platforms: Vec<String> = Vec::new();
+        // Each digest, and whether its entry lacks a platform.
+        let mut pending: Vec<(Digest, bool)> = Vec::new();
+        let mut other_platforms = BTreeSet::<String>::new();
+        let mut note_platform = |name: String| {
+            if name != "unknown/unknown" && other_platforms.len() < PLATFORMS_LISTED_MAX {
+                other_platforms.insert(name.chars().take(PLATFORM_CHARS_MAX).collect());
+            }
+        };
         let mut next = (root_digest, bytes);
         // An entry without a platform may be for another platform, or not be an image at all.
         let mut lacks_platform = false;
         for _ in 0..MANIFESTS_MAX {
             let (digest, bytes) = next;
+            manifest::check_unambiguous("the manifest", &bytes)?;
             if let Some(index) = manifest::parse_index(&bytes) {
                 let platforms = index.manifests.iter().filter_map(|it| it.platform.as_ref());
-                other_platforms.extend(platforms.map(ToString::to_string));
+                platforms.for_each(|it| note_platform(it.to_string()));
                 let compatible = candidates(manifest::host_architecture(), &index.manifests);
-                pending.extend(compatible.into_iter().rev().cloned()); // Reversed, because `pending` is a stack.
+                let best = compatible.iter().take(MANIFESTS_MAX).rev(); // Reversed, because `pending` is a stack.
+                pending.extend(best.map(|it| (it.digest.clone(), it.platform.is_none())));
             } else {
                 match self.validate_manifest(&bytes, lacks_platform).await {
                     Ok(manifest) => return Ok((digest, manifest)),
                     Err(ImageError::PlatformMismatch { actual: available, .. }) => {
-                        other_platforms.push(available)
+                        note_platform(available)
                     }
                     Err(
                         ImageError::Malformed { .. }
@@ -245,17 +256,14 @@ impl<'a> ImagePuller<'a> {
                     Err(error) => return Err(error),
                 }
             }
-            let Some(entry) = pending.pop() else { break };
-            lacks_platform = entry.platform.is_none();
-            next = self.get_manifest(Some(&entry.digest), Some(&entry.digest)).await?;
+            let Some((digest, entry_lacks_platform)) = pending.pop() else { break };
+            lacks_platform = entry_lacks_platform;
+            next = self.get_manifest(Some(&digest), Some(&digest)).await?;
         }
-        other_platforms.retain(|it| it != "unknown/unknown");
-        other_platforms.sort();
-        other_platforms.dedup();
         let available = if other_platforms.is_empty() {
             "no platform".to_owned()
         } else {
-            other_platforms.join(", ")
+            Vec::from_iter(other_platforms).join(", ")
         };
         Err(platform_mismatch(&available))
     }

@@ -194,3 +194,40 @@ fn imports_long_names_and_keys_in_any_case() {
     let (_dir, _store, result) = try_import(&tarball(&files, &[]));
     assert_eq!(result.unwrap()[0].tags, ["docker.io/library/app:1"]);
 }
+
+#[test]
+fn limits_the_manifests_visited_through_nested_indexes() {
+    let (mut blobs, mut index) = (Vec::new(), br#"{"manifests":[]}"#.to_vec());
+    for _ in 0..3 {
+        let digest = Digest::of(&index);
+        blobs.push((format!("blobs/sha256/{}", digest.hex()), index));
+        let entries = vec![format!(r#"{{"digest":"{digest}"}}"#); 11].join(",");
+        index = format!(r#"{{"manifests":[{entries}]}}"#).into_bytes();
+    }
+    blobs.push(("index.json".to_owned(), index));
+    let files: Vec<_> = blobs.iter().map(|it| (it.0.as_str(), it.1.clone())).collect();
+    let (_dir, _store, result) = try_import(&tarball(&files, &[]));
+    assert!(matches!(result, Err(ImageError::TooManyEntries { .. })), "{result:?}");
+}
+
+#[test]
+fn import_rejects_document_that_is_index_and_manifest() {
+    let nested = br#"{"manifests":[{}],"config":{}}"#.to_vec();
+    let digest = Digest::of(&nested);
+    let index = format!(r#"{{"manifests":[{{"digest":"{digest}"}}]}}"#).into_bytes();
+    for bytes in [
+        oci_layout(|it| it["layers"] = it["manifests"].clone()),
+        tarball(&[("index.json", index), (&format!("blobs/sha256/{}", digest.hex()), nested)], &[]),
+    ] {
+        let message = try_import(&bytes).2.unwrap_err().to_string();
+        assert!(message.contains("both an index and a manifest"), "{message}");
+    }
+}
+
+#[test]
+fn rejects_valid_json_over_the_size_limit() {
+    let mut document = b"[]".to_vec();
+    document.resize(manifest::JSON_BLOB_BYTES_MAX as usize + 1, b' ');
+    let (_dir, _store, result) = try_import(&tarball(&[("manifest.json", document)], &[]));
+    assert!(matches!(result, Err(ImageError::TooLarge { .. })), "{result:?}");
+}

@@ -13,6 +13,8 @@ use kactor_drivers::ImageConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+mod limits;
+
 /// Optionally overrides the response to a request. Also receives the number of earlier requests with the same method
 /// and path.
 type Interceptor = Box<dyn Fn(&str, usize) -> Option<String> + Send + Sync>;
