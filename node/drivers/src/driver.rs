@@ -236,3 +236,16 @@ async fn read_bounded(stream: Option<Box<dyn AsyncRead + Send + Unpin>>) -> Vec<
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn keeps_only_the_start_of_long_exec_output() {
+        let stream = b"start".chain(tokio::io::repeat(b'x').take(1 << 20));
+        let output = read_bounded(Some(Box::new(stream))).await;
+        assert_eq!(output.len(), EXEC_OUTPUT_BYTES_MAX);
+        assert!(output.starts_with(b"start"));
+    }
+}

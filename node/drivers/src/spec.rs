@@ -389,3 +389,12 @@ pub enum Seccomp {
     /// A profile file on the host.
     Localhost(PathBuf),
 }
+
+#[cfg(test)]
+mod tests {
+    /// Power counters are a side channel. Most test machines have none, so no test with containers covers them.
+    #[test]
+    fn masks_power_counters() {
+        assert!(super::MASKED_PATHS.contains(&"/sys/devices/virtual/powercap"));
+    }
+}

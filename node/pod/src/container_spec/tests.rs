@@ -275,3 +275,11 @@ fn resolves_localhost_seccomp_profile_in_node_dir() {
             .unwrap();
     assert_eq!(spec.security.seccomp, Seccomp::Localhost("/node/seccomp/a/b.json".into()));
 }
+
+#[test]
+fn empty_localhost_seccomp_profile_is_not_unconfined() {
+    let context =
+        r#""securityContext":{"seccompProfile":{"type":"Localhost","localhostProfile":""}}"#;
+    let spec = build_container_spec(context).unwrap();
+    assert_eq!(spec.security.seccomp, Seccomp::Localhost("/node/seccomp".into()));
+}
