@@ -447,31 +447,19 @@ fn is_permissive(expression: &str) -> bool {
         .all(|term| term.split(" OR ").any(|license| PERMISSIVE.contains(&license.trim())))
 }
 
-/// Packages whose license was reviewed and allowed manually, with the reason. This list may only shrink.
-const LICENSES_ALLOWED: &[(&str, &str)] = &[
-    ("pathrs", "MPL-2.0: file-level copyleft; linked unmodified, as a dependency of libcontainer"),
-    (
-        "rust-criu",
-        "MIT according to its LICENSE file, but not declared in Cargo.toml; a dependency of libcontainer",
-    ),
-];
-
 #[test]
 fn every_license_is_permissive() {
-    let is_exempt = |package: &str| {
-        LICENSES_ALLOWED.iter().any(|(name, _)| package.split(' ').next() == Some(name))
-    };
     let violations: Vec<String> = tidy::licenses(tidy::metadata())
         .into_iter()
-        .filter(|(package, license)| !is_permissive(license) && !is_exempt(package))
+        .filter(|(_, license)| !is_permissive(license))
         .map(|(package, license)| format!("{package}: {license}"))
         .collect();
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 /// Heavy crates that occur more than once in the lock file, and how often. This list may only shrink.
-/// ARCHITECTURE.md says why nix occurs three times.
-const DUPLICATES_ALLOWED: &[(&str, usize)] = &[("nix", 3), ("rand", 2), ("syn", 2)];
+/// ARCHITECTURE.md says why nix occurs twice.
+const DUPLICATES_ALLOWED: &[(&str, usize)] = &[("nix", 2), ("rand", 2), ("syn", 2)];
 
 /// Crates that add significant build time or binary size.
 const HEAVY: &[&str] = &[
