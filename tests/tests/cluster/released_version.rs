@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kactor_tests::harness::hosts::TestHost;
-use kactor_tests::harness::{Kubectl, TestHosts, binary, busybox, kubectl, process, skip};
+use kactor_tests::harness::{
+    Kubectl, TestHosts, binary, busybox, kubectl, process, skip, wait_until,
+};
 
 use crate::cluster::scenarios::CLIENTS;
 use crate::cluster::upgrade_command::{install, installed_binary, upgrade, write_checksums};
@@ -99,6 +101,10 @@ fn check_containers(kubectl: &Kubectl) {
 
 /// Checks the pods that the released version has started, on hosts that run this build.
 fn check_released_pods(hosts: &TestHosts, kubectl: &Kubectl, links: &[String]) {
+    let names = pod_names(kubectl);
+    wait_for_problems(hosts, |it| {
+        it.contains("unsafe shim") && names.iter().all(|name| it.contains(name))
+    });
     check_containers(kubectl);
     for (host, link) in hosts.all().iter().zip(links) {
         let rules = run_on(host, "nft", &["list", "ruleset", "bridge"]);
@@ -120,10 +126,18 @@ fn check_new_pods_and_rollback(hosts: &mut TestHosts, kubectl: &Kubectl, old: &P
     kubectl.ok(&["delete", "pods", "--all"]);
     let (pods, links) = (observe_pods(kubectl), pod_links(hosts));
     assert!(links.len() == N_HOSTS && links.iter().all(|it| it.starts_with("veth")), "{links:?}");
+    wait_for_problems(hosts, |it| !it.contains("unsafe shim"));
     restart_with(hosts, 1, old);
     assert_eq!((observe_pods(kubectl), pod_links(hosts)), (pods, links), "after the rollback");
     kubectl.ok(&["delete", "daemonset/web", "--cascade=foreground"]);
     assert_eq!(pod_links(hosts), [""; 0]);
+}
+
+fn wait_for_problems(hosts: &TestHosts, is_expected: impl Fn(&str) -> bool) {
+    wait_until("`kactor status` shows the expected problems", || {
+        let problems = hosts.status(0)?["problems"].to_string();
+        if is_expected(&problems) { Ok(()) } else { Err(problems) }
+    });
 }
 
 fn restart_with(hosts: &mut TestHosts, index: usize, binary: &Path) {
