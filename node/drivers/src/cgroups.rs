@@ -355,7 +355,7 @@ fn v2_limit_files(limits: &CgroupLimits) -> Vec<(&'static str, &'static str, Str
     let mut push = |controller, file, value: Option<String>| {
         entries.extend(value.map(|it| (controller, file, it)));
     };
-    // Kubernetes' (and runc's) mapping of 2..262144 shares to 1..10000.
+    // Kubernetes' mapping of 2..262144 shares to 1..10000.
     let weight = limits.cpu_shares.map(|it| 1 + (it.clamp(2, 262_144) - 2) * 9999 / 262_142);
     push("cpu", "cpu.weight", weight.map(|it| it.to_string()));
     let period = limits.cpu_period_us.unwrap_or(100_000);

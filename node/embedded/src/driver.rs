@@ -112,7 +112,6 @@ pub struct EmbeddedDriver {
 struct EmbeddedDriverInner {
     node_id: String,
     layout: NodeLayout,
-    mounts_dir: PathBuf,
     runtime_handlers: RuntimeHandlers,
     images: Arc<ImageStore>,
     registries: Arc<RegistryHosts>,

@@ -17,6 +17,7 @@ pub const GVISOR_CGROUP: &str = "sandbox";
 pub struct NodeLayout {
     pub state_dir: PathBuf,
     pub run_dir: PathBuf,
+    pub mounts_dir: PathBuf,
 }
 
 impl NodeLayout {
@@ -91,7 +92,7 @@ impl PodLayout {
         self.run_dir.join("runtime")
     }
 
-    /// A link to the pod's directory in `EmbeddedConfig::mounts_dir`. Pods of 0.2 and earlier have none.
+    /// A link to the pod's directory in `NodeLayout::mounts_dir`. Pods of 0.2 and earlier have none.
     pub fn mounts_link(&self) -> PathBuf {
         self.state_dir.join("mounts")
     }

@@ -6,7 +6,7 @@
 
 use std::io;
 
-pub use program::SockFilter;
+pub use program::{SockFilter, with_exceptions};
 
 mod allow_list;
 mod default_profile;

@@ -48,6 +48,12 @@ fn pods_run_under_runc_and_crun() {
                 "CapEff: 00000000a80425fb Seccomp: 2\ndenied\n"
             );
         });
+        for name in handlers {
+            let fields = format!("{{pod: {{runtimeClassName: {name}, hostUsers: false}}}}");
+            node.create(&[pod(name, "grep ' 65536$' /proc/self/uid_map", &fields)]);
+            let status = &node.wait_until_settled()[name];
+            assert_eq!(status["phase"], "Succeeded", "{status}");
+        }
         for (name, remedy) in [
             ("absent", "/no/runtime is not an executable"),
             ("unknown", "--runtime-handler unknown=PATH"),
@@ -65,10 +71,11 @@ fn pods_run_under_runc_and_crun() {
 #[test]
 fn pods_run_under_gvisor() {
     with_node(&["/usr/bin/runsc"], |node| {
-        // On recent kernels, Debian 12's runsc takes every network namespace for the host's and refuses to use its own
-        // network stack. The script makes it use the kernel's, in the pod's namespace.
-        let version = process::run(Command::new("runsc").arg("--version"), "").stdout;
-        let handler = if version.contains("0.0~2022") { "gvisor-script" } else { "gvisor" };
+        // Debian's runsc takes a network namespace with this sysctl for the host's, and then refuses to use its own
+        // network stack. Recent kernels have it everywhere. The script uses the kernel's stack in the pod's namespace.
+        let has_sysctl = ["--net", "test", "-e", "/proc/sys/net/core/rmem_default"];
+        let is_refused = process::run(Command::new("unshare").args(has_sysctl), "").is_ok();
+        let handler = if is_refused { "gvisor-script" } else { "gvisor" };
         check_pod_lifecycle(node, &[handler], |node, name| {
             assert!(shell(node, name, "main", "dmesg").contains("gVisor"));
         });

@@ -4,7 +4,7 @@
 use std::os::unix::fs::FileTypeExt;
 use std::process::Command;
 
-use kactor_tests::harness::{NodeRuntime, process};
+use kactor_tests::harness::{NodeRuntime, busybox, process};
 use serde_json::{Value, json};
 
 use super::images::Layer;
@@ -29,6 +29,8 @@ fn containers_start_or_report_errors_without_affecting_the_host() {
         check_127_layers_use_overlay(&node);
         check_error_messages(&node);
         check_user_namespace_streams_and_volumes(&node);
+        check_sys_is_writable_beside_an_unprivileged_sidecar(&node);
+        check_profile_that_denies_the_runtimes_own_calls(&node);
         check_unconfined_selinux_options(&node);
     });
 }
@@ -165,6 +167,29 @@ fn check_error_messages(node: &RuntimeNode) {
     node.kubectl
         .on_terminal(&["exec", "-it", "tool", "--", "sh", "-c", script])
         .wait_for("score 1000");
+}
+
+fn check_sys_is_writable_beside_an_unprivileged_sidecar(node: &RuntimeNode) {
+    let sidecar = json!({ "name": "side", "image": busybox::IMAGE, "restartPolicy": "Always", "command": ["sleep", "1d"] });
+    let fields =
+        format!("{{securityContext: {{privileged: true}}, pod: {{initContainers: [{sidecar}]}}}}");
+    node.create(&[pod("sys", "echo marker >/sys/class/net/lo/ifalias", &fields)]);
+    assert_eq!(node.wait_until_settled()["sys"]["phase"], "Succeeded");
+}
+
+fn check_profile_that_denies_the_runtimes_own_calls(node: &RuntimeNode) {
+    let dir = node.cluster.dir().join("drivers/seccomp");
+    let rule =
+        json!({ "names": ["setsid", "capset", "seccomp"], "action": "SCMP_ACT_KILL_PROCESS" });
+    let profile = json!({ "defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule] });
+    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::write(dir.join("strict.json"), profile.to_string()).unwrap();
+    let fields = "{longRunning: true, securityContext: {seccompProfile: {type: Localhost, localhostProfile: strict.json}}}";
+    node.create(&[pod("strict", "exec sleep 100000", fields)]);
+    node.wait_until_settled();
+    let script = "setsid true; echo $?; grep CapPrm /proc/$$/status";
+    let output = node.kubectl.ok(&["exec", "strict", "--", "sh", "-c", script]);
+    assert_eq!(output, format!("{}\nCapPrm:\t00000000a80425fb\n", 128 + libc::SIGSYS));
 }
 
 fn check_unconfined_selinux_options(node: &RuntimeNode) {

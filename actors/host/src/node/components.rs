@@ -16,6 +16,7 @@ use kactor_cri::{CriConfig, CriDriver};
 use kactor_devices::{NodeDevices, PluginTimeouts};
 use kactor_docker::{DockerConfig, DockerDriver, PauseProgram};
 use kactor_drivers::driver::Driver;
+use kactor_embedded::layout::NodeLayout;
 use kactor_embedded::{EmbeddedConfig, EmbeddedDriver, RuntimeHandler, ShimProgram};
 use kactor_images::PullRecords;
 use kactor_images::registry::hosts::RegistryHosts;
@@ -249,8 +250,11 @@ pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
         let runtime_dirs = [dir.images(), dir.docker(), dir.cri(), pod_network::network_dir(dir)];
         let used_real_runtime = runtime_dirs.iter().any(|it| it.exists());
         pod_network::purge(dir)?; // This must run while the pods still have their network namespaces.
-        kactor_embedded::purge_node(&node_id, &dir.pods(), &run_path)
-            .context("failed to remove pods")?;
+        let kubelet_root =
+            kubelet_dir::load(dir).unwrap_or_else(|_| kubelet_dir::DEFAULT_DIR.into());
+        let mounts_dir = kubelet_root.join(kubelet_dir::RUNTIME_MOUNTS);
+        let layout = NodeLayout { state_dir: dir.pods(), run_dir: run_path.clone(), mounts_dir };
+        kactor_embedded::purge_node(&node_id, &layout).context("failed to remove pods")?;
         if dir.docker().exists() {
             purge_docker(dir, &node_id)?;
         }

@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{CONTAINER_CONTROLLERS, Hierarchy, error_with_path};
+use crate::spec::CgroupLimits;
 
 /// On a cgroup v1 host, the hierarchies without controllers. Node agents and a nested systemd use them.
 const TRACKING_HIERARCHIES: [&str; 2] = ["/sys/fs/cgroup/systemd", "/sys/fs/cgroup/unified"];
@@ -18,6 +19,25 @@ pub fn tracking_dirs(path: &str) -> Vec<PathBuf> {
 }
 
 impl Hierarchy {
+    /// Replaces the `cpu.weight` of `limit_files`. Runtimes map a container's shares so that one CPU gets the default
+    /// weight, whereas Kubernetes maps a pod's linearly.
+    pub fn container_weight_file(
+        &self,
+        path: &str,
+        limits: &CgroupLimits,
+    ) -> Option<(PathBuf, String)> {
+        let shares = limits.cpu_shares.filter(|_| matches!(self, Hierarchy::V2(_)))?;
+        let log = (shares.clamp(2, 262_144) as f64).log2();
+        let weight = 10_f64.powf((log - 1.0) * (log + 126.0) / 612.0).ceil();
+        Some((self.dir("cpu", path)?.join("cpu.weight"), weight.to_string()))
+    }
+
+    pub fn update_container(&self, path: &str, limits: &CgroupLimits) -> io::Result<()> {
+        self.update(path, limits)?;
+        self.container_weight_file(path, limits)
+            .map_or(Ok(()), |(file, text)| fs::write(file, text))
+    }
+
     /// Returns the directories for the container's processes to join.
     pub fn create_for_container(&self, path: &str) -> io::Result<Vec<PathBuf>> {
         let mut dirs: BTreeSet<PathBuf> =
@@ -69,4 +89,20 @@ fn enable_all_controllers(mut parent: PathBuf, names: &Path) -> io::Result<()> {
         parent.push(name);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_cpu_gets_the_default_weight() {
+        for (shares, weight) in [(0, "1"), (102, "17"), (1024, "100"), (1 << 20, "10000")] {
+            let limits = CgroupLimits { cpu_shares: Some(shares), ..CgroupLimits::default() };
+            assert_eq!(
+                Hierarchy::V2("/".into()).container_weight_file("c", &limits).unwrap().1,
+                weight
+            );
+        }
+    }
 }

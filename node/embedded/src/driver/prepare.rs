@@ -75,7 +75,7 @@ impl EmbeddedDriverInner {
         }
         // An installed runtime opens mount sources as the pod's root user, who can enter only the run directory.
         if runtime.is_none() || !spec.user_namespace {
-            let dir = self.mounts_dir.join(format!("{}-{}", self.node_id, spec.id));
+            let dir = self.layout.mounts_dir.join(format!("{}-{}", self.node_id, spec.id));
             run_dir::link_mounts_dir(&pod, &dir)
                 .map_err(io_error(format!("creating {}", dir.display())))?;
         }

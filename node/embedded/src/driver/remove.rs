@@ -209,6 +209,20 @@ fn remove_dir(dir: &Path) -> Result<(), DriverError> {
     }
 }
 
+/// Removes this node's directories in `mounts_dir` that no pod links to, as after a crash or a rollback to 0.2. No pod
+/// may be created meanwhile.
+pub(super) fn remove_stray_mounts(layout: &NodeLayout, node_id: &str) -> Result<(), DriverError> {
+    for entry in fs::read_dir(&layout.mounts_dir).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if let Some(uid) = name.strip_prefix(&format!("{node_id}-"))
+            && !layout.pod(&SandboxId(uid.to_owned())).mounts_link().is_symlink()
+        {
+            unmount_tree(&entry.path()).and_then(|()| remove_dir(&entry.path()))?;
+        }
+    }
+    Ok(())
+}
+
 /// Removes all pods, and this node's cgroup and directories. The caller removes the images.
 pub(super) fn purge(
     layout: &NodeLayout,
@@ -224,17 +238,17 @@ pub(super) fn purge(
         remove_pod(&layout.pod(&id), &id, hierarchy, node_id)?;
     }
     destroy_cgroup(hierarchy, &instance_path(node_id))?;
+    remove_stray_mounts(layout, node_id)?;
     remove_dir(&layout.pods())?;
     remove_dir(&layout.run_dir)
 }
 
 /// Kills and removes everything that the embedded runtime created for a node, for `kactor down --purge` when kactor is
 /// not running. Images are removed with the data directory.
-pub fn purge_node(node_id: &str, state_dir: &Path, run_dir: &Path) -> Result<(), DriverError> {
-    let layout = NodeLayout { state_dir: state_dir.to_owned(), run_dir: run_dir.to_owned() };
+pub fn purge_node(node_id: &str, layout: &NodeLayout) -> Result<(), DriverError> {
     let hierarchy = Hierarchy::detect().map_err(|it| DriverError::io("detecting cgroups", it))?;
     match hierarchy {
-        Some(hierarchy) => purge(&layout, &hierarchy, node_id),
+        Some(hierarchy) => purge(layout, &hierarchy, node_id),
         None => Ok(()), // Without cgroups the driver never started.
     }
 }

@@ -65,7 +65,7 @@ impl EmbeddedDriverInner {
         let mut record = record.ok_or_else(|| DriverError::ContainerNotFound(id.clone()))?;
         let cgroup = self.container_cgroup(&self.cgroup(&sandbox.spec), id);
         let io_error = |it| DriverError::io(format!("changing the limits of {id}"), it);
-        self.hierarchy.update(&cgroup, limits).map_err(io_error)?;
+        self.hierarchy.update_container(&cgroup, limits).map_err(io_error)?;
         let previous = std::mem::replace(&mut record.spec.resources, limits.clone());
         write_record(&file, &record)
             .inspect_err(|_| self.restore_limits(&cgroup, &previous))

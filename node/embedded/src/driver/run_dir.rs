@@ -23,11 +23,16 @@ pub(super) fn restrict(pod: &PodLayout) -> Result<(), DriverError> {
         })
 }
 
-/// Makes `dir` the place of the pod's mounts. The link comes first, so that a removal always finds the directory.
+/// Makes `dir` the place of the pod's mounts. If it is read-only, they stay in the run directory.
 pub(super) fn link_mounts_dir(pod: &PodLayout, dir: &Path) -> io::Result<()> {
+    let parent = dir.parent().map_or(Ok(()), fs::create_dir_all);
+    match parent
+        .and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(dir.join("shm")))
+    {
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => return Ok(()),
+        created => created?,
+    }
     symlink(dir, pod.mounts_link())?;
-    dir.parent().map_or(Ok(()), fs::create_dir_all)?;
-    DirBuilder::new().recursive(true).mode(0o700).create(dir.join("shm"))?;
     symlink(dir.join("shm"), pod.shm())
 }
 

@@ -30,7 +30,11 @@ impl EmbeddedDriver {
             operation: "starting the embedded runtime".to_owned(),
             reason: "no cgroups are mounted at /sys/fs/cgroup: mount cgroup2 there".to_owned(),
         })?;
-        let layout = NodeLayout { state_dir: config.state_dir, run_dir: config.run_dir };
+        let layout = NodeLayout {
+            state_dir: config.state_dir,
+            run_dir: config.run_dir,
+            mounts_dir: config.mounts_dir,
+        };
         for dir in [layout.pods(), layout.run_dir.join("pods")] {
             // Try twice: `kactor down --purge` for another node on this host may remove the shared parent directory
             // while it is still empty.
@@ -47,7 +51,6 @@ impl EmbeddedDriver {
             inner: Arc::new(EmbeddedDriverInner {
                 node_id: config.node_id,
                 layout,
-                mounts_dir: config.mounts_dir,
                 runtime_handlers: RuntimeHandlers::new(config.runtime_handlers),
                 images: config.images,
                 registries: config.registries,

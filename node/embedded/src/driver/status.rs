@@ -121,6 +121,9 @@ impl EmbeddedDriverInner {
                 tracing::warn!(pod = %id, error = %ErrorChain(&error), "failed to remove a leftover pod directory; will retry on the next start");
             }
         }
+        if let Err(error) = super::remove::remove_stray_mounts(&self.layout, &self.node_id) {
+            tracing::warn!(error = %ErrorChain(&error), "failed to remove the mounts of a deleted pod; will retry on the next start");
+        }
         Ok(())
     }
 }

@@ -104,6 +104,19 @@ pub fn compile_filter(sections: &[ArchitectureRules], other_arch_action: u32) ->
     out
 }
 
+/// Returns a filter that also allows these calls of the native architecture.
+pub fn with_exceptions(filter: &[SockFilter], numbers: &[u32]) -> Vec<SockFilter> {
+    let allow = |it: &u32| [SockFilter(JUMP_IF_EQUAL, 0, 1, *it), SockFilter(RETURN, 0, 0, ALLOW)];
+    let exceptions: Vec<SockFilter> = numbers.iter().flat_map(allow).collect();
+    let start = [
+        SockFilter(LOAD, 0, 0, ARCHITECTURE_OFFSET),
+        SockFilter(JUMP_IF_EQUAL, 1, 0, super::syscalls::architectures()[0].audit_arch),
+        SockFilter(JUMP, 0, 0, length(&exceptions) + 1),
+        SockFilter(LOAD, 0, 0, SYSCALL_NUMBER_OFFSET),
+    ];
+    [&start[..], &exceptions, filter].concat()
+}
+
 fn length(instructions: &[SockFilter]) -> u32 {
     u32::try_from(instructions.len()).expect("a filter has at most a few thousand instructions")
 }

@@ -55,6 +55,7 @@ fn limit_files(
         }
     }
     let mut files = hierarchy.limit_files(path, &limits);
+    files.extend(hierarchy.container_weight_file(path, &limits));
     for (name, text) in named {
         let controller = name.split('.').next().unwrap_or_default();
         let missing =

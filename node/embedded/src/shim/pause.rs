@@ -54,6 +54,7 @@ fn confine_and_execute(
         fs::create_dir_all(&procfs)?;
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         mount(c"proc", &procfs, c"proc", flags, None)?;
+        mounts::make_read_only(&File::open(&procfs)?.into())?; // It has no masks, and a hostPath may include it.
     }
     for kind in kinds {
         move_into_link_name_space(File::open(layout.namespace(kind))?.as_fd(), None)?;

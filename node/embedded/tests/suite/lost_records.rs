@@ -66,3 +66,13 @@ fn concurrent_resizes_never_damage_the_record() {
         }
     });
 }
+
+#[test]
+fn purge_removes_mounts_whose_link_is_lost() {
+    with_node("stray-mounts", async |node| {
+        node.create_pod("a").await;
+        fs::remove_file(node.dir.join("state/pods/a/mounts")).unwrap();
+        node.driver.purge().await.unwrap();
+        assert_eq!(fs::read_dir(node.dir.join("mounts")).unwrap().count(), 0);
+    });
+}

@@ -9,6 +9,7 @@ use std::time::Duration;
 use kactor_drivers::driver::exec_sync;
 use kactor_drivers::suite::BUSYBOX_IMAGE;
 use kactor_drivers::{ContainerId, ContainerSpec, Driver, SandboxId, SandboxSpec};
+use kactor_embedded::layout::NodeLayout;
 use kactor_embedded::{EmbeddedConfig, EmbeddedDriver, ShimProgram, purge_node};
 use kactor_images::{ImageStore, ImageStoreLimits};
 use kactor_runtime::env::HostRuntime;
@@ -86,7 +87,9 @@ impl TestNode {
 
 impl Drop for TestNode {
     fn drop(&mut self) {
-        let purged = purge_node(&self.id, &self.dir.join("state"), &self.dir.join("run"));
+        let [state_dir, run_dir, mounts_dir] =
+            ["state", "run", "mounts"].map(|it| self.dir.join(it));
+        let purged = purge_node(&self.id, &NodeLayout { state_dir, run_dir, mounts_dir });
         assert!(purged.is_ok() || std::thread::panicking(), "{purged:?}");
     }
 }

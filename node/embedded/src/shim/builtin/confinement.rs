@@ -66,8 +66,8 @@ impl Confinement {
         Ok(Self { capabilities, filter })
     }
 
-    /// Returns the filter if it would deny the remaining steps. It must then be installed just before the execve, which
-    /// drops CAP_SYS_ADMIN because the bounding set lacks it.
+    /// A filter that would deny the remaining steps is installed with exceptions for them, and returned. It must be
+    /// installed again just before the execve, which drops CAP_SYS_ADMIN because the bounding set lacks it.
     pub fn apply(self, process: &OciProcess) -> io::Result<Option<PendingFilter>> {
         let root = RootedDir::open(Path::new("/"))?;
         let enter_working_dir = move || -> io::Result<()> {
@@ -85,13 +85,14 @@ impl Confinement {
         // On NFS with root squashing, only the container's user may be able to enter it.
         let context = format!("failed to enter the working directory {:?}", process.cwd);
         entered.or_else(move |_| enter_working_dir()).map_err(with_context(context))?;
-        match self.filter {
-            Some(filter) if allows_remaining_steps(&filter.instructions) => {
-                filter.install()?;
-                set_capabilities(self.capabilities, self.capabilities).map(|()| None)
-            }
-            other => Ok(other),
+        let Some(filter) = self.filter else { return Ok(None) };
+        if allows_remaining_steps(&filter.instructions) {
+            filter.install()?;
+            return set_capabilities(self.capabilities, self.capabilities).map(|()| None);
         }
+        let instructions = with_remaining_steps(&filter.instructions);
+        PendingFilter { instructions, capabilities: permitted }.install()?;
+        set_capabilities(self.capabilities, permitted).map(|()| Some(filter))
     }
 }
 
@@ -107,6 +108,11 @@ fn allows_remaining_steps(filter: &[SockFilter]) -> bool {
     REMAINING_CALLS.iter().all(|(number, [first, second])| {
         seccomp::allows(filter, *number as u32, [*first, *second, 0, 0, 0, 0])
     })
+}
+
+fn with_remaining_steps(filter: &[SockFilter]) -> Vec<SockFilter> {
+    let numbers = REMAINING_CALLS.iter().map(|it| it.0).chain([libc::SYS_seccomp]);
+    seccomp::with_exceptions(filter, &Vec::from_iter(numbers.map(|it| it as u32)))
 }
 
 /// Asks the kernel to apply the profile at the execve. Call this while /proc is still the host's.
@@ -127,9 +133,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_filter_that_denies_the_remaining_steps_is_installed_last() {
+    fn a_strict_filter_gets_exceptions_for_the_remaining_steps_only() {
         assert!(allows_remaining_steps(&seccomp::default_profile(&Default::default())));
         let execve = seccomp::AllowedCall { name: "execve", arguments: Vec::new() };
-        assert!(!allows_remaining_steps(&seccomp::allow_list(&[execve])));
+        let strict = seccomp::allow_list(&[execve]);
+        let early = with_remaining_steps(&strict);
+        assert!(!allows_remaining_steps(&strict) && allows_remaining_steps(&early));
+        let is_allowed = [libc::SYS_execve, libc::SYS_mount]
+            .map(|it| seccomp::allows(&early, it as u32, [0; 6]));
+        assert_eq!(is_allowed, [true, false]);
     }
 }

@@ -8,6 +8,7 @@ use std::ffi::CString;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use kactor_images::mount_tree::{MountAttributes, clone_tree, set_attributes};
@@ -42,14 +43,19 @@ const REPLACEABLE_IN_PROC: [&str; 11] = [
 pub struct MountSources(BTreeMap<usize, OwnedFd>);
 
 impl MountSources {
-    /// The users of a user namespace cannot reach the sources. Otherwise each is cloned just before it is attached,
-    /// because a detached mount misses the host's mount events.
+    /// A source is normally cloned just before it is attached, because a detached mount misses the host's mount events.
+    /// But the users of a user namespace cannot reach it, and `ContainerRoot::open` ends the propagation of the host's
+    /// mount that holds a copied root.
     pub fn open(spec: &OciSpec, mut procfs: Option<OwnedFd>) -> io::Result<Self> {
+        let is_copied =
+            spec.root.path.metadata()?.dev() == spec.root.path.join("..").metadata()?.dev();
+        let is_early = spec.namespace(NamespaceKind::User).is_some()
+            || is_copied && spec.linux.rootfs_propagation == RootPropagation::Shared;
         let mut sources = BTreeMap::new();
         for (index, it) in spec.mounts.iter().enumerate() {
             if it.kind == "proc" {
                 sources.extend(procfs.take().map(|it| (index, it)));
-            } else if it.is_bind() && spec.namespace(NamespaceKind::User).is_some() {
+            } else if it.is_bind() && is_early {
                 sources.insert(index, clone_source(it)?);
             }
         }
@@ -122,7 +128,7 @@ impl ContainerRoot {
         &self.files
     }
 
-    /// Returns the new mount if it is a bind mount, whose flags must still be applied.
+    /// Returns the new mount if its flags must still be applied.
     fn mount_entry(
         &self,
         spec: &OciSpec,
@@ -154,7 +160,12 @@ impl ContainerRoot {
         let flags = u32::try_from(options.flags).map_err(io::Error::other)?;
         let (flags, data) =
             (MountFlags::from_bits_retain(flags), CString::new(options.data.join(","))?);
-        mount(&entry.source, path_of(&target), &entry.kind, flags, &*data)?;
+        let mount_with = |flags| mount(&entry.source, path_of(&target), &entry.kind, flags, &*data);
+        // A pod has one sysfs, which the first read-only mount would make read-only for its privileged containers too.
+        if entry.kind == "sysfs" && mount_with(flags - MountFlags::RDONLY).is_ok() {
+            return self.files.open_dir(&resolved).map(Some);
+        }
+        mount_with(flags)?;
         if destination == Path::new("/dev") {
             devices::populate(&self.files.open_dir(&resolved)?.into(), spec)?;
         }

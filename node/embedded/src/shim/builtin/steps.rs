@@ -36,10 +36,15 @@ pub fn start(
     let spec = &bundle.spec;
     let confinement = prepare(bundle, channel, &mut streams)?;
     process::join_cgroups(cgroups)?;
-    let (pid_entry, procfs) = pid_namespace::plan(spec)?;
+    let (pid_entry, procfs) =
+        pid_namespace::plan(spec).map_err(with_context("failed to find the PID namespace"))?;
     let sources = MountSources::open(spec, procfs)?;
     let existing = spec.linux.namespaces.iter().filter_map(|it| Some((it.kind, it.path.clone()?)));
-    join_namespaces(existing.collect())?;
+    // Hooks are children, so they would run in a PID namespace that is joined now.
+    let is_late =
+        |it: &(NamespaceKind, _)| it.0 == NamespaceKind::Pid && pid_entry == PidEntry::Confined;
+    let (after_hooks, now) = open_namespaces(existing).into_iter().partition(is_late);
+    join_namespaces(now)?;
     let new = spec.linux.namespaces.iter().filter(|it| it.path.is_none());
     unshare(new.map(|it| clone_flag(it.kind)).collect::<CloneFlags>() | CloneFlags::CLONE_NEWNS)
         .map_err(with_context("failed to create the namespaces"))?;
@@ -59,6 +64,7 @@ pub fn start(
     }
     root.restrict(spec)?;
     confinement::request_apparmor_profile(&spec.process)?;
+    join_namespaces(after_hooks)?;
     root.pivot(spec)?;
     finish(bundle, channel, confinement, &streams, pid_entry, &spec.hooks.start_container)
 }
@@ -78,7 +84,7 @@ pub fn exec(
         (NamespaceKind::User, Some(path)) => (it.kind, path.clone()),
         _ => (it.kind, format!("/proc/{init}/ns/{}", it.kind.file_name()).into()),
     });
-    join_namespaces(namespaces.collect())?;
+    join_namespaces(open_namespaces(namespaces))?;
     credentials::join_session_keyring(Some(&spec.linux.cgroups_path))?;
     streams.open_in(&RootedDir::open(Path::new("/"))?, spec.process.user.uid, channel)?;
     let has_pid_namespace = spec.namespace(NamespaceKind::Pid).is_some();
@@ -144,11 +150,16 @@ fn continue_in_pid_namespace(channel: &SetupChannel, entry: PidEntry) -> io::Res
     process::exit(0)
 }
 
-/// Opens all files first, because joining a mount namespace changes the root. The user namespace comes last, because it
-/// takes away the right to join the others.
-fn join_namespaces(mut namespaces: Vec<(NamespaceKind, PathBuf)>) -> io::Result<()> {
-    namespaces.sort_by_key(|(kind, _)| *kind == NamespaceKind::User);
-    let files: Vec<_> = namespaces.iter().map(|(kind, path)| (*kind, File::open(path))).collect();
+type NamespaceFiles = Vec<(NamespaceKind, io::Result<File>)>;
+
+/// All are opened before any is joined, because joining a mount namespace changes the root.
+fn open_namespaces(paths: impl Iterator<Item = (NamespaceKind, PathBuf)>) -> NamespaceFiles {
+    paths.map(|(kind, path)| (kind, File::open(path))).collect()
+}
+
+/// The user namespace comes last, because it takes away the right to join the others.
+fn join_namespaces(mut files: NamespaceFiles) -> io::Result<()> {
+    files.sort_by_key(|(kind, _)| *kind == NamespaceKind::User);
     for (kind, file) in files {
         let joined = file.and_then(|file| match kind {
             NamespaceKind::User => join_user_namespace(&file),

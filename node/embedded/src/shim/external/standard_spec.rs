@@ -2,6 +2,7 @@
 
 use std::io;
 
+use rustix::fs::{StatVfsMountFlags as Flags, statvfs};
 use serde_json::{Value, json};
 
 use crate::config_json::CGROUP_ROOT;
@@ -59,6 +60,7 @@ fn mounts(bundle: &Bundle<'_>) -> Value {
         |it: &OciMount| it.destination.starts_with(CGROUP_ROOT) && it.has_option("bind");
     let entries = bundle.json["mounts"].as_array().into_iter().flatten().zip(&bundle.spec.mounts);
     let entries = entries.filter_map(|(entry, typed)| match is_cgroup(typed) {
+        false if typed.is_bind() && bundle.userns_host_id_base.is_some() => Some(with_locked_flags(entry, typed)),
         false => Some(entry.clone()),
         true => (entry["destination"] == CGROUP_ROOT).then(|| {
             let options = ["nosuid", "noexec", "nodev", "relatime", "ro"];
@@ -66,4 +68,14 @@ fn mounts(bundle: &Bundle<'_>) -> Value {
         }),
     });
     entries.collect()
+}
+
+/// In a user namespace, the kernel refuses a remount that would clear one of these flags of the source.
+fn with_locked_flags(entry: &Value, typed: &OciMount) -> Value {
+    let flags = statvfs(&typed.source).map_or(Flags::empty(), |it| it.f_flag);
+    let names = [(Flags::NOSUID, "nosuid"), (Flags::NODEV, "nodev"), (Flags::NOEXEC, "noexec")];
+    let locked = names.into_iter().filter(|it| flags.contains(it.0)).map(|it| it.1);
+    let mut entry = entry.clone();
+    entry["options"] = typed.options.iter().map(String::as_str).chain(locked).collect();
+    entry
 }
