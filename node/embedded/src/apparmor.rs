@@ -88,6 +88,20 @@ async fn ensure_loaded(name: &str, env: &Env) -> Result<(), AppArmorError> {
     if name != DEFAULT_PROFILE_NAME {
         return Err(AppArmorError::ProfileNotFound(name.to_owned()));
     }
+    load_default(env).await
+}
+
+/// Replaces the default profile, because the one that kactor 0.2 loaded keeps crun from reaching its containers.
+pub(crate) async fn update_default(env: &Env) {
+    if has_apparmor()
+        && find_parser().is_some()
+        && let Err(error) = load_default(env).await
+    {
+        tracing::warn!(error = %ErrorChain(&error), "failed to update the default AppArmor profile");
+    }
+}
+
+async fn load_default(env: &Env) -> Result<(), AppArmorError> {
     let program = find_parser().ok_or(AppArmorError::ParserMissing)?;
     let args = vec!["--replace".to_owned(), "--skip-cache".to_owned()];
     let command = ProcessSpec { program, args, env: Vec::new(), dir: None };

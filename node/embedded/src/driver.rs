@@ -132,6 +132,7 @@ struct EmbeddedDriverInner {
     resize_lock: Mutex<()>,
     unsaved_exits: unsaved_exits::UnsavedExits,
     image_uses: ImageUses,
+    apparmor_update: tokio::sync::OnceCell<()>,
 }
 
 impl EmbeddedDriver {

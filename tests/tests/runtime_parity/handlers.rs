@@ -42,6 +42,7 @@ fn pods_run_under_runc_and_crun() {
     with_node(&["/usr/sbin/runc", "/usr/bin/crun"], |node| {
         let handlers = ["other-runc", "crun"];
         check_pod_lifecycle(node, &handlers, |node, name| {
+            shell(node, name, "main", "kill -0 1 && readlink /proc/1/cwd"); // AppArmor must allow this.
             let confinement = "grep -E '^(CapEff|Seccomp):' /proc/1/status | xargs; unshare -U true || echo denied";
             assert_eq!(
                 shell(node, name, "main", confinement),
@@ -124,7 +125,7 @@ fn create_pods(node: &RuntimeNode, name: &str) {
     let fields = format!(
         "startupProbe: {{exec: {{command: [ls, /dev/shm/file]}}, periodSeconds: 1, timeoutSeconds: 60, failureThreshold: 99}}
 readinessProbe: {{httpGet: {{port: 8080}}, periodSeconds: 1}}
-securityContext: {{seccompProfile: {{type: RuntimeDefault}}}}
+securityContext: {{seccompProfile: {{type: RuntimeDefault}}, allowPrivilegeEscalation: false}}
 resources: {{limits: {{memory: 128Mi}}}}
 volumeMounts: [{{name: v, mountPath: /v}}]
 pod:

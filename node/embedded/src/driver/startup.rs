@@ -66,6 +66,7 @@ impl EmbeddedDriver {
                 resize_lock: Mutex::default(),
                 unsaved_exits: Default::default(),
                 image_uses: ImageUses::default(),
+                apparmor_update: Default::default(),
             }),
         };
         driver.inner.remove_unrecorded_pods()?;
