@@ -35,7 +35,7 @@ impl ProcessStdio {
 }
 
 fn owned_pipe(uid: u32) -> io::Result<(OwnedFd, OwnedFd)> {
-    let (reader, writer) = super::pipe()?;
+    let (reader, writer) = io::pipe()?;
     fchown(&writer, Some(uid), None)?;
-    Ok((reader, writer))
+    Ok((reader.into(), writer.into()))
 }
