@@ -18,6 +18,7 @@ use kactor_migration::settings::ClusterSettings;
 use crate::flags::{Cli, CliCommand};
 
 mod file_flags;
+mod help;
 mod k3s_flags;
 mod settings;
 
@@ -26,8 +27,7 @@ pub const TRY_VARIABLE: &str = "KACTOR_TRY";
 
 /// A usage error, and also `--help`, is returned as a `clap::Error`.
 pub fn parse(argv: Vec<OsString>) -> anyhow::Result<Cli> {
-    let command = argv.iter().skip(1).find(|it| !it.as_encoded_bytes().starts_with(b"-"));
-    let (argv, k3s_flags) = if command.is_some_and(|it| it == "up") {
+    let (argv, k3s_flags) = if command_name(&argv) == Some("up") {
         k3s_flags::extract(&up_command(), argv)
     } else {
         (argv, ConfigFile::from_command_line(Vec::new()))
@@ -37,7 +37,7 @@ pub fn parse(argv: Vec<OsString>) -> anyhow::Result<Cli> {
         Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
             Cli::command().ignore_errors(true).try_get_matches_from(&argv)?
         }
-        result => result?,
+        result => result.map_err(|error| help::improve(error, &argv))?,
     };
     if let Some(up) = argv_matches.subcommand_matches("up") {
         let explicit = up.get_one::<PathBuf>("config").map(PathBuf::as_path);
@@ -59,6 +59,10 @@ pub fn parse(argv: Vec<OsString>) -> anyhow::Result<Cli> {
     let data_dir = if reads_file { configured_data_dir()? } else { None };
     let argv = with_flags(argv, data_dir.map(|it| format!("--data-dir={it}")));
     Ok(Cli::from_arg_matches(&Cli::command().try_get_matches_from(argv)?)?)
+}
+
+fn command_name(argv: &[OsString]) -> Option<&str> {
+    argv.iter().skip(1).find(|it| !it.as_encoded_bytes().starts_with(b"-"))?.to_str()
 }
 
 /// Reads the settings that `kactor import` has left in the data directory.
