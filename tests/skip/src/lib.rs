@@ -12,6 +12,7 @@ use std::io::Write as _;
 pub enum KernelFeature {
     CgroupV2,
     AppArmor,
+    Landlock,
     ProjectQuotas,
 }
 
@@ -34,6 +35,7 @@ pub fn skip_for_kernel(feature: KernelFeature) {
     let reason = match feature {
         KernelFeature::CgroupV2 => "needs a kernel with cgroup v2",
         KernelFeature::AppArmor => "needs a kernel with AppArmor",
+        KernelFeature::Landlock => "needs a kernel with Landlock",
         KernelFeature::ProjectQuotas => "needs a kernel with project quotas",
     };
     assert!(!is_set("KACTOR_VM"), "KACTOR_VM=1 does not allow skipping a test: {reason}");

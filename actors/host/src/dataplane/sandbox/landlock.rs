@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn data_directory_is_unreadable_and_names_still_resolve() {
         if create_ruleset().is_err() {
-            return; // The kernel has no Landlock.
+            return kactor_skip::skip_for_kernel(kactor_skip::KernelFeature::Landlock);
         }
         let dir = tempfile::tempdir().unwrap();
         let key = dir.path().join("ca.key");
