@@ -585,7 +585,7 @@ $VERSIONS => $CRD/versions/1/served=false | can no longer use version v2
 
 #[test]
 fn warns_without_changing_the_verdict() {
-    for (row, expected) in WARNINGS.lines().filter_map(|it| it.split_once(" | ")) {
+    for (row, expected) in WARNINGS.trim().lines().map(|it| it.split_once(" | ").expect(it)) {
         let report = judge(row);
         let warning = report.warnings.first().map_or("none", String::as_str);
         let is_right = warning.contains(expected) && report.warnings.len() <= 1;
@@ -617,7 +617,7 @@ false {kind: Endpoints}
 true {kind: ConfigMap, metadata: {name: kube-root-ca.crt}}
 true {kind: ServiceAccount, metadata: {name: default}}
 false {kind: ServiceAccount, metadata: {name: default}, imagePullSecrets: [{name: a}]}";
-    for (expected, object) in rows.lines().filter_map(|it| it.split_once(' ')) {
+    for (expected, object) in rows.trim().lines().map(|it| it.split_once(' ').expect(it)) {
         assert_eq!(ClusterObjects::is_derived(&yaml(object)).to_string(), expected, "{object}");
     }
 }

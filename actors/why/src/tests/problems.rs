@@ -94,7 +94,12 @@ fn reads_a_large_cluster_with_few_requests() {
     let requests = cluster.requests.into_inner();
     assert!(requests.len() < 350, "{requests:?}");
     assert!(requests.contains(&"/api/v1/pods?limit=500&continue=a%2Fb".to_owned()));
-    let first_log = requests.iter().find(|it| it.contains("/log?"));
-    assert!(first_log.is_none_or(|it| it.contains("/p999/")), "unready pods come first");
-    assert_eq!(list.truncated, list.unreadable.iter().any(|it| it.contains("limit of reads")));
+    let first_log = requests.iter().find(|it| it.contains("/log?")).expect("a log is read");
+    assert!(first_log.contains("/p999/"), "unready pods come first: {first_log}");
+    assert!(list.truncated);
+    assert!(
+        list.unreadable.iter().any(|it| it.contains("limit of reads")),
+        "{:?}",
+        list.unreadable
+    );
 }

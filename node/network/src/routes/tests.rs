@@ -99,6 +99,7 @@ fn kubelet_cannot_claim_a_network_that_is_not_free() {
         let routes = "10.244.1.0/24 via 192.0.2.2 on 7; 10.244.2.0/24 via 192.0.2.3 on 7; ";
         assert!(text.starts_with(routes) && text.ends_with(problem), "{text}");
         let unmasqueraded = cache.pod_cidrs_in(IpFamily::V4);
+        assert!(unmasqueraded.contains(&"10.244.2.0/24".parse().unwrap()), "{cidr}");
         assert!(unmasqueraded.iter().all(|it| cache.cluster_cidrs[0].overlaps(*it)), "{cidr}");
     }
 }
