@@ -149,6 +149,7 @@ fn messages_from_one_sender_are_handled_in_order_at_most_once() {
         for sender in 0..N_SENDERS {
             let steps: Vec<u64> =
                 handled.iter().filter(|it| it.0 == sender).map(|it| it.1).collect();
+            assert!(steps.len() > 1, "seed {seed}: too few messages to have an order: {steps:?}");
             assert!(steps.windows(2).all(|pair| pair[0] < pair[1]), "seed {seed}: {steps:?}");
         }
     }

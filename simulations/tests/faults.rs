@@ -210,6 +210,7 @@ fn clocks_and_disks_recover_after_faults() {
 fn generated_plan_leaves_everything_healed() {
     let names = |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect();
     let targets = FaultTargets { control_hosts: names(&["a", "b"]), workers: names(&["c"]) };
+    let mut n_restarted = 0;
     for seed in 0..20 {
         let period = (Duration::from_secs(5), Duration::from_secs(120));
         let plan = FaultPlan::generate(seed, FaultProfile::All, &targets, period);
@@ -224,12 +225,15 @@ fn generated_plan_leaves_everything_healed() {
         assert!(is_healed, "seed {seed}");
         let log = cluster.log.borrow();
         let count = |text: &str| log.iter().filter(|it| it.contains(text)).count();
+        assert_ne!(count(" fault: "), 0, "seed {seed}");
         assert_eq!(count(" fault: "), count("fault ended"), "seed {seed}");
         for host in ["a", "b", "c"] {
             let is_action_on_host =
                 |it: &&String| !it.contains(" fault") && it.ends_with(&format!(" {host}"));
             let last = log.iter().rfind(is_action_on_host);
             assert!(last.is_none_or(|it| it.contains(" restart ")), "seed {seed}: {last:?}");
+            n_restarted += usize::from(last.is_some());
         }
     }
+    assert_ne!(n_restarted, 0, "no plan stopped a host");
 }

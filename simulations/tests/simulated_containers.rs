@@ -231,7 +231,7 @@ fn containers_survive_kactor_crash_but_not_power_loss() {
         it.runtime.lose_power();
         assert_eq!(it.exit("web", 0).await, (255, ExitReason::Unknown));
         let sandboxes = new_driver.list().await.unwrap();
-        assert!(sandboxes.iter().all(|it| it.state == SandboxState::Lost));
+        assert_eq!(sandboxes.iter().filter(|it| it.state == SandboxState::Lost).count(), 2);
         assert!(new_driver.image("web").await.unwrap().is_some(), "images persist on disk");
         assert_eq!(it.events.lock().len(), 2 + 2 + 2, "{:?}", it.events);
     });

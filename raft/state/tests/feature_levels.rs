@@ -146,6 +146,7 @@ fn rejects_duplicate_delete_and_detects_retried_create() {
         |it: &CommandOutcome| matches!(it, CommandOutcome::Rejected(ProposeError::NotFound { .. }));
     assert!([7, 9, 11].iter().all(|it| is_rejected(&outcomes[*it])), "{outcomes:?}");
     let CommandOutcome::Committed(retry) = &outcomes[13] else { panic!("{outcomes:?}") };
+    assert_eq!(retry.outcomes.len(), 2);
     assert!(retry.outcomes.iter().all(|it| it.effect == WriteEffect::Unchanged));
     assert!(state.get(&key("a")).is_some(), "the name is free again");
 }

@@ -32,6 +32,7 @@ async fn one_dial_lets_both_hosts_ask_at_both_priorities() {
     }
     let events = a.handler.wait_until("b is connected", |it| !it.connected.is_empty()).await;
     assert_eq!(events.connected, [host("b")], "the connection is reported once, not per priority");
+    assert!(!a.manager.status().is_empty());
     assert!(a.manager.status().iter().all(|it| it.pending == 0 && it.round_trip.is_some()));
 }
 
@@ -336,6 +337,7 @@ async fn asks_above_concurrency_limit_get_overloaded() {
         "the other priority has its own limit"
     );
     drop(rest);
+    assert!(!a.manager.status().is_empty());
     assert!(a.manager.status().iter().all(|it| it.pending == 0), "dropped asks are removed");
 }
 
