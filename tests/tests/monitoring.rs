@@ -36,6 +36,7 @@ fn every_alert_has_a_passing_promtool_test() {
     assert!(result.is_ok(), "{}", result.combined());
     let tests = std::fs::read_to_string(tests).unwrap();
     let rules = std::fs::read_to_string(shipped_file("alerts.yaml")).unwrap();
+    assert!(rules.contains("- alert: "), "{rules}");
     for name in rules.lines().filter_map(|it| it.trim().strip_prefix("- alert: ")) {
         assert!(tests.contains(&format!("alertname=\"{name}\"")), "{name} has no test");
     }

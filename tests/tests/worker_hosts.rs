@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use kactor_tests::harness::cluster::TestCluster;
 use kactor_tests::harness::health::check_healthy;
 use kactor_tests::harness::kubectl::{self, Kubectl};
-use kactor_tests::harness::{NodeRuntime, wait_until};
+use kactor_tests::harness::{NodeRuntime, skip, wait_until};
 use serde_json::Value;
 
 use crate::control_hosts::{run_cluster_command, wait_node_schedulable};
@@ -151,7 +151,7 @@ fn pods_spread_over_workers_and_survive_a_worker_kill() {
 #[test]
 fn worker_proxies_api_and_survives_control_host_restart() {
     let [mut a, b, _c] = start_three_hosts();
-    let Some(binary) = kubectl::kubectl_binaries().pop() else { return };
+    let Some(binary) = kubectl::kubectl_binaries().pop() else { return skip("this needs kubectl") };
     let text = std::fs::read_to_string(a.kubeconfig()).unwrap();
     let control_address = format!("127.0.0.1:{}", a.port());
     assert!(text.contains(&control_address), "{text}");

@@ -82,7 +82,8 @@ fn scheduler_and_node_skip_quarantined_pods_until_history_is_removed() {
         wait_for_event(&kubectl, name);
         assert_eq!(kubectl.field(&format!("pod/{name}"), ".status.phase"), "Pending");
     }
-    assert!(quarantined(&cluster).iter().all(|it| it.contains(history.to_str().unwrap())));
+    let messages = wait_for_quarantined(&cluster, 2);
+    assert!(messages.iter().all(|it| it.contains(history.to_str().unwrap())), "{messages:?}");
 
     cluster.kill();
     std::fs::remove_file(&history).unwrap();

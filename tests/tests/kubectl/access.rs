@@ -123,7 +123,7 @@ fn inspection_output(cluster: &TestCluster) -> String {
         }
     }
     let actors = cluster.kactor(&["actors"]);
-    assert!(actors.is_ok(), "{actors:?}");
+    assert!(actors.is_ok() && actors.stdout.lines().count() > 1, "{actors:?}");
     for actor in actors.stdout.lines().skip(1).filter_map(|it| it.split_whitespace().next()) {
         let result = cluster.kactor(&["inspect", actor]);
         // A short-lived actor may have stopped since it was listed.

@@ -133,6 +133,7 @@ fn cordon_blocks_scheduling_and_drain_evicts_pods() {
             it.contains("0/1 nodes are available") && it.contains("unschedulable")
         });
         let before = kubectl.ok(&["get", "pods", "-l", "app=web", "-o", "name"]);
+        assert!(before.contains("pod/web-"), "{before}");
         let drain = ["drain", NODE, "--ignore-daemonsets", "--force", "--timeout=100s"];
         let drained = kubectl.ok(&drain);
         assert!(drained.contains("evicting pod") && drained.contains("drained"), "{drained}");
