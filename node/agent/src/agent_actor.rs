@@ -507,6 +507,7 @@ impl Actor for AgentActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         self.self_ref = self.system.find::<AgentActor>(&self.name);
         self.watch_devices(ctx);
+        self.node_state.protection_gaps = Vec::from_iter(self.unsafe_shim_gap());
         self.register(ctx);
         self.schedule_offline_start(ctx);
         ctx.run_interval(HEARTBEAT_INTERVAL, |actor, ctx| {

@@ -235,7 +235,6 @@ impl CriDriverInner {
             created: it.created,
             netns: pid.map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net"))),
             addresses: Vec::new(),
-            has_unsafe_shim: false,
             containers: Vec::new(),
         })
     }

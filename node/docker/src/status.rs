@@ -95,7 +95,6 @@ impl DockerContainer {
             created: self.created(),
             netns: netns.filter(|_| has_pod_network),
             addresses: Vec::new(),
-            has_unsafe_shim: false,
             containers: Vec::new(),
         })
     }

@@ -57,6 +57,11 @@ pub trait Driver: Send + Sync {
         BTreeSet::new()
     }
 
+    /// The pods, as `NAMESPACE/NAME`, that run under the shim of an earlier version with faults in its confinement.
+    fn pods_with_unsafe_shims(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Whether its containers can be confined by AppArmor on this host.
     fn enforces_apparmor(&self) -> bool {
         false

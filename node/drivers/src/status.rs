@@ -21,9 +21,6 @@ pub struct SandboxStatus {
     pub netns: Option<PathBuf>,
     /// Empty unless the driver assigns addresses itself (hollow).
     pub addresses: Vec<IpAddr>,
-    /// Whether the pod runs under the shim of an earlier version, whose confinement has known faults.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_unsafe_shim: bool,
     /// Sorted by name, then attempt.
     pub containers: Vec<ContainerStatus>,
 }

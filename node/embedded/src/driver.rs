@@ -5,7 +5,7 @@
 //! Blocking work (unpacking, mounting, removing) runs on `Executor::Blocking`, and communication with shims is
 //! asynchronous.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,6 +45,7 @@ mod image_volume;
 mod installed_runtime;
 mod launcher_client;
 mod legacy_shim;
+mod mount_checks;
 mod pid_target;
 mod prepare;
 mod pulls;
@@ -132,6 +133,8 @@ struct EmbeddedDriverInner {
     resize_lock: Mutex<()>,
     unsaved_exits: unsaved_exits::UnsavedExits,
     image_uses: ImageUses,
+    /// The names of the pods that had the shim of an earlier revision when the driver started.
+    unsafe_pods: Mutex<BTreeMap<SandboxId, String>>,
     apparmor_update: tokio::sync::OnceCell<()>,
 }
 
@@ -335,6 +338,10 @@ impl Driver for EmbeddedDriver {
 
     async fn installed_handlers(&self) -> BTreeSet<String> {
         self.blocking(|inner| Ok(inner.runtime_handlers.installed())).await.unwrap_or_default()
+    }
+
+    fn pods_with_unsafe_shims(&self) -> Vec<String> {
+        self.inner.unsafe_pods.lock().values().cloned().collect()
     }
 
     fn enforces_apparmor(&self) -> bool {

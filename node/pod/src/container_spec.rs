@@ -18,7 +18,7 @@ use kactor_model::quantity::Quantity;
 
 use crate::environment::command_and_args;
 use crate::huge_pages;
-use crate::limits::{get_quantity, pod_memory_limit};
+use crate::limits::{complete_limit, get_quantity, has_cgroup_limits, pod_memory_limit};
 use crate::memory_policy::memory_request_bytes;
 use crate::requests::{pod_requests, qos_class};
 use crate::spec::{
@@ -89,9 +89,12 @@ pub fn sandbox_spec(pod: &Pod, domain: &str) -> SandboxSpec {
 /// Returns the resources of the pod cgroup: the CPU shares that its containers divide, and its pod-level limits.
 pub fn pod_cgroup_resources(pod: &Pod) -> CgroupLimits {
     let overhead = |name: &str| get_quantity(&pod.spec.overhead, name).unwrap_or(Quantity::ZERO);
-    let cpu_limit = get_quantity(&pod.spec.resources.limits, "cpu");
+    let cpu_limit = match pod.spec.runtime_class_name {
+        Some(_) => complete_limit(pod, "cpu"),
+        None => get_quantity(&pod.spec.resources.limits, "cpu"),
+    };
     // If the pod-level resources have no memory limit, the kubelet uses the sum of the containers' limits.
-    let memory_limit = pod_memory_limit(pod).filter(|_| !pod.spec.resources.is_empty());
+    let memory_limit = pod_memory_limit(pod).filter(|_| has_cgroup_limits(pod));
     CgroupLimits {
         cpu_shares: Some(cpu_shares(pod_requests(pod).cpu_milli)),
         cpu_quota_us: cpu_limit.map(|it| cpu_quota_us(it.plus(overhead("cpu")).milli_value())),

@@ -45,14 +45,21 @@ fn concurrent_peak(
     aggregate(lists).remove(resource)
 }
 
-/// A pod has a memory limit if it sets one at pod level, or if all of its containers do.
-pub(crate) fn pod_memory_limit(pod: &Pod) -> Option<i64> {
-    if let Some(pod_level) = get_quantity(&pod.spec.resources.limits, "memory") {
-        return Some(pod_level.value());
-    }
+/// A pod as a whole has a limit if it sets one at pod level, or if all of its containers do.
+pub(crate) fn complete_limit(pod: &Pod, resource: &str) -> Option<Quantity> {
     let mut containers = pod.spec.init_containers.iter().chain(&pod.spec.containers);
-    let all_limited = containers.all(|it| limit(it, "memory").is_some_and(|it| it.value() > 0));
-    all_limited.then(|| pod_limit(pod, "memory")).flatten().map(|it| it.value())
+    let is_limited = get_quantity(&pod.spec.resources.limits, resource).is_some()
+        || containers.all(|it| limit(it, resource).is_some_and(|it| it.value() > 0));
+    is_limited.then(|| pod_limit(pod, resource)).flatten()
+}
+
+pub(crate) fn pod_memory_limit(pod: &Pod) -> Option<i64> {
+    complete_limit(pod, "memory").map(|it| it.value())
+}
+
+/// Whether the pod's cgroup enforces limits. Under a RuntimeClass such as gVisor, the containers' cgroups are empty.
+pub(crate) fn has_cgroup_limits(pod: &Pod) -> bool {
+    !pod.spec.resources.is_empty() || pod.spec.runtime_class_name.is_some()
 }
 
 /// Sets the size of memory-backed emptyDirs to the smallest of `sizeLimit`, the pod's memory limit and the node's

@@ -367,7 +367,6 @@ mod tests {
             created: Timestamp(500),
             netns: None,
             addresses: vec![],
-            has_unsafe_shim: false,
             containers,
         }
     }

@@ -72,6 +72,28 @@ fn pods_wait_for_a_lost_volume_until_it_is_restored() {
 }
 
 #[test]
+fn status_names_pods_with_the_shim_of_an_earlier_version() {
+    let Some(mut cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    start_idle_pod(&kubectl, "old");
+    start_idle_pod(&kubectl, "new");
+    let uid = kubectl.field("pod/old", ".metadata.uid");
+    let file = cluster.data_dir().join(format!("pods/pods/{uid}/shim.json"));
+    cluster.kill();
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("revision", "unknown")).unwrap();
+    cluster.restart();
+    let wait_for_status = |is_expected: fn(&str) -> bool| {
+        wait_until("status changes", || {
+            let text = cluster.kactor(&["status", "-o", "json"]).stdout;
+            if is_expected(&text) { Ok(()) } else { Err(text) }
+        })
+    };
+    wait_for_status(|it| it.contains("earlier kactor version: default/old; recreate"));
+    kubectl.ok(&["delete", "pod", "old", "--now"]);
+    wait_for_status(|it| it.contains("serves") && !it.contains("unsafe shim"));
+}
+
+#[test]
 fn execs_leave_no_files() {
     let Some(mut cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };

@@ -7,6 +7,7 @@ use std::process::Command;
 use kactor_tests::harness::{NodeRuntime, busybox, process, skip, wait_until};
 use serde_json::{Value, json};
 
+use super::images::Layer;
 use super::node::{RuntimeNode, pod, with_private_mounts};
 
 const FLAGS: [&str; 3] = [
@@ -117,6 +118,7 @@ fn check_pod_lifecycle(
         assert_eq!(shell(node, name, "other", FETCH), "page\nshared\n");
         check_deletion(node, name);
     }
+    handlers.iter().for_each(|it| check_limits_and_guards(node, it));
 }
 
 fn create_pods(node: &RuntimeNode, name: &str) {
@@ -195,4 +197,25 @@ fn check_deletion(node: &RuntimeNode, name: &str) {
         left.retain(|it| !it.starts_with("/sys/fs/cgroup/unified/")); // crun writes to the tmpfs of `SETUP`.
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     });
+}
+
+fn check_limits_and_guards(node: &RuntimeNode, name: &str) {
+    let marker = node.cluster.dir().join(format!("{name}-marker")).display().to_string();
+    fs::create_dir(&marker).unwrap();
+    let layer = Layer::empty().dir(&marker[1..], 0o755, 0).link("dev", &marker);
+    node.import_layers("linked:1", json!({}), vec![layer.finish()]);
+    for (case, fields, expected) in [
+        ("limit", "resources: {limits: {memory: 100Mi}}", "OOMKilled"),
+        ("link", "image: 'linked:1'", "its /dev is a link"),
+        ("proc", "volumeMounts: [{name: v, mountPath: /proc}]", "would replace / or /proc"),
+    ] {
+        let case = format!("{name}-{case}");
+        let fields = format!(
+            "{{{fields}, pod: {{runtimeClassName: {name}, volumes: [{{name: v, emptyDir: {{}}}}]}}}}"
+        );
+        node.create(&[pod(&case, "exec dd if=/dev/zero of=/dev/null bs=300M count=1", &fields)]);
+        let status = node.wait_until_settled()[&case].to_string();
+        assert!(status.contains(expected), "{status}");
+    }
+    assert_eq!(fs::read_dir(marker).unwrap().count(), 0);
 }

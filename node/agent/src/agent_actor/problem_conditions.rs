@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kactor_interfaces::{ProtectionGap, ProtectionGapKind};
 use kactor_runtime::damage::REPAIR_REPORT_DURATION;
 use kactor_runtime::prelude::*;
 
@@ -9,8 +10,28 @@ use super::AgentActor;
 
 /// The network retries rules that the kernel rejected, so a gap is reported only once it has lasted this long.
 const PROTECTION_GAP_DELAY: Duration = Duration::from_secs(5);
+/// The user must act on each pod with an unsafe shim, so a node of the default size names all of them.
+const UNSAFE_PODS_LISTED_MAX: usize = 110;
 
 impl AgentActor {
+    /// It is in the node's first status, because operators check `kactor status` right after an upgrade.
+    pub(super) fn unsafe_shim_gap(&self) -> Option<ProtectionGap> {
+        let mut names = self.deps.driver.pods_with_unsafe_shims();
+        names.sort();
+        if names.len() > UNSAFE_PODS_LISTED_MAX {
+            let n_more = names.split_off(UNSAFE_PODS_LISTED_MAX).len();
+            names.push(format!("and {n_more} more"));
+        }
+        (!names.is_empty()).then(|| ProtectionGap {
+            kind: ProtectionGapKind::UnsafeShim,
+            message: format!(
+                "these pods still run with the unsafe shim of an earlier kactor version: {}; recreate them, or \
+                 reboot the host",
+                names.join(", ")
+            ),
+        })
+    }
+
     pub(super) fn check_problems(&mut self, ctx: &mut Context<Self>) {
         let (problems, now) = (&self.deps.pod_problems, self.deps.env.monotonic());
         problems.retain_pods(|uid| self.pods.contains_key(uid));
@@ -26,13 +47,13 @@ impl AgentActor {
         let mut gaps =
             self.deps.host_network.as_ref().map(|it| it.protection_gaps()).unwrap_or_default();
         gaps.extend(problems.protection_gap());
-        gaps.extend(problems.unsafe_shims());
-        gaps.sort();
         let since = &mut self.housekeeping.unprotected_since;
         *since = (!gaps.is_empty()).then(|| since.unwrap_or(now));
         if since.is_some_and(|it| now < it + PROTECTION_GAP_DELAY) {
             gaps.clear();
         }
+        gaps.extend(self.unsafe_shim_gap());
+        gaps.sort();
         let state = &mut self.node_state;
         if (&pod_failures, &gaps) == (&state.pod_failures, &state.protection_gaps) {
             return;

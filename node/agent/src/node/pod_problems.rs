@@ -16,8 +16,6 @@ use parking_lot::{Mutex, MutexGuard};
 const REPORT_AFTER: Duration = Duration::from_secs(20);
 /// A message names this many pods and counts the rest, so that it rarely changes.
 const PODS_LISTED_MAX: usize = 2;
-/// The user must act on each pod with an unsafe shim, so a node of the default size names all of them.
-const UNSAFE_PODS_LISTED_MAX: usize = 110;
 const ERROR_CHARS_MAX: usize = 400;
 /// The part of a container's warning by which the runtime says that it runs without the default profile.
 const APPARMOR_WARNING: &str = "without an AppArmor profile";
@@ -31,7 +29,6 @@ struct PodRecord {
     name: String,
     failures: BTreeMap<PodStep, StepFailure>,
     apparmor_warning: Option<String>,
-    has_unsafe_shim: bool,
 }
 
 #[derive(Debug)]
@@ -57,10 +54,7 @@ impl PodProblems {
             ..PodRecord::default()
         });
         change(record);
-        if record.failures.is_empty()
-            && record.apparmor_warning.is_none()
-            && !record.has_unsafe_shim
-        {
+        if record.failures.is_empty() && record.apparmor_warning.is_none() {
             pods.remove(&meta.uid);
         }
     }
@@ -92,9 +86,7 @@ impl PodProblems {
         let containers = sandbox.into_iter().flat_map(|it| &it.containers);
         let running = containers.filter(|it| matches!(it.state, ContainerState::Running { .. }));
         let warning = running.flat_map(|it| &it.warnings).find(|it| it.contains(APPARMOR_WARNING));
-        let has_unsafe_shim = sandbox.is_some_and(|it| it.has_unsafe_shim);
-        self.update(pod, warning.is_some() || has_unsafe_shim, |record| {
-            record.has_unsafe_shim = has_unsafe_shim;
+        self.update(pod, warning.is_some(), |record| {
             record.failures.retain(|step, _| step.is_pending(pod, observed));
             record.apparmor_warning = warning.map(|it| truncate(it));
         });
@@ -116,28 +108,6 @@ impl PodProblems {
         let pods = self.describe(|record| record.apparmor_warning.as_ref())?;
         let message = format!("{pods}; repair AppArmor on the host, then recreate the pods");
         Some(ProtectionGap { kind: ProtectionGapKind::AppArmorNotApplied, message })
-    }
-
-    pub(crate) fn unsafe_shims(&self) -> Option<ProtectionGap> {
-        let mut names: Vec<String> = self
-            .pods()
-            .values()
-            .filter(|it| it.has_unsafe_shim)
-            .map(|it| it.name.clone())
-            .collect();
-        names.sort();
-        if names.len() > UNSAFE_PODS_LISTED_MAX {
-            let n_more = names.split_off(UNSAFE_PODS_LISTED_MAX).len();
-            names.push(format!("and {n_more} more"));
-        }
-        (!names.is_empty()).then(|| ProtectionGap {
-            kind: ProtectionGapKind::UnsafeShim,
-            message: format!(
-                "these pods still run with the unsafe shim of an earlier kactor version: {}; recreate them, or \
-                 reboot the host",
-                names.join(", ")
-            ),
-        })
     }
 
     fn describe(&self, error_of: impl Fn(&PodRecord) -> Option<&String>) -> Option<String> {
@@ -210,28 +180,6 @@ mod tests {
     }
 
     #[test]
-    fn names_each_pod_with_an_unsafe_shim_until_its_sandbox_is_gone() {
-        let sandbox = SandboxStatus {
-            spec: SandboxSpec::new("p", "d", "p"),
-            state: SandboxState::Ready,
-            created: Timestamp(1),
-            netns: None,
-            addresses: Vec::new(),
-            has_unsafe_shim: true,
-            containers: Vec::new(),
-        };
-        let problems = PodProblems::default();
-        let observe = |sandbox| {
-            for name in ["r", "p", "q"] {
-                problems.observe(&pod(name), &ObservedPod::default(), sandbox, Duration::ZERO);
-            }
-            problems.unsafe_shims().map(|it| it.message)
-        };
-        assert!(observe(Some(&sandbox)).unwrap().contains(": d/p, d/q, d/r; recreate"));
-        assert_eq!(observe(None), None);
-    }
-
-    #[test]
     fn reports_running_container_without_apparmor() {
         let id =
             ContainerId { sandbox: SandboxId("p".to_owned()), name: "a".to_owned(), attempt: 0 };
@@ -250,7 +198,6 @@ mod tests {
             created: Timestamp(1),
             netns: None,
             addresses: vec![],
-            has_unsafe_shim: false,
             containers: vec![container],
         };
         let problems = PodProblems::default();

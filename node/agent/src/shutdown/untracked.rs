@@ -222,7 +222,6 @@ mod tests {
             created: Timestamp(1),
             netns: None,
             addresses: vec![],
-            has_unsafe_shim: false,
             containers: pod.spec.all_containers().map(running_status).collect(),
         }
     }

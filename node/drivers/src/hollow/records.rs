@@ -51,7 +51,6 @@ impl SandboxRecord {
             created: self.created,
             netns: None,
             addresses: self.addresses.clone(),
-            has_unsafe_shim: false,
             containers: self.containers.iter().map(ContainerRecord::status).collect(),
         }
     }

@@ -4,7 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::FutureExt;
-use kactor_drivers::{ContainerStats, DriverError, NetworkMode, SandboxSpec};
+use kactor_drivers::{
+    ContainerSpec, ContainerStats, DriverError, IpcMode, NetworkMode, PidMode, SandboxSpec, Seccomp,
+};
 use kactor_runtime::env::ProcessSpec;
 use serde_json::Value;
 
@@ -33,15 +35,12 @@ impl EmbeddedDriver {
                 .await;
             return Ok(Some(InstalledRuntime { program, flavor: RuntimeFlavor::Runc }));
         }
-        // runsc takes the addresses of the network namespace that it is given.
-        let conflicts = [
+        reject_under_gvisor(&[
             ("spec.hostNetwork", spec.network == NetworkMode::Host),
+            ("spec.hostPID", spec.pid == PidMode::Host),
+            ("spec.hostIPC", spec.ipc == IpcMode::Host),
             ("spec.hostUsers", spec.user_namespace),
-        ];
-        if let Some((field, _)) = conflicts.into_iter().find(|it| it.1) {
-            let reason = "gVisor has its own network stack and users; remove the field".to_owned();
-            return Err(DriverError::Unsupported { driver: RUNTIME_NAME, field, reason });
-        }
+        ])?;
         Ok(Some(InstalledRuntime { program, flavor: RuntimeFlavor::Gvisor }))
     }
 
@@ -84,4 +83,18 @@ impl EmbeddedDriver {
             }
         }
     }
+}
+
+pub(super) fn check_gvisor_container(spec: &ContainerSpec) -> Result<(), DriverError> {
+    reject_under_gvisor(&[
+        ("ephemeralContainers[].targetContainerName", spec.pid_target.is_some()),
+        ("securityContext.seccompProfile", matches!(spec.security.seccomp, Seccomp::Localhost(_))),
+    ])
+}
+
+/// Fails for the first field that is set, because runsc would ignore it.
+fn reject_under_gvisor(fields: &[(&'static str, bool)]) -> Result<(), DriverError> {
+    let Some((field, _)) = fields.iter().find(|it| it.1) else { return Ok(()) };
+    let reason = "gVisor has its own kernel, to which it does not apply; remove it".to_owned();
+    Err(DriverError::Unsupported { driver: RUNTIME_NAME, field, reason })
 }

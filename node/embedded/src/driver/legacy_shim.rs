@@ -11,18 +11,12 @@ use serde_json::{Value, json};
 use crate::cgroups;
 use crate::config_json::{CGROUP_ROOT, has_seccomp_filter};
 
-/// Refuses an image with which the shim would write on the host, and adds what the shim needs.
+/// Adds what the shim needs.
 pub(super) fn adapt(
     runtime_spec: &mut Value,
     spec: &ContainerSpec,
     rootfs: &Path,
 ) -> Result<(), DriverError> {
-    if let Some(link) = ["dev", "proc", "sys"].iter().find(|it| rootfs.join(it).is_symlink()) {
-        let reason = format!(
-            "its /{link} is a link, which the shim of an earlier kactor version cannot mount safely; recreate the pod"
-        );
-        return Err(DriverError::InvalidImage { reference: spec.image.clone(), reason });
-    }
     let process = &mut runtime_spec["process"];
     // The shim installs the filter last. The bounding set lacks the capability, so the execve drops it.
     if has_seccomp_filter(&spec.security) && !spec.security.no_new_privileges {
@@ -57,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_shim_can_install_its_filter_and_gets_no_linked_dev() {
+    fn old_shim_can_install_its_filter() {
         let root = tempfile::tempdir().unwrap();
         let id = ContainerId { sandbox: SandboxId("u".into()), name: "app".into(), attempt: 1 };
         let mut spec = ContainerSpec::new(id, "app:1", "/log");
@@ -67,8 +61,5 @@ mod tests {
         adapt(&mut config, &spec, root.path()).unwrap();
         assert_eq!(config["process"]["capabilities"], sets(&["CAP_SYS_ADMIN"]));
         assert!(root.path().join("srv").is_dir());
-        std::os::unix::fs::symlink("srv", root.path().join("dev")).unwrap();
-        let error = adapt(&mut config, &spec, root.path()).unwrap_err();
-        assert!(error.to_string().contains("recreate the pod"), "{error}");
     }
 }

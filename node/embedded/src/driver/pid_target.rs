@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use kactor_drivers::{ContainerSpec, ContainerState, DriverError, PidMode, SandboxSpec};
 
 use super::EmbeddedDriverInner;
-use crate::config_json::{NamespacePaths, RUNTIME_NAME};
-use crate::layout::{PodLayout, read_json};
-use crate::protocol::ShimConfig;
+use crate::config_json::NamespacePaths;
+use crate::layout::PodLayout;
 
 /// The target container's PID namespace, with a copy of the sandbox spec that is set to share it.
 #[derive(Debug)]
@@ -37,12 +36,6 @@ impl EmbeddedDriverInner {
     ) -> Result<Option<PidTarget<'a>>, DriverError> {
         let target = spec.pid_target.as_ref().filter(|_| sandbox.pid == PidMode::Container);
         let Some(id) = target else { return Ok(None) };
-        if read_json::<ShimConfig>(&pod.shim_json()).is_some_and(|it| it.runsc().is_some()) {
-            let reason =
-                "gVisor cannot join another container's processes; omit --target".to_owned();
-            let field = "ephemeralContainers[].targetContainerName";
-            return Err(DriverError::Unsupported { driver: RUNTIME_NAME, field, reason });
-        }
         match self.container(id)?.map(|it| it.state) {
             Some(ContainerState::Running { pid, .. }) => {
                 let sandbox = SandboxSpec { pid: PidMode::Pod, ..sandbox.clone() };

@@ -17,7 +17,9 @@ use kactor_runtime::env::durable;
 
 use super::status::is_shim_alive;
 use super::user_namespace::bind_idmapped;
-use super::{EmbeddedDriverInner, declared_volumes, legacy_shim, run_dir};
+use super::{
+    EmbeddedDriverInner, declared_volumes, installed_runtime, legacy_shim, mount_checks, run_dir,
+};
 use crate::apparmor::AppArmorConfinement;
 use crate::cdi;
 use crate::cgroups::Hierarchy;
@@ -235,6 +237,9 @@ impl EmbeddedDriverInner {
         stop_signal: i32,
     ) -> Result<(), DriverError> {
         let (spec, sandbox) = (input.container, input.sandbox);
+        if shim.is_none_or(|it| it.runtime.is_some()) {
+            mount_checks::check(spec, &layout.rootfs())?;
+        }
         let mut runtime_spec = build_config_json(input)?;
         cdi::inject_devices(&mut runtime_spec, &spec.cdi_devices, &cdi::SPEC_DIRS.map(Path::new))?;
         let mut launch = self.container_launch(spec, sandbox, &input.cgroup, stop_signal);
@@ -245,6 +250,7 @@ impl EmbeddedDriverInner {
             runtime_spec["linux"]["seccomp"] = profile;
         }
         if shim.and_then(ShimConfig::runsc).is_some() {
+            installed_runtime::check_gvisor_container(spec)?;
             launch.oom_file =
                 self.hierarchy.oom_file(&format!("{}/{GVISOR_CGROUP}", self.cgroup(sandbox)));
         }

@@ -37,6 +37,7 @@ impl EmbeddedDriverInner {
         let pod = self.layout.pod(id);
         remove_pod(&pod, id, &self.hierarchy, &self.node_id)?;
         self.unsaved_exits.remove_matching(|it| it.sandbox == *id);
+        self.unsafe_pods.lock().remove(id);
         Ok(())
     }
 

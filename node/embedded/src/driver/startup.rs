@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_drivers::{DriverError, DriverEventPublisher, SandboxState, features};
+use kactor_drivers::{DriverError, DriverEventPublisher, SandboxState, SandboxStatus, features};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use parking_lot::Mutex;
@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use super::image_eviction::ImageUses;
 use super::{EmbeddedConfig, EmbeddedDriver, EmbeddedDriverInner, LINUX_MIN, run_dir};
 use crate::cgroups::Hierarchy;
-use crate::layout::NodeLayout;
+use crate::layout::{NodeLayout, read_json};
+use crate::protocol::{SHIM_REVISION, ShimConfig};
 use crate::runtime_handlers::RuntimeHandlers;
 use crate::sealed_executable::SealedExecutable;
 
@@ -66,22 +67,13 @@ impl EmbeddedDriver {
                 resize_lock: Mutex::default(),
                 unsaved_exits: Default::default(),
                 image_uses: ImageUses::default(),
+                unsafe_pods: Mutex::default(),
                 apparmor_update: Default::default(),
             }),
         };
         driver.inner.remove_unrecorded_pods()?;
         for status in driver.inner.list()? {
-            // Earlier versions did not restrict this directory. It does not exist after a reboot.
-            let pod = driver.inner.layout.pod(&status.spec.id);
-            if pod.run_dir.exists()
-                && let Err(error) = run_dir::restrict(&pod)
-            {
-                tracing::warn!(error = %ErrorChain(&error), "failed to restrict a pod's run directory; other users of this host can access it");
-            }
-            if status.state == SandboxState::Ready {
-                driver.remove_exec_files(status.spec.id.clone());
-                driver.watch(status.spec.id);
-            }
+            driver.adopt(status);
         }
         let weak = Arc::downgrade(&driver.inner);
         let env = driver.inner.env.clone();
@@ -95,6 +87,25 @@ impl EmbeddedDriver {
             }
         });
         Ok(driver)
+    }
+
+    fn adopt(&self, status: SandboxStatus) {
+        // Earlier versions did not restrict this directory. It does not exist after a reboot.
+        let pod = self.inner.layout.pod(&status.spec.id);
+        if pod.run_dir.exists()
+            && let Err(error) = run_dir::restrict(&pod)
+        {
+            tracing::warn!(error = %ErrorChain(&error), "failed to restrict a pod's run directory; other users of this host can access it");
+        }
+        if status.state == SandboxState::Ready {
+            let shim: Option<ShimConfig> = read_json(&pod.shim_json());
+            if shim.is_none_or(|it| it.revision < SHIM_REVISION) {
+                let name = format!("{}/{}", status.spec.namespace, status.spec.name);
+                self.inner.unsafe_pods.lock().insert(status.spec.id.clone(), name);
+            }
+            self.remove_exec_files(status.spec.id.clone());
+            self.watch(status.spec.id);
+        }
     }
 }
 

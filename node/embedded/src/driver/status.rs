@@ -20,7 +20,7 @@ use super::unsaved_exits::UnsavedExits;
 use super::{EmbeddedDriverInner, image_volume};
 use crate::config_json::RUNTIME_NAME;
 use crate::layout::{ContainerLayout, PodLayout, parse_container_dir_name};
-use crate::protocol::{SHIM_REVISION, ShimConfig, ShimRecord};
+use crate::protocol::{ShimConfig, ShimRecord};
 use crate::records::{self, ContainerRecord, FORMAT_VERSION, SandboxRecord, StoredRecord};
 
 impl EmbeddedDriverInner {
@@ -50,12 +50,12 @@ impl EmbeddedDriverInner {
             StoredRecord::Intact(record) => (record, false),
         };
         let is_alive = is_shim_alive(&pod);
-        let shim = records::inspect::<ShimConfig>(&pod.shim_json());
         // Containers get the pod's user IDs and runtime from `shim.json`, so none starts without it.
         is_damaged |= (record.spec.user_namespace || record.spec.runtime_handler.is_some())
-            && matches!(shim, Ok(StoredRecord::Missing | StoredRecord::Damaged));
-        let is_current =
-            matches!(shim, Ok(StoredRecord::Intact(it)) if it.revision >= SHIM_REVISION);
+            && matches!(
+                records::inspect::<ShimConfig>(&pod.shim_json()),
+                Ok(StoredRecord::Missing | StoredRecord::Damaged)
+            );
         let mut containers = BTreeMap::new();
         for name in list_dir(&pod.containers())? {
             let Some(id) = parse_container_dir_name(id, &name) else { continue };
@@ -72,7 +72,6 @@ impl EmbeddedDriverInner {
             state: if is_alive && !is_damaged { SandboxState::Ready } else { SandboxState::Lost },
             created: record.created,
             addresses: Vec::new(),
-            has_unsafe_shim: is_alive && !is_current,
             containers: containers.into_values().collect(),
         }))
     }

@@ -4,6 +4,7 @@ use kactor_drivers::interned::Interned;
 use kactor_drivers::spec::CgroupLimits;
 
 use crate::container_spec::pod_cgroup_resources;
+use crate::limits::has_cgroup_limits;
 use crate::spec::Pod;
 use crate::state_machine::{LifecycleStage, ObservedPod, ObservedSandbox, lifecycle_stage};
 
@@ -17,9 +18,9 @@ pub struct SandboxLimits {
     pub error: Option<String>,
 }
 
-/// Whether the pod cgroup does not yet reflect a change of `spec.resources`.
+/// Whether the pod cgroup does not yet reflect a change of the pod's limits.
 pub(crate) fn is_sandbox_outdated(pod: &Pod, observed: &ObservedPod) -> bool {
-    !pod.spec.resources.is_empty()
+    has_cgroup_limits(pod)
         && matches!(observed.sandbox, ObservedSandbox::Ready { .. })
         && observed
             .sandbox_limits

@@ -40,7 +40,6 @@ fn previous_log_is_never_missing_during_a_restart() {
                 created: Timestamp(1),
                 netns: None,
                 addresses: Vec::new(),
-                has_unsafe_shim: false,
                 containers: Vec::new(),
             };
             for (attempt, state) in (0..).zip(states) {

@@ -83,7 +83,6 @@ fn sandbox(attempts: &str) -> SandboxStatus {
         created: Timestamp(500),
         netns: None,
         addresses: vec![],
-        has_unsafe_shim: false,
         containers: format!("{attempts} d0").split_whitespace().map(parse_attempt).collect(),
     }
 }
