@@ -19,7 +19,7 @@ use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use self::route_socket::{KernelRoute, NetworkInterface, RouteSocket};
 use crate::cidr::{Cidr, IpFamily};
 use crate::default_route;
-use crate::names::NetworkNames;
+use crate::names::{NetworkNames, completion_mark};
 use crate::netns::{self, NetnsError};
 
 pub mod announced;
@@ -178,14 +178,18 @@ pub fn connect_pod(
 ) -> Result<(), LinkError> {
     let mut netlink = RouteSocket::open()?;
     let host_veth = names.pod_link(pod_uid);
-    let has_addresses = || -> Result<bool, LinkError> {
+    let is_complete = || -> Result<bool, LinkError> {
         let mut netlink = RouteSocket::open()?;
+        // gVisor moves the addresses into its own network stack. Links of 0.2 and earlier have no mark.
+        if netlink.link(&completion_mark(addresses))?.is_some() {
+            return Ok(true);
+        }
         addresses
             .iter()
             .try_fold(true, |has_all, it| Ok(has_all && netlink.has_address(POD_INTERFACE, it.0)?))
     };
     if let Some(link) = find_pod_link(&mut netlink, names, pod_uid)? {
-        if netns::run_in(netns, has_addresses)?? {
+        if netns::run_in(netns, is_complete)?? {
             return host_sysctls::ignore_routers(&link.name);
         }
         netlink.remove_link(&link.name)?; // The link is incomplete, or belongs to a previous namespace.
@@ -267,7 +271,7 @@ fn set_up_pod(addresses: &[(IpAddr, IpAddr)], bridge_mac: &[u8]) -> Result<(), L
         // Add the address last: its presence marks the setup as complete, so a crash before this is detected.
         netlink.add_address(index, address, family.bits())?;
     }
-    Ok(())
+    netlink.add_alternative_name(index, &completion_mark(addresses))
 }
 
 /// Whether the pod's veth pair exists.

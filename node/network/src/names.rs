@@ -122,6 +122,13 @@ pub(crate) fn address_in_name(address: IpAddr) -> String {
     address.to_string().replace(':', "_")
 }
 
+/// The alternative name of a pod's interface once it has been given these addresses and gateways.
+pub(crate) fn completion_mark(addresses: &[(IpAddr, IpAddr)]) -> String {
+    let text: String =
+        addresses.iter().map(|(address, gateway)| format!("{address} {gateway} ")).collect();
+    format!("kactor{}", digest(&text, 8))
+}
+
 fn digest(text: &str, len: usize) -> String {
     hex::encode(Sha256::digest(text.as_bytes()))[..len].to_owned()
 }

@@ -1,4 +1,4 @@
-//! Network namespaces for tests, so that they never touch the real host's network.
+//! Network namespaces for tests, so that they never touch the real host's network, and tests of pods' links.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
@@ -71,4 +71,31 @@ impl TestNamespace {
         };
         Builder::new().spawn(respond).unwrap();
     }
+}
+
+#[test]
+fn link_is_kept_when_the_runtime_has_taken_its_address() {
+    in_test_namespace(&[], &[], || {
+        let [gateway, first, second] = [1, 2, 3].map(|it| Ipv4Addr::new(10, 244, 0, it));
+        let [pod_cidr, service_cidr] =
+            ["10.244.0.0/24", "10.96.0.0/16"].map(|it| it.parse().unwrap());
+        let dns_address = Ipv4Addr::new(10, 96, 0, 10);
+        let bridge =
+            super::BridgeConfig { gateway, pod_cidr, service_cidr, dns_address, serves_dns: true };
+        let (names, pod) = (super::NetworkNames::for_node("t"), TestNamespace::new());
+        super::set_up_bridge(&names, &bridge).unwrap();
+        let connect = |address: Ipv4Addr| {
+            super::connect_pod(&names, "a", &pod.path, &[(address.into(), gateway.into())])
+                .unwrap();
+            RouteSocket::open().unwrap().require_index(&names.pod_link("a")).unwrap()
+        };
+        let link = connect(first);
+        pod.run(|| {
+            let mut netlink = RouteSocket::open().unwrap();
+            let index = netlink.require_index("eth0").unwrap();
+            netlink.remove_address(index, first, 32).unwrap();
+        });
+        assert_eq!(connect(first), link);
+        assert_ne!(connect(second), link);
+    });
 }
