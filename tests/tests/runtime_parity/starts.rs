@@ -162,6 +162,7 @@ fn check_error_messages(node: &RuntimeNode) {
     assert!(missing.contains(not_found) && missing.len() < 250, "{missing}");
     let foreign = node.kubectl.fails(&["exec", "tool", "--", "/foreign"]);
     assert!(foreign.starts_with("exec /foreign: exec format error\n"), "{foreign}");
+    node.kubectl.ok(&["exec", "tool", "--", "/proc/self/root/bin/sh", "-c", "true"]);
     // The PTY of an exec is owned by the container's user too.
     let script = "echo score $(cat /proc/self/oom_score_adj) >/dev/stdout";
     node.kubectl

@@ -89,6 +89,9 @@ fn find_executable(name: &str, env: &[String]) -> Result<PathBuf, CommandError> 
     if name.is_empty() {
         return Err(CommandError::NoCommand);
     }
+    if name.starts_with("/proc/self/") || name.starts_with("/proc/thread-self/") {
+        return Ok(name.into()); // These links resolve only once the process has entered the PID namespace.
+    }
     if name.contains('/') {
         // A relative path is resolved against the working directory.
         return check_executable(PathBuf::from(name), name);
