@@ -63,9 +63,17 @@ pub fn written_bytes(pids: &[u32]) -> u64 {
 }
 
 /// Returns the PIDs of `kactor up`, the dataplane, the container shims and their helper processes, which all have the
-/// cluster's directory in their arguments.
+/// cluster's directory in their arguments, and of the shims' pause processes.
 pub fn processes_of(cluster: &TestCluster) -> Vec<u32> {
-    processes_in(cluster.dir())
+    let mut pids = processes_in(cluster.dir());
+    let is_child = |pid: &u32| {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        let parent = status.lines().find_map(|it| it.strip_prefix("PPid:\t")?.parse().ok());
+        parent.is_some_and(|it| pids.contains(&it))
+    };
+    let pauses = Vec::from_iter(processes_in(Path::new("/pause\0")).into_iter().filter(is_child));
+    pids.extend(pauses);
+    pids
 }
 
 /// Returns the PIDs of the processes that have `dir` in their arguments.
