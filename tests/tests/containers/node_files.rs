@@ -88,7 +88,7 @@ fn status_names_pods_with_the_shim_of_an_earlier_version() {
             if is_expected(&text) { Ok(()) } else { Err(text) }
         })
     };
-    wait_for_status(|it| it.contains("earlier kactor version: default/old; recreate"));
+    wait_for_status(|it| it.contains("earlier kactor version: test/old; recreate"));
     kubectl.ok(&["delete", "pod", "old", "--now"]);
     wait_for_status(|it| it.contains("serves") && !it.contains("unsafe shim"));
 }
