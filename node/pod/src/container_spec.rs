@@ -15,6 +15,7 @@ use kactor_drivers::spec::{
 use kactor_json::{Map, Value};
 use kactor_model::QosClass;
 use kactor_model::quantity::Quantity;
+use kactor_model::renamed_annotations::COMPLETES;
 
 use crate::environment::command_and_args;
 use crate::huge_pages;
@@ -198,7 +199,7 @@ pub fn container_spec(
     // `COMPLETES_ANNOTATION` tells the fake runtime of a hollow node that the container exits immediately.
     let is_init = pod.spec.init_containers.iter().any(|it| it.name == container.name);
     let is_annotated =
-        pod.metadata.annotations.get(COMPLETES_ANNOTATION).is_some_and(|it| it == "true");
+        COMPLETES.get(|it| pod.metadata.annotations.get(it)).is_some_and(|it| it == "true");
     if (is_init || is_annotated) && !container.is_sidecar() {
         spec.annotations.insert(COMPLETES_ANNOTATION.to_owned(), "true".to_owned());
     }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, ensure};
 use kactor_json::Value;
+use kactor_model::renamed_annotations::CHAOS_DELETE;
 use kactor_model::{json, meta};
 use kactor_objects::registry::registry;
 use kactor_simulations::BehaviorRules;
@@ -13,8 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::fault::Fault;
 
-/// A manifest with this annotation deletes its object.
-const DELETE_ANNOTATION: &str = "kactor.io/chaos-delete";
 const REPLAY_VERSION: u32 = 1;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -94,7 +93,7 @@ impl Scenario {
                 step.name = format!("apply {file}");
                 live.retain(|it| identity(it) != id);
                 named.insert(id);
-                if meta::annotation(object, DELETE_ANNOTATION) == Some("true") {
+                if CHAOS_DELETE.get(|it| meta::annotation(object, it)) == Some("true") {
                     step.delete.push(object.clone());
                 } else {
                     step.apply.push(object.clone());
@@ -175,7 +174,7 @@ mod tests {
         let object = |version: &str, kind: &str, name: &str| json!({"apiVersion": version, "kind": kind, "metadata": {"name": name}});
         let widget = |name: &str| object("example.com/v1", "Widget", name);
         let mut deleted = widget("b");
-        meta::set_annotation(&mut deleted, DELETE_ANNOTATION, "true");
+        meta::set_annotation(&mut deleted, "kactor.dev/chaos-delete", "true");
         let files = [
             vec![object("apiextensions.k8s.io/v1", "CustomResourceDefinition", "w")],
             vec![object("v1", "Secret", "s"), widget("a"), widget("b"), widget("a")],
@@ -195,7 +194,7 @@ mod tests {
             json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
         };
         let mut deleted = namespace("b");
-        meta::set_annotation(&mut deleted, DELETE_ANNOTATION, "true");
+        meta::set_annotation(&mut deleted, "kactor.io/chaos-delete", "true");
         let objects = vec![namespace("a"), namespace("a"), namespace("b"), deleted];
         let mut scenario = Scenario::default();
         scenario.set_steps(vec![(String::new(), objects)]).unwrap();

@@ -8,8 +8,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_drivers::hollow::{COMPLETES_ANNOTATION, HollowDriver};
+use kactor_drivers::hollow::HollowDriver;
 use kactor_json::Value;
+use kactor_model::renamed_annotations::COMPLETES;
 use kactor_model::well_known::APPARMOR_CONTAINER_PREFIX;
 use kactor_model::{json, meta};
 use kactor_protocol::node::NodeWatchChange;
@@ -94,9 +95,9 @@ fn remove_delays(pod: &mut Value) {
 fn adapt_to_hollow_node(pod: &mut Value) {
     // Let run-to-completion pods finish, because Helm waits for the Jobs of its hooks.
     if matches!(json::text(pod, "spec.restartPolicy"), "Never" | "OnFailure")
-        && meta::annotation(pod, COMPLETES_ANNOTATION).is_none()
+        && COMPLETES.get(|it| meta::annotation(pod, it)).is_none()
     {
-        meta::set_annotation(pod, COMPLETES_ANNOTATION, "true");
+        meta::set_annotation(pod, COMPLETES.name, "true");
     }
     // The real node may support sysctls and AppArmor, and the real image may name a user. A hollow node would reject
     // the pod.

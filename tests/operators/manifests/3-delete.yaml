@@ -1,4 +1,4 @@
 apiVersion: example.com/v1
 kind: Database
-metadata: {name: trial, namespace: default, annotations: {kactor.io/chaos-delete: "true"}}
+metadata: {name: trial, namespace: default, annotations: {kactor.dev/chaos-delete: "true"}}
 spec: {version: "16", replicas: 1}

@@ -19,6 +19,7 @@ pub mod names;
 pub mod node_affinity;
 pub mod pod_resources;
 pub mod qos;
+pub mod renamed_annotations;
 pub mod resource_list;
 pub mod resource_names;
 pub mod resources;

@@ -38,11 +38,22 @@ fn first_container_spec(pod: &Pod) -> Result<ContainerSpec, ContainerSpecError> 
 #[test]
 fn propagates_completes_annotation() {
     let mut pod = pod(r#""containers":[{"name":"a","image":"i"}]"#);
-    for (value, completes) in [(None, false), (Some("false"), false), (Some("true"), true)] {
-        let annotation = value.map(|it| (COMPLETES_ANNOTATION.to_owned(), it.to_owned()));
-        *pod.metadata.annotations = annotation.into_iter().collect();
+    let (name, former_name) = ("kactor.dev/completes", "kactor.io/completes");
+    for (annotations, completes) in [
+        (vec![], false),
+        (vec![(name, "false")], false),
+        (vec![(name, "true")], true),
+        (vec![(former_name, "true")], true),
+        (vec![(name, "false"), (former_name, "true")], false),
+    ] {
+        *pod.metadata.annotations =
+            annotations.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
         let spec = first_container_spec(&pod).unwrap();
-        assert_eq!(spec.annotations.contains_key(COMPLETES_ANNOTATION), completes, "{value:?}");
+        assert_eq!(
+            spec.annotations.contains_key(COMPLETES_ANNOTATION),
+            completes,
+            "{annotations:?}"
+        );
     }
 }
 
