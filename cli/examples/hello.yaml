@@ -1,7 +1,7 @@
 # Three replicas of a small HTTP server that responds with its pod's name, and a Service in front of them.
 #
-# `kactor up --demo` applies this file. The image needs no registry: `up --demo` builds it from the kactor binary
-# and imports it into the node. After that, `kubectl apply -f cli/examples/hello.yaml` works too.
+# `kactor up --demo` applies this file. The image needs no registry: `up --demo` builds it and imports it into
+# the node. After that, `kubectl apply -f cli/examples/hello.yaml` works too.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -95,8 +95,8 @@ pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
             );
             Ok(ExitCode::SUCCESS)
         }
-        CliCommand::DemoServer(args) => demo::server::serve(&args),
-        CliCommand::DemoClient(args) => demo::server::run_client(&args),
+        CliCommand::DemoServer(args) => demo::serve(&args),
+        CliCommand::DemoClient(args) => demo::run_client(&args),
     }
 }
 

@@ -59,12 +59,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("simulations/chaos", &["simulations", "actors", "raft", "wire"]),
     ("simulations/fork", &["simulations", "node", "actors", "raft", "wire"]),
     ("cli/allocator", &[]),
+    ("cli/demo", &[]),
     ("actors/why", &["wire/json", "wire/model", "wire/protocol"]),
     ("actors/ui", &["actors/why", "actors/apiserver", "wire"]),
     ("actors/migration", &["node", "actors", "raft", "wire"]),
     ("actors/restic", &["actors/runtime", "wire/protocol", "tests/skip"]),
     ("actors/host", &["node", "actors", "raft", "wire"]),
-    ("cli", &["cli/allocator", "simulations", "node", "actors", "raft", "wire"]),
+    ("cli", &["cli/allocator", "cli/demo", "simulations", "node", "actors", "raft", "wire"]),
     ("tests", &["simulations", "node", "actors", "raft", "wire", "tests/skip"]),
 ];
 
@@ -226,6 +227,7 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
             "raft/replica",
             "node/embedded/src/shim",
             "actors/restic/src/clock.rs",
+            "cli/demo",
             "node/images/src/store/parallel.rs",
             "node/network/src/netns.rs", // A network namespace belongs to a thread.
         ],
@@ -274,6 +276,7 @@ const UNSAFE_ALLOWED_IN: &[&str] = &[
     "actors/host/src/lib.rs",      // fork
     "actors/runtime/src/lib.rs",   // fork, getrandom
     "cli/allocator/src/lib.rs",    // an allocator
+    "cli/demo/src/lib.rs",         // a signal handler
     "cli/src/main.rs",             // signal handlers, pre_exec
     "node/embedded/src/lib.rs",    // fork, exec, bpf, seccomp
     "node/images/src/lib.rs",      // mount_setattr

@@ -5,10 +5,10 @@
 //! watches, not by polling.
 
 pub mod image;
-pub mod server;
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +25,8 @@ use kactor_protocol::ids::TraceId;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Env;
 
+use crate::flags::{DemoClientArgs, DemoServerArgs};
+
 /// The manifest, as a user would apply it.
 pub const MANIFEST: &str = include_str!("../../examples/hello.yaml");
 const NAMESPACE: &str = "default";
@@ -34,6 +36,16 @@ const FIELD_MANAGER: &str = "kactor-demo";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this long without progress, pods that are not Running are reported with their state.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+pub fn serve(args: &DemoServerArgs) -> anyhow::Result<ExitCode> {
+    kactor_demo::server::run(args.port)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub fn run_client(args: &DemoClientArgs) -> anyhow::Result<ExitCode> {
+    kactor_demo::client::run(&args.url, args.times)?;
+    Ok(ExitCode::SUCCESS)
+}
 
 /// The dependencies of the demo.
 pub struct Demo<'a> {
@@ -77,15 +89,15 @@ impl Demo<'_> {
 
     async fn build_image(&self) -> anyhow::Result<()> {
         let started_at = self.env.monotonic();
-        // Copying the binary blocks, so keep it off this thread, which waits for signals.
+        // Writing the files blocks, so keep it off this thread, which waits for signals.
         let (runtime, scratch_dir) = (self.runtime.clone(), self.scratch_dir.to_owned());
         let work = async move { image::ensure(runtime.as_ref(), &scratch_dir).await };
         let result =
             self.env.blocking(work).await.context("building the demo image was interrupted")?;
-        let text = match result.context("failed to build the demo image from the kactor binary")? {
+        let text = match result.context("failed to build the demo image")? {
             image::EnsureOutcome::Existing => format!("{} already exists", image::NAME),
             image::EnsureOutcome::Built { size_bytes } => format!(
-                "built {} from the kactor binary and its libraries: {:.0} MB ({:.2} s)",
+                "built {}: {:.0} MB ({:.2} s)",
                 image::NAME,
                 size_bytes as f64 / 1e6,
                 (self.env.monotonic() - started_at).as_secs_f64()

@@ -1,11 +1,9 @@
-//! The demo image. It consists of the kactor binary and its shared libraries, so it needs neither a registry nor a
-//! binary in git.
+//! The demo image: the program of `kactor_demo` and the shared libraries that it needs from this machine.
 //!
 //! It is imported with `Driver::import_images` like any other tarball, so it works with every container runtime. A
 //! label holds a fingerprint of its files; while that matches, `up --demo` reuses the image.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -25,27 +23,35 @@ pub enum EnsureOutcome {
     Built { size_bytes: u64 },
 }
 
-/// Builds the image unless it is up to date. Blocks while the binary is being copied.
+/// Builds the image unless it is up to date. Blocks while it writes the files.
 pub async fn ensure(runtime: &dyn Driver, scratch_dir: &Path) -> anyhow::Result<EnsureOutcome> {
-    // Use /proc/self/exe, because the binary's path may have been replaced since it started.
-    let entries = entries(Path::new("/proc/self/exe"))?;
+    std::fs::create_dir_all(scratch_dir)
+        .with_context(|| format!("failed to create {}", scratch_dir.display()))?;
+    let (program, tarball) = (scratch_dir.join("hello"), scratch_dir.join("hello.tar"));
+    let outcome = import(runtime, &program, &tarball).await;
+    for file in [program, tarball] {
+        let _ = std::fs::remove_file(file); // It may not have been written.
+    }
+    outcome
+}
+
+async fn import(
+    runtime: &dyn Driver,
+    program: &Path,
+    tarball: &Path,
+) -> anyhow::Result<EnsureOutcome> {
+    std::fs::write(program, kactor_demo::PROGRAM)
+        .with_context(|| format!("failed to write {}", program.display()))?;
+    let entries = entries(program)?;
     let files_hash = fingerprint(&entries)?;
     if let Some(image) = runtime.image(NAME).await?
         && image.config.labels.get(FINGERPRINT_LABEL) == Some(&files_hash)
     {
         return Ok(EnsureOutcome::Existing);
     }
-    std::fs::create_dir_all(scratch_dir)
-        .with_context(|| format!("failed to create {}", scratch_dir.display()))?;
-    let tarball = scratch_dir.join("hello.tar");
-    let imported = async {
-        build::tarball_from_files(&tarball, NAME, &entries, &config(files_hash))?;
-        anyhow::Ok(runtime.import_images(&tarball).await?)
-    };
-    let imported = imported.await;
-    let _ = std::fs::remove_file(&tarball); // The tarball is no longer needed, whether or not the import succeeded.
-    let image =
-        imported?.pop().context("the container runtime imported no image from the tarball")?;
+    build::tarball_from_files(tarball, NAME, &entries, &config(files_hash))?;
+    let image = runtime.import_images(tarball).await?.pop();
+    let image = image.context("the container runtime imported no image from the tarball")?;
     Ok(EnsureOutcome::Built { size_bytes: image.size_bytes })
 }
 
@@ -85,16 +91,15 @@ fn entries(binary: &Path) -> anyhow::Result<Vec<ImageEntry>> {
     Ok(entries)
 }
 
-/// Hashes the names, sizes and modification times of the files. Hashing their content would mean reading about 100 MB.
+/// Hashes the names and contents of the files.
 fn fingerprint(entries: &[ImageEntry]) -> anyhow::Result<String> {
     let mut lines = Vec::new();
     for entry in entries {
         let version = match &entry.content {
             EntryContent::File(from) | EntryContent::FilePrefix(from, _) => {
-                let metadata = from
-                    .metadata()
-                    .with_context(|| format!("failed to stat {}", from.display()))?;
-                format!("{}:{}.{:09}", metadata.len(), metadata.mtime(), metadata.mtime_nsec())
+                let content = std::fs::read(from)
+                    .with_context(|| format!("failed to read {}", from.display()))?;
+                kactor_images::Digest::of(&content).to_string()
             }
             other => format!("{other:?}"),
         };
@@ -116,15 +121,14 @@ mod tests {
     fn image_includes_libc_and_fingerprint_tracks_binary() {
         let temp = tempfile::tempdir().unwrap();
         let binary = temp.path().join("program");
-        std::fs::copy(std::env::current_exe().unwrap(), &binary).unwrap();
+        assert!(kactor_demo::PROGRAM.len() < 2 << 20, "{} bytes", kactor_demo::PROGRAM.len());
+        std::fs::write(&binary, kactor_demo::PROGRAM).unwrap();
         let before = entries(&binary).unwrap();
         assert_eq!(before[0].path, "/bin/kactor");
         assert!(before.iter().any(|it| it.path.contains("libc.so")));
         let first = fingerprint(&before).unwrap();
         assert_eq!(first, fingerprint(&entries(&binary).unwrap()).unwrap());
-        let later = std::time::UNIX_EPOCH + std::time::Duration::from_secs(7);
-        let file = std::fs::File::options().write(true).open(&binary).unwrap();
-        file.set_modified(later).unwrap();
+        std::fs::write(&binary, [kactor_demo::PROGRAM, b"changed"].concat()).unwrap();
         assert_ne!(first, fingerprint(&entries(&binary).unwrap()).unwrap());
     }
 }
