@@ -19,6 +19,7 @@ fn no_files(path: &Path) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use proptest::sample::{Index, select};
 
     use crate::faults::TimedFault;
 
@@ -56,8 +57,27 @@ mod tests {
         "4000000000000000h",
     ];
 
+    const SENTENCES: &[&str] = &[
+        "at 1s kill leader for 8s",
+        "at 114s crash c1 at any write for 10s",
+        "at 20s partition c1,w1|c2,c3 for 8s",
+        "at 33s slow disk of c1 to 20ms..400ms for 20s",
+        "at 16s jump clock of w1 by 1s for 5s",
+        "at 2040ms cut leader -> c2 for 2500ms",
+        "at 10s write 3 objects of 1kB",
+        "at 2m scale deployment/web to 5",
+    ];
+
+    /// A valid sentence with some words replaced. Words in a random order would almost never parse.
     fn fault_text() -> impl Strategy<Value = String> {
-        proptest::collection::vec(proptest::sample::select(WORDS), 0..9).prop_map(|it| it.join(" "))
+        let edits = proptest::collection::vec((any::<Index>(), select(WORDS)), 1..4);
+        (select(SENTENCES), edits).prop_map(|(sentence, edits)| {
+            let mut words: Vec<&str> = sentence.split(' ').collect();
+            for (index, word) in edits {
+                *index.get_mut(&mut words) = word;
+            }
+            words.join(" ")
+        })
     }
 
     proptest! {
@@ -67,10 +87,10 @@ mod tests {
         }
 
         #[test]
-        fn parsed_fault_round_trips(text in fault_text()) {
-            if let Ok(fault) = text.parse::<TimedFault>() {
-                prop_assert_eq!(fault.to_string().parse(), Ok(fault));
-            }
+        fn parsed_fault_round_trips(
+            fault in fault_text().prop_filter_map("is valid", |it| it.parse::<TimedFault>().ok()),
+        ) {
+            prop_assert_eq!(fault.to_string().parse(), Ok(fault));
         }
 
         #[test]

@@ -262,10 +262,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parse_and_print_round_trip(text in "[a-zA-Z0-9@:/._-]{0,40}") {
-            if let Ok(reference) = text.parse::<ImageReference>() {
-                prop_assert_eq!(reference.to_string().parse::<ImageReference>().unwrap(), reference);
-            }
+        fn parse_and_print_round_trip(
+            text in "([a-zA-C0-9]{1,4}[@:/._-]?){0,8}"
+                .prop_filter("is valid", |it| it.parse::<ImageReference>().is_ok()),
+        ) {
+            let reference: ImageReference = text.parse().unwrap();
+            prop_assert_eq!(reference.to_string().parse::<ImageReference>().unwrap(), reference);
         }
     }
 }

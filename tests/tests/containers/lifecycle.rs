@@ -293,21 +293,20 @@ fn reports_start_failures_in_status_and_events() {
     kubectl
         .wait_for(&["get", "events"], |it| it.contains("no runtime for \"special\" is configured"));
 
-    if std::path::Path::new("/sys/kernel/security/apparmor").exists() {
-        return; // This host enforces the profile.
-    }
     let apparmor_pod = pod_manifest(
         "apparmor",
         "true",
         "",
         "securityContext: {appArmorProfile: {type: RuntimeDefault}}",
     );
-    let result = kubectl.run_with_stdin(&["apply", "-f", "-"], &apparmor_pod);
-    if result.is_ok() {
+    kubectl.set_up(&apparmor_pod);
+    if std::path::Path::new("/sys/kernel/security/apparmor").exists() {
+        wait_pod_field(&kubectl, "apparmor", ".status.containerStatuses[0].containerID", |it| {
+            !it.is_empty()
+        });
+    } else {
         let message = wait_pod_field(&kubectl, "apparmor", ".status.message", |it| !it.is_empty());
         assert!(message.contains("appArmorProfile"), "{message}");
         assert_eq!(kubectl.field("pod/apparmor", ".status.phase"), "Failed");
-    } else {
-        assert!(result.stderr.contains("appArmorProfile"), "{}", result.stderr);
     }
 }

@@ -82,6 +82,7 @@ impl RuntimeNode {
             let list = self.kubectl.wait_for(&["get", "pods", "-o", "json"], |_| true);
             let list: Value = list.parse().unwrap();
             let pods = list["items"].as_array().unwrap();
+            assert!(!pods.is_empty(), "there is no pod to wait for");
             if let Some(pod) = pods.iter().rfind(|it| !has_settled(it)) {
                 // Listing many pods is costly, so wait for the last one before the next poll.
                 let name = pod["metadata"]["name"].as_str().unwrap();

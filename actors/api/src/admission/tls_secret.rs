@@ -162,6 +162,7 @@ mod tests {
     #[test]
     fn key_in_any_format_matches_only_its_certificate() {
         let pairs = load_key_pairs();
+        assert!(!json::list(&pairs, "rsa.keys").is_empty(), "the test data has another shape");
         for (name, pair) in json::entries(&pairs, "") {
             let certificate = json::text(pair, "certificate");
             let chain = format!("{certificate}{}", json::text(&pairs, "rsa.certificate"));

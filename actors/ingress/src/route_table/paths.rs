@@ -73,12 +73,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn canonical_path_is_stable_and_a_valid_target(path in "/(%[0-9a-fA-F]{2}|[ -~é]){0,20}") {
-            if let Some(canonical) = canonical_path(&path) {
-                prop_assert_eq!(canonical_path(&canonical), Some(canonical.clone()));
-                let target: http::uri::PathAndQuery = canonical.parse().unwrap();
-                prop_assert_eq!(target.path(), canonical);
-            }
+        fn canonical_path_is_stable_and_a_valid_target(
+            path in "/(%[0-9a-fA-F]{2}|[ -~é]){0,20}"
+                .prop_filter("is valid", |it| canonical_path(it).is_some()),
+        ) {
+            let canonical = canonical_path(&path).unwrap();
+            prop_assert_eq!(canonical_path(&canonical), Some(canonical.clone()));
+            let target: http::uri::PathAndQuery = canonical.parse().unwrap();
+            prop_assert_eq!(target.path(), canonical);
         }
     }
 }

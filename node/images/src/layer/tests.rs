@@ -343,9 +343,10 @@ fn pax_records_override_header() {
     assert_eq!(std::fs::read(dir.path().join("big")).unwrap(), b"ok");
     assert_eq!(std::fs::read(dir.path().join("after")).unwrap(), b"1");
     assert_eq!(metadata.mtime(), 86_400);
-    if rustix::process::geteuid().is_root() {
-        assert_eq!((metadata.uid(), metadata.gid()), (300_000, 400_000));
+    if !rustix::process::geteuid().is_root() {
+        return kactor_skip::skip("changing a file's owner needs root");
     }
+    assert_eq!((metadata.uid(), metadata.gid()), (300_000, 400_000));
 }
 
 /// Generates a tar with some corrupted bytes.

@@ -231,6 +231,8 @@ impl RegistryHosts {
 
 #[cfg(test)]
 mod tests {
+    use proptest::strategy::Strategy;
+
     use super::*;
 
     fn user(name: &str) -> RegistryAuth {
@@ -328,11 +330,13 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn accepted_endpoint_gives_a_valid_url(text in "(https?://)?[a-c1.:/\\[\\]@ é-]{0,12}") {
-            if let Ok(address) = text.parse::<EndpointAddress>() {
-                let url = RegistryHosts::default().url(&address);
-                proptest::prop_assert!(reqwest::Url::parse(&url).is_ok(), "{}", url);
-            }
+        fn accepted_endpoint_gives_a_valid_url(
+            text in "(https?://)?[a-c1.:/\\[\\]@ é-]{0,12}"
+                .prop_filter("is valid", |it| it.parse::<EndpointAddress>().is_ok()),
+        ) {
+            let address: EndpointAddress = text.parse().unwrap();
+            let url = RegistryHosts::default().url(&address);
+            proptest::prop_assert!(reqwest::Url::parse(&url).is_ok(), "{}", url);
         }
     }
 }

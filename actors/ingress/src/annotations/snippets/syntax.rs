@@ -195,11 +195,13 @@ mod tests {
         }
 
         #[test]
-        fn valid_text_cannot_hide_the_next_directive(text in "[a $;{}#'\"\\\\\n)]{0,12}") {
-            if let Ok(directives) = parse(&text) {
-                let extended = parse(&format!("{text}\ndeny all;")).unwrap();
-                prop_assert_eq!(render(&extended), format!("{}deny<all>;", render(&directives)));
-            }
+        fn valid_text_cannot_hide_the_next_directive(
+            text in "[a $;{}#'\"\\\\\n)]{0,12}"
+                .prop_filter("is valid", |it| parse(it).is_ok()),
+        ) {
+            let directives = parse(&text).unwrap();
+            let extended = parse(&format!("{text}\ndeny all;")).unwrap();
+            prop_assert_eq!(render(&extended), format!("{}deny<all>;", render(&directives)));
         }
     }
 }
