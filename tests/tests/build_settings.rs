@@ -25,9 +25,9 @@ fn affected_files(
 #[test]
 fn only_dependencies_are_built_without_debug_assertions() {
     let manifest = read_to_string(tidy::root().join("Cargo.toml")).unwrap();
-    let sections = manifest.split("\n[").filter(|it| it.contains("debug-assertions = false"));
-    let names: Vec<_> = sections.filter_map(|it| it.lines().next()).collect();
-    assert_eq!(names, [r#"profile.dev.package."*"]"#]);
+    let rows = manifest.lines().filter(|it| it.contains("debug-assertions = false"));
+    let packages: Vec<_> = rows.filter_map(|it| it.split(' ').next()).collect();
+    assert_eq!(packages, [r#""*""#]);
 }
 
 fn has_doctest(source: &str) -> bool {

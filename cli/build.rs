@@ -1,0 +1,37 @@
+//! Passes the linker the options that make an optimized binary smaller, if they work on this machine.
+
+#![forbid(unsafe_code)]
+
+use std::env::var;
+use std::error::Error;
+use std::path::PathBuf;
+use std::process::Command;
+
+const OPTIONS: [&str; 2] = [
+    "-Wl,-z,pack-relative-relocs", // saves 1.8 MB; glibc before 2.36 cannot load the result
+    "-Wl,--icf=all",               // saves 0.6 MB; GNU ld lacks it
+];
+
+fn main() -> Result<(), Box<dyn Error>> {
+    println!("cargo::rerun-if-changed=build.rs");
+    if var("PROFILE")? != "release" || var("TARGET")? != var("HOST")? {
+        return Ok(());
+    }
+    for option in OPTIONS {
+        if links_and_runs(option)? {
+            println!("cargo::rustc-link-arg-bins={option}");
+        }
+    }
+    Ok(())
+}
+
+fn links_and_runs(option: &str) -> Result<bool, Box<dyn Error>> {
+    let dir = PathBuf::from(var("OUT_DIR")?);
+    std::fs::write(dir.join("probe.rs"), r#"fn main() { println!("runs") }"#)?;
+    let mut rustc = Command::new(var("RUSTC")?);
+    rustc.arg(dir.join("probe.rs")).arg("--out-dir").arg(&dir).arg(format!("-Clink-arg={option}"));
+    rustc.args(var("CARGO_ENCODED_RUSTFLAGS")?.split_terminator('\x1f'));
+    rustc.args(var("RUSTC_LINKER").map(|it| format!("-Clinker={it}")));
+    let runs = || Command::new(dir.join("probe")).output().is_ok_and(|it| it.stdout == b"runs\n");
+    Ok(rustc.status()?.success() && runs())
+}
