@@ -31,7 +31,7 @@ pub(crate) fn is_custom_group(group: &str) -> bool {
     group.contains('.') && !group.ends_with(".k8s.io")
 }
 
-/// Lists the objects that have an owner and that an object of this namespace can own. Custom kinds are included if
+/// Lists the objects that have an owner and that an object of this namespace can own. Custom resources count if
 /// `group` is given, those of the groups most like it first.
 pub(crate) async fn list_dependents(
     cluster: &Cluster<'_>,
