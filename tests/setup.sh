@@ -81,10 +81,30 @@ install_dependencies() {
   install_program kube-apiserver kubernetes-server=1.34.3
 }
 
+# tests/run cannot go on without nextest, so it is compiled if there is no other way to get it.
+require_nextest() {
+  local version=0.9.132 prefix=$PWD/target/cargo-nextest
+  PATH=$prefix/bin:$PATH
+  if cargo-nextest nextest show-config version >/dev/null 2>&1; then return; fi
+  rm -rf "$prefix"
+  if command -v micromamba >/dev/null && micromamba create -y -q -p "$prefix" -c conda-forge "cargo-nextest=$version"; then
+    return
+  fi
+  cargo install cargo-nextest --version "$version" --locked --debug --root "$prefix"
+}
+
 # What .ci/run needs besides the tests. The versions are pinned, because both tools change their configuration formats.
 install_ci_tools() {
   install_program cargo-deny cargo-deny=0.19.0
   install_program mdbook mdbook=0.5.2
+}
+
+# has_tool PROGRAM: without the program, its check is skipped, or fails with KACTOR_E2E=1.
+has_tool() {
+  if command -v "$1" >/dev/null; then return; fi
+  if [ "${KACTOR_E2E:-}" = 1 ]; then echo "$0: $1 is missing" >&2 && exit 1; fi
+  echo "SKIPPED: $1 is missing"
+  return 1
 }
 
 # Some distributions of kubectl keep several versions side by side; the tests then use the oldest and the newest.
