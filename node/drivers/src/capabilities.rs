@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn bounding_set_names_have_cap_prefix() {
         let capabilities = bounding_set().unwrap();
-        assert!(capabilities.contains(&"CAP_CHOWN".to_owned()), "{capabilities:?}");
+        assert!(capabilities.contains("CAP_CHOWN"), "{capabilities:?}");
         assert!(capabilities.iter().all(|it| it.starts_with("CAP_")));
     }
 }
