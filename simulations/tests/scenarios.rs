@@ -7,7 +7,6 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::sync::OnceLock;
 
 use kactor_simulations::Consensus;
 use kactor_simulations::scenario::{BUILT_IN, RunConfig, RunReport, Scenario, run};
@@ -15,12 +14,8 @@ use kactor_simulations::scenario::{BUILT_IN, RunConfig, RunReport, Scenario, run
 /// One seed per scenario; `tests/seeds` runs more.
 const SEED: u64 = 1;
 
-/// Runs a built-in scenario once for all tests that need it.
-fn report_of(name: &str) -> &'static RunReport {
-    static REPORTS: [OnceLock<RunReport>; BUILT_IN.len()] =
-        [const { OnceLock::new() }; BUILT_IN.len()];
-    let position = BUILT_IN.iter().position(|it| it.0 == name).unwrap();
-    REPORTS[position].get_or_init(|| run(&RunConfig::new(Scenario::built_in(name).unwrap(), SEED)))
+fn report_of(name: &str) -> RunReport {
+    run(&RunConfig::new(Scenario::built_in(name).unwrap(), SEED))
 }
 
 fn assert_passes(name: &str) {
@@ -28,6 +23,10 @@ fn assert_passes(name: &str) {
     assert!(report.n_events > 100, "{name}: too few events for a meaningful test");
     let failed: Vec<_> = report.failures.iter().map(ToString::to_string).collect();
     assert!(failed.is_empty(), "{name} --seed {SEED}:\n{}", failed.join("\n\n"));
+    if let Some((_, recorded)) = TRACE_HASHES.iter().find(|it| it.0 == name) {
+        let actual = report.trace.hash();
+        assert_eq!(actual, *recorded, "the trace hash of {name} is now {actual:#x}");
+    }
 }
 
 macro_rules! scenarios {
@@ -41,6 +40,7 @@ macro_rules! scenarios {
         fn every_scenario_is_tested() {
             let tested = [$($name),*];
             assert_eq!(BUILT_IN.iter().map(|it| it.0).collect::<Vec<_>>(), tested);
+            assert!(TRACE_HASHES.iter().all(|it| tested.contains(&it.0)));
         }
     };
 }
@@ -178,12 +178,6 @@ const TRACE_HASHES: [(&str, u64); 3] = [
     ("lost-node", 0x7afd_c8e4_65d9_1479),
     ("leader-lost", 0xc724_9a89_da31_8df3),
 ];
-
-#[test]
-fn trace_hashes_match_recorded_values() {
-    let actual = TRACE_HASHES.map(|(name, _)| (name, report_of(name).trace.hash()));
-    assert_eq!(actual, TRACE_HASHES, "{actual:#x?}");
-}
 
 #[test]
 fn pod_whose_volume_is_on_a_drained_node_is_not_blamed_on_the_scheduler() {

@@ -32,7 +32,7 @@ pub use cluster::{NodeRuntime, TestCluster};
 pub use hosts::{TestHost, TestHosts};
 pub use kubectl::Kubectl;
 pub use rest::{ClientAccess, RestConnection, RestRequest};
-pub use skip::skip;
+pub use skip::{quick_or_all, skip};
 pub use wait::wait_until;
 pub use webhook::TestWebhook;
 

@@ -1,5 +1,5 @@
 //! Power cuts at every point: records the real kactor's writes and syncs, and starts kactor from the states that POSIX
-//! allows after each of them. Needs root. `tests/README.md` explains how to run more than CI's sample.
+//! allows after each of them. Needs root. `tests/README.md` explains how to run more than a sample.
 //!
 //! ```text
 //! scenarios -> recorder (ptrace) -> model -> cuts -> files on a new disk -> kactor up -> promises

@@ -20,9 +20,9 @@ const WRITERS: usize = 8;
 /// Each writer cycles through this many objects with create, update and delete.
 const NAMES_PER_WRITER: u64 = 6;
 
-/// The number of consecutive kills, which is higher in CI.
+/// The number of consecutive kills.
 fn kills() -> u64 {
-    if skip::is_strict() { 50 } else { 5 }
+    skip::quick_or_all(5, 50)
 }
 
 /// The state of one object: its last acknowledged value, and a write that got no response.

@@ -3,7 +3,6 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::LazyLock;
 
 use kactor_tests::harness::{NodeRuntime, TestCluster, process, skip};
 use kactor_tests::tidy::root;
@@ -12,20 +11,15 @@ use kactor_tests::tidy::root;
 fn python() -> Option<PathBuf> {
     let configured = std::env::var_os("KACTOR_PYTHON").map(PathBuf::from);
     let interpreter = configured.unwrap_or_else(|| root().join("target/python/bin/python"));
-    let mut probe = Command::new(&interpreter);
-    // Let this import write `.pyc` files. Otherwise each scenario would compile the whole client again.
-    probe.env_remove("PYTHONDONTWRITEBYTECODE");
-    let has_client =
-        interpreter.is_file() && probe.args(["-c", "import kubernetes"]).status().ok()?.success();
+    // Importing the client takes as long as most scenarios.
+    let probe = "import importlib.util as it; assert it.find_spec('kubernetes')";
+    let has_client = Command::new(&interpreter).args(["-c", probe]).status().ok()?.success();
     has_client.then_some(interpreter)
 }
 
-/// Importing the client takes as long as most scenarios, so it is probed only once.
-static PYTHON: LazyLock<Option<PathBuf>> = LazyLock::new(python);
-
 #[track_caller]
 fn scenario(name: &str) {
-    let Some(python) = PYTHON.as_ref() else {
+    let Some(python) = python() else {
         return skip::skip(
             "no Python with the kubernetes client: run tests/run, which installs it, or set KACTOR_PYTHON",
         );
@@ -34,6 +28,8 @@ fn scenario(name: &str) {
     let mut command = Command::new(python);
     command.arg(root().join("tests/python/client.py")).arg(cluster.kubeconfig()).arg(name);
     command.env("HOME", cluster.dir().join("home"));
+    // Without `.pyc` files, each scenario would compile the whole client again.
+    command.env_remove("PYTHONDONTWRITEBYTECODE");
     let result = process::run(&mut command, "");
     assert!(result.is_ok(), "{}", result.combined());
     assert!(result.stdout.contains(&format!("{name}: passed")), "{}", result.combined());

@@ -1,7 +1,7 @@
-//! Reports tests that cannot run on this machine.
+//! Reports tests that cannot run on this machine, and tells sweeps how long to run.
 //!
 //! Rust's test harness has no way to skip a test at run time: a test that returns early prints `ok`. So a skip is
-//! written straight to standard error, which the harness does not capture, and `tests/run` counts those lines.
+//! written straight to standard error, which the harness does not capture, and to a file that `tests/run` reads.
 
 #![forbid(unsafe_code)]
 
@@ -22,7 +22,7 @@ pub enum KernelFeature {
 /// With `KACTOR_E2E=1`, which CI sets.
 #[track_caller]
 pub fn skip(reason: &str) {
-    assert!(!is_strict(), "KACTOR_E2E=1 does not allow skipping a test: {reason}");
+    assert!(!is_set("KACTOR_E2E"), "KACTOR_E2E=1 does not allow skipping a test: {reason}");
     report(reason);
 }
 
@@ -42,9 +42,9 @@ pub fn skip_for_kernel(feature: KernelFeature) {
     report(reason);
 }
 
-/// Whether every test must run, at full length.
-pub fn is_strict() -> bool {
-    is_set("KACTOR_E2E")
+/// Returns the size of a sweep: `quick` under a plain `tests/run`, and otherwise `all`.
+pub fn quick_or_all<T>(quick: T, all: T) -> T {
+    if is_set("KACTOR_QUICK_TESTS") { quick } else { all }
 }
 
 fn is_set(variable: &str) -> bool {
@@ -56,4 +56,11 @@ fn report(reason: &str) {
     let thread = std::thread::current();
     let line = format!("\nSKIPPED {}: {reason}\n", thread.name().unwrap_or("an unnamed test"));
     std::io::stderr().write_all(line.as_bytes()).expect("standard error is writable");
+
+    let Some(path) = std::env::var_os("KACTOR_SKIPS") else { return };
+    let [program, test] = ["NEXTEST_BINARY_ID", "NEXTEST_TEST_NAME"]
+        .map(|it| std::env::var(it).expect("nextest names the test"));
+    let row = format!("{program} {test}\t{}\n", reason.replace(['\n', '\t'], " "));
+    let file = std::fs::File::options().append(true).open(path);
+    file.and_then(|mut it| it.write_all(row.as_bytes())).expect("KACTOR_SKIPS is writable");
 }

@@ -15,7 +15,7 @@ use self::direct::DirectClient;
 use super::cluster::TestCluster;
 use super::hosts::TestHost;
 use super::process::{self, BackgroundProcess, ProcessOutput};
-use super::skip::skip;
+use super::skip::{quick_or_all, skip};
 use super::terminal::Terminal;
 use super::wait::wait_until;
 
@@ -64,13 +64,16 @@ fn on_path() -> Option<PathBuf> {
     std::env::split_paths(&path).map(|it| it.join("kubectl")).find(|it| it.exists())
 }
 
-/// Runs the test once per kubectl, each in its own namespace of the same cluster.
+/// Runs the test once per kubectl, each in its own namespace of the same cluster. A quick run divides the tests
+/// between the versions instead, by their names.
 #[track_caller]
 pub fn with_each_kubectl(cluster: &TestCluster, test: impl Fn(&Kubectl)) {
     let binaries = kubectl_binaries();
     if binaries.is_empty() {
         return skip("there is no kubectl in the directory KUBECTLS, in KUBECTL or in PATH");
     }
+    let chosen = std::thread::current().name().map_or(0, str::len) % binaries.len();
+    let binaries = quick_or_all(vec![binaries[chosen].clone()], binaries);
     for (index, binary) in binaries.into_iter().enumerate() {
         println!("with {}", binary.display());
         test(&in_namespace(cluster, binary, &format!("test-{index}")));

@@ -1,3 +1,3 @@
 //! Reports tests that cannot run on this machine.
 
-pub use kactor_skip::{KernelFeature, is_strict, skip, skip_for_kernel};
+pub use kactor_skip::{KernelFeature, quick_or_all, skip, skip_for_kernel};

@@ -11,6 +11,7 @@ mod kubernetes_hosts;
 use std::time::Duration;
 
 use kactor_simulations::SimRng;
+use kactor_tests::harness::quick_or_all;
 use kactor_tests::harness::wait::PollTimeout;
 
 use self::control_plane::ControlPlaneUnderTest;
@@ -34,7 +35,8 @@ fn number_setting(name: &str, default: u64) -> u64 {
 }
 
 fn selected_faults() -> Vec<(&'static str, InjectFault)> {
-    let Some(names) = setting("FAULTS") else { return FAULTS.to_vec() };
+    let default = quick_or_all(Some("kill,partition,power-cut".to_owned()), None);
+    let Some(names) = setting("FAULTS").or(default) else { return FAULTS.to_vec() };
     let known: Vec<_> = FAULTS.iter().map(|it| it.0).collect();
     let find = |name: &str| match FAULTS.iter().find(|it| it.0 == name) {
         Some(fault) => *fault,
@@ -52,7 +54,8 @@ fn start_control_plane() -> Option<Box<dyn ControlPlaneUnderTest>> {
 
 #[test]
 fn history_is_consistent() {
-    let (seed, seconds) = (number_setting("SEED", 1), number_setting("SECONDS", 120));
+    let (seed, seconds) =
+        (number_setting("SEED", 1), number_setting("SECONDS", quick_or_all(0, 120)));
     let faults = selected_faults();
     let Some(mut plane) = start_control_plane() else { return };
     println!("seed {seed}, {seconds} s");

@@ -4,13 +4,13 @@
 //! change to the data directory, then before the second, and so on; then the same is done with a full disk instead of a
 //! kill. After each fault it is restarted and checked.
 //!
-//! CI tries one kill and one full disk per operation, chosen from a fixed seed. The environment variable
+//! By default, it tries one kill and one full disk per operation, chosen from a fixed seed. The environment variable
 //! `KACTOR_SWEEP` selects others:
 //!
 //! ```text
 //! KACTOR_SWEEP=full cargo test -p kactor-tests -- crash_points::recovers --nocapture    all crash points
 //! KACTOR_SWEEP=every:10 …    every tenth crash point
-//! KACTOR_SWEEP=seed:7 …      a sample as small as CI's, from another seed
+//! KACTOR_SWEEP=seed:7 …      a sample as small as the default, from another seed
 //! ```
 //!
 //! `KACTOR_SWEEP_PART=2/5` runs the second of five shards of those. `KACTOR_SWEEP_DEEDS` is a filter on operation
@@ -35,13 +35,13 @@ use std::sync::Arc;
 
 use kactor_simulations::SimRng;
 use kactor_tests::harness::intercept::{FileOperation, InterceptAction, InterceptHook};
-use kactor_tests::harness::{repetitions, skip};
+use kactor_tests::harness::{quick_or_all, repetitions, skip};
 use parking_lot::Mutex;
 
 use acknowledged::AcknowledgedWrites;
 use operations::{CrashOperation, OPERATIONS, OperationFactory};
 
-/// The seed that selects the crash points of CI.
+/// The seed that selects the default crash points.
 const DEFAULT_SEED: u64 = 1;
 /// The number of operations that run in parallel, each with its own hosts.
 const JOBS: usize = 2;
@@ -393,7 +393,8 @@ fn format_report(name: &str, report: &CrashReport) -> String {
 fn recovers_acknowledged_writes_from_every_crash_point() {
     let (selection, shard) = (Selection::from_env(), Shard::from_env());
     println!("crash point selection: {selection:?}, shard {shard}");
-    let operation_names = std::env::var("KACTOR_SWEEP_DEEDS").unwrap_or_default();
+    let operation_names = std::env::var("KACTOR_SWEEP_DEEDS")
+        .unwrap_or_else(|_| quick_or_all("first-start,restore", "").to_owned());
     let is_selected =
         |name: &str| operation_names.is_empty() || operation_names.split(',').any(|it| it == name);
     let n_subshards = if selection.is_systematic() { SHARDS_PER_OPERATION } else { 1 };

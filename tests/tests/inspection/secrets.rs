@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_tests::harness::process::BackgroundProcess;
 use kactor_tests::harness::rest::{RestConnection, RestRequest};
-use kactor_tests::harness::{ClientAccess, NodeRuntime, TestCluster, wait_until};
+use kactor_tests::harness::{ClientAccess, NodeRuntime, TestCluster, quick_or_all, wait_until};
 use serde_json::json;
 
 use crate::inspection::repl::send;
@@ -16,6 +16,7 @@ use crate::inspection::repl::send;
 /// A string that only occurs in this test's Secrets.
 const SECRET_VALUE: &str = "zq7-saffron-Kestrel-4411";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+const TAPPED_ACTORS: [&str; 4] = ["session/host-a", "agent", "scheduler", "store"];
 
 /// Sends a request and returns the status code.
 fn status_code(cluster: &TestCluster, request: &RestRequest) -> u16 {
@@ -93,7 +94,10 @@ fn inspection_output(cluster: &TestCluster) -> String {
     {
         queries.extend([vec!["why", object], vec!["trace", object]]);
     }
-    for actor in &actors {
+    let handles_secrets = |actor: &&&str| {
+        TAPPED_ACTORS.contains(actor) || actor.starts_with("api") || actor.contains("user")
+    };
+    for actor in actors.iter().filter(|it| quick_or_all(handles_secrets(it), true)) {
         queries.extend([vec!["inspect", actor], vec!["mailbox", actor]]);
     }
     let mut output = String::new();
@@ -124,7 +128,7 @@ fn wait_for_session_tap(cluster: &TestCluster, tap: &mut BackgroundProcess) {
 #[test]
 fn inspection_never_exposes_secrets_or_tokens() {
     let cluster = TestCluster::start(NodeRuntime::Hollow);
-    let actors = ["session/host-a", "agent", "scheduler", "store"];
+    let actors = TAPPED_ACTORS;
     // Most actors start after the API is ready, and a tap exits if its actor does not exist.
     wait_until("the tapped actors exist", || {
         let listed = cluster.kactor(&["actors"]).combined();

@@ -46,13 +46,13 @@ fn kubectl_in_path() -> Option<PathBuf> {
 }
 
 /// Runs the test with each kubectl, each against a new API server. Without any kubectl it reports a skip, or fails if
-/// CI requires them.
+/// CI requires them. A quick run uses only the newest.
 fn with_each_kubectl(test: impl Fn(&Kubectl)) {
     let binaries = kubectls();
     if binaries.is_empty() {
         return kactor_skip::skip("no kubectl found in the directory KUBECTLS or in PATH");
     }
-    for binary in binaries {
+    for binary in binaries.into_iter().rev().take(kactor_skip::quick_or_all(1, 2)) {
         let fixture = TestServer::new();
         let kubectl =
             Kubectl { config: fixture.kubeconfig(&CertificateSubject::admin()), binary, fixture };

@@ -243,7 +243,7 @@ fn sorted(mut config: ProxyConfig) -> ProxyConfig {
 fn incremental_result_equals_a_build_from_scratch() {
     let certificates = [(); 2].map(|()| ReferencedData::with_certificate(&["*.x.test"]));
     let mut n_divided = 0;
-    for seed in 0..30 {
+    for seed in 0..kactor_skip::quick_or_all(4, 30) {
         let (mut world, mut random, mut received) = (World::new(), Random(seed), None);
         if seed % 2 == 0 {
             let shared = ("shared-hosts".to_owned(), "a.x.test=team,other".to_owned());

@@ -133,7 +133,7 @@ fn change_something(world: &mut World, random: &mut Random, certificates: &[Refe
 fn incremental_result_equals_a_build_from_scratch() {
     let certificates = [(); 2].map(|()| ReferencedData::with_certificate(&["*.x.test"]));
     let mut n_kept = 0;
-    for seed in 0..10 {
+    for seed in 0..kactor_skip::quick_or_all(3, 10) {
         let (mut world, mut random) = (World::new(), Random(seed));
         let ports = ("gateway-ports".to_owned(), "9000-9001".to_owned());
         world.data.insert(settings::key(), ReferencedData::new([ports]));
