@@ -51,6 +51,7 @@ mod snapshot;
 mod soak;
 mod structure;
 mod tenants;
+mod test_results;
 mod tidy;
 mod try_change;
 mod tutorial;
