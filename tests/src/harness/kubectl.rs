@@ -67,7 +67,7 @@ fn on_path() -> Option<PathBuf> {
 /// Runs the test once per kubectl, each in its own namespace of the same cluster. A quick run divides the tests
 /// between the versions instead, by their names.
 #[track_caller]
-pub fn with_each_kubectl(cluster: &TestCluster, test: impl Fn(&Kubectl)) {
+pub fn with_each_kubectl(cluster: &TestCluster, mut test: impl FnMut(&Kubectl)) {
     let binaries = kubectl_binaries();
     if binaries.is_empty() {
         return skip("there is no kubectl in the directory KUBECTLS, in KUBECTL or in PATH");

@@ -51,19 +51,8 @@ fn restarted_cluster_keeps_objects_and_pods() {
     with_each_kubectl(&cluster, |kubectl| {
         kubectl.apply(&pod("web"));
         wait_running(kubectl, "web");
+        uids.push((kubectl.ok(&get_uid), kubectl.with_namespace(&kubectl.namespace)));
     });
-    for (index, binary) in
-        kactor_tests::harness::kubectl::kubectl_binaries().into_iter().enumerate()
-    {
-        let namespace = format!("test-{}", index);
-        let kubectl = kactor_tests::harness::Kubectl::new(
-            binary,
-            &cluster,
-            &cluster.kubeconfig(),
-            &namespace,
-        );
-        uids.push((kubectl.ok(&get_uid), kubectl));
-    }
     for signal in [Signal::SIGTERM, Signal::SIGINT] {
         let status = cluster.stop_with(signal);
         assert!(status.success(), "{signal} must stop kactor cleanly, but it exited with {status}");
