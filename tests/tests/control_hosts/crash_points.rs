@@ -10,7 +10,7 @@
 //! ```text
 //! KACTOR_SWEEP=full cargo test -p kactor-tests -- crash_points::recovers --nocapture    all crash points
 //! KACTOR_SWEEP=every:10 …    every tenth crash point
-//! KACTOR_SWEEP=seed:7 …      a sample as small as the default, from another seed
+//! KACTOR_SWEEP=seed:7 …      one kill and one full disk per operation, from another seed
 //! ```
 //!
 //! `KACTOR_SWEEP_PART=2/5` runs the second of five shards of those. `KACTOR_SWEEP_DEEDS` is a filter on operation

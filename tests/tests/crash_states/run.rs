@@ -16,7 +16,8 @@ use super::model::{FileTree, Losses, Record};
 use super::promises::{self, Promise, PromiseLog};
 use super::recorder::{ExitCode, Recorder};
 
-/// A scenario ends after this many failed cuts, because each may take a timeout. The default ends after the first.
+/// A scenario ends after this many failed cuts, because each may take a timeout. Without `KACTOR_CUTS`, it ends
+/// after the first.
 const FAILURES_MAX: usize = 10;
 /// How many groups of lost operations a failure prints, counting from the last.
 const PRINTED_LOSSES_MAX: usize = 40;
