@@ -146,7 +146,7 @@ fn stopped_k3s_server_is_imported_and_left_unchanged() {
     let run = |args: &[&str]| {
         stdout_of(process::run(Command::new(args[0]).args(&args[1..]).current_dir(&dir), ""))
     };
-    let values = root().join("actors/migration/src/k3s/testdata");
+    let values = root().join("cli/migration/src/k3s/testdata");
     run(&["python3", "-c", WRITE_K3S, values.to_str().unwrap()]);
     run(&["sh", "-c", MAKE_K3S_KEYS]);
     let checksums = || run(&["sh", "-c", "find k3s -type f -exec sha256sum {} + | sort"]);

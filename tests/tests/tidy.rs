@@ -62,9 +62,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cli/demo", &[]),
     ("actors/why", &["wire/json", "wire/model", "wire/protocol"]),
     ("actors/ui", &["actors/why", "actors/apiserver", "wire"]),
-    ("actors/migration", &["node", "actors", "raft", "wire"]),
-    ("actors/restic", &["actors/runtime", "wire/protocol", "tests/skip"]),
-    ("actors/host", &["node", "actors", "raft", "wire"]),
+    ("cli/migration", &["node", "actors", "raft", "wire"]),
+    ("node/restic", &["actors/runtime", "wire/protocol", "tests/skip"]),
+    ("cli/host", &["node", "actors", "raft", "wire"]),
     ("cli", &["cli/allocator", "cli/demo", "simulations", "node", "actors", "raft", "wire"]),
     ("tests", &["simulations", "node", "actors", "raft", "wire", "tests/skip"]),
 ];
@@ -72,14 +72,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 /// These use real files and sockets, so the simulator and the tests must not reach them through `actors`.
 const HOST_CRATES: &[&str] = &[
     "actors/history",
-    "actors/host",
-    "actors/migration",
-    "actors/restic",
+    "cli/host",
+    "cli/migration",
+    "node/restic",
     "simulations/chaos",
     "simulations/fork",
 ];
 const HOST_USERS: &[&str] =
-    &["actors/host", "actors/migration", "cli", "simulations/chaos", "simulations/fork"];
+    &["cli/host", "cli/migration", "cli", "simulations/chaos", "simulations/fork"];
 
 fn allowed_dependencies(dir: &str) -> &'static [&'static str] {
     let mut rules: Vec<_> =
@@ -141,7 +141,7 @@ fn node_does_not_depend_on_raft_or_the_control_plane() {
 fn fault_injection_is_absent_from_release_builds() {
     const GATE: &str = "#[cfg(debug_assertions)]";
     let mut uses = 0;
-    let is_in_binary = |path: &str| is_within(path, "cli") || is_within(path, "actors/host");
+    let is_in_binary = |path: &str| is_within(path, "cli") || is_within(path, "cli/host");
     for SourceFile { path, text } in tidy::sources().iter().filter(|it| is_in_binary(&it.path)) {
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         for (index, line) in lines.iter().enumerate() {
@@ -169,7 +169,7 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
     // Fault injection for tests; see `fault_injection_is_absent_from_release_builds`.
     RestrictedNames {
         names: &["KACTOR_TEST_"],
-        allowed_in: &["actors/host/src/test_hooks.rs", "tests"],
+        allowed_in: &["cli/host/src/test_hooks.rs", "tests"],
     },
     RestrictedNames {
         names: &["actix::", "use actix", "actix_rt::"],
@@ -185,7 +185,7 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
             "actors/apiserver/src/tls",
             "actors/ingress/src/listener",
             "actors/ingress/src/tls",
-            "actors/host/src",
+            "cli/host/src",
             "node/images/src/registry",
             "node/network/src/prober/insecure_tls",
         ],
@@ -216,7 +216,7 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
         allowed_in: &[
             "actors/runtime/src/env",
             "node/embedded/src/shim",
-            "actors/restic/src/clock.rs",
+            "node/restic/src/clock.rs",
             "simulations/world/src/world.rs",
         ],
     },
@@ -226,7 +226,7 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
             "actors/runtime/src/env",
             "raft/replica",
             "node/embedded/src/shim",
-            "actors/restic/src/clock.rs",
+            "node/restic/src/clock.rs",
             "cli/demo",
             "node/images/src/store/parallel.rs",
             "node/network/src/netns.rs", // A network namespace belongs to a thread.
@@ -273,7 +273,7 @@ fn restricted_names_are_only_used_where_allowed() {
 
 /// The roots of the crates that may use unsafe code, and what they need it for.
 const UNSAFE_ALLOWED_IN: &[&str] = &[
-    "actors/host/src/lib.rs",      // fork
+    "cli/host/src/lib.rs",         // fork
     "actors/runtime/src/lib.rs",   // fork, getrandom
     "cli/allocator/src/lib.rs",    // an allocator
     "cli/demo/src/lib.rs",         // a signal handler

@@ -1,6 +1,6 @@
 //! The interface behind the admin endpoints (`/kactor/v1`): inspection queries, `kactor status`, images and snapshots.
 //!
-//! This crate only authorizes and forwards these requests; `actors/host` implements them on top of the actor runtime.
+//! This crate only authorizes and forwards these requests; `cli/host` implements them on top of the actor runtime.
 
 use bytes::Bytes;
 use futures::Stream;

@@ -1,6 +1,6 @@
 //! The interface to cluster membership: join requests, and admin requests about tokens and hosts.
 //!
-//! This crate only transports and limits these requests; `actors/host` implements them with `kactor-cluster`. Joining
+//! This crate only transports and limits these requests; `cli/host` implements them with `kactor-cluster`. Joining
 //! is available to clients that have no identity yet, so attempts without a valid token are rate-limited per address.
 //! Requests with a valid token bypass that limit.
 

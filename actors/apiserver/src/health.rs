@@ -1,6 +1,6 @@
 //! `/healthz`, `/livez` and `/readyz`, with individual checks in upstream's text format.
 //!
-//! `actors/host` provides the checks; this module adds `ping` and, for readiness, `shutdown`. As upstream, the summary
+//! `cli/host` provides the checks; this module adds `ping` and, for readiness, `shutdown`. As upstream, the summary
 //! does not reveal why a check failed ("reason withheld"); the reason is logged.
 
 use std::sync::Arc;
