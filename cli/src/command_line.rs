@@ -10,10 +10,10 @@ use anyhow::{Context, anyhow};
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
 use kactor_host::admin_api::settings::Setting;
-use kactor_host::config_file::{self, ConfigFile, DocumentEntry, EntryValue};
 use kactor_host::data_dir::DataDir;
-use kactor_host::text_file;
 use kactor_migration::settings::ClusterSettings;
+use kactor_text::config_file::{self, ConfigFile, DocumentEntry, EntryValue};
+use kactor_text::text_file;
 
 use crate::flags::{Cli, CliCommand};
 

@@ -4,8 +4,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use kactor_host::data_dir::DataDir;
-use kactor_host::format::error_chain;
-use kactor_host::{dataplane, terminal};
+use kactor_host::dataplane;
+use kactor_text::format::error_chain;
+use kactor_text::terminal;
 
 use crate::{heap, logging};
 

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use anyhow::anyhow;
 use kactor_host::envtest::parent::{CHECK_INTERVAL, ParentProcess};
 use kactor_host::envtest::{EnvtestServer, etcd};
-use kactor_host::format::error_chain;
 use kactor_runtime::env::{Env, HostRuntime};
+use kactor_text::format::error_chain;
 
 use self::flags::{FlagTable, GoFlags};
 use crate::signals::StopSignals;

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use kactor_host::data_dir::{DataDir, stored_file};
-use kactor_host::format::error_chain;
-use kactor_host::yaml_source::YamlSource;
 use kactor_json::{Map, Value, json};
 use kactor_runtime::env::durable;
+use kactor_text::format::error_chain;
+use kactor_text::yaml_source::YamlSource;
 
 mod renewal;
 
@@ -75,7 +75,7 @@ pub fn check(file: &Path) -> anyhow::Result<()> {
 fn read(file: &Path) -> anyhow::Result<Option<Value>> {
     match std::fs::read(file) {
         Ok(bytes) => {
-            let text = kactor_host::text_file::read_from(bytes.as_slice(), file)
+            let text = kactor_text::text_file::read_from(bytes.as_slice(), file)
                 .map_err(|it| anyhow::anyhow!("failed to read {it}"))?;
             if text.trim().is_empty() { Ok(None) } else { parse(file, &text).map(Some) }
         }

@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use kactor_host::terminal;
+use kactor_text::terminal;
 use tracing_subscriber::EnvFilter;
 
 /// Crate names that released filters use, and the current ones.

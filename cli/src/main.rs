@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
-use kactor_host::format::error_chain;
+use kactor_host::backup_engine;
 use kactor_host::upgrade::installer::CHECK_COMMAND;
-use kactor_host::{backup_engine, terminal};
+use kactor_text::format::error_chain;
+use kactor_text::terminal;
 
 use crate::commands::try_change::{self, child};
 use crate::flags::{Cli, CliCommand};

@@ -1,6 +1,6 @@
 //! Prints tables and JSON documents, with unsafe characters escaped.
 
-use kactor_host::terminal::{escape, escape_json};
+use kactor_text::terminal::{escape, escape_json};
 
 /// Prints an indented JSON document.
 pub fn json(document: &kactor_json::Value) {

@@ -5,8 +5,8 @@
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
-use kactor_host::terminal::escape;
 use kactor_runtime::env::Env;
+use kactor_text::terminal::escape;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -6,8 +6,11 @@
 //! last wins.
 
 use std::fmt;
+use std::path::Path;
 
 use kactor_json::{Number, Value};
+use kactor_protocol::text_encoding::normalize_line_ends;
+use kactor_text::text_file::is_blank_yaml;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_saphyr::DuplicateKeyPolicy;
@@ -31,6 +34,21 @@ pub fn parse_documents(text: &str) -> Result<Vec<Value>, YamlError> {
     let nodes: Vec<YamlNode> = serde_saphyr::from_multiple_with_options(text, options())
         .map_err(|it| YamlError(it.to_string()))?;
     Ok(nodes.into_iter().map(Value::from).collect())
+}
+
+/// Parses the YAML documents of a file, without the empty ones. An error gives the line but does not quote it, because
+/// the file may contain credentials.
+pub fn parse_file(text: &str, path: &Path) -> Result<Vec<Value>, YamlError> {
+    let text = normalize_line_ends(text);
+    if is_blank_yaml(&text) {
+        return Ok(Vec::new());
+    }
+    let documents = parse_documents(&text).map_err(|error| {
+        let error = error.to_string();
+        let cause = error.lines().next().unwrap_or_default().trim_start_matches("error: ");
+        YamlError(format!("{}: invalid YAML: {cause}", path.display()))
+    })?;
+    Ok(documents.into_iter().filter(|it| !it.is_null()).collect())
 }
 
 /// Returns a key that occurs twice in one map of any document. Invalid YAML has none.

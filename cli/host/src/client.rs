@@ -20,6 +20,7 @@ use kactor_cluster::host::{HostRole, KeyHash};
 use kactor_json::Value;
 use kactor_pki::HOST_SERVER_NAME;
 use kactor_protocol::Timestamp;
+use kactor_text::terminal::escape;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -31,7 +32,6 @@ use crate::admin_api::status::HostStatus;
 use crate::admin_api::{self, STATUS_PATH};
 use crate::data_dir::host_identity::HostIdentity;
 use crate::data_dir::{DataDir, HOST_KEY, KUBELET_CERTIFICATE, LockHolder};
-use crate::terminal::escape;
 
 mod exec_plugin;
 pub mod kubeconfig;

@@ -196,5 +196,5 @@ impl EnvtestServer {
 
 /// Reads the file that a flag names.
 pub fn read_file(flag: &str, file: &Path) -> anyhow::Result<String> {
-    crate::text_file::read(file).map_err(|error| anyhow!("--{flag}: {error}"))
+    kactor_text::text_file::read(file).map_err(|error| anyhow!("--{flag}: {error}"))
 }

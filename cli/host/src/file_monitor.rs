@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use kactor_runtime::damage::REPAIR_REPORT_DURATION;
 use kactor_runtime::env::{Env, Executor};
+use kactor_text::format::error_chain;
 use parking_lot::Mutex;
 
 use crate::data_dir::DataDir;
 use crate::data_dir::copies::ProtectedFile;
 use crate::data_dir::integrity::{self, CheckReport};
-use crate::format::error_chain;
 
 /// A check reads about twenty small files, usually from the page cache.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

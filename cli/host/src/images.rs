@@ -10,6 +10,8 @@ use kactor_images::node_credentials::NodeCredentials;
 use kactor_images::registry::hosts::{EmbeddedRegistry, RegistryHosts};
 use kactor_pki::TlsIdentity;
 use kactor_runtime::env::Env;
+use kactor_text::text_file;
+use kactor_text::yaml_source::YamlSource;
 use serde::de::DeserializeOwned;
 
 use self::credential_provider::CredentialProvider;
@@ -17,8 +19,6 @@ use self::node_credentials::HostCredentials;
 use crate::data_dir::host_identity::HostIdentity;
 use crate::data_dir::{DataDir, HOST_KEY};
 use crate::runtime_kind::RuntimeKind;
-use crate::text_file;
-use crate::yaml_source::YamlSource;
 
 mod credential_provider;
 mod node_credentials;

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use kactor_cluster::host::HostRole;
 use kactor_json::Value;
 use kactor_model::components::DisabledComponents;
+use kactor_text::config_file::{self, DocumentEntry, EntryValue};
 use serde::{Deserialize, Serialize};
 
 use crate::admin_api::settings::Setting;
-use crate::config_file::{self, DocumentEntry, EntryValue};
 use crate::data_dir::DataDir;
 use crate::data_dir::stored_file::write_private;
 use crate::network::pod_network::{self, PodNetwork};

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
+use kactor_text::config_file::{self, ConfigFile, DocumentEntry, EntryValue};
+
 use self::rule::KeyContext;
-use crate::config_file::{self, ConfigFile, DocumentEntry, EntryValue};
 
 mod component_args;
 mod keys;

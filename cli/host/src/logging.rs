@@ -5,12 +5,11 @@
 use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kactor_text::terminal::{EscapedFields, escape, escape_lines};
 use tracing::Level;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
-
-use crate::terminal::{EscapedFields, escape, escape_lines};
 
 mod fields;
 mod json;

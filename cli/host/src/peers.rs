@@ -7,9 +7,9 @@ use std::time::Duration;
 use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::{HostId, Timestamp};
+use kactor_text::format::format_duration;
 use kactor_transport::{HostEntry, HostTransport, Priority};
 
-use crate::format::format_duration;
 use crate::release;
 
 /// Maximum number of hosts listed with their connection error.

@@ -20,10 +20,10 @@ use kactor_runtime::ActorSystem;
 use kactor_runtime::env::durable::{self, FileAccess};
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_store::{MembershipControl, MembershipError, Store};
+use kactor_text::format::error_chain;
 
 use self::rebuild::PLACEHOLDER_REPLICA;
 use crate::data_dir::DataDir;
-use crate::format::error_chain;
 use crate::release;
 
 pub mod rebuild;

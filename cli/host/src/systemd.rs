@@ -11,12 +11,12 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 use kactor_runtime::env::{Env, NOTIFY_SOCKET_VARIABLE};
+use kactor_text::format::error_chain;
+use kactor_text::terminal::escape;
 
 use crate::client::ApiClient;
 use crate::data_dir::DataDir;
-use crate::format::error_chain;
 use crate::logging::print_error;
-use crate::terminal::escape;
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);

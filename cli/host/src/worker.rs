@@ -22,13 +22,13 @@ use kactor_cluster::announce_actor::{ANNOUNCE, AnnounceActor, WorkerCallbacks};
 use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_cluster::hosts_actor::HostInfo;
 use kactor_pki::{HostKey, RequestedUsage, TlsIdentity};
-use kactor_protocol::ErrorChain;
 use kactor_protocol::certificates::RenewedCertificate;
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
-use kactor_protocol::{HostId, Incarnation};
+use kactor_protocol::{ErrorChain, HostId, Incarnation};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::{ActorSystem, ChildSpec, watch};
+use kactor_text::format::error_chain;
 use kactor_transport::{
     ConnectionsActor, HostDirectory, HostEntry, HostTransport, HostTransportConfig, KubeletRenewal,
     PeerDiscoveryActor, PemCredentials, Priority, RenewalActor, RenewalConfig,
@@ -47,7 +47,6 @@ use crate::data_dir::host_identity::HostIdentity;
 use crate::data_dir::{DataDir, HOST_KEY, KUBELET_CERTIFICATE};
 use crate::dataplane::{self, Dataplane};
 use crate::file_monitor::FileMonitor;
-use crate::format::error_chain;
 use crate::join::save_kubelet_certificate;
 use crate::logging::recent_log_actor::RecentLogActor;
 use crate::network::bind;

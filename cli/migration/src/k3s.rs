@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
-use kactor_host::config_file::{self, ConfigFile};
 use kactor_host::k3s_config;
 use kactor_model::{json, meta};
+use kactor_text::config_file::{self, ConfigFile};
 
 use self::encryption::Decryptor;
 use self::kine::KineStore;

@@ -9,9 +9,9 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use kactor_cluster::host::KeyHash;
 use kactor_host::admin_api::settings::{Setting, SettingSource};
-use kactor_host::config_file::COMMAND_LINE;
-use kactor_host::text_file;
 use kactor_model::components::DisabledComponents;
+use kactor_text::config_file::COMMAND_LINE;
+use kactor_text::text_file;
 
 use super::file_flags::{FileSettings, setting_flags, value_name};
 

@@ -11,10 +11,10 @@ use anyhow::{Context, anyhow, ensure};
 use kactor_chaos::{FaultKind, ReplayFile, Report, RunSpec, Scenario, Search, WorkerSetup};
 use kactor_fork::SourceCluster;
 use kactor_host::blocking::block_on;
-use kactor_host::terminal::{escape, escape_lines};
-use kactor_host::text_file;
 use kactor_json::{Value, json};
 use kactor_runtime::env::Env;
+use kactor_text::terminal::{escape, escape_lines};
+use kactor_text::text_file;
 use nix::sys::signal::Signal;
 
 use super::snapshot::source;
@@ -64,7 +64,7 @@ fn read_scenario(args: &ChaosArgs) -> anyhow::Result<Scenario> {
             paths.sort();
         }
         for path in paths {
-            let documents = text_file::parse_yaml_documents(&read_text(&path)?, &path)?;
+            let documents = kactor_api::yaml::parse_file(&read_text(&path)?, &path)?;
             files.push((path.display().to_string(), documents));
         }
     }

@@ -10,7 +10,7 @@ use kactor_apiserver::ClusterRequest;
 use kactor_host::admin_api::checksum::{ChecksumReport, ResourceChecksum};
 use kactor_host::admin_api::parse;
 use kactor_host::client::{ApiClient, send_cluster_request};
-use kactor_host::terminal::escape;
+use kactor_text::terminal::escape;
 
 use crate::flags::OutputFormat;
 use crate::print::{self, table};

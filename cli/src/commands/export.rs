@@ -6,12 +6,12 @@ use anyhow::Context;
 use kactor_fork::SourceCluster;
 use kactor_host::client::ApiClient;
 use kactor_host::data_dir::DataDir;
-use kactor_host::terminal::escape;
 use kactor_migration::export::{self, ExportReport, ExportTarget};
 use kactor_migration::plan::Outcome;
 use kactor_replica::snapshot_file::SnapshotFileInfo;
 use kactor_runtime::env::HostRuntime;
 use kactor_state::ClusterState;
+use kactor_text::terminal::escape;
 
 use super::snapshot::source;
 use crate::flags::OutputFormat;

@@ -10,8 +10,8 @@ use anyhow::{Context, anyhow, bail, ensure};
 use kactor_apiserver::kubeconfig::to_yaml;
 use kactor_fork::{CONTEXT_NAME, Fork, SourceCluster, forbid_connections};
 use kactor_host::blocking::block_on;
-use kactor_host::terminal::escape;
 use kactor_runtime::env::{Env, HostRuntime};
+use kactor_text::terminal::escape;
 
 use super::snapshot::source;
 use crate::flags::fork::ForkArgs;

@@ -12,9 +12,9 @@ use kactor_history::response::{
 use kactor_host::admin_api::parse;
 use kactor_host::blocking::block_on;
 use kactor_host::client::{ApiClient, ApiResponse};
-use kactor_host::terminal::{escape, escape_lines};
 use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
+use kactor_text::terminal::{escape, escape_lines};
 
 use crate::flags::OutputFormat;
 use crate::flags::history::{HistoryCommand, ObjectFormat, UndoArgs};

@@ -4,7 +4,6 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use kactor_host::data_dir::DataDir;
-use kactor_host::terminal::escape;
 use kactor_migration::destination;
 use kactor_migration::import::Import;
 use kactor_migration::k3s::K3sSource;
@@ -13,6 +12,7 @@ use kactor_migration::plan::{Outcome, Plan};
 use kactor_migration::settings::{self, ClusterSettings};
 use kactor_migration::source::{self, Source};
 use kactor_runtime::env::{Env, HostRuntime};
+use kactor_text::terminal::escape;
 
 use crate::flags::OutputFormat;
 use crate::flags::import::ImportArgs;

@@ -13,12 +13,12 @@ use kactor_apiserver::ALL_HOSTS;
 use kactor_host::admin_api::parse;
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;
-use kactor_host::terminal::{escape, escape_json};
 use kactor_json::Value;
 use kactor_protocol::inspection::{
     ActorRow, HandledMessageRow, InspectionQuery, InspectionReply, TopSortKey, TraceEventRow,
 };
 use kactor_protocol::{ActorName, Timestamp, TraceId};
+use kactor_text::terminal::{escape, escape_json};
 
 use super::{checksum, peer_connections, raft};
 use crate::flags::{InspectCommand, OutputFormat, TopOrder};

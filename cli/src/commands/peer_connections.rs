@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kactor_host::format::{format_bytes, format_micros};
+use kactor_text::format::{format_bytes, format_micros};
 use kactor_transport::{ConnectionsReport, PeerConnectionReport};
 
 use crate::print::table;

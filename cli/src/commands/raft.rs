@@ -3,9 +3,9 @@
 //! The journal is the WAL. The leader epoch is a fencing token that each new leader increments, the restore epoch
 //! increases with each restore or recovery, and the feature level is like etcd's cluster version.
 
-use kactor_host::format::{format_bytes, format_duration, format_micros};
-use kactor_host::terminal::escape;
 use kactor_replica::{CheckpointReport, ResourceReport, StoreReport, TransferReport};
+use kactor_text::format::{format_bytes, format_duration, format_micros};
+use kactor_text::terminal::escape;
 
 use crate::print::table;
 

@@ -23,7 +23,6 @@ use kactor_host::data_dir::store_swap::{
     backup_dir_name, create_private_dir, ensure_stopped, sync_staged,
 };
 use kactor_host::data_dir::{DataDir, integrity, stored_file};
-use kactor_host::format::format_duration;
 use kactor_host::replica::{self, rebuild};
 use kactor_pki::key_hash;
 use kactor_protocol::Timestamp;
@@ -32,6 +31,7 @@ use kactor_replica::recovery::{self, RecoveredReplica};
 use kactor_replica::snapshot_file;
 use kactor_replica::state_db::SledStateDb;
 use kactor_runtime::env::{Env, HostRuntime};
+use kactor_text::format::format_duration;
 
 use crate::flags::RecoverArgs;
 use crate::prompt::confirm;

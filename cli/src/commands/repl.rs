@@ -10,8 +10,8 @@ use std::process::{ExitCode, Stdio};
 use anyhow::Context;
 use kactor_host::blocking::block_on;
 use kactor_host::data_dir::DataDir;
-use kactor_host::format::error_chain;
-use kactor_host::terminal::{escape, escape_lines};
+use kactor_text::format::error_chain;
+use kactor_text::terminal::{escape, escape_lines};
 use nix::sys::signal::{self, SigHandler};
 use reedline::{
     ColumnarMenu, DefaultPrompt, DefaultPromptSegment, Emacs, KeyCode, KeyModifiers, MenuBuilder,

@@ -14,8 +14,8 @@ use kactor_host::admin_api::status::MemberRole;
 use kactor_host::blocking::block_on;
 use kactor_host::client::{ApiClient, ApiResponse};
 use kactor_host::data_dir::DataDir;
-use kactor_host::terminal::escape;
 use kactor_runtime::env::Env;
+use kactor_text::terminal::escape;
 
 use crate::flags::rotate::RotateCommand;
 use crate::progress::Progress;

@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use kactor_host::blocking::block_on;
-use kactor_host::terminal::escape;
-use kactor_host::text_file;
-use kactor_host::yaml_source::YamlSource;
 use kactor_runtime::env::Env;
 use kactor_simulations::scenario::{
     BUILT_IN, RunConfig, Scenario, ScenarioError, built_in_names, check_manifests,
     is_manifest_text, run_traced, shrink,
 };
 use kactor_simulations::{Consensus, FaultProfile, Trace, parse_duration};
+use kactor_text::terminal::escape;
+use kactor_text::text_file;
+use kactor_text::yaml_source::YamlSource;
 
 use self::outcome::RunOutcome;
 use self::sweep::{RunSpec, SweepOutcome, job_count, sweep};

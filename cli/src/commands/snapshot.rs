@@ -7,10 +7,10 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use kactor_host::format::format_bytes;
 use kactor_json::{Value, json};
 use kactor_replica::ResourceReport;
 use kactor_replica::snapshot_file::SnapshotFileInfo;
+use kactor_text::format::format_bytes;
 
 use crate::flags::backup::SnapshotSourceArgs;
 use crate::flags::{OutputFormat, SnapshotCommand};

@@ -14,12 +14,12 @@ use kactor_host::admin_api::status::{
 use kactor_host::admin_api::{STATUS_PATH, parse};
 use kactor_host::blocking::block_on;
 use kactor_host::data_dir::DataDir;
-use kactor_host::format::{error_chain, format_bytes, format_duration, format_micros};
-use kactor_host::terminal::escape;
 use kactor_json::{Value, json};
 use kactor_model::components::{BuiltInComponent, DisabledComponents};
 use kactor_replica::{SyncReport, TransferReport};
 use kactor_runtime::env::Env;
+use kactor_text::format::{error_chain, format_bytes, format_duration, format_micros};
+use kactor_text::terminal::escape;
 
 use super::why::ClientReader;
 use super::{peer_connections, raft};

@@ -16,11 +16,11 @@ use kactor_host::admin_api::status::{HostStatus, MemberRole};
 use kactor_host::admin_api::{STATUS_PATH, parse};
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;
-use kactor_host::terminal::escape;
 use kactor_json::Value;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply, ROWS_MAX};
 use kactor_protocol::{ActorName, HostId, Timestamp};
 use kactor_runtime::env::Env;
+use kactor_text::terminal::escape;
 
 use self::redact::{redact_text, reduce_object};
 use self::redact_reports::{reduce_actors, reduce_log, reduce_status};

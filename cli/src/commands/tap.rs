@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::bail;
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;
-use kactor_host::terminal::{escape, escape_json};
 use kactor_protocol::TraceId;
 use kactor_protocol::inspection::{HandledMessageRow, InspectionQuery, InspectionReply};
 use kactor_runtime::env::Env;
+use kactor_text::terminal::{escape, escape_json};
 
 use super::inspect::{
     DEFAULT_ROW_LIMIT, InspectRequest, format_time, object_key, parse_actor_name, send,

@@ -7,8 +7,8 @@ use futures::StreamExt;
 use kactor_apiserver::ALL_HOSTS;
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;
-use kactor_host::terminal::escape;
 use kactor_protocol::inspection::InspectionQuery;
+use kactor_text::terminal::escape;
 use kactor_why::ObjectRef;
 
 use self::workload::CONCURRENT_QUERIES_MAX;

@@ -5,8 +5,8 @@ use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, bail};
 use kactor_host::blocking::block_on;
-use kactor_host::terminal::escape;
 use kactor_json::json;
+use kactor_text::terminal::escape;
 
 use crate::flags::OutputFormat;
 use crate::flags::ui::UiArgs;

@@ -13,10 +13,9 @@ use kactor_host::data_dir::{DataDir, LockHolder, integrity, quarantine, reserved
 use kactor_host::identity::given_keys;
 use kactor_host::join::{self, JoinOptions, JoinTarget};
 use kactor_host::logging::otlp;
-use kactor_host::network::free_port;
-use kactor_host::network::nat;
 use kactor_host::network::pod_encryption::{self, PodEncryption};
 use kactor_host::network::pod_network::needs_network;
+use kactor_host::network::{free_port, nat};
 use kactor_host::upgrade::installer::UpgradeRestart;
 use kactor_host::{rejoin, replica};
 use kactor_runtime::env::{Env, Executor, HostRuntime};
@@ -102,7 +101,7 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     if dir.has_given_keys() {
         for finding in given_keys::install(&check_env, &dir)? {
             let line = format!("{}: {}", finding.subject, finding.message);
-            print_line(&kactor_host::terminal::escape(&line));
+            print_line(&kactor_text::terminal::escape(&line));
         }
     }
     if identity.as_ref().is_some_and(|it| it.joined) {

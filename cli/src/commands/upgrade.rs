@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use kactor_host::blocking::block_on;
-use kactor_host::format::error_chain;
-use kactor_host::terminal::escape;
 use kactor_protocol::upgrade::UpgradeRequest;
+use kactor_text::format::error_chain;
+use kactor_text::terminal::escape;
 
 use self::binary::NewBinary;
 use self::client::{RETRY_TIMEOUT, UpgradeClient, UpgradeRequestError};

@@ -8,8 +8,8 @@ use kactor_control::what_if::{ApplyOutcome, ApplyQuery, PodPrediction, WhatIfQue
 use kactor_host::admin_api::{WHAT_IF_PATH, parse};
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;
-use kactor_host::terminal::escape;
 use kactor_json::{Value, json};
+use kactor_text::terminal::escape;
 use kactor_why::{ChangeReport, ChangeVerdict};
 
 use super::inspect::object_key;

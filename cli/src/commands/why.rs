@@ -8,12 +8,12 @@ use kactor_control::what_if::WhatIfQuery;
 use kactor_host::admin_api::WHAT_IF_PATH;
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;
-use kactor_host::terminal::escape;
 use kactor_json::{Value, json};
 use kactor_objects::registry::registry;
 use kactor_protocol::Timestamp;
 use kactor_protocol::inspection::{InspectionReply, TraceEventRow};
 use kactor_runtime::env::Env;
+use kactor_text::terminal::escape;
 use kactor_why::{
     ApiReadError, ApiReader, Explanation, HealthVerdict, ObjectRef, TrafficDestination,
 };

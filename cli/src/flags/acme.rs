@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use kactor_host::text_file;
 use kactor_ingress::AcmeSettings;
+use kactor_text::text_file;
 
 #[derive(Debug, Clone, Args)]
 pub struct AcmeFlags {

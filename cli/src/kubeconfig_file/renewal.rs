@@ -12,10 +12,10 @@ use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_host::data_dir::DataDir;
-use kactor_host::format::error_chain;
 use kactor_json::Value;
 use kactor_pki::{is_admin_certificate, validity};
 use kactor_protocol::Timestamp;
+use kactor_text::format::error_chain;
 
 use super::{ENTRY_LISTS, merged_files, read, write};
 

@@ -8,12 +8,12 @@ use kactor_api::{
     Api, Body, Caller, DryRun, INTERNAL_GROUP, Operation, Options, Request, Resource, User,
 };
 use kactor_control::what_if::{Applier, ApplyQuery};
-use kactor_host::format::format_duration;
 use kactor_images::{ImageError, ImageReference};
 use kactor_json::Value;
 use kactor_model::meta;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::{Deadline, TraceId};
+use kactor_text::format::format_duration;
 use kactor_why::{ChangeReport, ClusterObjects, judge_change};
 
 use crate::host_loss::{HostLossSimulation, Impact};

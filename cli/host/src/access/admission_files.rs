@@ -13,11 +13,10 @@ use kactor_api::{
     AdmissionControlConfig, Api, ManifestPlugin, StaticManifests, StaticManifestsBuilder,
 };
 use kactor_runtime::env::Executor;
+use kactor_text::text_file;
+use kactor_text::yaml_source::YamlSource;
 use parking_lot::Mutex;
 use ring::digest;
-
-use crate::text_file;
-use crate::yaml_source::YamlSource;
 
 const FLAG: &str = "--admission-control-config-file";
 const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
@@ -207,7 +206,7 @@ fn compile(plugin: ManifestPlugin, files: &Files) -> anyhow::Result<StaticManife
     let mut builder = StaticManifestsBuilder::new(plugin);
     for (path, text) in files {
         let name = path.display().to_string();
-        let documents = text_file::parse_yaml_documents(text, path)?;
+        let documents = kactor_api::yaml::parse_file(text, path)?;
         StaticManifestsBuilder::check_text(text).map_err(|error| anyhow!("{name}: {error}"))?;
         for (document, value) in documents.iter().enumerate() {
             let source = YamlSource { path, text, document };

@@ -19,13 +19,13 @@ use kactor_api::{AuditRecord, AuditSink, WebhookEndpoint};
 use kactor_apiserver::EgressClient;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor, durable};
+use kactor_text::text_file;
+use kactor_text::yaml_source::YamlSource;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 
 use super::authentication;
-use crate::text_file;
-use crate::yaml_source::YamlSource;
 
 const STANDARD_OUTPUT: &str = "-";
 /// The file is rotated before it exceeds this size; `OLD_FILES_MAX` rotated files are retained.

@@ -6,9 +6,8 @@ use std::path::Path;
 use anyhow::anyhow;
 use kactor_api::{AuthenticationConfig, AuthorizerChain, WebhookEndpoint};
 use kactor_apiserver::EgressClient;
-
-use crate::text_file;
-use crate::yaml_source::YamlSource;
+use kactor_text::text_file;
+use kactor_text::yaml_source::YamlSource;
 
 /// The default issuer of service account tokens.
 pub const SERVICE_ACCOUNT_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
@@ -34,7 +33,7 @@ pub fn read_authorization_config(file: &Path) -> anyhow::Result<AuthorizerChain>
 pub fn read_webhook_kubeconfig(file: &Path) -> Result<WebhookEndpoint, Box<dyn Error>> {
     let text = text_file::read(file)?;
     // This reports a syntax error without quoting the lines around it, which may hold a token.
-    text_file::parse_yaml_documents(&text, file).map_err(|it| it.to_string())?;
+    kactor_api::yaml::parse_file(&text, file).map_err(|it| it.to_string())?;
     let source = YamlSource::new(file, &text);
     let parsed = WebhookEndpoint::parse(&text, file, &|path| Ok(text_file::read(path)?));
     let endpoint = parsed.map_err(|error| source.annotate(&error))?;

@@ -13,8 +13,7 @@ use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, x25519};
 use anyhow::{Context, anyhow, bail, ensure};
 use bech32::FromBase32;
-
-use crate::text_file;
+use kactor_text::text_file;
 
 /// The first line of every encrypted file.
 pub const MAGIC: &str = "age-encryption.org/v1\n";

@@ -13,6 +13,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use kactor_apiserver::{system_roots_pem, tls_client_config};
 use kactor_cluster::host::KeyHash;
 use kactor_runtime::env::Env;
+use kactor_text::format::error_chain;
+use kactor_text::text_file;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use rustls::pki_types::CertificateDer;
@@ -23,8 +25,6 @@ use self::credentials::{CredentialSource, S3Credentials};
 use self::retry::{Attempts, ErrorResponse};
 use super::digest::{Hasher, read_chunk};
 use super::listing::FileEntry;
-use crate::format::error_chain;
-use crate::text_file;
 
 pub mod credentials;
 mod objects;

@@ -15,6 +15,7 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{Env, Executor, durable};
 use kactor_store::Store;
+use kactor_text::format::{error_chain, format_bytes, format_duration};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::config::SnapshotConfig;
@@ -29,7 +30,6 @@ use crate::admin_api::status::{HostSummary, SnapshotStatus};
 use crate::data_dir::copies::remove_durably;
 use crate::data_dir::store_swap::create_private_dir;
 use crate::data_dir::{DataDir, integrity};
-use crate::format::{error_chain, format_bytes, format_duration};
 use crate::replica::snapshot::{encode_snapshot, host_flags};
 
 /// How long to wait for the leader to confirm that the store is current.

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow, ensure};
 use kactor_api::WebhookEndpoint;
 use kactor_json::Value;
+use kactor_text::text_file;
+use kactor_text::yaml_source::YamlSource;
 
 use super::exec_plugin::ExecPlugin;
 use super::{ApiClient, DEFAULT_NAMESPACE, REQUEST_TIMEOUT, endpoint_tls_config};
-use crate::text_file;
-use crate::yaml_source::YamlSource;
 
 /// A parsed kubeconfig file.
 pub struct Kubeconfig<'a> {
@@ -23,7 +23,7 @@ impl<'a> Kubeconfig<'a> {
     pub fn read(path: &'a Path) -> anyhow::Result<Self> {
         let text = text_file::read(path).map_err(anyhow::Error::msg)?;
         let document =
-            text_file::parse_yaml_documents(&text, path)?.into_iter().find(Value::is_object);
+            kactor_api::yaml::parse_file(&text, path)?.into_iter().find(Value::is_object);
         let document =
             document.with_context(|| format!("{} is not a kubeconfig", path.display()))?;
         Ok(Self { path, text, document })

@@ -22,6 +22,7 @@ use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Executor;
 use kactor_store::{MembershipControl, Store};
 use kactor_streams::BoxFuture;
+use kactor_text::format::error_chain;
 use kactor_transport::{HostTransport, InspectTarget};
 use parking_lot::Mutex;
 
@@ -40,7 +41,6 @@ use crate::backup::scheduler::SnapshotScheduler;
 use crate::data_dir::{DataDir, integrity};
 use crate::dataplane::Dataplane;
 use crate::file_monitor::FileMonitor;
-use crate::format::error_chain;
 use crate::peers::certificate_expiry;
 use crate::rejoin::RejoinFailure;
 use crate::replica::rebuild::PLACEHOLDER_REPLICA;

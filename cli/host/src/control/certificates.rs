@@ -15,8 +15,8 @@ use kactor_pki::{
 };
 use kactor_protocol::HostId;
 use kactor_runtime::env::Env;
+use kactor_text::format::error_chain;
 
-use crate::format::error_chain;
 use crate::shared_pki::SharedPki;
 use crate::tls_san::TlsSan;
 

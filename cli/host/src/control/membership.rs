@@ -15,13 +15,13 @@ use kactor_cluster::hosts_actor::{HostInfo, LocalHost};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::HostActorsConfig;
 use kactor_pki::{GrantedUsage, HostCsr, RequestedUsage};
-use kactor_protocol::ErrorChain;
 use kactor_protocol::certificates::RenewError;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::message::PeerRole;
-use kactor_protocol::{HostId, Incarnation, Timestamp};
+use kactor_protocol::{ErrorChain, HostId, Incarnation, Timestamp};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
+use kactor_text::format::error_chain;
 use kactor_transport::{
     CertificatesActor, ConnectionsActor, HostCertificateIssuer, HostDirectory, HostEntry,
     HostTransport, HostTransportConfig, IssuedCertificate, PeerDiscoveryActor, PemCredentials,
@@ -35,7 +35,6 @@ use crate::config::{HostConfig, LOCAL_DELIVERY};
 use crate::data_dir::copies::ProtectedFile;
 use crate::data_dir::host_identity::HostIdentity;
 use crate::data_dir::{DataDir, HOST_KEY};
-use crate::format::error_chain;
 use crate::logging::recent_log_actor::RecentLogActor;
 use crate::network::nat::recorded_address;
 use crate::peers::directory_entries;

@@ -8,9 +8,8 @@ use anyhow::anyhow;
 use kactor_scheduler::configuration::{API_VERSION, KIND};
 use kactor_scheduler::{PluginRegistry, SchedulerConfiguration};
 use kactor_scheduler_gpu::Gpu;
-
-use crate::text_file;
-use crate::yaml_source::YamlSource;
+use kactor_text::text_file;
+use kactor_text::yaml_source::YamlSource;
 
 /// Reads the file. An error names the file, the line and the cause.
 pub fn read(file: &Path) -> anyhow::Result<SchedulerConfiguration> {

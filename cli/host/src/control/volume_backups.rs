@@ -18,10 +18,10 @@ use kactor_model::{json, meta, quantity};
 use kactor_protocol::node::{ApiReply, LOCAL_PV_NODE_LABEL};
 use kactor_sessions::call::to_api_reply;
 use kactor_sessions::internal_calls::InternalCallFn;
+use kactor_text::format::error_chain;
 use kactor_volumes::local_dir::{LocalVolume, is_volume_path};
 
 use super::internal_client::InternalClient;
-use crate::format::error_chain;
 use crate::volume_backup::config::ClaimSelection;
 use crate::volume_backup::hook_annotations::PodHooks;
 use crate::volume_backup::messages::{

@@ -106,8 +106,9 @@ impl HostIdentity {
 
 #[cfg(test)]
 mod tests {
+    use kactor_text::format::error_chain;
+
     use super::*;
-    use crate::format::error_chain;
 
     #[test]
     fn round_trips_and_is_private() {

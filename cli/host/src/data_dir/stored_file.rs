@@ -115,9 +115,9 @@ pub fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
 #[cfg(test)]
 pub mod tests {
     use kactor_json::Value;
+    use kactor_text::format::error_chain;
 
     use super::*;
-    use crate::format::error_chain;
 
     /// Checks that a type reads and writes the bytes of kactor 0.1.0, plus the version fields, and rejects a newer
     /// format.

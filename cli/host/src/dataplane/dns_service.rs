@@ -10,6 +10,7 @@ use kactor_network::dns::LISTEN_PORT;
 use kactor_network::dns::source_objects::{ZoneChange, ZoneSnapshot, ZoneUpdate};
 use kactor_network::dns::standalone::{self, SharedDnsSockets};
 use kactor_runtime::env::Env;
+use kactor_text::format::error_chain;
 use nix::sys::socket::{SockType, getsockopt, sockopt};
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
@@ -18,7 +19,6 @@ use super::child::log::LogDestination;
 use super::child::messages::{ChildArgs, ChildRequest, DrainTimes};
 use super::child::supervisor::{ChildSupervisor, ChildUpdate, DesiredState};
 use super::state_files;
-use crate::format::error_chain;
 
 /// A child that is further behind gets the whole zone.
 const UNSENT_CHANGES_MAX: usize = 10_000;

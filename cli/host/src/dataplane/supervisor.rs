@@ -13,6 +13,7 @@ use kactor_ingress::{IngressSpec, IngressUpdate, ListenerStatus, ProxyHandle};
 use kactor_network::network::{NodeNetwork, ZoneFeed};
 use kactor_runtime::env::{BoxFuture, Env, ProcessSpec};
 use kactor_runtime::watch;
+use kactor_text::format::error_chain;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::de::DeserializeOwned;
@@ -23,7 +24,6 @@ use super::protocol::{
     COMMAND, ChildProblems, ControlConnection, DataplaneRequest, OWN_EXECUTABLE, ProcessIdentity,
     ProcessStatus, executable_id,
 };
-use crate::format::error_chain;
 
 /// A process that takes longer to reply is replaced.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);

@@ -14,12 +14,12 @@ use kactor_images::node_credentials::{PullServiceAccount, TokenRequirement};
 use kactor_images::{Digest, ImageReference, PullKeyring};
 use kactor_json::{Value, json};
 use kactor_runtime::env::{Env, ProcessSpec};
+use kactor_text::text_file;
+use kactor_text::yaml_source::YamlSource;
 use serde::Deserialize;
 
 use self::token_attributes::{AccountInput, TokenAttributes, TokenAttributesEntry};
 use super::parse_yaml;
-use crate::text_file;
-use crate::yaml_source::YamlSource;
 
 mod token_attributes;
 

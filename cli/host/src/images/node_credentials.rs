@@ -9,10 +9,10 @@ use kactor_images::node_credentials::{
 use kactor_images::registry::hosts::RegistryHosts;
 use kactor_images::{ImageReference, PullKeyring};
 use kactor_runtime::env::Env;
+use kactor_text::text_file;
+use kactor_text::yaml_source::YamlSource;
 
 use super::credential_provider::CredentialProvider;
-use crate::text_file;
-use crate::yaml_source::YamlSource;
 
 pub(super) struct HostCredentials {
     env: Env,

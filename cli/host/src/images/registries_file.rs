@@ -13,13 +13,13 @@ use kactor_images::registry::hosts::{
     Rewrite, WILDCARD,
 };
 use kactor_pki::TlsIdentity;
+use kactor_text::text_file;
+use kactor_text::yaml_source::YamlSource;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::Deserialize;
 
 use super::{parse_yaml, to_io_error};
-use crate::text_file;
-use crate::yaml_source::YamlSource;
 
 /// A map in which both the map itself and each value may be null.
 type Section<T> = Option<BTreeMap<String, Option<T>>>;

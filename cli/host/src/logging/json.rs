@@ -1,6 +1,7 @@
 //! Formats log events as JSON lines. The fields of an event and of its spans become keys of one flat object.
 
 use kactor_json::{Map, Value};
+use kactor_text::terminal::escape_json;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
@@ -10,7 +11,6 @@ use tracing_subscriber::layer::Context;
 use tracing_subscriber::registry::LookupSpan;
 
 use super::fields::JsonFields;
-use crate::terminal::escape_json;
 
 pub(super) struct JsonLayer {
     pub write: fn(String),

@@ -3,9 +3,8 @@
 use std::collections::VecDeque;
 
 use kactor_json::{Map, Value};
+use kactor_text::terminal::escape_json;
 use parking_lot::Mutex;
-
-use crate::terminal::escape_json;
 
 const BYTES_MAX: usize = 128 << 10;
 /// These lines end up in support bundles, so they omit the values of the log fields with this prefix. An example is the

@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use kactor_agent::ports::{ManifestFiles, StaticPodSource};
 use kactor_json::Value;
-
-use crate::text_file;
-use crate::yaml_source::{YamlSource, document_prefixes};
+use kactor_text::text_file;
+use kactor_text::yaml_source::{YamlSource, document_prefixes};
 
 /// A directory of static pod manifests. The files are reread on every call.
 pub struct ManifestDir(pub PathBuf);
@@ -69,7 +68,7 @@ fn manifest_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
 /// Returns each pod with the `line N: ` of its document.
 fn read_pods(file: &Path) -> Result<Vec<(Value, String)>, String> {
     let text = text_file::read(file)?;
-    let documents = text_file::parse_yaml_documents(&text, file).map_err(|it| it.to_string())?;
+    let documents = kactor_api::yaml::parse_file(&text, file).map_err(|it| it.to_string())?;
     for (document, it) in documents.iter().enumerate() {
         let source = YamlSource { path: file, text: &text, document };
         if (it["apiVersion"].as_str(), it["kind"].as_str()) != (Some("v1"), Some("Pod")) {

@@ -16,11 +16,11 @@ use kactor_replica::recovery::RecoveryError;
 use kactor_replica::state_db::StateDbError;
 use kactor_runtime::damage::is_disk_damage;
 use kactor_runtime::env::Env;
+use kactor_text::format::error_chain;
 
 use crate::data_dir::DataDir;
 use crate::data_dir::host_identity::HostIdentity;
 use crate::data_dir::store_swap::{move_store_aside, unused_backup_dir};
-use crate::format::error_chain;
 
 /// The replica ID of the placeholder store. Members are numbered from 1.
 pub const PLACEHOLDER_REPLICA: ReplicaId = ReplicaId(0);

@@ -15,6 +15,7 @@ use kactor_protocol::upgrade::{
 };
 use kactor_runtime::env::{Executor, ProcessSpec, durable};
 use kactor_runtime::{ActorSystem, watch};
+use kactor_text::format::{error_chain, format_bytes};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::executable::{self, InstallPaths, RUNNING, open};
@@ -22,7 +23,6 @@ use crate::admin_api::problems::ProblemKind;
 use crate::client::ApiClient;
 use crate::data_dir::DataDir;
 use crate::data_dir::store_swap::sync_dir;
-use crate::format::{error_chain, format_bytes};
 use crate::node::startup;
 use crate::release;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::Executor;
+use kactor_text::format::error_chain;
 use kactor_volumes::local_dir::describe_missing;
 
 use super::messages::{BackupContext, ControlCall, JobResult, JobStatus};
@@ -18,7 +19,6 @@ use crate::backup_engine::{
     Backup, BackupReport, BackupRequest, EngineError, EngineErrorKind, Event, Progress, Repository,
     Verification,
 };
-use crate::format::error_chain;
 
 /// The longest sleep. Timers are monotonic, but the schedule follows the wall clock, which may jump.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);

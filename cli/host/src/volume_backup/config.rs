@@ -6,11 +6,11 @@ use anyhow::{anyhow, ensure};
 use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_text::text_file;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::schedule::SnapshotSchedule;
 use crate::backup_engine::BackupStore;
-use crate::text_file;
 
 /// On a PVC. `true` matches the default selector, and `false` excludes the PVC from every selection.
 pub const BACKUP_LABEL: &str = "kactor.dev/backup";

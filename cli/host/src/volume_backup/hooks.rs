@@ -11,11 +11,11 @@ use kactor_drivers::driver::{Driver, exec_sync};
 use kactor_drivers::{ContainerState, DriverError, SandboxId};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
+use kactor_text::format::error_chain;
 
 use super::hook_annotations::{Hook, PodHooks};
 use super::service::VolumeBackups;
 use super::unfinished::{PendingHook, UnfinishedWork};
-use crate::format::error_chain;
 
 /// How much of a failed hook's standard error is reported.
 const OUTPUT_CHARS_MAX: usize = 200;

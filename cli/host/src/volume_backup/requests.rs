@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use kactor_agent::ports::{VolumeReply, VolumeRequest, VolumeRequestError, VolumeRequestHandler};
 use kactor_json::{Value, json};
+use kactor_text::format::error_chain;
 
 use super::messages::{BackupListing, HostCommand, OPERATION};
 use super::records::ClaimName;
 use super::service::{REPOSITORIES_DIR, VolumeBackups};
-use crate::format::error_chain;
 
 pub(crate) struct BackupRequests {
     pub backups: Arc<VolumeBackups>,

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use kactor_json::json;
 use kactor_runtime::env::Executor;
+use kactor_text::format::error_chain;
 use kactor_volumes::host::is_mount_point;
 use kactor_volumes::local_dir::LocalVolume;
 use kactor_volumes::staging::Staging;
@@ -20,7 +21,6 @@ use super::records::{BackupRecord, RestoreOrder, identity_tags};
 use super::service::VolumeBackups;
 use super::unfinished::{StagedCopy, UnfinishedWork};
 use crate::backup_engine::{EngineError, Event, Progress, RestoreRequest};
-use crate::format::error_chain;
 
 const RETRY_INITIAL: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(5 * 60);

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use kactor_runtime::env::Executor;
+use kactor_text::format::error_chain;
 
 use super::service::VolumeBackups;
 use super::unfinished::UnfinishedWork;
 use crate::backup_engine::remove_scratch;
-use crate::format::error_chain;
 
 impl VolumeBackups {
     /// A full disk must not prevent a backup, so the path may be remembered only in memory.

@@ -16,6 +16,7 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::env::{Env, Executor};
 use kactor_sessions::internal_calls::INTERNAL_GROUP;
+use kactor_text::format::error_chain;
 use kactor_volumes::local_dir::LocalVolume;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -28,7 +29,6 @@ use super::report::{BackupReporter, VolumeState};
 use super::unfinished::UnfinishedWork;
 use crate::backup_engine::{BackupStore, Event, Repository};
 use crate::data_dir::DataDir;
-use crate::format::error_chain;
 
 /// The directory of the repositories in a store. Each is `NAMESPACE/PVC` below it.
 pub(super) const REPOSITORIES_DIR: &str = "volumes";

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use kactor_host::config_file::{ConfigFile, DocumentEntry, EntryValue};
 use kactor_host::k3s_config::{Translation, Verdict};
 use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_text::config_file::{ConfigFile, DocumentEntry, EntryValue};
 
 use crate::inventory::{Inventory, ObjectId};
 use crate::plan::Outcome;

@@ -10,7 +10,6 @@ use std::process::ExitCode;
 use anyhow::Context;
 use kactor_host::data_dir::DataDir;
 use kactor_host::replica;
-use kactor_host::terminal::escape;
 use kactor_protocol::store::{Key, Write};
 use kactor_replica::data_dir::DirLock;
 use kactor_replica::recovery::{self, FailingCommand};
@@ -18,6 +17,7 @@ use kactor_replica::rejected_entries;
 use kactor_replica::state_db::SledStateDb;
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_store::Command;
+use kactor_text::terminal::escape;
 
 use crate::prompt::confirm;
 

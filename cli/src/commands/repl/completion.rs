@@ -1,8 +1,8 @@
 //! Completes a REPL line: commands, flags and their values from clap's definitions, and names from the cluster.
 
 use clap::{Arg, Command};
-use kactor_host::terminal::escape;
 use kactor_objects::registry::{Verb, registry};
+use kactor_text::terminal::escape;
 use reedline::{Completer, CompletionResult, Span, Suggestion};
 
 use super::grammar::Grammar;

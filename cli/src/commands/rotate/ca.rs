@@ -7,10 +7,10 @@ use anyhow::{Context, bail};
 use kactor_apiserver::ClusterRequest;
 use kactor_host::admin_api::ca_rotation::CaRotationProgress;
 use kactor_host::admin_api::parse;
-use kactor_host::terminal::escape;
 use kactor_model::hosts::is_kactor_host;
 use kactor_objects::{json, meta};
 use kactor_runtime::env::Env;
+use kactor_text::terminal::escape;
 
 use super::{POLL_INTERVAL, RotationClient};
 use crate::progress::Progress;

@@ -8,11 +8,11 @@ use anyhow::{Context, anyhow, ensure};
 use kactor_fork::SourceCluster;
 use kactor_fork::host_loss::{HostLoss, HostLossSimulation, Impact, Outage};
 use kactor_host::blocking::block_on;
-use kactor_host::format::format_duration;
-use kactor_host::terminal::{escape, escape_json};
 use kactor_runtime::env::Env;
 use kactor_simulations::duration_range::DisplayDuration;
 use kactor_simulations::parse_duration;
+use kactor_text::format::format_duration;
+use kactor_text::terminal::{escape, escape_json};
 
 use crate::commands::snapshot::source;
 use crate::flags::OutputFormat;

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 use kactor_host::control::manifest_directory::{self, EntryState};
-use kactor_host::terminal::escape;
-use kactor_host::text_file;
 use kactor_simulations::scenario::{Scenario, is_manifest_text};
+use kactor_text::terminal::escape;
+use kactor_text::text_file;
 
 /// Reads the files, and the manifests in the directories, as (file name, text).
 pub fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<(String, String)>> {
@@ -30,7 +30,7 @@ pub fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<(String, String)>> {
 fn read_file(path: &Path) -> anyhow::Result<(String, String)> {
     let text = text_file::read(path).map_err(|it| anyhow!("failed to read {it}"))?;
     if !text_file::is_blank_yaml(&text) && !is_manifest_text(&text) {
-        text_file::parse_yaml_documents(&text, path).context("failed to read the manifests")?;
+        kactor_api::yaml::parse_file(&text, path).context("failed to read the manifests")?;
         bail!(
             "{} has no apiVersion and kind, so it is not a manifest; a scenario must be the only argument",
             path.display()

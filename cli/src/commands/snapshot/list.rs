@@ -8,10 +8,10 @@ use kactor_host::backup::listing::{FileEntry, SnapshotListing};
 use kactor_host::backup::s3::S3Client;
 use kactor_host::blocking::block_on;
 use kactor_host::data_dir::DataDir;
-use kactor_host::format::{format_bytes, format_duration};
-use kactor_host::terminal::escape;
 use kactor_json::json;
 use kactor_runtime::env::Env;
+use kactor_text::format::{format_bytes, format_duration};
+use kactor_text::terminal::escape;
 
 use crate::flags::OutputFormat;
 use crate::flags::backup::SnapshotListArgs;

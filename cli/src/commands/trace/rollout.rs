@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use kactor_host::format::format_duration;
-use kactor_host::terminal::escape;
 use kactor_protocol::Timestamp;
+use kactor_text::format::format_duration;
+use kactor_text::terminal::escape;
 
 use super::pod_steps::{PodSteps, STEPS};
 use crate::print::table;

@@ -11,9 +11,9 @@ use std::process::{Child, Command, ExitCode, ExitStatus};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use kactor_host::terminal::escape;
 use kactor_json::Value;
 use kactor_runtime::env::Env;
+use kactor_text::terminal::escape;
 use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;

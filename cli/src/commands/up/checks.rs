@@ -129,7 +129,7 @@ pub fn check_values(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
     }
     super::kubeconfig_access::group_id(args)?;
     if let Some(file) = &args.resolv_conf {
-        kactor_host::text_file::read(file).map_err(anyhow::Error::msg).context("--resolv-conf")?;
+        kactor_text::text_file::read(file).map_err(anyhow::Error::msg).context("--resolv-conf")?;
     }
     args.access.to_config().validate()?;
     args.snapshots.validate()?;

@@ -5,15 +5,15 @@ use std::process::ExitCode;
 use kactor_host::config::HostConfig;
 use kactor_host::control::ControlHost;
 use kactor_host::data_dir::DataDir;
-use kactor_host::format::error_chain;
 use kactor_host::network::{pod_encryption, pod_network};
 use kactor_host::node::shutdown::terminate_pods_on_host_shutdown;
 use kactor_host::runtime_kind::RuntimeKind;
 use kactor_host::systemd;
-use kactor_host::terminal::escape;
 use kactor_host::upgrade::upgrade_actor::UpgradeActor;
 use kactor_json::Value;
 use kactor_runtime::env::Env;
+use kactor_text::format::error_chain;
+use kactor_text::terminal::escape;
 
 use super::report::{StartupReporter, print_line, print_stopping};
 use super::{DRAIN_TIMEOUT, ExitAction, admin_renewal};

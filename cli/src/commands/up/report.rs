@@ -8,10 +8,10 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use kactor_host::config::HostConfig;
 use kactor_host::control::ControlHost;
-use kactor_host::format::error_chain;
 use kactor_host::node::startup;
 use kactor_host::runtime_kind::RuntimeKind;
 use kactor_runtime::env::Env;
+use kactor_text::format::error_chain;
 
 use crate::commands::demo::Demo;
 use crate::flags::UpArgs;

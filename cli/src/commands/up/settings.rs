@@ -12,12 +12,12 @@ use kactor_host::data_dir::saved_settings::SavedSettings;
 use kactor_host::host_facts;
 use kactor_host::join::{self, JoinOptions};
 use kactor_host::runtime_kind::RuntimeKind;
-use kactor_host::text_file;
-use kactor_host::yaml_source::YamlSource;
 use kactor_ingress::IngressPorts;
 use kactor_model::components::BuiltInComponent;
 use kactor_runtime::env::Env;
 use kactor_simulations::{BehaviorRules, SimContainerRuntime};
+use kactor_text::text_file;
+use kactor_text::yaml_source::YamlSource;
 
 use crate::flags::UpArgs;
 
@@ -237,10 +237,10 @@ pub(super) fn host_config(
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use kactor_host::data_dir::store_swap::reset_to_single_host;
 
     use super::*;
     use crate::flags::{Cli, CliCommand};
-    use kactor_host::data_dir::store_swap::reset_to_single_host;
 
     fn up_args(flags: &[&str]) -> UpArgs {
         let flags = ["kactor", "up"].iter().chain(flags);

@@ -7,17 +7,15 @@ use kactor_cluster::host::HostRole;
 use kactor_host::config::HostConfig;
 use kactor_host::data_dir::DataDir;
 use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_protocol::ErrorChain;
-
 use kactor_host::join::{self, JoinOptions, JoinTarget};
 use kactor_host::network::pod_encryption;
 use kactor_host::node::shutdown::terminate_pods_on_host_shutdown;
 use kactor_host::systemd;
-use kactor_host::terminal::escape;
 use kactor_host::upgrade::upgrade_actor::UpgradeActor;
 use kactor_host::worker::WorkerHost;
-use kactor_protocol::Timestamp;
+use kactor_protocol::{ErrorChain, Timestamp};
 use kactor_runtime::env::Env;
+use kactor_text::terminal::escape;
 
 use super::report::{POLL_INTERVAL, StartupReporter, print_line, print_stopping};
 use super::{DRAIN_TIMEOUT, ExitAction, join_cluster};

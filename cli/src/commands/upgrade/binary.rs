@@ -5,9 +5,9 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
-use kactor_host::text_file;
 use kactor_host::upgrade::executable;
 use kactor_protocol::upgrade::BINARY_BYTES_MAX;
+use kactor_text::text_file;
 
 use super::signature::{CHECKSUMS_FILE, ReleaseKey, ReleaseVersion};
 

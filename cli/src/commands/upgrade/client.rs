@@ -7,10 +7,10 @@ use kactor_host::admin_api;
 use kactor_host::admin_api::status::ControlStatus;
 use kactor_host::admin_api::upgrade::{UPGRADE_PATH, UpgradeResponse};
 use kactor_host::client::ApiClient;
-use kactor_host::format::error_chain;
 use kactor_host::node::startup::is_node_ready;
 use kactor_protocol::upgrade::{UpgradeReply, UpgradeRequest, UpgradeStatus};
 use kactor_runtime::env::Env;
+use kactor_text::format::error_chain;
 
 use crate::progress::Progress;
 

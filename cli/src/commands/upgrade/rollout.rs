@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use kactor_host::format::error_chain;
 use kactor_protocol::upgrade::{BinaryInfo, UpgradeReply, UpgradeRequest, UpgradeStatus};
+use kactor_text::format::error_chain;
 
 use super::binary::NewBinary;
 use super::client::{RETRY_TIMEOUT, UpgradeClient, UpgradeRequestError};

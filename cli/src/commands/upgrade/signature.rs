@@ -11,7 +11,7 @@ use std::path::Path;
 use anyhow::{Context, anyhow, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kactor_host::text_file;
+use kactor_text::text_file;
 use ring::signature::{ED25519, UnparsedPublicKey};
 
 pub(super) const CHECKSUMS_FILE: &str = "SHA256SUMS";

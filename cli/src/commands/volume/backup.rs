@@ -6,12 +6,11 @@ use anyhow::Context;
 use kactor_host::admin_api::parse;
 use kactor_host::backup_engine::{Backup, Consistency};
 use kactor_host::blocking::block_on;
-use kactor_host::format::error_chain;
-use kactor_host::format::format_bytes;
-use kactor_host::terminal::escape;
 use kactor_host::volume_backup::messages::{BackupListing, HostCommand};
 use kactor_host::volume_backup::records::ClaimName;
 use kactor_model::meta;
+use kactor_text::format::{error_chain, format_bytes};
+use kactor_text::terminal::escape;
 use serde::Serialize;
 
 use super::backup_hosts::{BackupHosts, host_of};

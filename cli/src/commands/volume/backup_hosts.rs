@@ -5,8 +5,6 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use kactor_host::admin_api::parse;
 use kactor_host::client::ApiClient;
-use kactor_host::format::format_bytes;
-use kactor_host::terminal::escape;
 use kactor_host::volume_backup::messages::{
     BackupListing, HostCommand, JobResult, JobStatus, OPERATION,
 };
@@ -16,6 +14,8 @@ use kactor_model::hosts::is_kactor_host;
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_runtime::env::Env;
+use kactor_text::format::format_bytes;
+use kactor_text::terminal::escape;
 
 use super::operation_path;
 use crate::flags::ConnectArgs;

@@ -8,8 +8,6 @@ use kactor_agent::volume_report::{TrashReport, USAGE_OPERATION, VolumeNames, Vol
 use kactor_host::admin_api::parse;
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;
-use kactor_host::format::error_chain;
-use kactor_host::format::format_bytes;
 use kactor_host::volume_backup::records::BackupRecord;
 use kactor_json::Value;
 use kactor_model::hosts::is_kactor_host;
@@ -18,6 +16,7 @@ use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_runtime::env::Env;
+use kactor_text::format::{error_chain, format_bytes};
 use serde::Serialize;
 
 use super::operation_path;

@@ -8,8 +8,6 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;
-use kactor_host::format::format_bytes;
-use kactor_host::terminal::escape;
 use kactor_json::{Value, json};
 use kactor_model::volume_transfer::request::{
     TRANSFER_OPERATION, TransferReply, TransferRequest, TransferStep,
@@ -22,6 +20,8 @@ use kactor_model::{json, meta};
 use kactor_objects::names::{dns1123_label, dns1123_subdomain};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
 use kactor_runtime::env::Env;
+use kactor_text::format::format_bytes;
+use kactor_text::terminal::escape;
 
 use crate::flags::OutputFormat;
 use crate::flags::volume_move::VolumeMoveArgs;

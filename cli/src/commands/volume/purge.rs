@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use anyhow::bail;
 use kactor_agent::volume_report::{PURGE_OPERATION, VolumeNames};
 use kactor_host::blocking::block_on;
-use kactor_host::terminal::escape;
 use kactor_runtime::env::Env;
+use kactor_text::terminal::escape;
 
 use super::list::{HOST_TIMEOUT, VolumeList, list_trash};
 use super::operation_path;

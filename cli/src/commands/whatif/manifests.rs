@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use kactor_control::what_if::OBJECTS_MAX;
-use kactor_host::text_file;
-use kactor_host::yaml_source::document_prefixes;
 use kactor_json::Value;
 use kactor_model::meta;
+use kactor_text::text_file;
+use kactor_text::yaml_source::document_prefixes;
 
 /// The files that are read from a directory.
 const EXTENSIONS: [&str; 3] = ["json", "yaml", "yml"];
@@ -72,7 +72,7 @@ fn parse(text: &str, path: &Path) -> anyhow::Result<Vec<LocatedObject>> {
     });
     let documents = match json {
         Some(Ok(documents)) => documents,
-        _ => text_file::parse_yaml_documents(text, path)?,
+        _ => kactor_api::yaml::parse_file(text, path)?,
     };
     let mut objects = Vec::new();
     for (document, (value, line)) in documents.into_iter().zip(document_prefixes(text)).enumerate()

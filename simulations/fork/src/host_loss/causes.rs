@@ -1,11 +1,11 @@
 //! Explains why a pod of a lost host is replaced late, or not at all.
 
-use kactor_host::format::format_duration;
 use kactor_json::Value;
 use kactor_model::well_known::UNREACHABLE_TAINT;
 use kactor_model::{json, meta};
 use kactor_protocol::store::Key;
 use kactor_store::Store;
+use kactor_text::format::format_duration;
 
 use crate::source::{SourceCluster, condition, parse};
 

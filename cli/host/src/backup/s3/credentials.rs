@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, ensure};
+use kactor_text::text_file;
 use serde::{Deserialize, Serialize};
-
-use crate::text_file;
 
 /// Has no `Debug`, so that the keys cannot reach a log.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

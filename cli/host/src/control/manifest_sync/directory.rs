@@ -7,9 +7,8 @@ use std::path::Path;
 use anyhow::{Context, bail, ensure};
 use kactor_json::Value;
 use kactor_objects::meta;
-
-use crate::text_file;
-use crate::yaml_source::{YamlSource, document_prefixes};
+use kactor_text::text_file;
+use kactor_text::yaml_source::{YamlSource, document_prefixes};
 
 const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
 /// As in k3s, `app.yaml.skip` suspends `app.yaml`.
@@ -147,7 +146,7 @@ pub fn read(root: &Path, listing: &Listing) -> Vec<ManifestFile> {
 fn read_objects(path: &Path) -> anyhow::Result<Vec<(String, Value)>> {
     let text = text_file::read(path).map_err(anyhow::Error::msg)?;
     let mut objects = Vec::new();
-    let documents = text_file::parse_yaml_documents(&text, path)?.into_iter();
+    let documents = kactor_api::yaml::parse_file(&text, path)?.into_iter();
     for (document, (mut value, line)) in documents.zip(document_prefixes(&text)).enumerate() {
         let is_list = meta::kind(&value).ends_with("List") && value["items"].is_array();
         let items = match value.get_mut("items").filter(|_| is_list).map(Value::take) {

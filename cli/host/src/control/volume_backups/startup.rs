@@ -5,10 +5,10 @@ use kactor_json::{Value, json};
 use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, RESTORE_ANNOTATION};
 use kactor_model::{json, meta};
 use kactor_runtime::env::Executor;
+use kactor_text::format::error_chain;
 
 use super::{claimed_volumes, client, core, host_of, key};
 use crate::config::HostConfig;
-use crate::format::error_chain;
 use crate::volume_backup::records::{BackupRecord, RestoreOrder};
 use crate::volume_backup::recovery_marker::RecoveryMarker;
 

@@ -18,10 +18,10 @@ use kactor_model::well_known::{
 };
 use kactor_model::{json, meta, quantity};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
+use kactor_text::format::format_bytes;
 
 use super::host_client::HostClient;
 use super::state::{Transfer, core, volume_at};
-use crate::format::format_bytes;
 
 /// How often a host is tried before an attempt fails. After a change of leader or a restart, it needs a moment.
 const PROBES_MAX: u32 = 15;

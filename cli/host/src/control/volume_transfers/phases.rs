@@ -11,10 +11,10 @@ use kactor_model::volume_transfer::{
 use kactor_model::well_known::{HOLD_ANNOTATION, SELECTED_NODE_ANNOTATION};
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
+use kactor_text::format::error_chain;
 
 use super::Coordinator;
 use super::state::{Transfer, api_error, core, is_released, volume_at};
-use crate::format::error_chain;
 
 const RETRY_STEP: Duration = Duration::from_secs(1);
 /// In units of `RETRY_STEP`. A clone that is retried is copied again, so it waits longer.

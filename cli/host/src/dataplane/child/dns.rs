@@ -9,9 +9,8 @@ use futures::FutureExt;
 use kactor_network::dns::source_objects::{ZoneSnapshot, ZoneUpdate};
 use kactor_network::dns::standalone::{SharedDnsSockets, StandaloneDns};
 use kactor_runtime::env::{Env, Executor};
+use kactor_text::format::error_chain;
 use tokio::sync::oneshot;
-
-use crate::format::error_chain;
 
 pub struct DnsChild {
     env: Env,

@@ -2,10 +2,9 @@
 
 use std::io::Write;
 
+use kactor_text::terminal;
 use tokio::io::AsyncReadExt;
 use tokio::process::ChildStderr;
-
-use crate::terminal;
 
 /// The rest of a longer line is dropped.
 const LINE_BYTES_MAX: usize = 16 << 10;

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use kactor_ingress::{BindErrors, IngressUpdate, ListenerStatus};
 use kactor_network::dns::source_objects::ZoneUpdate;
+use kactor_text::terminal;
 use serde::{Deserialize, Serialize};
 
 use crate::dataplane::protocol::COMMAND;
 use crate::dataplane::sandbox::{ChildRole, Sandbox};
-use crate::terminal;
 
 const REPLY_BYTES_MAX: u64 = 4 << 20;
 const METRICS_BYTES_MAX: u64 = 64 << 20;

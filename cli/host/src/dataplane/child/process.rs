@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use kactor_runtime::env::{Env, Executor};
+use kactor_text::format::error_chain;
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 
@@ -17,7 +18,6 @@ use super::messages::{
 };
 use crate::dataplane::handover;
 use crate::dataplane::protocol::{ControlConnection, OWN_EXECUTABLE};
-use crate::format::error_chain;
 
 /// A child that takes longer to answer a ping is hung. A thread that is merely busy answers in between its tasks.
 const PING_TIMEOUT_SECONDS: u32 = 10;

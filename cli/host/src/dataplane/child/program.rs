@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 use kactor_ingress::{IngressServer, ListeningSockets};
 use kactor_runtime::env::{Env, Executor, HostRuntime};
+use kactor_text::format::error_chain;
 use tokio::net::UnixStream;
 
 use super::dns::DnsChild;
@@ -16,7 +17,6 @@ use super::messages::{ChildReply, ChildRequest, DrainTimes, SandboxResult};
 use crate::dataplane::handover;
 use crate::dataplane::protocol::ControlConnection;
 use crate::dataplane::sandbox::{self, ChildRole, Sandbox};
-use crate::format::error_chain;
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 

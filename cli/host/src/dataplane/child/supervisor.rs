@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::bail;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
+use kactor_text::format::error_chain;
 use tokio::sync::{mpsc, oneshot};
 
 use super::log::LogDestination;
@@ -16,7 +17,6 @@ use super::messages::{ChildArgs, ChildReply, ChildRequest, DrainTimes};
 use super::process::ChildProcess;
 use crate::dataplane::protocol::ChildProblems;
 use crate::dataplane::sandbox::root::SandboxRoot;
-use crate::format::error_chain;
 
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before a restart doubles up to the maximum.

@@ -5,8 +5,9 @@ use std::io;
 use std::net::ToSocketAddrs;
 use std::os::unix::net::UnixDatagram;
 
+use kactor_text::terminal;
+
 use super::Sandbox;
-use crate::terminal;
 
 /// Prints one line for each attempt.
 pub fn run(sandbox: &Sandbox, files: &[String]) -> anyhow::Result<()> {

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use kactor_protocol::text_encoding::{decode, normalize_line_ends};
+use kactor_protocol::text_encoding::decode;
 
 /// Maximum file size: far above any manifest, far below a host's memory.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -31,21 +31,6 @@ pub fn read_from(file: impl Read, path: &Path) -> Result<String, String> {
         return Err(with_path(format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20)));
     }
     decode(&bytes).map_err(|it| with_path(it.to_string()))
-}
-
-/// Parses the YAML documents of a file, without the empty ones. An error gives the line but does not quote it, because
-/// the file may contain credentials.
-pub fn parse_yaml_documents(text: &str, path: &Path) -> anyhow::Result<Vec<kactor_json::Value>> {
-    let text = normalize_line_ends(text);
-    if is_blank_yaml(&text) {
-        return Ok(Vec::new());
-    }
-    let documents = kactor_api::yaml::parse_documents(&text).map_err(|error| {
-        let error = error.to_string();
-        let cause = error.lines().next().unwrap_or_default().trim_start_matches("error: ");
-        anyhow::anyhow!("{}: invalid YAML: {cause}", path.display())
-    })?;
-    Ok(documents.into_iter().filter(|it| !it.is_null()).collect())
 }
 
 /// Whether the YAML contains only comments, blank lines and document markers.
