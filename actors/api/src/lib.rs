@@ -48,6 +48,7 @@ mod go_duration;
 mod host_names;
 mod identity;
 mod import;
+pub mod internal_client;
 mod internal_keys;
 mod invalid_field;
 mod items;

@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod activity_sink;
 mod actor_metrics;
 mod admin_backend;
 mod api_server;

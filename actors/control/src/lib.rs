@@ -6,7 +6,9 @@
 
 #![forbid(unsafe_code)]
 
+pub mod cidrs;
 mod control_plane;
+mod csr_signer;
 mod endpoints;
 mod host_monitor;
 mod host_monitor_actor;
@@ -14,6 +16,7 @@ mod hosts;
 pub mod what_if;
 
 pub use control_plane::{ControlPlane, ControlPlaneSettings, Failover, start_streams_actor};
+pub use csr_signer::csr_signer_for;
 pub use endpoints::{ApiEndpoints, bootstrap, publish_endpoints};
 pub use host_monitor::{LinkActivity, ProbeOutcome};
 pub use host_monitor_actor::HostNetwork;

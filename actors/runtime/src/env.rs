@@ -21,6 +21,7 @@ use crate::quarantine::{self, Quarantine};
 mod disk;
 pub mod durable;
 mod host;
+pub mod open_files;
 mod processes;
 mod tasks;
 pub mod tree;

@@ -24,11 +24,8 @@ use crate::node::kubelet::KubeletListener;
 use crate::rejoin::RejoinSignal;
 use crate::replica::RunningStore;
 
-pub use self::activity_sink::TraceEventSink;
-pub use self::certificates::csr_signer_for;
 pub use self::serving::AdminKubeconfigIssuer;
 
-mod activity_sink;
 mod admin_backend;
 mod api_address;
 mod ca_rotation;
@@ -41,7 +38,6 @@ mod host_network;
 mod hosts_status;
 mod identity_lease;
 mod ingress_polls;
-mod internal_client;
 mod ipv6_listener;
 mod join_handler;
 mod key_proof;

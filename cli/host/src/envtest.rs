@@ -21,7 +21,7 @@ use kactor_controllers::selection::ControllerSelection;
 use kactor_controllers::start::{ControllersConfig, start_cache, start_selected};
 use kactor_pki::{ClientCas, Pki, PrivateKey, TlsIdentity, TokenPublicKey};
 use kactor_protocol::{HostId, Incarnation};
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::{Env, Executor, open_files};
 use kactor_runtime::{ActorSystem, LocalDelivery};
 use kactor_sessions::streams::SessionStreams;
 use kactor_store::{CompactionPolicy, run_maintenance_loop};
@@ -31,7 +31,7 @@ use self::saved_store::SavedStore;
 use crate::access::AccessConfig;
 use crate::access::admission_files::AdmissionFiles;
 use crate::access::audit_log::AuditLog;
-use crate::{host_facts, open_files};
+use crate::host_facts;
 
 mod admin;
 pub mod etcd;

@@ -25,7 +25,6 @@ pub mod k3s_config;
 pub mod logging;
 pub mod network;
 pub mod node;
-mod open_files;
 mod peers;
 pub mod rejoin;
 pub mod release;

@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener};
 use kactor_apiserver::ListenError;
 use nix::sys::socket::{self, Backlog};
 
+pub mod attached;
 pub mod chosen_parts;
-pub mod cidrs;
 pub mod free_port;
 pub mod load_balancer_pool;
 pub mod nat;

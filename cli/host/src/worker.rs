@@ -26,7 +26,7 @@ use kactor_protocol::certificates::RenewedCertificate;
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_protocol::{ErrorChain, HostId, Incarnation};
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::{Env, Executor, open_files};
 use kactor_runtime::{ActorSystem, ChildSpec, watch};
 use kactor_text::format::error_chain;
 use kactor_transport::{
@@ -56,7 +56,7 @@ use crate::node::startup::{self, NodeKind, NodeStartContext};
 use crate::node::{create_node_dependencies, offline};
 use crate::peers::directory_entries;
 use crate::runtime_kind::RuntimeKind;
-use crate::{host_facts, open_files, release};
+use crate::{host_facts, release};
 
 mod admin;
 mod ca_files;

@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
+use kactor_control::cidrs;
 use kactor_host::admin_api::settings::{Setting, SettingSource};
 use kactor_host::blocking::block_on;
 use kactor_host::data_dir::DataDir;
-use kactor_host::network::cidrs;
 use kactor_host::runtime_kind::RuntimeKind;
 use kactor_json::json;
 

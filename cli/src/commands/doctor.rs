@@ -4,10 +4,11 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use kactor_control::cidrs;
 use kactor_host::blocking::block_on;
 use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::{DataDir, LockHolder, data_dir_id};
-use kactor_host::network::{chosen_parts, cidrs, pod_network};
+use kactor_host::network::{attached, chosen_parts, pod_network};
 use kactor_host::node::components;
 use kactor_host::node::kubelet::{self, KUBELET_PORT};
 use kactor_network::firewall::{PodTraffic, is_restrictive, legacy_problems, nftables_problems};
@@ -465,7 +466,7 @@ fn check_networks(dir: &DataDir) -> CheckResult {
         Some(identity) => (identity.pod_cidr.as_str(), identity.service_cidr.as_str()),
         None => (UpArgs::DEFAULT_POD_CIDR, UpArgs::DEFAULT_SERVICE_CIDR),
     };
-    let mut host_networks = cidrs::host_networks(&data_dir_id(dir));
+    let mut host_networks = attached::host_networks(&data_dir_id(dir));
     if pod_network::cni_settings(dir).is_some() {
         // CNI plugins create their own interfaces in the pod CIDR.
         host_networks = cidrs::excluding_pod_cidrs(pods, host_networks);

@@ -17,10 +17,10 @@ use kactor_api::{
     Api, ApiConfig, ApiOptions, EncryptionKey, Endpoint, INTERNAL_GROUP, NullSink, ServiceRange,
 };
 use kactor_cluster::host::HostRecord;
+use kactor_control::cidrs::parse_pod_cidrs;
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_host::access::authentication::SERVICE_ACCOUNT_ISSUER;
 use kactor_host::data_dir::ca_file::{CA_FILE, CaFile};
-use kactor_host::network::cidrs::parse_pod_cidrs;
 use kactor_host::replica::snapshot::check_keys;
 use kactor_json::Value;
 use kactor_model::well_known::{

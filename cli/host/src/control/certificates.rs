@@ -2,20 +2,16 @@
 //! depend on the host records, never on claims in the request.
 
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::time::Duration;
 
 use kactor_api::ServiceRange;
 use kactor_apiserver::HostMembership;
 use kactor_cluster::host::{HostRecord, HostRole, Hosts};
 use kactor_cluster::records::UnreadableHosts;
-use kactor_controllers::certificate_requests::{SignFn, SigningRequest};
-use kactor_pki::{
-    ApprovedCsr, GrantedUsage, HostCertificate, HostCsr, Pki, PkiError, RequestedUsage,
-};
+use kactor_control::csr_signer_for;
+use kactor_controllers::certificate_requests::SignFn;
+use kactor_pki::{GrantedUsage, HostCertificate, HostCsr, Pki, PkiError, RequestedUsage};
 use kactor_protocol::HostId;
 use kactor_runtime::env::Env;
-use kactor_text::format::error_chain;
 
 use crate::shared_pki::SharedPki;
 use crate::tls_san::TlsSan;
@@ -57,21 +53,6 @@ impl CertificateIssuer<'_> {
 pub(super) fn csr_signer(env: &Env, pki: &SharedPki) -> SignFn {
     let pki = pki.clone();
     csr_signer_for(env, Box::new(move || pki.current()))
-}
-
-/// Like `csr_signer`, with any source of the current CA.
-pub fn csr_signer_for(env: &Env, pki: Box<dyn Fn() -> Arc<Pki> + Send + Sync>) -> SignFn {
-    let env = env.clone();
-    Arc::new(move |request: &SigningRequest| {
-        let requested = ApprovedCsr {
-            request: &request.request,
-            signer: &request.signer,
-            usages: &request.usages,
-            lifetime: Duration::from_secs(request.lifetime_seconds),
-        };
-        let issued = pki().issue_for_csr(env.wall(), &requested);
-        issued.map_err(|it| error_chain(&anyhow::Error::from(it)))
-    })
 }
 
 /// Control hosts accept connections, so they get a server certificate; workers do not. The exception is a kactor 0.1.0

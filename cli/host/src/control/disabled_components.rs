@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
+use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Resource, Status};
 use kactor_json::{Value, json};
 use kactor_model::components::{BuiltInComponent, DISABLED_ANNOTATION, DisabledComponents};
 use kactor_objects::meta;
 use kactor_protocol::node::LOCAL_PV_PROVISIONER;
 use kactor_protocol::store::Key;
-
-use super::internal_client::InternalClient;
 
 const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 /// On a StorageClass that was the default until local storage was disabled.

@@ -5,13 +5,12 @@
 
 use std::time::Duration;
 
+use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Resource, Status};
 use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
 use kactor_protocol::Timestamp;
 use ring::digest;
-
-use super::internal_client::InternalClient;
 
 const IDENTITY_LABEL: &str = "apiserver.kubernetes.io/identity";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";

@@ -9,10 +9,8 @@ use anyhow::Context;
 use kactor_apiserver::tls::ClientCertChecker;
 use kactor_apiserver::{ApiServer, Listener};
 use kactor_protocol::ErrorChain;
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::{Env, Executor, open_files};
 use parking_lot::{Mutex, MutexGuard};
-
-use crate::open_files;
 
 /// How long in-flight requests may take to finish when the address is no longer needed.
 const CLOSE_GRACE: Duration = Duration::from_secs(5);

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
+use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Status};
 use kactor_cluster::records::ClusterRecords;
 use kactor_json::Value;
@@ -22,7 +23,6 @@ use parking_lot::Mutex;
 
 use self::directory::{EntryState, FileFingerprint, Listing, ManifestFile};
 use self::inventory::{Inventory, ManifestObjectId, ObjectsByFile};
-use super::internal_client::InternalClient;
 
 pub mod directory;
 mod inventory;

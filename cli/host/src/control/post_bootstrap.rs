@@ -16,6 +16,7 @@ use kactor_controllers::node_ipam::CidrRange;
 use kactor_controllers::root_ca::RootCaBundle;
 use kactor_ingress::IngressWorkers;
 use kactor_kubelet::Kubelet;
+use kactor_local_session::{LocalControlPlane, UnconnectedNode};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Executor;
 use kactor_sessions::streams::SessionStreams;
@@ -31,9 +32,7 @@ use crate::dataplane::{self, Dataplane};
 use crate::host_facts::advertised_address;
 use crate::node::kubelet::KubeletServer;
 use crate::node::offline;
-use crate::node::startup::{
-    LocalControlPlane, NodeKind, NodeStartContext, UnconnectedNode, start_local_node,
-};
+use crate::node::startup::{NodeKind, NodeStartContext, start_local_node};
 
 /// The inputs for the components that start once the bootstrap objects (default namespaces, RBAC roles and so on) are
 /// durable.

@@ -6,13 +6,12 @@
 
 use std::time::Duration;
 
+use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Resource, Status};
 use kactor_controllers::load_balancer::{FIELD_MANAGER, OWNER_ANNOTATION, owner_record};
 use kactor_json::{Value, json};
 use kactor_model::well_known::LOAD_BALANCER_FINALIZER;
 use kactor_objects::{json, meta};
-
-use super::internal_client::InternalClient;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -4,13 +4,12 @@
 
 use std::time::Duration;
 
+use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Resource};
 use kactor_json::{Value, json};
 use kactor_model::well_known::CONTROL_PLANE_LABEL;
 use kactor_objects::meta;
 use kactor_protocol::store::Key;
-
-use super::internal_client::InternalClient;
 
 /// The poll interval starts short, because the Node registers soon after startup, and then grows exponentially.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);

@@ -17,7 +17,7 @@ use kactor_cluster::records::ClusterRecords;
 use kactor_json::Value;
 use kactor_pki::{CertificateSubject, ServingNames};
 use kactor_protocol::ErrorChain;
-use kactor_runtime::env::Env;
+use kactor_runtime::env::{Env, open_files};
 use parking_lot::Mutex;
 
 use super::ca_rotation::fetch_handler::CaFetchHandler;
@@ -28,9 +28,9 @@ use crate::data_dir::copies::ProtectedFile;
 use crate::data_dir::integrity::{CLUSTER_KEY_REMEDY, SECRETS_KEY_BYTES};
 use crate::data_dir::stored_file::write_private;
 use crate::data_dir::{DataDir, HOST_KEY};
+use crate::host_facts;
 use crate::shared_pki::SharedPki;
 use crate::tls_san::TlsSan;
-use crate::{host_facts, open_files};
 
 /// Loads the key that encrypts Secrets at rest, or creates it for a new cluster. `integrity::repair_stopped` has
 /// refused an existing cluster without it.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Resource};
 use kactor_cluster::records::ClusterRecords;
 use kactor_json::{Map, SmolStr, Value, json};
@@ -15,7 +16,6 @@ use kactor_protocol::store::Key;
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
-use super::internal_client::InternalClient;
 use crate::access::admission_files::AdmissionFiles;
 use crate::admin_api::settings::{Setting, SettingSource};
 

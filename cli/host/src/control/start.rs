@@ -9,12 +9,12 @@ use kactor_agent::start::NodeBackends;
 use kactor_api::{Api, ApiConfig, ApiOptions, EncryptionKey, Endpoint, ServiceRange};
 use kactor_apiserver::{
     ApiServer, ApiServerConfig, ApiServerLimits, EgressClient, KubeletScraper, KubeletTls,
-    Listener, NodeRouter,
+    Listener, NodeRouter, activity_sink,
 };
 use kactor_cluster::records::ClusterRecords;
 use kactor_cluster::records::departed::DepartedWorkers;
 use kactor_control::what_if::ControlPlaneObserver;
-use kactor_control::{ApiEndpoints, bootstrap};
+use kactor_control::{ApiEndpoints, bootstrap, cidrs};
 use kactor_controllers::load_balancer::EXTERNAL_CONTROLLER;
 use kactor_controllers::root_ca::RootCaBundle;
 use kactor_drivers::driver::Driver;
@@ -37,7 +37,7 @@ use super::membership::LocalControlHost;
 use super::post_bootstrap::PostBootstrap;
 use super::quorum::QuorumProbe;
 use super::serving::{AdminKubeconfigIssuer, listen, load_encryption_key, readiness_checks};
-use super::{ControlHost, activity_sink, api_address, certificates, component_status};
+use super::{ControlHost, api_address, certificates, component_status};
 use crate::access::admission_files::AdmissionFiles;
 use crate::access::audit_log::AuditLog;
 use crate::admin_api::settings::public_flags;
@@ -47,7 +47,7 @@ use crate::config::{HostConfig, config_summary};
 use crate::dataplane::Dataplane;
 use crate::file_monitor::FileMonitor;
 use crate::imported_settings::ImportedSettings;
-use crate::network::{bind, cidrs, load_balancer_pool};
+use crate::network::{bind, load_balancer_pool};
 use crate::node::create_node_dependencies;
 use crate::node::kubelet::{self, KubeletServer};
 use crate::rejoin::RejoinSignal;

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Resource, Status};
 use kactor_json::{Value, json};
 use kactor_model::volume_transfer::{node_affinity, spec_at};
@@ -21,7 +22,6 @@ use kactor_sessions::internal_calls::InternalCallFn;
 use kactor_text::format::error_chain;
 use kactor_volumes::local_dir::{LocalVolume, is_volume_path};
 
-use super::internal_client::InternalClient;
 use crate::volume_backup::config::ClaimSelection;
 use crate::volume_backup::hook_annotations::PodHooks;
 use crate::volume_backup::messages::{

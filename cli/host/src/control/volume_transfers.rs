@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use kactor_api::Api;
+use kactor_api::internal_client::InternalClient;
 use kactor_model::volume_transfer::VolumeTransfer;
 use kactor_model::well_known::TRANSFER_ANNOTATION;
 use kactor_store::{MirrorEvent, MirrorWatch, StoredObject, WatchItem};
@@ -18,7 +19,6 @@ use kactor_streams::NodeStreams;
 use tokio::sync::Semaphore;
 
 use self::host_client::{HostConnector, KubeletConnector};
-use super::internal_client::InternalClient;
 
 mod copy;
 mod host_client;

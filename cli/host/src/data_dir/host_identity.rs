@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use super::copies::ProtectedFile;
 use super::{DataDir, stored_file};
-use crate::network::cidrs;
 use crate::runtime_kind::RuntimeKind;
 
 /// The content of `hosts.json`.
@@ -58,7 +57,7 @@ impl HostIdentity {
     }
 
     pub fn is_dual_stack(&self) -> bool {
-        cidrs::split(&self.service_cidr).1.is_some()
+        self.service_cidr.contains(',')
     }
 
     /// The hash of the key that the other hosts expect from this one, if it is known.

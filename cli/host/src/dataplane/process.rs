@@ -17,7 +17,7 @@ use futures::stream::FuturesUnordered;
 use kactor_ingress::{IngressSpec, ProxyHandle};
 use kactor_network::dns::source_objects::ZoneUpdate;
 use kactor_protocol::ErrorChain;
-use kactor_runtime::env::{Env, Executor, HostRuntime, durable};
+use kactor_runtime::env::{Env, Executor, HostRuntime, durable, open_files};
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use tokio::net::UnixListener;
@@ -40,7 +40,6 @@ use super::saved_ingress::{self, SavedIngress};
 use super::standby::{self, Standby};
 use super::{log_file, state_files};
 use crate::data_dir::DataDir;
-use crate::open_files;
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use kactor_api::{Api, Body, Caller, Operation, Options, PatchType, Request, Resource, User};
+use kactor_control::cidrs;
 use kactor_controllers::load_balancer::pool::{AddressFamily, AddressPool};
 use kactor_controllers::load_balancer::{EXTERNAL_CONTROLLER, POOL_ANNOTATION};
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_json::json;
 use kactor_protocol::{Deadline, TraceId};
-
-use super::cidrs;
 
 /// The flag value that removes the pool.
 const NO_POOL: &str = "none";

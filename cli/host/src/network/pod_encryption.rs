@@ -4,11 +4,12 @@
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
+use kactor_control::cidrs;
 use kactor_network::cidr::Cidr;
 use kactor_network::encryption::{self, EncryptionSettings, PORT};
 use kactor_runtime::env::Env;
 
-use super::cidrs;
+use super::attached;
 use super::nat::Nat;
 use super::pod_network::{PodNetwork, needs_network, network_dir};
 use crate::data_dir::copies::{Copies, ProtectedFile};
@@ -56,7 +57,7 @@ pub async fn apply(
     let networks = is_on(env, dir, requested).then(parse_cidrs).transpose()?;
     if networks.is_some() {
         // If one of the host's own networks overlapped the CIDRs, it would drop all traffic from that network.
-        let host_networks = cidrs::host_networks(&data_dir_id(dir));
+        let host_networks = attached::host_networks(&data_dir_id(dir));
         cidrs::validate(pod_cidr, service_cidr, &host_networks).context(
             "--pod-encryption on would block traffic from a network that this host is connected to",
         )?;

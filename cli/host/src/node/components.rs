@@ -12,6 +12,7 @@ use kactor_agent::host_volumes::{
     HostVolumes, remove_kubelet_bind_mounts, unmount_csi_volumes, unmount_inside,
 };
 use kactor_agent::start::NodeBackends;
+use kactor_control::cidrs;
 use kactor_cri::{CriConfig, CriDriver};
 use kactor_devices::{NodeDevices, PluginTimeouts};
 use kactor_docker::{DockerConfig, DockerDriver, PauseProgram};
@@ -29,7 +30,7 @@ use super::host_logs;
 use crate::blocking::block_on;
 use crate::data_dir::{DataDir, data_dir_id, kubelet_dir};
 use crate::host_facts;
-use crate::network::{cidrs, pod_network};
+use crate::network::pod_network;
 
 /// The directories that a node uses.
 #[derive(Clone, Copy)]

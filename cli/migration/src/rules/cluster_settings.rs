@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use anyhow::{Context, ensure};
 use ipnet::IpNet;
 use kactor_api::ServiceRange;
-use kactor_host::network::cidrs;
+use kactor_control::cidrs;
 use kactor_host::tls_san::TlsSan;
 use kactor_json::Value;
 use kactor_model::well_known::MIRROR_POD_ANNOTATION;

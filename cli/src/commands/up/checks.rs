@@ -6,11 +6,12 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use kactor_cluster::token::Token;
+use kactor_control::cidrs;
 use kactor_host::blocking::block_on;
 use kactor_host::control::scheduler_config;
 use kactor_host::data_dir::DataDir;
 use kactor_host::join::JoinOptions;
-use kactor_host::network::{cidrs, load_balancer_pool, nat, pod_encryption, pod_network};
+use kactor_host::network::{load_balancer_pool, nat, pod_encryption, pod_network};
 use kactor_host::node::{self, components, manifests};
 use kactor_host::runtime_kind::RuntimeKind;
 use kactor_host::tls_san::TLS_SANS_MAX;

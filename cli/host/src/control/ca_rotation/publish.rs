@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Resource, Status};
 use kactor_json::{Value, json};
 use kactor_objects::kinds::secret::SERVICE_ACCOUNT_TOKEN;
 use kactor_pki::{CaSet, Pki};
 use kactor_protocol::store::Key;
-
-use crate::control::internal_client::InternalClient;
 
 const PAGE_LEN: usize = 64;
 /// How long one request updates token Secrets before it reports its progress.

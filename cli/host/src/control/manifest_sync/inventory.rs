@@ -7,10 +7,9 @@ use std::fmt;
 
 use anyhow::{Context, anyhow, ensure};
 use kactor_api::Resource;
+use kactor_api::internal_client::InternalClient;
 use kactor_json::json;
 use serde::{Deserialize, Serialize};
-
-use crate::control::internal_client::InternalClient;
 
 const FORMAT: u32 = 1;
 const NAMESPACE: &str = "kube-system";

@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::Context;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use kactor_api::Resource;
+use kactor_api::internal_client::InternalClient;
 use kactor_json::json;
 use kactor_model::json;
 use kactor_text::format::error_chain;
 
 use super::core;
-use crate::control::internal_client::InternalClient;
 use crate::volume_backup::config::read_key;
 use crate::volume_backup::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
 

@@ -1,9 +1,10 @@
 //! Forwards the API's activity records to the runtime's trace event log, where `kactor why` reads them.
 
 use kactor_api::{ActivityRecord, ActivitySink, RequestOutcome};
-use kactor_apiserver::{DENIAL_ACTOR, describe_denial};
 use kactor_protocol::EnvelopeId;
 use kactor_runtime::ActorSystem;
+
+use crate::{DENIAL_ACTOR, describe_denial};
 
 pub struct TraceEventSink {
     system: ActorSystem,

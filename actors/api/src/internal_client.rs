@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
-use kactor_api::request::GROUP_MASTERS;
-use kactor_api::{
-    Api, ApplyConflicts, Body, Caller, DeletionPropagation, FieldValidation, Operation, Options,
-    PatchType, Preconditions, Request, Resource, Status, StatusReason, User,
-};
 use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_protocol::{Deadline, TraceId};
+
+use crate::request::GROUP_MASTERS;
+use crate::{
+    Api, ApplyConflicts, Body, Caller, DeletionPropagation, FieldValidation, Operation, Options,
+    PatchType, Preconditions, Request, Resource, Status, StatusReason, User,
+};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Leaves time for several webhooks to time out.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(super) struct InternalClient {
+pub struct InternalClient {
     pub api: Api,
     /// The field manager. The user is `system:NAME`, in `system:masters`.
     pub name: &'static str,
