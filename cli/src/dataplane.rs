@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use kactor_host::data_dir::DataDir;
+use kactor_data_dir::DataDir;
 use kactor_host::dataplane;
 use kactor_text::format::error_chain;
 use kactor_text::terminal;

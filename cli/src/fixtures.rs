@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use kactor_cluster::host::HostRole;
-use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::runtime_kind::RuntimeKind;
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::runtime_kind::RuntimeKind;
 
 /// The identity of a joined control host that runs no pods.
 pub fn member_identity(node: &str) -> HostIdentity {

@@ -10,7 +10,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use kactor_host::data_dir::{DataDir, stored_file};
+use kactor_data_dir::{DataDir, stored_file};
 use kactor_json::{Map, Value, json};
 use kactor_runtime::env::durable;
 use kactor_text::format::error_chain;

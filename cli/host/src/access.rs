@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::{ApiOptions, DefaultTolerations, OptionalPlugin, ReviewVersion, TokenWebhook};
-
-use crate::identity::token_settings::TokenSettings;
+use kactor_data_dir::identity::token_settings::TokenSettings;
 
 pub(crate) mod admission_files;
 pub mod audit_log;

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::join_all;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::ca_file::CaFile;
 use kactor_json::json;
 use kactor_protocol::HostId;
 use kactor_protocol::certificates::{CaSyncStatus, RenewedCertificate};
@@ -22,8 +24,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::client::ApiClient;
-use crate::data_dir::DataDir;
-use crate::data_dir::ca_file::CaFile;
 
 pub(crate) const FETCH_PATH: &str = "/kactor/v1/ca-set";
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);

@@ -17,6 +17,8 @@ use hyper_util::rt::TokioIo;
 use kactor_api::WebhookEndpoint;
 use kactor_apiserver::{ClusterRequest, SkipVerification};
 use kactor_cluster::host::{HostRole, KeyHash};
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::{DataDir, HOST_KEY, KUBELET_CERTIFICATE, LockHolder};
 use kactor_json::Value;
 use kactor_pki::HOST_SERVER_NAME;
 use kactor_protocol::Timestamp;
@@ -30,8 +32,6 @@ use tokio::net::TcpStream;
 use self::exec_plugin::ExecPlugin;
 use crate::admin_api::status::HostStatus;
 use crate::admin_api::{self, STATUS_PATH};
-use crate::data_dir::host_identity::HostIdentity;
-use crate::data_dir::{DataDir, HOST_KEY, KUBELET_CERTIFICATE, LockHolder};
 
 mod exec_plugin;
 pub mod kubeconfig;

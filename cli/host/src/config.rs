@@ -10,6 +10,11 @@ use kactor_agent::shutdown::ShutdownPeriods;
 use kactor_agent::start::NodeBackends;
 use kactor_control::cidrs;
 pub use kactor_controllers::selection::ControllerSelection;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::network_choice::PodNetwork;
+use kactor_data_dir::runtime_kind::RuntimeKind;
+use kactor_data_dir::saved_settings::SavedSettings;
 use kactor_model::components::DisabledComponents;
 use kactor_runtime::LocalDelivery;
 use kactor_runtime::env::Env;
@@ -18,14 +23,9 @@ use crate::access::AccessConfig;
 use crate::admin_api::settings::Setting;
 use crate::admin_api::status::HostSummary;
 use crate::backup::config::SnapshotConfig;
-use crate::data_dir::DataDir;
-use crate::data_dir::host_identity::HostIdentity;
-use crate::data_dir::saved_settings::SavedSettings;
 use crate::network::nat::Nat;
 use crate::network::node_ip::{self, NodeIp};
 use crate::network::pod_encryption::PodEncryption;
-use crate::network::pod_network::PodNetwork;
-use crate::runtime_kind::RuntimeKind;
 use crate::volume_backup::config::VolumeBackupConfig;
 
 /// In debug builds, every message that could cross hosts is round-tripped through the codec.

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use kactor_data_dir::DataDir;
 use kactor_ingress::{IngressListen, ProxyHandle};
 use kactor_model::components::BuiltInComponent;
 use kactor_network::network::NodeNetwork;
@@ -29,7 +30,6 @@ use self::sandbox::{ChildRole, PROXY_MEMORY_DEFAULT, Sandbox};
 use self::supervisor::Supervisor;
 use crate::admin_api::problems::{ProblemKind, Problems};
 use crate::config::HostConfig;
-use crate::data_dir::DataDir;
 use crate::host_facts;
 use crate::network::pod_network;
 

@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_data_dir::DataDir;
+use kactor_data_dir::copies::ProtectedFile;
+use kactor_data_dir::integrity::{self, CheckReport};
 use kactor_runtime::damage::REPAIR_REPORT_DURATION;
 use kactor_runtime::env::{Env, Executor};
 use kactor_text::format::error_chain;
 use parking_lot::Mutex;
-
-use crate::data_dir::DataDir;
-use crate::data_dir::copies::ProtectedFile;
-use crate::data_dir::integrity::{self, CheckReport};
 
 /// A check reads about twenty small files, usually from the page cache.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

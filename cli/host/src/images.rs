@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use kactor_apiserver::tls_client_config;
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::runtime_kind::RuntimeKind;
+use kactor_data_dir::{DataDir, HOST_KEY};
 use kactor_images::node_credentials::NodeCredentials;
 use kactor_images::registry::hosts::{EmbeddedRegistry, RegistryHosts};
 use kactor_pki::TlsIdentity;
@@ -16,9 +19,6 @@ use serde::de::DeserializeOwned;
 
 use self::credential_provider::CredentialProvider;
 use self::node_credentials::HostCredentials;
-use crate::data_dir::host_identity::HostIdentity;
-use crate::data_dir::{DataDir, HOST_KEY};
-use crate::runtime_kind::RuntimeKind;
 
 mod credential_provider;
 mod node_credentials;

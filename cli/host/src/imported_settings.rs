@@ -6,18 +6,16 @@
 use std::collections::BTreeMap;
 
 use kactor_cluster::host::HostRole;
+use kactor_data_dir::network_choice::PodNetwork;
+use kactor_data_dir::stored_file::write_private;
+use kactor_data_dir::{DataDir, IMPORTED_CONFIG_HEADER, network_choice};
 use kactor_json::Value;
 use kactor_model::components::DisabledComponents;
 use kactor_text::config_file::{self, DocumentEntry, EntryValue};
 use serde::{Deserialize, Serialize};
 
 use crate::admin_api::settings::Setting;
-use crate::data_dir::DataDir;
-use crate::data_dir::stored_file::write_private;
-use crate::network::pod_network::{self, PodNetwork};
 
-pub const FILE_HEADER: &str = "# The settings of the imported cluster. `kactor up` reads this file first, so its \
-    configuration\n# file and its flags override these.\n";
 /// The optional field of a join response that holds these settings. Earlier versions ignore it.
 pub(crate) const IMPORTED_FIELD: &str = "importedSettings";
 const CLUSTER_DNS: &str = "cluster-dns";
@@ -59,12 +57,12 @@ impl ImportedSettings {
             .filter(|it| CLUSTER_FLAGS.contains(&it.key.as_str()))
             .filter_map(flag)
             .collect();
-        Ok(Some(Self { flags, uses_cni: pod_network::saved_choice(dir) == PodNetwork::Cni }))
+        Ok(Some(Self { flags, uses_cni: network_choice::saved_choice(dir) == PodNetwork::Cni }))
     }
 
     /// Stores the settings that a host with this role takes.
     pub fn save(&self, dir: &DataDir, role: HostRole) -> anyhow::Result<()> {
-        let mut text = FILE_HEADER.to_owned();
+        let mut text = IMPORTED_CONFIG_HEADER.to_owned();
         for flag in CLUSTER_FLAGS {
             let Some(value) = self.flags.get(flag) else { continue };
             let value = match (role == HostRole::Worker, flag) {
@@ -85,7 +83,7 @@ impl ImportedSettings {
             }
         }
         if self.uses_cni {
-            pod_network::save_choice(dir, PodNetwork::Cni)?;
+            network_choice::save_choice(dir, PodNetwork::Cni)?;
         }
         write_private(&dir.imported_config(), text.as_bytes())
     }
@@ -130,7 +128,7 @@ mod tests {
         let file = "cluster-dns: 10.96.0.3\ndisable: [dns, load-balancer, service-proxy]\n\
             node-name: first\nservice-account-issuer: https://a\n";
         std::fs::write(dir.imported_config(), file).unwrap();
-        pod_network::save_choice(&dir, PodNetwork::Cni).unwrap();
+        network_choice::save_choice(&dir, PodNetwork::Cni).unwrap();
         let settings = ImportedSettings::read(&dir, &effective).unwrap().unwrap();
         let control = "disable: \"dns,load-balancer\"\nservice-account-issuer: [\"https://a\",\"https://b\"]\n";
         for (role, rest) in [(HostRole::Worker, "disable: \"dns\"\n"), (HostRole::Control, control)]
@@ -139,8 +137,8 @@ mod tests {
             let joining = DataDir::find(Some(temp.path())).unwrap();
             settings.save(&joining, role).unwrap();
             let text = std::fs::read_to_string(joining.imported_config()).unwrap();
-            assert_eq!(text, format!("{FILE_HEADER}cluster-dns: \"10.96.0.3\"\n{rest}"));
-            assert_eq!(pod_network::saved_choice(&joining), PodNetwork::Cni);
+            assert_eq!(text, format!("{IMPORTED_CONFIG_HEADER}cluster-dns: \"10.96.0.3\"\n{rest}"));
+            assert_eq!(network_choice::saved_choice(&joining), PodNetwork::Cni);
         }
     }
 }

@@ -17,6 +17,15 @@ use kactor_cluster::join::{
     UNPARSABLE_REQUEST_PREFIX,
 };
 use kactor_cluster::token::Token;
+use kactor_data_dir::ca_file::{CA_FILE, CaFile};
+use kactor_data_dir::copies::{ProtectedFile, remove_durably};
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::integrity::HOSTS_REMEDY;
+use kactor_data_dir::runtime_kind::RuntimeKind;
+use kactor_data_dir::saved_settings::{JOIN_RESPONSE_FIELD, SavedSettings};
+use kactor_data_dir::store_swap::create_private_dir;
+use kactor_data_dir::stored_file::write_private;
+use kactor_data_dir::{CLUSTER_KEY_FILES, DataDir, HOST_KEY};
 use kactor_pki::{HostKey, RequestedUsage};
 use kactor_protocol::HostId;
 use kactor_replica::data_dir::{ReplicaIdentity, claim};
@@ -25,18 +34,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use crate::client::{ApiClient, ApiResponse};
-use crate::data_dir::ca_file::{CA_FILE, CaFile};
-use crate::data_dir::copies::{ProtectedFile, remove_durably};
-use crate::data_dir::host_identity::HostIdentity;
-use crate::data_dir::integrity::HOSTS_REMEDY;
-use crate::data_dir::saved_settings::{JOIN_RESPONSE_FIELD, SavedSettings};
-use crate::data_dir::store_swap::create_private_dir;
-use crate::data_dir::stored_file::write_private;
-use crate::data_dir::{CLUSTER_KEY_FILES, DataDir, HOST_KEY};
 use crate::imported_settings::{IMPORTED_FIELD, ImportedSettings};
 use crate::network::nat::{self, Nat};
 use crate::network::node_ip::{self, NodeIp};
-use crate::runtime_kind::RuntimeKind;
 use crate::{host_facts, release};
 
 /// Maximum number of join attempts while the control host responds with 503.

@@ -1,13 +1,13 @@
 //! The node of a host: its runtime, network and volumes, its agent and its kubelet API.
 
 use kactor_agent::start::NodeBackends;
+use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_network::network::NetworkOverrides;
 use kactor_runtime::env::Env;
 
 use crate::config::HostConfig;
 use crate::dataplane::Dataplane;
 use crate::network::{chosen_parts, pod_encryption, pod_network};
-use crate::runtime_kind::RuntimeKind;
 
 pub mod components;
 mod host_logs;

@@ -17,21 +17,19 @@ use kactor_cluster::host::{HostRole, KeyHash, KnownHost};
 use kactor_cluster::hosts_actor::HostInfo;
 use kactor_cluster::records::ClusterRecords;
 use kactor_cluster::rejoin_actor::{REJOIN, RejoinActor, RejoinCallbacks};
-use kactor_protocol::ErrorChain;
-use kactor_protocol::HostId;
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::store_swap::{backup_dir_name, move_store_aside, sync_dir};
+use kactor_data_dir::stored_file::{self, write_private};
+use kactor_data_dir::{CLUSTER_KEY_FILES, DataDir};
 use kactor_protocol::cluster::{HostKind, Rejoin, RejoinAssignment, ReplaceReplica};
 use kactor_protocol::ids::ReplicaId;
+use kactor_protocol::{ErrorChain, HostId};
 use kactor_replica::data_dir::{ReplicaIdentity, claim, read_identity};
 use kactor_runtime::env::{Env, Executor, HostRuntime};
 use kactor_runtime::{ActorSystem, ChildSpec, watch};
 use kactor_transport::HostTransport;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-use crate::data_dir::host_identity::HostIdentity;
-use crate::data_dir::store_swap::{backup_dir_name, move_store_aside, sync_dir};
-use crate::data_dir::stored_file::{self, write_private};
-use crate::data_dir::{CLUSTER_KEY_FILES, DataDir};
 
 use crate::replica::rebuild::is_placeholder;
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use kactor_cluster::host::FIRST_REPLICA;
+use kactor_data_dir::DataDir;
 use kactor_protocol::ids::ReplicaId;
 use kactor_replica::data_dir::{DirLock, ReplicaIdentity, read_identity, repair_identity};
 use kactor_replica::state_db::{InMemoryStateDb, SledStateDb, StateDb};
@@ -23,7 +24,6 @@ use kactor_store::{MembershipControl, MembershipError, Store};
 use kactor_text::format::error_chain;
 
 use self::rebuild::PLACEHOLDER_REPLICA;
-use crate::data_dir::DataDir;
 use crate::release;
 
 pub mod rebuild;

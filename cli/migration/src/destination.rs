@@ -10,17 +10,16 @@ use std::path::Path;
 use anyhow::{Context, bail};
 use kactor_api::{EncryptionKey, ImportEncoder};
 use kactor_cluster::host::FIRST_REPLICA;
-use kactor_host::data_dir::DataDir;
-use kactor_host::data_dir::copies::ProtectedFile;
-use kactor_host::data_dir::saved_settings::SavedSettings;
-use kactor_host::data_dir::store_swap::{
+use kactor_data_dir::copies::ProtectedFile;
+use kactor_data_dir::identity::old_identity::OldIdentity;
+use kactor_data_dir::network_choice::PodNetwork;
+use kactor_data_dir::saved_settings::SavedSettings;
+use kactor_data_dir::store_swap::{
     create_private_dir, ensure_stopped, move_durably, sync_dir, sync_staged,
 };
-use kactor_host::data_dir::stored_file::write_private;
-use kactor_host::identity::old_identity::OldIdentity;
-use kactor_host::imported_settings::FILE_HEADER;
-use kactor_host::network::pod_network::{self, PodNetwork};
-use kactor_host::tls_san::TlsSan;
+use kactor_data_dir::stored_file::write_private;
+use kactor_data_dir::tls_san::TlsSan;
+use kactor_data_dir::{DataDir, IMPORTED_CONFIG_HEADER, network_choice};
 use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_protocol::ids::{Revision, TraceId, Uid};
@@ -179,7 +178,7 @@ fn write_settings(dir: &DataDir, settings: &ClusterSettings) -> anyhow::Result<(
     }
     saved.save(dir)?;
     if settings.get(NETWORK) == Some("cni") {
-        pod_network::save_choice(dir, PodNetwork::Cni)?;
+        network_choice::save_choice(dir, PodNetwork::Cni)?;
     }
     // JSON is YAML, and quotes any text.
     let line = |(flag, values): (&str, &[String])| match values {
@@ -192,7 +191,7 @@ fn write_settings(dir: &DataDir, settings: &ClusterSettings) -> anyhow::Result<(
     if lines.is_empty() && settings.get(NETWORK) != Some("cni") {
         return Ok(());
     }
-    write_private(&dir.imported_config(), format!("{FILE_HEADER}{lines}").as_bytes())
+    write_private(&dir.imported_config(), format!("{IMPORTED_CONFIG_HEADER}{lines}").as_bytes())
 }
 
 async fn write_store(env: &Env, store: &Path, state: ClusterState) -> anyhow::Result<()> {
@@ -262,7 +261,7 @@ mod tests {
         settings.set(NETWORK, "cni");
         settings.set(DISABLE, "dns");
         import(&dir, &settings).unwrap();
-        assert_eq!(pod_network::saved_choice(&dir), PodNetwork::Cni);
+        assert_eq!(network_choice::saved_choice(&dir), PodNetwork::Cni);
         assert!(
             std::fs::read_to_string(dir.imported_config()).unwrap().ends_with("disable: \"dns\"\n")
         );
@@ -274,7 +273,7 @@ mod tests {
         import(&dir, &ClusterSettings::default()).unwrap();
         dir.check_not_interrupted().unwrap();
         assert_eq!(SavedSettings::read(&dir).unwrap(), SavedSettings::default());
-        assert_eq!(pod_network::saved_choice(&dir), PodNetwork::BuiltIn);
+        assert_eq!(network_choice::saved_choice(&dir), PodNetwork::BuiltIn);
         assert!(dir.store().exists() && !dir.imported_config().exists());
     }
 }

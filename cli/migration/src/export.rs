@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use kactor_api::{Api, INTERNAL_GROUP};
-use kactor_host::data_dir::store_swap::{create_private_dir, move_durably};
-use kactor_host::data_dir::stored_file::write_private;
+use kactor_data_dir::store_swap::{create_private_dir, move_durably};
+use kactor_data_dir::stored_file::write_private;
 use kactor_pki::Pki;
 use kactor_replica::snapshot_file::SnapshotFileHeader;
 use kactor_state::ClusterState;

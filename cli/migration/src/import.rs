@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use kactor_host::data_dir::DataDir;
-use kactor_host::identity::old_identity::OldIdentity;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::identity::old_identity::OldIdentity;
 use kactor_runtime::env::Env;
 
 use crate::destination;

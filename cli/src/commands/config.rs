@@ -5,10 +5,10 @@ use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
 use kactor_control::cidrs;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_host::admin_api::settings::{Setting, SettingSource};
 use kactor_host::blocking::block_on;
-use kactor_host::data_dir::DataDir;
-use kactor_host::runtime_kind::RuntimeKind;
 use kactor_json::json;
 
 use super::up::checks::check_values;

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use kactor_control::cidrs;
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::{DataDir, LockHolder, data_dir_id};
 use kactor_host::blocking::block_on;
-use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::data_dir::{DataDir, LockHolder, data_dir_id};
 use kactor_host::network::{attached, chosen_parts, pod_network};
 use kactor_host::node::components;
 use kactor_host::node::kubelet::{self, KUBELET_PORT};

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use kactor_host::data_dir::DataDir;
+use kactor_data_dir::DataDir;
 use kactor_migration::destination;
 use kactor_migration::import::Import;
 use kactor_migration::k3s::K3sSource;

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use kactor_cluster::host::HostRole;
-use kactor_host::data_dir::DataDir;
-use kactor_host::data_dir::host_identity::HostIdentity;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::host_identity::HostIdentity;
 
 use crate::flags::KubeconfigArgs;
 use crate::kubeconfig_file::{add_context, parse};

@@ -16,13 +16,13 @@ use anyhow::{Context, bail};
 use futures::future::join_all;
 use kactor_cluster::host::{FIRST_REPLICA, HostRole, KnownHost};
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
-use kactor_host::client::ApiClient;
-use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::data_dir::recovery::{RecoveryPlan, finish};
-use kactor_host::data_dir::store_swap::{
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::recovery::{RecoveryPlan, finish};
+use kactor_data_dir::store_swap::{
     backup_dir_name, create_private_dir, ensure_stopped, sync_staged,
 };
-use kactor_host::data_dir::{DataDir, integrity, stored_file};
+use kactor_data_dir::{DataDir, integrity, stored_file};
+use kactor_host::client::ApiClient;
 use kactor_host::replica::{self, rebuild};
 use kactor_pki::key_hash;
 use kactor_protocol::Timestamp;

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
+use kactor_data_dir::DataDir;
 use kactor_host::admin_api::problems::{Problem, summarize};
 use kactor_host::admin_api::settings::Setting;
 use kactor_host::admin_api::status::{
@@ -13,7 +14,6 @@ use kactor_host::admin_api::status::{
 };
 use kactor_host::admin_api::{STATUS_PATH, parse};
 use kactor_host::blocking::block_on;
-use kactor_host::data_dir::DataDir;
 use kactor_json::{Value, json};
 use kactor_model::components::{BuiltInComponent, DisabledComponents};
 use kactor_replica::{SyncReport, TransferReport};

@@ -3,10 +3,10 @@
 use anyhow::{anyhow, bail};
 use clap::{Args, ValueEnum};
 use kactor_agent::cpu_policy::{CpuManagerConfig, CpuTopologyPolicy};
+use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_drivers::CpuSet;
 use kactor_drivers::cgroups::Hierarchy;
 use kactor_drivers::topology::CpuTopology;
-use kactor_host::runtime_kind::RuntimeKind;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum CpuPolicy {

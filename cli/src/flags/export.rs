@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use kactor_host::tls_san::TlsSan;
+use kactor_data_dir::tls_san::TlsSan;
 
 use super::output::OutputFormat;
 use super::remote::RemoteArgs;

@@ -8,8 +8,8 @@ use clap::Args;
 use kactor_agent::image_gc::ImageGcPolicy;
 use kactor_agent::kubelet_config::KubeletConfig;
 use kactor_agent::thresholds::{self, EVICTION_HARD, ThresholdError};
+use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_history::time::parse_duration;
-use kactor_host::runtime_kind::RuntimeKind;
 use kactor_objects::Quantity;
 
 use super::cpu::{self, CpuArgs};

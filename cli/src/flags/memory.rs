@@ -3,9 +3,9 @@
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
 use kactor_agent::kubelet_config::MemoryPolicy;
+use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_drivers::cgroups::Hierarchy;
 use kactor_host::host_facts::total_swap_bytes;
-use kactor_host::runtime_kind::RuntimeKind;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "PascalCase")]

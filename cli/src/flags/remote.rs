@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use clap::Args;
+use kactor_data_dir::DataDir;
 use kactor_host::client::ApiClient;
 use kactor_host::client::kubeconfig::Kubeconfig;
-use kactor_host::data_dir::DataDir;
 
 use crate::kubeconfig_file;
 

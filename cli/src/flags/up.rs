@@ -5,14 +5,14 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::Args;
+use kactor_data_dir::kubelet_dir::DEFAULT_DIR;
+use kactor_data_dir::network_choice::PodNetwork;
+use kactor_data_dir::runtime_kind::RuntimeKind;
+use kactor_data_dir::tls_san::{TlsSan, is_dns_name};
 use kactor_host::admin_api::settings::Setting;
 use kactor_host::config::ControllerSelection;
-use kactor_host::data_dir::kubelet_dir::DEFAULT_DIR;
 use kactor_host::network::nat::Nat;
 use kactor_host::network::pod_encryption::PodEncryption;
-use kactor_host::network::pod_network::PodNetwork;
-use kactor_host::runtime_kind::RuntimeKind;
-use kactor_host::tls_san::{TlsSan, is_dns_name};
 use kactor_model::components::{BuiltInComponent, DisabledComponents};
 use kactor_objects::Quantity;
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kactor_host::data_dir::DataDir;
+use kactor_data_dir::DataDir;
 use kactor_json::Value;
 use kactor_pki::{is_admin_certificate, validity};
 use kactor_protocol::Timestamp;

@@ -14,8 +14,8 @@ use kactor_agent::ports::{
 use kactor_agent::start::{NodeBackends, NodeSetup, start_node};
 use kactor_agent::{AgentDependencies, NodeConfig};
 use kactor_api::{Api, Body, Caller, Operation, Options, Request, Resource, User};
+use kactor_data_dir::saved_settings::DEFAULT_CLUSTER_DOMAIN;
 use kactor_drivers::hollow::HollowDriver;
-use kactor_host::data_dir::saved_settings::DEFAULT_CLUSTER_DOMAIN;
 use kactor_json::{Value, json};
 use kactor_local_session::{LocalControlPlane, with_local_session};
 use kactor_model::version::GIT_VERSION;

@@ -9,7 +9,7 @@ use kactor_api::Api;
 use kactor_apiserver::{
     ApiServer, ApiServerConfig, ApiServerLimits, HttpHandler, Listener, kubeconfig, tls,
 };
-use kactor_host::data_dir::saved_settings::DEFAULT_CLUSTER_DOMAIN;
+use kactor_data_dir::saved_settings::DEFAULT_CLUSTER_DOMAIN;
 use kactor_json::Value;
 use kactor_pki::{CertificateSubject, ServingNames};
 use kactor_runtime::ActorSystem;

@@ -19,8 +19,8 @@ use kactor_api::{
 use kactor_cluster::host::HostRecord;
 use kactor_control::cidrs::parse_pod_cidrs;
 use kactor_controllers::node_ipam::CidrRange;
-use kactor_host::access::authentication::SERVICE_ACCOUNT_ISSUER;
-use kactor_host::data_dir::ca_file::{CA_FILE, CaFile};
+use kactor_data_dir::ca_file::{CA_FILE, CaFile};
+use kactor_data_dir::identity::SERVICE_ACCOUNT_ISSUER;
 use kactor_host::replica::snapshot::check_keys;
 use kactor_json::Value;
 use kactor_model::well_known::{

@@ -6,11 +6,9 @@ use std::path::Path;
 use anyhow::anyhow;
 use kactor_api::{AuthenticationConfig, AuthorizerChain, WebhookEndpoint};
 use kactor_apiserver::EgressClient;
+use kactor_data_dir::identity::SERVICE_ACCOUNT_ISSUER;
 use kactor_text::text_file;
 use kactor_text::yaml_source::YamlSource;
-
-/// The default issuer of service account tokens.
-pub const SERVICE_ACCOUNT_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
 /// Reads `--authentication-config`. An error names the flag, the file, the line and the cause.
 pub fn read_authentication_config(file: &Path) -> anyhow::Result<AuthenticationConfig> {

@@ -5,10 +5,9 @@
 use std::path::PathBuf;
 
 use kactor_cluster::host::KeyHash;
+use kactor_data_dir::{DataDir, stored_file};
 use kactor_protocol::Timestamp;
 use serde::{Deserialize, Serialize};
-
-use crate::data_dir::{DataDir, stored_file};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -48,10 +47,10 @@ mod tests {
             unverified: None,
         };
         let golden = include_str!("../formats/last-snapshot.1.json");
-        stored_file::tests::check_first_format(golden, &expected);
+        kactor_test_support::stored_file::check_first_format(golden, &expected);
         let (sha256, unverified) = (Some(KeyHash([0x11; 32])), Some("denied".to_owned()));
         let golden = include_str!("../formats/last-snapshot.1-verified.json");
-        stored_file::tests::check_first_format(
+        kactor_test_support::stored_file::check_first_format(
             golden,
             &LastSnapshot { sha256, unverified, ..expected },
         );

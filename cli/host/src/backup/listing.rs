@@ -4,13 +4,13 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use anyhow::Context;
+use kactor_data_dir::DataDir;
 use kactor_protocol::Timestamp;
 use kactor_text::format::error_chain;
 use serde::{Deserialize, Serialize};
 
 use super::last_success::LastSnapshot;
 use super::names::{ENCRYPTED_SUFFIX, PLAIN_SUFFIX};
-use crate::data_dir::DataDir;
 
 /// A file in a directory, or an object in a bucket's folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,6 +10,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 use kactor_cluster::host::KeyHash;
+use kactor_data_dir::copies::remove_durably;
+use kactor_data_dir::store_swap::create_private_dir;
+use kactor_data_dir::{DataDir, integrity};
 use kactor_metrics::{MetricType, MetricsPage};
 use kactor_protocol::Timestamp;
 use kactor_protocol::time::Deadline;
@@ -27,9 +30,6 @@ use super::s3::{S3Client, S3Config};
 use super::uploads::UploadRecord;
 use super::writer::{SnapshotFileWriter, TEMP_SUFFIX};
 use crate::admin_api::status::{HostSummary, SnapshotStatus};
-use crate::data_dir::copies::remove_durably;
-use crate::data_dir::store_swap::create_private_dir;
-use crate::data_dir::{DataDir, integrity};
 use crate::replica::snapshot::{encode_snapshot, host_flags};
 
 /// How long to wait for the leader to confirm that the store is current.

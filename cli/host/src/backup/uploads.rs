@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_cluster::host::KeyHash;
+use kactor_data_dir::{DataDir, stored_file};
 use serde::{Deserialize, Serialize};
 
 use super::names::SnapshotSeries;
-use crate::data_dir::{DataDir, stored_file};
 
 /// How many unverified uploads are remembered. With write-only credentials, no upload is ever verified.
 const UNVERIFIED_MAX: usize = 32;
@@ -107,7 +107,7 @@ mod tests {
         expected.record_verified(&name(1), 5);
         expected.record_unverified(&name(2), HASH);
         let golden = include_str!("../formats/s3-uploads.1.json");
-        stored_file::tests::check_first_format(golden, &expected);
+        kactor_test_support::stored_file::check_first_format(golden, &expected);
     }
 
     #[test]

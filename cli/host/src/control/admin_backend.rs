@@ -8,6 +8,8 @@ use kactor_api::{Api, Status, UndecryptableSecrets};
 use kactor_apiserver::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::what_if::{ControlPlaneObserver, WhatIfQuery};
+use kactor_data_dir::shared_pki::SharedPki;
+use kactor_data_dir::{DataDir, integrity};
 use kactor_drivers::driver::Driver;
 use kactor_history::History;
 use kactor_json::{Value, json};
@@ -38,14 +40,12 @@ use crate::admin_api::problems::ProblemKind;
 use crate::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
 use crate::backup::listing::SnapshotListing;
 use crate::backup::scheduler::SnapshotScheduler;
-use crate::data_dir::{DataDir, integrity};
 use crate::dataplane::Dataplane;
 use crate::file_monitor::FileMonitor;
 use crate::peers::certificate_expiry;
 use crate::rejoin::RejoinFailure;
 use crate::replica::rebuild::PLACEHOLDER_REPLICA;
 use crate::replica::snapshot::{encode_snapshot, host_flags};
-use crate::shared_pki::SharedPki;
 use crate::upgrade::upgrade_actor::UpgradeActor;
 
 /// How long a snapshot request waits for the leader to confirm that the store is current. The snapshot is sent even

@@ -12,6 +12,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use kactor_api::{Api, Status, rotation_error_status};
 use kactor_cluster::records::{ClusterRecords, RecordError};
+use kactor_data_dir::ca_file::CaFile;
+use kactor_data_dir::shared_pki::SharedPki;
 use kactor_pki::{CaPhase, CaSet};
 use kactor_protocol::certificates::{CaSyncStatus, SyncCa};
 use kactor_protocol::time::Deadline;
@@ -26,8 +28,6 @@ use super::key_rotation::check_feature_level;
 use crate::admin_api::ca_rotation::CaRotationProgress;
 use crate::ca_sync::CaSync;
 use crate::ca_sync_actor::{CLUSTER_CA, CaSyncActor};
-use crate::data_dir::ca_file::CaFile;
-use crate::shared_pki::SharedPki;
 
 pub(super) mod fetch_handler;
 pub(super) mod local;

@@ -9,12 +9,11 @@ use kactor_cluster::host::{HostRecord, HostRole, Hosts};
 use kactor_cluster::records::UnreadableHosts;
 use kactor_control::csr_signer_for;
 use kactor_controllers::certificate_requests::SignFn;
+use kactor_data_dir::shared_pki::SharedPki;
+use kactor_data_dir::tls_san::TlsSan;
 use kactor_pki::{GrantedUsage, HostCertificate, HostCsr, Pki, PkiError, RequestedUsage};
 use kactor_protocol::HostId;
 use kactor_runtime::env::Env;
-
-use crate::shared_pki::SharedPki;
-use crate::tls_san::TlsSan;
 
 /// The cluster CA, with the host records that it checks requests against.
 pub(super) struct CertificateIssuer<'a> {

@@ -22,6 +22,10 @@ use kactor_cluster::join_policy::JoiningHost;
 use kactor_cluster::records::departed::DepartedWorkers;
 use kactor_cluster::records::{ClusterRecords, RecordError};
 use kactor_cluster::token::{TokenRecord, TokenRole, split_credential, token_limits};
+use kactor_data_dir::ca_file::CA_FILE;
+use kactor_data_dir::saved_settings::{JOIN_RESPONSE_FIELD, SavedSettings};
+use kactor_data_dir::shared_pki::SharedPki;
+use kactor_data_dir::{CLUSTER_KEY_FILES, DataDir, integrity};
 use kactor_json::{Value, json};
 use kactor_pki::{HostCertificate, HostCsr, is_api_name, key_hash};
 use kactor_protocol::ids::ReplicaId;
@@ -38,11 +42,7 @@ use super::key_rotation::rotate_key;
 use super::kubelet_names;
 use crate::admin_api::checksum::ChecksumReport;
 use crate::admin_api::tokens::{CreatedToken, TokenList, TokenSummary};
-use crate::data_dir::ca_file::CA_FILE;
-use crate::data_dir::saved_settings::{JOIN_RESPONSE_FIELD, SavedSettings};
-use crate::data_dir::{CLUSTER_KEY_FILES, DataDir, integrity};
 use crate::imported_settings::{IMPORTED_FIELD, ImportedSettings};
-use crate::shared_pki::SharedPki;
 
 /// Maximum length of a host's explanation of why it cannot be a worker.
 const REASON_LEN_MAX: usize = 1000;

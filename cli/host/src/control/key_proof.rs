@@ -14,6 +14,9 @@ use anyhow::{Context, anyhow, bail, ensure};
 use kactor_api::{Api, INTERNAL_GROUP, KeyTrust};
 use kactor_cluster::host::KeyHash;
 use kactor_cluster::records::ClusterRecords;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::copies::{Copies, ProtectedFile};
+use kactor_data_dir::integrity::CLUSTER_KEY_REMEDY;
 use kactor_pki::Pki;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
@@ -22,10 +25,6 @@ use kactor_runtime::env::Executor;
 use kactor_store::StoredObject;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-use crate::data_dir::DataDir;
-use crate::data_dir::copies::{Copies, ProtectedFile};
-use crate::data_dir::integrity::CLUSTER_KEY_REMEDY;
 
 /// The format of the record, stored in `storage_version`.
 const FORMAT: u16 = 1;

@@ -14,6 +14,11 @@ use kactor_cluster::host::{HostRecord, HostRole, Hosts, KeyHash, KnownHost, know
 use kactor_cluster::hosts_actor::{HostInfo, LocalHost};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::HostActorsConfig;
+use kactor_data_dir::copies::ProtectedFile;
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::shared_pki::SharedPki;
+use kactor_data_dir::tls_san::TlsSan;
+use kactor_data_dir::{DataDir, HOST_KEY};
 use kactor_pki::{GrantedUsage, HostCsr, RequestedUsage};
 use kactor_protocol::certificates::RenewError;
 use kactor_protocol::ids::Revision;
@@ -32,16 +37,11 @@ use parking_lot::Mutex;
 use super::certificates::CertificateIssuer;
 use super::serving::ApiServingCert;
 use crate::config::{HostConfig, LOCAL_DELIVERY};
-use crate::data_dir::copies::ProtectedFile;
-use crate::data_dir::host_identity::HostIdentity;
-use crate::data_dir::{DataDir, HOST_KEY};
 use crate::logging::recent_log_actor::RecentLogActor;
 use crate::network::nat::recorded_address;
 use crate::peers::directory_entries;
 use crate::rejoin::{RejoinFailure, RejoinSetup, RejoinSignal};
 use crate::replica::RunningStore;
-use crate::shared_pki::SharedPki;
-use crate::tls_san::TlsSan;
 use crate::{host_facts, release};
 
 /// This host's actor system and its connections to other hosts.

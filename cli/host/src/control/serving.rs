@@ -14,6 +14,12 @@ use kactor_apiserver::tls::{self, ServingCertificate};
 use kactor_apiserver::{ApiServer, CheckScope, HealthCheck, HealthError, Listener};
 use kactor_cluster::host::Hosts;
 use kactor_cluster::records::ClusterRecords;
+use kactor_data_dir::copies::ProtectedFile;
+use kactor_data_dir::integrity::{CLUSTER_KEY_REMEDY, SECRETS_KEY_BYTES};
+use kactor_data_dir::shared_pki::SharedPki;
+use kactor_data_dir::stored_file::write_private;
+use kactor_data_dir::tls_san::TlsSan;
+use kactor_data_dir::{DataDir, HOST_KEY};
 use kactor_json::Value;
 use kactor_pki::{CertificateSubject, ServingNames};
 use kactor_protocol::ErrorChain;
@@ -24,13 +30,7 @@ use super::ca_rotation::fetch_handler::CaFetchHandler;
 use super::ipv6_listener::ApiTls;
 use super::quorum::QuorumProbe;
 use crate::config::HostConfig;
-use crate::data_dir::copies::ProtectedFile;
-use crate::data_dir::integrity::{CLUSTER_KEY_REMEDY, SECRETS_KEY_BYTES};
-use crate::data_dir::stored_file::write_private;
-use crate::data_dir::{DataDir, HOST_KEY};
 use crate::host_facts;
-use crate::shared_pki::SharedPki;
-use crate::tls_san::TlsSan;
 
 /// Loads the key that encrypts Secrets at rest, or creates it for a new cluster. `integrity::repair_stopped` has
 /// refused an existing cluster without it.

@@ -17,6 +17,8 @@ use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{ApiEndpoints, bootstrap, cidrs};
 use kactor_controllers::load_balancer::EXTERNAL_CONTROLLER;
 use kactor_controllers::root_ca::RootCaBundle;
+use kactor_data_dir::runtime_kind::RuntimeKind;
+use kactor_data_dir::shared_pki::SharedPki;
 use kactor_drivers::driver::Driver;
 use kactor_history::{ChangeFeed, History};
 use kactor_model::components::BuiltInComponent;
@@ -52,8 +54,6 @@ use crate::node::create_node_dependencies;
 use crate::node::kubelet::{self, KubeletServer};
 use crate::rejoin::RejoinSignal;
 use crate::replica::RunningStore;
-use crate::runtime_kind::RuntimeKind;
-use crate::shared_pki::SharedPki;
 use crate::{host_facts, release};
 
 impl ControlHost {

@@ -7,8 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-
-use crate::data_dir::{DataDir, data_dir_id};
+use kactor_data_dir::{DataDir, data_dir_id};
 
 /// In the run directory, beside the root directories of the sandboxes.
 pub const RESOLV_CONF_LINK: &str = "resolv.conf";

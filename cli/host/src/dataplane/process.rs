@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use kactor_data_dir::DataDir;
 use kactor_ingress::{IngressSpec, ProxyHandle};
 use kactor_network::dns::source_objects::ZoneUpdate;
 use kactor_protocol::ErrorChain;
@@ -39,7 +40,6 @@ use super::sandbox::{ChildRole, DNS_MEMORY_MAX, Sandbox};
 use super::saved_ingress::{self, SavedIngress};
 use super::standby::{self, Standby};
 use super::{log_file, state_files};
-use crate::data_dir::DataDir;
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);

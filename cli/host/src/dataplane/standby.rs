@@ -10,11 +10,11 @@ use std::io::{PipeReader, PipeWriter, Read, Write};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use kactor_data_dir::DataDir;
 use nix::unistd::{ForkResult, fork};
 
 use super::paths::DataplanePaths;
 use super::pid_files::{EXIT_POLL_INTERVAL, EXIT_TIMEOUT};
-use crate::data_dir::DataDir;
 
 /// Lets a running `kactor up` restart the process first, and slows down a process that keeps crashing.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(1);

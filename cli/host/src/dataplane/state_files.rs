@@ -8,6 +8,7 @@ use std::io::{ErrorKind, Read};
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
+use kactor_data_dir::stored_file::{add_checksum, has_wrong_checksum, write_private};
 use kactor_ingress::IngressSpec;
 use kactor_network::dns::source_objects::ZoneSnapshot;
 use kactor_protocol::ErrorChain;
@@ -17,7 +18,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::protocol::MESSAGE_BYTES_MAX;
-use crate::data_dir::stored_file::{add_checksum, has_wrong_checksum, write_private};
 
 pub trait SavedState: Serialize + DeserializeOwned {
     /// The name of this state in log and error messages.

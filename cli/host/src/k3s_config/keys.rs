@@ -5,13 +5,13 @@ use std::path::Path;
 
 use kactor_api::ServiceRange;
 use kactor_cluster::token::Token;
+use kactor_data_dir::DataDir;
 use kactor_model::components::BuiltInComponent;
 use kactor_text::text_file;
 
 use super::component_args;
 use super::rule::Rule::{Alias, Custom, NotNeeded, Only, Refused, Rename, Same, Set, Shared};
 use super::rule::{self, KeyContext, RuleTable, Verdict, parse_bool};
-use crate::data_dir::DataDir;
 
 /// The flags that take no value and that kactor does not have.
 const SWITCHES: &str = "alsologtostderr cluster-init cluster-reset debug disable-agent disable-apiserver \

@@ -6,13 +6,12 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
+use kactor_data_dir::network_choice::PodNetwork;
+use kactor_data_dir::{DataDir, network_choice, stored_file};
 use kactor_model::components::{BuiltInComponent, DisabledComponents};
 use kactor_network::leftovers::ChosenParts;
 use kactor_runtime::env::durable;
 use serde::{Deserialize, Serialize};
-
-use super::pod_network::{self, PodNetwork};
-use crate::data_dir::{DataDir, stored_file};
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct DisabledRecord {
@@ -21,7 +20,7 @@ struct DisabledRecord {
 }
 
 fn path(dir: &DataDir) -> PathBuf {
-    pod_network::network_dir(dir).join("disabled.json")
+    network_choice::network_dir(dir).join("disabled.json")
 }
 
 /// An unreadable file counts as missing, and the next start writes it again if it is needed.
@@ -35,13 +34,13 @@ pub fn save(dir: &DataDir, disabled: DisabledComponents) -> anyhow::Result<()> {
         return Ok(());
     }
     let record = DisabledRecord { components: disabled.to_string() };
-    durable::create_dir_all(&pod_network::network_dir(dir))?;
+    durable::create_dir_all(&network_choice::network_dir(dir))?;
     stored_file::write(&path(dir), &record).context("failed to save --disable")
 }
 
 /// Returns the choices of this data directory's last start.
 pub fn load(dir: &DataDir) -> ChosenParts {
-    new(saved(dir), pod_network::saved_choice(dir))
+    new(saved(dir), network_choice::saved_choice(dir))
 }
 
 pub fn new(disabled: DisabledComponents, network: PodNetwork) -> ChosenParts {
@@ -65,6 +64,6 @@ mod tests {
             assert_eq!(load(&dir), ChosenParts { service_proxy, ..ChosenParts::default() });
         }
         let first = DisabledRecord { components: "dns".to_owned() };
-        stored_file::tests::check_first_format(r#"{"components":"dns"}"#, &first);
+        kactor_test_support::stored_file::check_first_format(r#"{"components":"dns"}"#, &first);
     }
 }

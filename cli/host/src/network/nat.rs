@@ -4,14 +4,15 @@ use std::net::SocketAddr;
 
 use anyhow::ensure;
 use kactor_cluster::host::NO_PORT;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::network_choice::network_dir;
+use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_network::encryption;
 pub use kactor_network::nat::Nat;
 use kactor_runtime::env::Env;
 
 use super::pod_encryption::{self, PodEncryption};
-use super::pod_network::{needs_network, network_dir};
-use crate::data_dir::DataDir;
-use crate::runtime_kind::RuntimeKind;
+use super::pod_network::needs_network;
 
 /// Returns the requested setting, or else the saved one. A damaged file has been restored from its copy by now.
 pub fn resolve(env: &Env, dir: &DataDir, requested: Option<Nat>) -> Nat {

@@ -5,16 +5,17 @@
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use kactor_control::cidrs;
+use kactor_data_dir::copies::{Copies, ProtectedFile};
+use kactor_data_dir::network_choice::{PodNetwork, network_dir};
+use kactor_data_dir::runtime_kind::RuntimeKind;
+use kactor_data_dir::{DataDir, data_dir_id};
 use kactor_network::cidr::Cidr;
 use kactor_network::encryption::{self, EncryptionSettings, PORT};
 use kactor_runtime::env::Env;
 
 use super::attached;
 use super::nat::Nat;
-use super::pod_network::{PodNetwork, needs_network, network_dir};
-use crate::data_dir::copies::{Copies, ProtectedFile};
-use crate::data_dir::{DataDir, data_dir_id};
-use crate::runtime_kind::RuntimeKind;
+use super::pod_network::needs_network;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum PodEncryption {
@@ -78,12 +79,12 @@ pub fn startup_message(env: &Env, dir: &DataDir, runtime: RuntimeKind) -> Option
 
 #[cfg(test)]
 mod tests {
+    use kactor_data_dir::integrity::repair_running;
     use kactor_runtime::env::HostRuntime;
 
     use super::PodEncryption::{Off, On};
     use super::*;
     use crate::blocking::block_on;
-    use crate::data_dir::integrity::repair_running;
 
     #[test]
     fn cni_and_encryption_conflict_even_if_saved() {

@@ -14,6 +14,7 @@ use kactor_agent::host_volumes::{
 use kactor_agent::start::NodeBackends;
 use kactor_control::cidrs;
 use kactor_cri::{CriConfig, CriDriver};
+use kactor_data_dir::{DataDir, data_dir_id, kubelet_dir, network_choice};
 use kactor_devices::{NodeDevices, PluginTimeouts};
 use kactor_docker::{DockerConfig, DockerDriver, PauseProgram};
 use kactor_drivers::driver::Driver;
@@ -28,7 +29,6 @@ use kactor_runtime::env::Env;
 
 use super::host_logs;
 use crate::blocking::block_on;
-use crate::data_dir::{DataDir, data_dir_id, kubelet_dir};
 use crate::host_facts;
 use crate::network::pod_network;
 
@@ -248,7 +248,8 @@ pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
     let node_id = data_dir_id(dir);
     if nix::unistd::geteuid().is_root() {
         let run_path = run_dir(&node_id);
-        let runtime_dirs = [dir.images(), dir.docker(), dir.cri(), pod_network::network_dir(dir)];
+        let runtime_dirs =
+            [dir.images(), dir.docker(), dir.cri(), network_choice::network_dir(dir)];
         let used_real_runtime = runtime_dirs.iter().any(|it| it.exists());
         pod_network::purge(dir)?; // This must run while the pods still have their network namespaces.
         let kubelet_root =

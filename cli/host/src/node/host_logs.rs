@@ -9,9 +9,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use kactor_agent::host_volumes::{bind, is_same_dir, unbind};
+use kactor_data_dir::{DataDir, stored_file};
 use serde::{Deserialize, Serialize};
-
-use crate::data_dir::{DataDir, stored_file};
 
 const DEFAULT_DATA_DIR: &str = "/var/lib/kactor";
 const DEFAULT_LOG_DIR: &str = "/var/log";

@@ -21,6 +21,8 @@ use kactor_apiserver::tls::{
     ClientCertChecker, ClientIdentity, ServingCertificate, server_with_rotation,
 };
 use kactor_apiserver::{ConnectionInfo, HttpHandler, Listener, ReplyBody};
+use kactor_data_dir::DataDir;
+use kactor_data_dir::shared_pki::SharedPki;
 use kactor_kubelet::host_stats::ProcfsStats;
 use kactor_kubelet::{
     ClientCertificate, Kubelet, KubeletBody, KubeletDeps, KubeletPeer, PodListError,
@@ -30,8 +32,6 @@ use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 use kactor_transport::HostTransport;
 
-use crate::data_dir::DataDir;
-use crate::shared_pki::SharedPki;
 use crate::volume_backup::requests::BackupRequests;
 use crate::volume_backup::service::VolumeBackups;
 

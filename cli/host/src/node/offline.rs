@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use kactor_agent::offline::{OfflineHost, OfflineScope, OfflineStart};
+use kactor_data_dir::DataDir;
+use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_json::Value;
 use kactor_model::meta;
 use kactor_runtime::env::durable::{self, FileAccess};
 
 use crate::config::HostConfig;
-use crate::data_dir::DataDir;
-use crate::runtime_kind::RuntimeKind;
 
 /// Each scope has its own file, so that the Secrets are gone as soon as `--offline-start` is dropped.
 const FILES: [(OfflineScope, &str); 2] = [

@@ -18,6 +18,8 @@ use kactor_agent::start::{AGENT, NodeActors, NodeBackends, NodeSetup, actor_name
 use kactor_agent::streams_actor::StreamRoutes;
 use kactor_agent::thresholds::hard_threshold;
 use kactor_agent::{NodeConfig, TokenCache};
+use kactor_data_dir::data_dir_id;
+use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_json::Value;
 use kactor_kubelet::Kubelet;
 use kactor_kubelet::host_stats::ProcfsStats;
@@ -30,9 +32,7 @@ use kactor_runtime::ActorSystem;
 use super::manifests::ManifestDir;
 use super::{host_logs, kubelet, offline};
 use crate::config::HostConfig;
-use crate::data_dir::data_dir_id;
 use crate::host_facts;
-use crate::runtime_kind::RuntimeKind;
 use crate::volume_backup::service::VolumeBackups;
 
 fn to_session_error(error: impl ToString) -> NoResponseError {

@@ -128,5 +128,8 @@ fn reads_first_released_format() {
         assigned_by: "c1".to_owned(),
         backup_dir: "before-rejoin-20261218T231759Z".to_owned(),
     };
-    stored_file::tests::check_first_format(include_str!("../formats/rejoining.1.json"), &record);
+    kactor_test_support::stored_file::check_first_format(
+        include_str!("../formats/rejoining.1.json"),
+        &record,
+    );
 }

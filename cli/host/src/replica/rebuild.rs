@@ -9,6 +9,9 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use kactor_cluster::host::HostRole;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::store_swap::{move_store_aside, unused_backup_dir};
 use kactor_protocol::ids::ReplicaId;
 use kactor_replica::ReplicaStartError;
 use kactor_replica::data_dir::{DataDirError, ReplicaIdentity, claim, read_identity};
@@ -17,10 +20,6 @@ use kactor_replica::state_db::StateDbError;
 use kactor_runtime::damage::is_disk_damage;
 use kactor_runtime::env::Env;
 use kactor_text::format::error_chain;
-
-use crate::data_dir::DataDir;
-use crate::data_dir::host_identity::HostIdentity;
-use crate::data_dir::store_swap::{move_store_aside, unused_backup_dir};
 
 /// The replica ID of the placeholder store. Members are numbered from 1.
 pub const PLACEHOLDER_REPLICA: ReplicaId = ReplicaId(0);

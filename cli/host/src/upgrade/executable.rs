@@ -6,9 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use kactor_data_dir::{DataDir, data_dir_id};
 use ring::digest::{Context as Hasher, SHA256};
-
-use crate::data_dir::{DataDir, data_dir_id};
 
 /// The running binary, even if its file has been replaced.
 pub const RUNNING: &str = "/proc/self/exe";

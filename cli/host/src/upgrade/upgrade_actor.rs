@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_json::{Value, json};
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::time::Deadline;
@@ -17,7 +18,6 @@ use kactor_runtime::{ActorStartError, watch};
 use super::installer::{Installer, UpgradeRestart};
 use crate::admin_api::upgrade::UpgradeResponse;
 use crate::config::HostConfig;
-use crate::runtime_kind::RuntimeKind;
 
 const NAME: &str = "upgrade";
 

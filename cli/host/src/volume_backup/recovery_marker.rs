@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use kactor_data_dir::copies::remove_durably;
+use kactor_data_dir::{DataDir, stored_file};
 use serde::{Deserialize, Serialize};
-
-use crate::data_dir::copies::remove_durably;
-use crate::data_dir::{DataDir, stored_file};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -53,7 +52,7 @@ mod tests {
         let hosts = BTreeMap::from([("b".to_owned(), "y".to_owned())]);
         let marker = RecoveryMarker { replaced_host: Some("a".to_owned()), hosts };
         let golden = include_str!("../formats/restore-volumes.1.json");
-        stored_file::tests::check_first_format(golden, &marker);
+        kactor_test_support::stored_file::check_first_format(golden, &marker);
         assert_eq!(["a", "b", "c"].map(|it| marker.new_host(it, "x")), ["x", "y", "c"]);
     }
 }

@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use kactor_agent::VolumeBackend;
 use kactor_agent::ports::ControlPlaneClient;
 use kactor_agent::start::NodeBackends;
+use kactor_data_dir::DataDir;
 use kactor_drivers::driver::Driver;
 use kactor_json::Value;
 use kactor_model::{json, names};
@@ -28,7 +29,6 @@ use super::records::{ClaimName, KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
 use super::report::{BackupReporter, VolumeState};
 use super::unfinished::UnfinishedWork;
 use crate::backup_engine::{BackupStore, Event, Repository};
-use crate::data_dir::DataDir;
 
 /// The directory of the repositories in a store. Each is `NAMESPACE/PVC` below it.
 pub(super) const REPOSITORIES_DIR: &str = "volumes";

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use kactor_data_dir::copies::remove_durably;
+use kactor_data_dir::{DataDir, stored_file};
 use serde::{Deserialize, Serialize};
 
 use super::hook_annotations::Hook;
-use crate::data_dir::copies::remove_durably;
-use crate::data_dir::{DataDir, stored_file};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -72,6 +72,6 @@ mod tests {
             scratch: BTreeSet::from([PathBuf::from("/v/.backup/pvc-1")]),
         };
         let golden = include_str!("../formats/volume-backups.1.json");
-        stored_file::tests::check_first_format(golden, &expected);
+        kactor_test_support::stored_file::check_first_format(golden, &expected);
     }
 }

@@ -17,6 +17,7 @@ use kactor_agent::session_client::RemoteSessionClient;
 use kactor_api_proxy::ApiProxy;
 use kactor_apiserver::tls::ClientIdentity;
 use kactor_apiserver::{ALL_HOSTS, ImageRequest, ReplyBody};
+use kactor_data_dir::quarantine;
 use kactor_drivers::driver::Driver;
 use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
@@ -32,7 +33,6 @@ use crate::admin_api::problems::{NodeCondition, ProblemKind, Problems};
 use crate::admin_api::status::{
     ApiProxyStatus, HostStatus, HostSummary, RoleStatus, WorkerStatus, WorkerTag,
 };
-use crate::data_dir::quarantine;
 use crate::dataplane::Dataplane;
 use crate::file_monitor::FileMonitor;
 use crate::node::kubelet::AdminHandler;

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
 use kactor_apiserver::tls::ClientCertChecker;
+use kactor_data_dir::ca_file::CaFile;
+use kactor_data_dir::copies::ProtectedFile;
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::stored_file;
 use kactor_transport::{PemCredentials, RenewalConfig};
 use parking_lot::Mutex;
 
 use super::WorkerMembership;
 use crate::ca_sync::{CaUpdate, LocalCas};
-use crate::data_dir::ca_file::CaFile;
-use crate::data_dir::copies::ProtectedFile;
-use crate::data_dir::host_identity::HostIdentity;
-use crate::data_dir::stored_file;
 
 pub(super) struct WorkerCas {
     membership: Arc<WorkerMembership>,

@@ -133,7 +133,7 @@ fn read_corefile(inventory: &mut Inventory, settings: &mut ClusterSettings) {
     let lines = config["data"]["Corefile"].as_str().unwrap_or_default().lines().map(str::trim);
     let domain =
         lines.clone().find_map(|it| it.strip_prefix("kubernetes ")?.split_whitespace().next());
-    if let Some(domain) = domain.filter(|it| kactor_host::tls_san::is_dns_name(it)) {
+    if let Some(domain) = domain.filter(|it| kactor_data_dir::tls_san::is_dns_name(it)) {
         settings.set_default(settings::CLUSTER_DOMAIN, domain);
     }
     let is_stock =

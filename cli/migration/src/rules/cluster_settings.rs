@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use ipnet::IpNet;
 use kactor_api::ServiceRange;
 use kactor_control::cidrs;
-use kactor_host::tls_san::TlsSan;
+use kactor_data_dir::tls_san::TlsSan;
 use kactor_json::Value;
 use kactor_model::well_known::MIRROR_POD_ANNOTATION;
 use kactor_objects::{json, meta};
@@ -123,7 +123,7 @@ fn corefile_domain(inventory: &Inventory) -> Option<String> {
     let corefile = config_entry(inventory, "coredns", "Corefile")?;
     let arguments = corefile.lines().find_map(|it| it.trim().strip_prefix("kubernetes "))?;
     let domain = arguments.split_whitespace().next()?.trim_end_matches('.');
-    kactor_host::tls_san::is_dns_name(domain).then(|| domain.to_owned())
+    kactor_data_dir::tls_san::is_dns_name(domain).then(|| domain.to_owned())
 }
 
 /// Returns the arguments of the source's kube-apiserver, each as `NAME=VALUE`.

@@ -2,9 +2,9 @@
 
 use std::io::IsTerminal;
 
-use kactor_host::data_dir::DataDir;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::network_choice::PodNetwork;
 use kactor_host::network::chosen_parts;
-use kactor_host::network::pod_network::PodNetwork;
 use kactor_migration::settings::{ClusterSettings, DISABLE, NETWORK};
 use kactor_model::components::DisabledComponents;
 

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use kactor_cluster::host::HostRole;
-use kactor_host::data_dir::copies::ProtectedFile;
-use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::data_dir::store_swap::{create_private_dir, move_durably, unused_backup_dir};
-use kactor_host::data_dir::stored_file::write_private;
-use kactor_host::data_dir::{DataDir, copies};
+use kactor_data_dir::copies::ProtectedFile;
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::store_swap::{create_private_dir, move_durably, unused_backup_dir};
+use kactor_data_dir::stored_file::write_private;
+use kactor_data_dir::{DataDir, copies};
 use kactor_pki::private_key_hash;
 use kactor_runtime::env::Env;
 

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::ensure;
-use kactor_host::data_dir::DataDir;
-use kactor_host::data_dir::ca_file::{CA_FILE, CaFile};
-use kactor_host::data_dir::copies::ProtectedFile;
-use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::data_dir::store_swap::{create_private_dir, unused_backup_dir};
-use kactor_host::data_dir::stored_file::write_private;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::ca_file::{CA_FILE, CaFile};
+use kactor_data_dir::copies::ProtectedFile;
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::store_swap::{create_private_dir, unused_backup_dir};
+use kactor_data_dir::stored_file::write_private;
 use kactor_host::replica::snapshot::check_keys;
 use kactor_pki::{is_signed_by, key_hash, private_key_hash};
 use kactor_replica::data_dir::read_identity;

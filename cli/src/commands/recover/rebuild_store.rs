@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use kactor_host::data_dir::DataDir;
+use kactor_data_dir::DataDir;
 use kactor_host::replica::rebuild::{
     SINGLE_HOST_ADVICE, install_placeholder, is_placeholder, is_possible,
 };

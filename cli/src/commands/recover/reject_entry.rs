@@ -8,7 +8,7 @@ use std::panic::{self, PanicHookInfo};
 use std::process::ExitCode;
 
 use anyhow::Context;
-use kactor_host::data_dir::DataDir;
+use kactor_data_dir::DataDir;
 use kactor_host::replica;
 use kactor_protocol::store::{Key, Write};
 use kactor_replica::data_dir::DirLock;

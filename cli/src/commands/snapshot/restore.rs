@@ -14,16 +14,16 @@ use anyhow::{Context, bail};
 use kactor_cluster::host::{HostRecord, HostRole};
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
 use kactor_cluster::unreadable::UnreadableError;
-use kactor_host::data_dir::ca_file::{CA_FILE, CaFile};
-use kactor_host::data_dir::copies::ProtectedFile;
-use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::data_dir::saved_settings::SavedSettings;
-use kactor_host::data_dir::store_swap::{
+use kactor_data_dir::ca_file::{CA_FILE, CaFile};
+use kactor_data_dir::copies::ProtectedFile;
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::saved_settings::SavedSettings;
+use kactor_data_dir::store_swap::{
     create_private_dir, ensure_stopped, move_durably, reset_to_single_host, sync_dir, sync_staged,
     unused_backup_dir,
 };
-use kactor_host::data_dir::stored_file::{self, write_private};
-use kactor_host::data_dir::{DataDir, HOST_KEY, integrity};
+use kactor_data_dir::stored_file::{self, write_private};
+use kactor_data_dir::{DataDir, HOST_KEY, integrity};
 use kactor_host::replica::snapshot::{
     CLUSTER_DOMAIN_SETTING, SHARED_FLAG_PREFIX, TLS_SAN_SETTING, check_keys,
 };

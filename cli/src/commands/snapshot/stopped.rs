@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::data_dir::{DataDir, integrity};
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::{DataDir, integrity};
 use kactor_host::replica::RunningStore;
 use kactor_host::replica::snapshot::encode_snapshot;
 use kactor_runtime::env::{Env, HostRuntime};

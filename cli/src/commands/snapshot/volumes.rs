@@ -1,7 +1,7 @@
 //! The part of `kactor snapshot restore` that makes the next start bring lost volumes back from their backups.
 
-use kactor_host::data_dir::DataDir;
-use kactor_host::data_dir::host_identity::HostIdentity;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::host_identity::HostIdentity;
 use kactor_host::volume_backup::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
 use kactor_host::volume_backup::recovery_marker::RecoveryMarker;
 use kactor_protocol::store::Key;

@@ -6,11 +6,10 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_apiserver::rotation::RenewalSchedule;
+use kactor_data_dir::DataDir;
 use kactor_host::control::AdminKubeconfigIssuer;
-use kactor_host::data_dir::DataDir;
-use kactor_protocol::ErrorChain;
-
 use kactor_json::Value;
+use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
 
 use crate::kubeconfig_file;
@@ -168,7 +167,7 @@ mod tests {
         std::fs::create_dir(dir.root()).unwrap();
         let pki = runtime.block_on(kactor_apiserver::open_pki(&env, &dir.pki())).unwrap().unwrap();
         let listen = ([127, 0, 0, 1], 6443).into();
-        let pki = kactor_host::shared_pki::SharedPki::open(&dir, pki).unwrap();
+        let pki = kactor_data_dir::shared_pki::SharedPki::open(&dir, pki).unwrap();
         let issuer = AdminKubeconfigIssuer::new(&env, &pki, listen, CERTIFICATE_LIFETIME);
         let first = issuer.issue().unwrap();
         let file = temp.path().join("config");

@@ -4,12 +4,12 @@ use anyhow::bail;
 use kactor_cluster::host::HostRole;
 use kactor_cluster::join::JoinPreview;
 use kactor_control::cidrs::{self, AttachedNetwork};
-use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::data_dir::{DataDir, data_dir_id};
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::network_choice::PodNetwork;
+use kactor_data_dir::{DataDir, data_dir_id, network_choice};
 use kactor_host::join::JoinOptions;
 use kactor_host::network::nat::Nat;
-use kactor_host::network::pod_network::{self, PodNetwork};
-use kactor_host::network::{attached, load_balancer_pool};
+use kactor_host::network::{attached, load_balancer_pool, pod_network};
 
 use super::settings::cluster_cidrs;
 use crate::flags::UpArgs;
@@ -129,7 +129,7 @@ fn host_networks(
         return Vec::new();
     }
     let networks = attached::host_networks(&data_dir_id(dir));
-    match args.network.unwrap_or_else(|| pod_network::saved_choice(dir)) {
+    match args.network.unwrap_or_else(|| network_choice::saved_choice(dir)) {
         PodNetwork::BuiltIn => networks,
         // CNI plugins create their own interfaces in the pod CIDR.
         PodNetwork::Cni => cidrs::excluding_pod_cidrs(pods, networks),

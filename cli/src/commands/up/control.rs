@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
+use kactor_data_dir::DataDir;
+use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_host::config::HostConfig;
 use kactor_host::control::ControlHost;
-use kactor_host::data_dir::DataDir;
 use kactor_host::network::{pod_encryption, pod_network};
 use kactor_host::node::shutdown::terminate_pods_on_host_shutdown;
-use kactor_host::runtime_kind::RuntimeKind;
 use kactor_host::systemd;
 use kactor_host::upgrade::upgrade_actor::UpgradeActor;
 use kactor_json::Value;

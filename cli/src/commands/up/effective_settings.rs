@@ -1,15 +1,17 @@
 //! Determines the settings that `up` saves in the data directory, and reports the values that it derived.
 
 use clap::ValueEnum;
+use kactor_data_dir::network_choice;
+use kactor_data_dir::network_choice::PodNetwork;
+use kactor_data_dir::runtime_kind::RuntimeKind;
+use kactor_data_dir::saved_settings::{DEFAULT_CLUSTER_DOMAIN, SavedSettings};
+use kactor_data_dir::tls_san::TlsSan;
 use kactor_host::admin_api::settings::{Setting, SettingSource};
 use kactor_host::config::HostConfig;
-use kactor_host::data_dir::saved_settings::{DEFAULT_CLUSTER_DOMAIN, SavedSettings};
 use kactor_host::host_facts;
 use kactor_host::network::pod_encryption::{self, PodEncryption};
-use kactor_host::network::pod_network::{self, PodNetwork};
+use kactor_host::network::pod_network;
 use kactor_host::node::components;
-use kactor_host::runtime_kind::RuntimeKind;
-use kactor_host::tls_san::TlsSan;
 use kactor_runtime::env::Env;
 
 use crate::flags::UpArgs;
@@ -73,7 +75,7 @@ fn report(env: &Env, config: &HostConfig, args: &UpArgs) -> anyhow::Result<Vec<S
         ("tls-san", tls_sans.join(","), args.tls_san.is_empty() && !tls_sans.is_empty()),
     ];
     if pod_network::needs_network(config.runtime) {
-        let network = args.network.unwrap_or_else(|| pod_network::saved_choice(dir));
+        let network = args.network.unwrap_or_else(|| network_choice::saved_choice(dir));
         derived.push((
             "network",
             flag_value(network),

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use kactor_host::data_dir::DataDir;
+use kactor_data_dir::DataDir;
 use kactor_json::Value;
 use nix::unistd::Group;
 

@@ -6,10 +6,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_host::config::HostConfig;
 use kactor_host::control::ControlHost;
 use kactor_host::node::startup;
-use kactor_host::runtime_kind::RuntimeKind;
 use kactor_runtime::env::Env;
 use kactor_text::format::error_chain;
 

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
+use kactor_data_dir::DataDir;
+use kactor_data_dir::host_identity::HostIdentity;
+use kactor_data_dir::runtime_kind::RuntimeKind;
+use kactor_data_dir::saved_settings::SavedSettings;
 use kactor_host::access::AccessConfig;
 use kactor_host::admin_api::settings::SettingSource;
 use kactor_host::config::{HostConfig, ScriptedBackends};
-use kactor_host::data_dir::DataDir;
-use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::data_dir::saved_settings::SavedSettings;
 use kactor_host::host_facts;
 use kactor_host::join::{self, JoinOptions};
-use kactor_host::runtime_kind::RuntimeKind;
 use kactor_ingress::IngressPorts;
 use kactor_model::components::BuiltInComponent;
 use kactor_runtime::env::Env;
@@ -237,7 +237,7 @@ pub(super) fn host_config(
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use kactor_host::data_dir::store_swap::reset_to_single_host;
+    use kactor_data_dir::store_swap::reset_to_single_host;
 
     use super::*;
     use crate::flags::{Cli, CliCommand};

@@ -4,9 +4,9 @@ use std::convert::Infallible;
 use std::process::ExitCode;
 
 use kactor_cluster::host::HostRole;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::host_identity::HostIdentity;
 use kactor_host::config::HostConfig;
-use kactor_host::data_dir::DataDir;
-use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::join::{self, JoinOptions, JoinTarget};
 use kactor_host::network::pod_encryption;
 use kactor_host::node::shutdown::terminate_pods_on_host_shutdown;

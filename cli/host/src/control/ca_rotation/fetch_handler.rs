@@ -11,13 +11,13 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use kactor_apiserver::tls::ClientIdentity;
 use kactor_apiserver::{ApiServer, ConnectionInfo, HttpHandler, ReplyBody};
+use kactor_data_dir::shared_pki::SharedPki;
 use kactor_json::{Value, json};
 use kactor_protocol::certificates::{RenewError, RenewedCertificate};
 use kactor_runtime::env::Env;
 use kactor_transport::{HostCertificateIssuer, HostDirectory};
 
 use crate::ca_sync::{CaRequest, CaUpdate, FETCH_PATH};
-use crate::shared_pki::SharedPki;
 
 const BODY_BYTES_MAX: usize = 8 << 10;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);

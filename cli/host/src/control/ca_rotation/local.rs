@@ -3,11 +3,11 @@
 use anyhow::ensure;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_data_dir::DataDir;
+use kactor_data_dir::shared_pki::SharedPki;
 use kactor_json::Value;
 
 use crate::ca_sync::{CaUpdate, LocalCas};
-use crate::data_dir::DataDir;
-use crate::shared_pki::SharedPki;
 
 pub(crate) struct ControlCas {
     pub pki: SharedPki,

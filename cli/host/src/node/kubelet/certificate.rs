@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use kactor_apiserver::rotation::{self, IssueServingCertFn, ServingCertError};
 use kactor_apiserver::tls::ServingCertificate;
+use kactor_data_dir::shared_pki::SharedPki;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 
 use crate::host_facts;
-use crate::shared_pki::SharedPki;
 
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

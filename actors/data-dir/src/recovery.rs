@@ -4,10 +4,10 @@
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use super::DataDir;
-use super::copies::remove_durably;
-use super::store_swap::{self, sync_dir};
-use super::stored_file::{self, write_private};
+use crate::DataDir;
+use crate::copies::remove_durably;
+use crate::store_swap::{self, sync_dir};
+use crate::stored_file::{self, write_private};
 
 /// The content of `recover.new/plan.json`. Its existence means that the new store next to it is complete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

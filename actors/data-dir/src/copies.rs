@@ -16,7 +16,7 @@ use kactor_runtime::env::durable::{self, FileAccess};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use super::{DataDir, stored_file};
+use crate::{DataDir, stored_file};
 
 /// A subdirectory of the data directory.
 pub const DIR_NAME: &str = "copies";
@@ -181,7 +181,10 @@ mod tests {
     #[test]
     fn reads_first_format() {
         let copy = FileCopy { cluster: "0a1b2c3d".to_owned(), content: "a2V5".to_owned() };
-        stored_file::tests::check_first_format(include_str!("../formats/copy.1.json"), &copy);
+        kactor_test_support::stored_file::check_first_format(
+            include_str!("formats/copy.1.json"),
+            &copy,
+        );
     }
 
     #[test]

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use kactor_pki::{CaSet, private_key_hash};
 use serde::{Deserialize, Serialize};
 
-use super::copies::{Copies, ProtectedFile};
-use super::{DataDir, stored_file};
+use crate::copies::{Copies, ProtectedFile};
+use crate::{DataDir, stored_file};
 
 pub const CA_FILE: &str = "ca-rotation.json";
 /// Maximum number of CA private keys kept. Old ones are needed after a snapshot restore, because the rotated Secret
@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn reads_and_writes_first_format() {
         let golden: kactor_json::Value =
-            serde_json::from_str(include_str!("../formats/ca-rotation.1.json")).unwrap();
+            serde_json::from_str(include_str!("formats/ca-rotation.1.json")).unwrap();
         let file: CaFile = kactor_json::from_value(golden.clone()).unwrap();
         assert_eq!(file.ca_set.trusted(), ["THIRD", "SECOND"]);
         assert_eq!(file.ca_set.predecessors().collect::<Vec<_>>(), ["SECOND", "FIRST"]);

@@ -63,7 +63,7 @@ pub(super) fn decode<T: DeserializeOwned>(text: &[u8]) -> Option<T> {
     serde_json::from_slice(text).ok().filter(|_| !has_wrong_checksum(text))
 }
 
-pub(crate) fn has_wrong_checksum(text: &[u8]) -> bool {
+pub fn has_wrong_checksum(text: &[u8]) -> bool {
     let text = String::from_utf8_lossy(text);
     let Some((before, rest)) = text.split_once(CHECKSUM_FIELD) else { return false };
     let (checksum, after) = rest.split_once('"').unwrap_or_default();
@@ -92,7 +92,7 @@ pub fn encode<T: Serialize>(content: &T) -> anyhow::Result<Vec<u8>> {
 }
 
 /// Adds the checksum to the text of a JSON object that has other fields and its own versioning.
-pub(crate) fn add_checksum(object: &str) -> Vec<u8> {
+pub fn add_checksum(object: &str) -> Vec<u8> {
     fill_checksum(&object.replacen('{', &format!("{{{CHECKSUM_FIELD}\","), 1))
 }
 
@@ -113,45 +113,17 @@ pub fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
 }
 
 #[cfg(test)]
-pub mod tests {
+mod tests {
     use kactor_json::Value;
-    use kactor_text::format::error_chain;
 
     use super::*;
-
-    /// Checks that a type reads and writes the bytes of kactor 0.1.0, plus the version fields, and rejects a newer
-    /// format.
-    #[track_caller]
-    pub fn check_first_format<T>(bytes: &str, expected: &T)
-    where
-        T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug,
-    {
-        let temp = tempfile::tempdir().unwrap();
-        let path = temp.path().join("file.json");
-        assert_eq!(read::<T>(&path, "").unwrap(), None);
-        std::fs::write(&path, bytes).unwrap();
-        assert_eq!(read::<T>(&path, "").unwrap().as_ref(), Some(expected));
-        write(&path, expected).unwrap();
-        assert_eq!(read::<T>(&path, "").unwrap().as_ref(), Some(expected));
-        let mut written: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
-        let fields = written.as_object_mut().unwrap();
-        assert_eq!(fields.remove("format"), Some(1.into()));
-        assert_eq!(fields.remove("kactor"), Some(env!("CARGO_PKG_VERSION").into()));
-        assert!(fields.remove("checksum").is_some());
-        assert_eq!(written, serde_json::from_str::<Value>(bytes).unwrap());
-        let newer = bytes.replacen('{', r#"{"format":2,"kactor":"0.9.0","#, 1);
-        std::fs::write(&path, &newer).unwrap();
-        let error = error_chain(&read::<T>(&path, "").unwrap_err());
-        assert!(error.contains("format 2") && error.contains("use kactor 0.9.0"), "{error}");
-        assert_eq!(std::fs::read_to_string(&path).unwrap(), newer);
-    }
 
     #[test]
     fn flipped_bit_never_changes_the_content() {
         let content = std::collections::BTreeMap::from([("checksum2".to_owned(), "a".to_owned())]);
         let text = encode(&content).unwrap();
         assert!(decode::<Value>(&text).is_some());
-        let golden = include_str!("../formats/settings.1-checksum.json");
+        let golden = include_str!("formats/settings.1-checksum.json");
         assert!(decode::<Value>(golden.as_bytes()).is_some());
         assert!(decode::<Value>(golden.replace("edge", "edgd").as_bytes()).is_none());
         for (offset, bit) in (0..text.len()).flat_map(|it| (0..8).map(move |bit| (it, bit))) {

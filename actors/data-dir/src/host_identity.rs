@@ -9,9 +9,9 @@ use std::net::SocketAddr;
 use kactor_cluster::host::{HostRole, KnownHost};
 use serde::{Deserialize, Serialize};
 
-use super::copies::ProtectedFile;
-use super::{DataDir, stored_file};
+use crate::copies::ProtectedFile;
 use crate::runtime_kind::RuntimeKind;
+use crate::{DataDir, stored_file};
 
 /// The content of `hosts.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn reads_first_released_format() {
-        let released = include_str!("../formats/hosts.1.json");
+        let released = include_str!("formats/hosts.1.json");
         let known_host = |index: u16, hash: &str| KnownHost {
             host: kactor_protocol::HostId::new(format!("c{index}")).unwrap(),
             address: ([127, 0, 0, 1], 9043 + 100 * index).into(),
@@ -154,6 +154,6 @@ mod tests {
             ],
             peers: Vec::new(),
         };
-        stored_file::tests::check_first_format(released, &identity);
+        kactor_test_support::stored_file::check_first_format(released, &identity);
     }
 }

@@ -16,9 +16,9 @@ use super::given_keys;
 use super::kubeadm_pki::KubeadmPki;
 use super::old_identity::OldIdentity;
 use super::token_settings::TokenSettings;
-use crate::access::authentication::SERVICE_ACCOUNT_ISSUER;
-use crate::data_dir::DataDir;
-use crate::data_dir::ca_file::CaFile;
+use crate::DataDir;
+use crate::ca_file::CaFile;
+use crate::identity::SERVICE_ACCOUNT_ISSUER;
 use crate::shared_pki::SharedPki;
 
 const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);

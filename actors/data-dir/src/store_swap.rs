@@ -10,9 +10,9 @@ use anyhow::{Context, bail};
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::{Env, durable};
 
-use super::DataDir;
-use super::host_identity::HostIdentity;
-use super::stored_file::write_private;
+use crate::DataDir;
+use crate::host_identity::HostIdentity;
+use crate::stored_file::write_private;
 
 pub fn ensure_stopped(dir: &DataDir) -> anyhow::Result<()> {
     if let Some(holder) = dir.lock_holder()? {

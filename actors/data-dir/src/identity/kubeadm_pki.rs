@@ -13,8 +13,8 @@ use kactor_pki::{
 use kactor_protocol::Timestamp;
 
 use super::token_settings::TokenSettings;
-use crate::data_dir::store_swap::create_private_dir;
-use crate::data_dir::stored_file::write_private;
+use crate::store_swap::create_private_dir;
+use crate::stored_file::write_private;
 
 /// The CAs for `--root-ca-file` of kube-controller-manager.
 pub const ROOT_CA_FILE: &str = "root-ca.crt";

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::data_dir::host_identity::HostIdentity;
+use crate::host_identity::HostIdentity;
 
 fn plan() -> RecoveryPlan {
     let backup_dir = "before-recover-now".to_owned();
@@ -83,5 +83,8 @@ fn reads_first_released_plan_format() {
         revision: 167,
         restore_epoch: 1,
     };
-    stored_file::tests::check_first_format(include_str!("../../formats/plan.1.json"), &plan);
+    kactor_test_support::stored_file::check_first_format(
+        include_str!("../formats/plan.1.json"),
+        &plan,
+    );
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use super::{DataDir, stored_file};
+use crate::{DataDir, stored_file};
 
 /// Where plugins look for the kubelet by default.
 pub const DEFAULT_DIR: &str = "/var/lib/kubelet";
@@ -88,7 +88,10 @@ mod tests {
             assert_eq!(load(&dir).unwrap(), path);
         }
         let first = KubeletDirRecord { path: "/srv/kubelet".into() };
-        stored_file::tests::check_first_format(r#"{"folder":"/srv/kubelet"}"#, &first);
+        kactor_test_support::stored_file::check_first_format(
+            r#"{"folder":"/srv/kubelet"}"#,
+            &first,
+        );
     }
 
     #[test]

@@ -10,7 +10,7 @@ use kactor_runtime::env::Env;
 use kactor_runtime::quarantine::{ObjectVersion, Quarantine};
 use kactor_store::Store;
 
-use super::DataDir;
+use crate::DataDir;
 
 /// A subdirectory of the data directory.
 pub const DIR_NAME: &str = "crashes";

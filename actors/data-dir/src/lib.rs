@@ -4,6 +4,8 @@
 //! it and a second `up` fails with a clear error. It is an open file description lock, so a crash leaves no stale lock.
 //! Querying the lock does not acquire it, so a concurrent `status` cannot make `up` fail.
 
+#![forbid(unsafe_code)]
+
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, Write};
 use std::net::SocketAddr;
@@ -19,20 +21,28 @@ use serde::{Deserialize, Serialize};
 pub mod ca_file;
 pub mod copies;
 pub mod host_identity;
+pub mod identity;
 pub mod integrity;
 pub mod kubelet_dir;
+pub mod network_choice;
 pub mod quarantine;
 pub mod recovery;
 pub mod reserved_space;
+pub mod runtime_kind;
 pub mod saved_settings;
+pub mod shared_pki;
 pub mod store_swap;
 pub mod stored_file;
+pub mod tls_san;
 
 /// The files in `pki` that a control host receives. The certificate is last, because the others are useless without it.
 pub const CLUSTER_KEY_FILES: [&str; 4] = ["ca.key", "sa.key", "secrets.key", "ca.crt"];
 /// Each of these files in `pki` shows that a new data directory was given keys.
 const GIVEN_KEY_FILES: [&str; 6] =
     ["ca.crt.given", "sa.key.given", "sa.pub", "server-ca.crt", "client-ca.crt", "service.key"];
+/// The start of the file at [`DataDir::imported_config`].
+pub const IMPORTED_CONFIG_HEADER: &str = "# The settings of the imported cluster. `kactor up` reads this file \
+    first, so its configuration\n# file and its flags override these.\n";
 /// The file name of a host's key.
 pub const HOST_KEY: &str = "host.key";
 /// The file name of a worker's kubelet serving certificate, followed by its CA.

@@ -8,9 +8,9 @@ use kactor_pki::{CaSet, Pki};
 use kactor_runtime::watch;
 use parking_lot::Mutex;
 
-use crate::data_dir::ca_file::{CaFile, KEYS_MAX};
-use crate::data_dir::copies::ProtectedFile;
-use crate::data_dir::{DataDir, stored_file};
+use crate::ca_file::{CaFile, KEYS_MAX};
+use crate::copies::ProtectedFile;
+use crate::{DataDir, stored_file};
 
 type ChangeCallback = Box<dyn Fn(&Pki) -> anyhow::Result<()> + Send>;
 
@@ -59,23 +59,23 @@ impl SharedPki {
     }
 
     /// Returns the CAs together with their private keys.
-    pub(crate) fn export(&self) -> CaFile {
+    pub fn export(&self) -> CaFile {
         let keys = self.0.keys.lock();
         CaFile { ca_set: self.ca_set(), keys: keys.clone() }
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Pki>> {
+    pub fn subscribe(&self) -> watch::Receiver<Arc<Pki>> {
         self.0.current.subscribe()
     }
 
     /// Registers a component that must reload the CAs when they change. The callback may be called again for the same
     /// ones.
-    pub(crate) fn on_change(&self, callback: impl Fn(&Pki) -> anyhow::Result<()> + Send + 'static) {
+    pub fn on_change(&self, callback: impl Fn(&Pki) -> anyhow::Result<()> + Send + 'static) {
         self.0.callbacks.lock().push(Box::new(callback));
     }
 
     /// Saves and uses these CAs if they are newer. Fails without a change if a private key is missing.
-    pub(crate) fn adopt(&self, mut file: CaFile) -> anyhow::Result<()> {
+    pub fn adopt(&self, mut file: CaFile) -> anyhow::Result<()> {
         let mut keys = self.0.keys.lock();
         if file.ca_set.version > self.ca_set().version {
             let others: Vec<_> =
@@ -93,7 +93,7 @@ impl SharedPki {
     }
 
     /// Calls all callbacks, unless they have already succeeded for the current CAs.
-    pub(crate) fn apply(&self) -> anyhow::Result<()> {
+    pub fn apply(&self) -> anyhow::Result<()> {
         let callbacks = self.0.callbacks.lock();
         let pki = self.current();
         let version = pki.ca_set().version;
@@ -105,7 +105,7 @@ impl SharedPki {
         Ok(())
     }
 
-    pub(crate) fn applied_version(&self) -> u64 {
+    pub fn applied_version(&self) -> u64 {
         self.0.applied_version.load(Ordering::SeqCst)
     }
 }

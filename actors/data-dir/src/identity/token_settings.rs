@@ -4,7 +4,7 @@ use anyhow::Context;
 use kactor_api::{KeyIdForm, TokenTrust};
 use kactor_pki::{Pki, TokenPublicKey};
 
-use crate::access::authentication::SERVICE_ACCOUNT_ISSUER;
+use crate::identity::SERVICE_ACCOUNT_ISSUER;
 
 /// `--service-account-issuer`, `--api-audiences` and `--service-account-jwks-uri`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl TokenSettings {
         merge(self.configured_audiences(), &or_default(pki.inherited().map(|it| &it.audiences)))
     }
 
-    pub(crate) fn configured_audiences(&self) -> &[String] {
+    pub fn configured_audiences(&self) -> &[String] {
         if self.audiences.is_empty() { &self.issuers } else { &self.audiences }
     }
 

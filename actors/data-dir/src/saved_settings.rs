@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::copies::ProtectedFile;
-use super::{DataDir, stored_file};
+use crate::copies::ProtectedFile;
 use crate::tls_san::TlsSan;
+use crate::{DataDir, stored_file};
 
 pub const DEFAULT_CLUSTER_DOMAIN: &str = "cluster.local";
 /// The optional field of a join response that holds these settings. Earlier versions ignore it.
-pub(crate) const JOIN_RESPONSE_FIELD: &str = "settings";
+pub const JOIN_RESPONSE_FIELD: &str = "settings";
 
 /// The content of `settings.json`. The file exists only once a setting has had another value than its default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,8 +69,8 @@ mod tests {
             tls_sans,
             ..SavedSettings::default()
         };
-        stored_file::tests::check_first_format(
-            include_str!("../formats/settings.1.json"),
+        kactor_test_support::stored_file::check_first_format(
+            include_str!("formats/settings.1.json"),
             &settings,
         );
     }

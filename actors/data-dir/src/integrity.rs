@@ -14,13 +14,13 @@ use kactor_replica::data_dir::read_identity;
 use kactor_runtime::damage::is_disk_damage;
 use kactor_runtime::env::Env;
 
-use super::ca_file::CaFile;
-use super::copies::{Copies, ProtectedFile, remove_durably};
-use super::host_identity::HostIdentity;
-use super::saved_settings::SavedSettings;
-use super::store_swap::create_private_dir;
-use super::{DataDir, stored_file};
-use crate::network::pod_network::is_intact_choice;
+use crate::ca_file::CaFile;
+use crate::copies::{Copies, ProtectedFile, remove_durably};
+use crate::host_identity::HostIdentity;
+use crate::network_choice::is_intact_choice;
+use crate::saved_settings::SavedSettings;
+use crate::store_swap::create_private_dir;
+use crate::{DataDir, stored_file};
 
 pub const SECRETS_KEY_BYTES: usize = 32;
 
@@ -31,7 +31,7 @@ const HOST_KEY_REMEDY: &str = "with kactor stopped, take it from a snapshot that
      recover --keys-from FILE`), or run `kactor recover --join-again`, which keeps the volumes";
 const WORKER_REMEDY: &str = "restart this worker with its --node-name and the command that `kactor token create --role \
      worker` prints on a control host; its pods and volumes are kept";
-pub(crate) const HOSTS_REMEDY: &str = "start kactor without the file and with this host's original flags, except \
+pub const HOSTS_REMEDY: &str = "start kactor without the file and with this host's original flags, except \
      --join and --token. If its store does not name the other hosts, so that it stays unconnected, run `kactor down \
      && kactor recover --join-again`. Both keep the volumes";
 const SETTINGS_REMEDY: &str =
@@ -436,7 +436,7 @@ pub fn repair_stopped(env: &Env, dir: &DataDir, can_join: bool) -> anyhow::Resul
         return Ok(());
     }
     inspection.ensure_repairable(can_join)?;
-    super::reserved_space::release_if_disk_is_full(env, dir);
+    crate::reserved_space::release_if_disk_is_full(env, dir);
     let _lock = dir.lock_for_command("repair")?;
     for damage in &inspection.damages {
         if let Some(content) = &damage.replacement {

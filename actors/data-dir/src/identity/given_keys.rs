@@ -11,10 +11,10 @@ use kactor_api::EncryptionKey;
 use kactor_runtime::env::Env;
 
 use super::old_identity::{GIVEN_SUFFIX, IdentityFinding, OldIdentity};
-use crate::data_dir::DataDir;
-use crate::data_dir::copies::ProtectedFile;
-use crate::data_dir::store_swap::move_durably;
-use crate::data_dir::stored_file::write_private;
+use crate::DataDir;
+use crate::copies::ProtectedFile;
+use crate::store_swap::move_durably;
+use crate::stored_file::write_private;
 
 /// The files that both kubeadm and kactor have.
 const REPLACED_FILES: [&str; 3] = ["ca.crt", "ca.key", "sa.key"];

@@ -10,3 +10,6 @@ pub mod old_identity;
 #[cfg(test)]
 mod tests;
 pub mod token_settings;
+
+/// The default issuer of service account tokens.
+pub const SERVICE_ACCOUNT_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";

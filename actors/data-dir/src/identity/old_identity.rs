@@ -21,10 +21,10 @@ use kactor_pki::{
 use kactor_protocol::Timestamp;
 use serde::Deserialize;
 
-use crate::access::authentication::SERVICE_ACCOUNT_ISSUER;
-use crate::data_dir::ca_file::{CA_FILE, CaFile};
-use crate::data_dir::store_swap::create_private_dir;
-use crate::data_dir::stored_file::{self, write_private};
+use crate::ca_file::{CA_FILE, CaFile};
+use crate::identity::SERVICE_ACCOUNT_ISSUER;
+use crate::store_swap::create_private_dir;
+use crate::stored_file::{self, write_private};
 use crate::tls_san::{TLS_SANS_MAX, TlsSan};
 
 /// A file with this suffix is an original that `given_keys` has moved aside.

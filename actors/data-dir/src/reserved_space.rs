@@ -14,7 +14,7 @@ use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
 use nix::fcntl::{FallocateFlags, fallocate};
 
-use super::DataDir;
+use crate::DataDir;
 
 pub const FILE_NAME: &str = "ballast";
 const RESERVED_BYTES: u64 = 16 << 20;

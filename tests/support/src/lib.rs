@@ -1,0 +1,6 @@
+//! Fixtures and checks that the tests of several crates share.
+
+#![forbid(unsafe_code)]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+pub mod stored_file;
