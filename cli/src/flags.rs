@@ -488,7 +488,7 @@ pub struct ConnectArgs {
 
 impl ConnectArgs {
     /// Returns a client for the selected kubeconfig or data directory.
-    pub fn client(&self) -> anyhow::Result<kactor_host::client::ApiClient> {
+    pub fn client(&self) -> anyhow::Result<kactor_client::ApiClient> {
         self.remote.client(self.data_dir.as_deref())
     }
 }
@@ -614,8 +614,9 @@ pub struct OutputArgs {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::CommandFactory;
+
+    use super::*;
 
     #[test]
     fn cli_definition_is_valid() {

@@ -19,7 +19,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use kactor_host::blocking::block_on;
+use kactor_client::blocking::block_on;
 use kactor_host::logging::print_progress;
 use kactor_host::release::{self, TRIAL_VARIABLE};
 use kactor_host::upgrade::executable::InstallPaths;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::join_all;
+use kactor_client::ApiClient;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::ca_file::CaFile;
 use kactor_json::json;
@@ -22,8 +23,6 @@ use kactor_runtime::watch;
 use kactor_transport::HostTransport;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-use crate::client::ApiClient;
 
 pub(crate) const FETCH_PATH: &str = "/kactor/v1/ca-set";
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use kactor_agent::kubelet_config::KubeletConfig;
 use kactor_agent::shutdown::ShutdownPeriods;
 use kactor_agent::start::NodeBackends;
+use kactor_client::admin_api::settings::Setting;
+use kactor_client::admin_api::status::HostSummary;
 use kactor_control::cidrs;
 pub use kactor_controllers::selection::ControllerSelection;
 use kactor_data_dir::DataDir;
@@ -20,8 +22,6 @@ use kactor_runtime::LocalDelivery;
 use kactor_runtime::env::Env;
 
 use crate::access::AccessConfig;
-use crate::admin_api::settings::Setting;
-use crate::admin_api::status::HostSummary;
 use crate::backup::config::SnapshotConfig;
 use crate::network::nat::Nat;
 use crate::network::node_ip::{self, NodeIp};

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use kactor_client::admin_api::problems::{ProblemKind, Problems};
 use kactor_data_dir::DataDir;
 use kactor_ingress::{IngressListen, ProxyHandle};
 use kactor_model::components::BuiltInComponent;
@@ -28,7 +29,6 @@ use self::protocol::ChildProblems;
 use self::proxy_service::ProxyService;
 use self::sandbox::{ChildRole, PROXY_MEMORY_DEFAULT, Sandbox};
 use self::supervisor::Supervisor;
-use crate::admin_api::problems::{ProblemKind, Problems};
 use crate::config::HostConfig;
 use crate::host_facts;
 use crate::network::pod_network;

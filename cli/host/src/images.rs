@@ -23,6 +23,7 @@ use self::node_credentials::HostCredentials;
 mod credential_provider;
 mod node_credentials;
 mod registries_file;
+pub(crate) mod requests;
 
 /// Read if it exists and `--registries` is not given.
 const DEFAULT_REGISTRIES_FILE: &str = "/etc/kactor/registries.yaml";

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use kactor_client::admin_api::settings::Setting;
 use kactor_cluster::host::HostRole;
 use kactor_data_dir::network_choice::PodNetwork;
 use kactor_data_dir::stored_file::write_private;
@@ -13,8 +14,6 @@ use kactor_json::Value;
 use kactor_model::components::DisabledComponents;
 use kactor_text::config_file::{self, DocumentEntry, EntryValue};
 use serde::{Deserialize, Serialize};
-
-use crate::admin_api::settings::Setting;
 
 /// The optional field of a join response that holds these settings. Earlier versions ignore it.
 pub(crate) const IMPORTED_FIELD: &str = "importedSettings";
@@ -104,8 +103,9 @@ fn still_disabled(imported: &DocumentEntry, effective: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kactor_client::admin_api::settings::SettingSource;
+
     use super::*;
-    use crate::admin_api::settings::SettingSource;
 
     #[test]
     fn joining_host_gets_the_imported_settings_of_its_role() {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_client::{ApiClient, ApiResponse};
 use kactor_cluster::join::{
     ControlCredentials, FORMAT_MAX, JoinPreview, JoinReply, JoinRequest, KubeletCredentials,
     UNPARSABLE_REQUEST_PREFIX,
@@ -33,7 +34,6 @@ use kactor_runtime::env::Env;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use crate::client::{ApiClient, ApiResponse};
 use crate::imported_settings::{IMPORTED_FIELD, ImportedSettings};
 use crate::network::nat::{self, Nat};
 use crate::network::node_ip::{self, NodeIp};

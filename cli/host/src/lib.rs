@@ -3,13 +3,10 @@
 //! `control` and `worker` create and connect all components of a host. README.md shows the layers below them.
 
 pub mod access;
-pub mod admin_api;
 pub mod backup;
 pub mod backup_engine;
-pub mod blocking;
 mod ca_sync;
 mod ca_sync_actor;
-pub mod client;
 pub mod config;
 pub mod control;
 pub mod dataplane;

@@ -10,12 +10,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
+use kactor_client::ApiClient;
 use kactor_data_dir::DataDir;
 use kactor_runtime::env::{Env, NOTIFY_SOCKET_VARIABLE};
 use kactor_text::format::error_chain;
 use kactor_text::terminal::escape;
 
-use crate::client::ApiClient;
 use crate::logging::print_error;
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);

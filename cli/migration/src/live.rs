@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use async_trait::async_trait;
-use kactor_host::client::kubeconfig::Kubeconfig;
+use kactor_client::kubeconfig::Kubeconfig;
 use kactor_json::Value;
 use kactor_model::hosts::is_kactor_version;
 use kactor_objects::{json, meta};

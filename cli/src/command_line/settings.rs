@@ -7,8 +7,8 @@ use std::path::Path;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
+use kactor_client::admin_api::settings::{Setting, SettingSource};
 use kactor_cluster::host::KeyHash;
-use kactor_host::admin_api::settings::{Setting, SettingSource};
 use kactor_model::components::DisabledComponents;
 use kactor_text::config_file::COMMAND_LINE;
 use kactor_text::text_file;

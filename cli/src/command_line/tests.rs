@@ -1,6 +1,6 @@
 //! Tests of how the configuration files and the command line combine.
 
-use kactor_host::admin_api::settings::SettingSource;
+use kactor_client::admin_api::settings::SettingSource;
 
 use super::*;
 use crate::flags::UpArgs;

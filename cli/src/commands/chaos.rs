@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use kactor_chaos::{FaultKind, ReplayFile, Report, RunSpec, Scenario, Search, WorkerSetup};
+use kactor_client::blocking::block_on;
 use kactor_fork::SourceCluster;
-use kactor_host::blocking::block_on;
 use kactor_json::{Value, json};
 use kactor_runtime::env::Env;
 use kactor_text::terminal::{escape, escape_lines};

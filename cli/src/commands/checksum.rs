@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use kactor_apiserver::ClusterRequest;
-use kactor_host::admin_api::checksum::{ChecksumReport, ResourceChecksum};
-use kactor_host::admin_api::parse;
-use kactor_host::client::{ApiClient, send_cluster_request};
+use kactor_client::admin_api::checksum::{ChecksumReport, ResourceChecksum};
+use kactor_client::admin_api::parse;
+use kactor_client::{ApiClient, send_cluster_request};
 use kactor_text::terminal::escape;
 
 use crate::flags::OutputFormat;

@@ -4,11 +4,11 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
+use kactor_client::admin_api::settings::{Setting, SettingSource};
+use kactor_client::blocking::block_on;
 use kactor_control::cidrs;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::runtime_kind::RuntimeKind;
-use kactor_host::admin_api::settings::{Setting, SettingSource};
-use kactor_host::blocking::block_on;
 use kactor_json::json;
 
 use super::up::checks::check_values;

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use kactor_client::blocking::block_on;
 use kactor_control::cidrs;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::{DataDir, LockHolder, data_dir_id};
-use kactor_host::blocking::block_on;
 use kactor_host::network::{attached, chosen_parts, pod_network};
 use kactor_host::node::components;
 use kactor_host::node::kubelet::{self, KUBELET_PORT};

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use kactor_client::blocking::block_on;
 use kactor_data_dir::quarantine::DIR_NAME;
 use kactor_data_dir::reserved_space::FILE_NAME;
 use kactor_data_dir::{DataDir, LockHolder, copies, is_backup_dir_name};
-use kactor_host::blocking::block_on;
 use kactor_host::dataplane;
 use kactor_host::node::components;
 use kactor_runtime::env::Env;

@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
+use kactor_client::ApiClient;
 use kactor_data_dir::DataDir;
 use kactor_fork::SourceCluster;
-use kactor_host::client::ApiClient;
 use kactor_migration::export::{self, ExportReport, ExportTarget};
 use kactor_migration::plan::Outcome;
 use kactor_replica::snapshot_file::SnapshotFileInfo;

@@ -8,8 +8,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use kactor_apiserver::kubeconfig::to_yaml;
+use kactor_client::blocking::block_on;
 use kactor_fork::{CONTEXT_NAME, Fork, SourceCluster, forbid_connections};
-use kactor_host::blocking::block_on;
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_text::terminal::escape;
 

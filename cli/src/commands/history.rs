@@ -5,13 +5,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
+use kactor_client::admin_api::parse;
+use kactor_client::blocking::block_on;
+use kactor_client::{ApiClient, ApiResponse};
 use kactor_history::response::{
     ActionSummary, ActionsResponse, Coverage, DiffResponse, HistoryEntry, HistoryOperation,
     HistoryResponse, ObjectResponse, UndoResponse,
 };
-use kactor_host::admin_api::parse;
-use kactor_host::blocking::block_on;
-use kactor_host::client::{ApiClient, ApiResponse};
 use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
 use kactor_text::terminal::{escape, escape_lines};

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use kactor_apiserver::ImageRequest;
+use kactor_client::ApiClient;
+use kactor_client::admin_api::parse;
+use kactor_client::blocking::block_on;
 use kactor_data_dir::DataDir;
 use kactor_drivers::Image;
-use kactor_host::admin_api::parse;
-use kactor_host::blocking::block_on;
-use kactor_host::client::ApiClient;
 use kactor_runtime::env::Env;
 
 use crate::flags::{ImageCommand, OutputFormat};

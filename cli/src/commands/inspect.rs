@@ -10,9 +10,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use kactor_apiserver::ALL_HOSTS;
-use kactor_host::admin_api::parse;
-use kactor_host::blocking::block_on;
-use kactor_host::client::ApiClient;
+use kactor_client::ApiClient;
+use kactor_client::admin_api::parse;
+use kactor_client::blocking::block_on;
 use kactor_json::Value;
 use kactor_protocol::inspection::{
     ActorRow, HandledMessageRow, InspectionQuery, InspectionReply, TopSortKey, TraceEventRow,

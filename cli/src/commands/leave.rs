@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use kactor_apiserver::ClusterRequest;
+use kactor_client::admin_api::status::{MemberRole, MemberStatus};
+use kactor_client::blocking::block_on;
+use kactor_client::{ApiClient, send_cluster_request};
 use kactor_cluster::host::HostRole;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::stored_file::write_private;
-use kactor_host::admin_api::status::{MemberRole, MemberStatus};
-use kactor_host::blocking::block_on;
-use kactor_host::client::{ApiClient, send_cluster_request};
 use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
 use kactor_runtime::env::Env;

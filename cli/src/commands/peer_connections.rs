@@ -78,7 +78,7 @@ pub fn render_certificates(report: &ConnectionsReport) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kactor_host::admin_api::parse;
+    use kactor_client::admin_api::parse;
     use kactor_json::json;
 
     use super::*;

@@ -115,7 +115,7 @@ fn resources_table(resources: &[ResourceReport]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kactor_host::admin_api::parse;
+    use kactor_client::admin_api::parse;
     use kactor_json::json;
 
     fn render(response: &kactor_json::Value) -> String {

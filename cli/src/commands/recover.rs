@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures::future::join_all;
+use kactor_client::ApiClient;
 use kactor_cluster::host::{FIRST_REPLICA, HostRole, KnownHost};
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
 use kactor_data_dir::host_identity::HostIdentity;
@@ -22,7 +23,6 @@ use kactor_data_dir::store_swap::{
     backup_dir_name, create_private_dir, ensure_stopped, sync_staged,
 };
 use kactor_data_dir::{DataDir, integrity, stored_file};
-use kactor_host::client::ApiClient;
 use kactor_host::replica::{self, rebuild};
 use kactor_pki::key_hash;
 use kactor_protocol::Timestamp;

@@ -8,8 +8,8 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{ExitCode, Stdio};
 
 use anyhow::Context;
+use kactor_client::blocking::block_on;
 use kactor_data_dir::DataDir;
-use kactor_host::blocking::block_on;
 use kactor_text::format::error_chain;
 use kactor_text::terminal::{escape, escape_lines};
 use nix::sys::signal::{self, SigHandler};

@@ -8,12 +8,12 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use kactor_api::{RotatedKey, RotationPhase, RotationProgress, RotationStep};
 use kactor_apiserver::ClusterRequest;
+use kactor_client::admin_api::parse;
+use kactor_client::admin_api::problems::ProblemKind;
+use kactor_client::admin_api::status::MemberRole;
+use kactor_client::blocking::block_on;
+use kactor_client::{ApiClient, ApiResponse};
 use kactor_data_dir::DataDir;
-use kactor_host::admin_api::parse;
-use kactor_host::admin_api::problems::ProblemKind;
-use kactor_host::admin_api::status::MemberRole;
-use kactor_host::blocking::block_on;
-use kactor_host::client::{ApiClient, ApiResponse};
 use kactor_runtime::env::Env;
 use kactor_text::terminal::escape;
 

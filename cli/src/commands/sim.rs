@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use kactor_host::blocking::block_on;
+use kactor_client::blocking::block_on;
 use kactor_runtime::env::Env;
 use kactor_simulations::scenario::{
     BUILT_IN, RunConfig, Scenario, ScenarioError, built_in_names, check_manifests,

@@ -6,14 +6,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
-use kactor_data_dir::DataDir;
-use kactor_host::admin_api::problems::{Problem, summarize};
-use kactor_host::admin_api::settings::Setting;
-use kactor_host::admin_api::status::{
+use kactor_client::admin_api::problems::{Problem, summarize};
+use kactor_client::admin_api::settings::Setting;
+use kactor_client::admin_api::status::{
     FeatureLevel, HostStatus, MemberStatus, RoleStatus, SnapshotStatus,
 };
-use kactor_host::admin_api::{STATUS_PATH, parse};
-use kactor_host::blocking::block_on;
+use kactor_client::admin_api::{STATUS_PATH, parse};
+use kactor_client::blocking::block_on;
+use kactor_data_dir::DataDir;
 use kactor_json::{Value, json};
 use kactor_model::components::{BuiltInComponent, DisabledComponents};
 use kactor_replica::{SyncReport, TransferReport};

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
-use kactor_host::blocking::block_on;
-use kactor_host::client::ApiClient;
+use kactor_client::ApiClient;
+use kactor_client::blocking::block_on;
 use kactor_protocol::TraceId;
 use kactor_protocol::inspection::{HandledMessageRow, InspectionQuery, InspectionReply};
 use kactor_runtime::env::Env;

@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use kactor_apiserver::ClusterRequest;
+use kactor_client::admin_api::parse;
+use kactor_client::admin_api::tokens::{CreatedToken, TokenList, TokenSummary};
+use kactor_client::blocking::block_on;
+use kactor_client::send_cluster_request;
 use kactor_cluster::token::{NEVER, TokenRole, UNLIMITED_USES};
-use kactor_host::admin_api::parse;
-use kactor_host::admin_api::tokens::{CreatedToken, TokenList, TokenSummary};
-use kactor_host::blocking::block_on;
-use kactor_host::client::send_cluster_request;
 
 use crate::flags::{OutputFormat, TokenCommand};
 use crate::print;
@@ -103,8 +103,9 @@ fn render_list(TokenList { tokens }: &TokenList) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use kactor_json::json;
+
+    use super::*;
 
     #[test]
     fn create_prints_join_command_and_list_hides_secret() {

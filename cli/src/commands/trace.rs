@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use futures::StreamExt;
 use kactor_apiserver::ALL_HOSTS;
-use kactor_host::blocking::block_on;
-use kactor_host::client::ApiClient;
+use kactor_client::ApiClient;
+use kactor_client::blocking::block_on;
 use kactor_protocol::inspection::InspectionQuery;
 use kactor_text::terminal::escape;
 use kactor_why::ObjectRef;

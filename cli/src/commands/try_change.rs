@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
+use kactor_client::ApiClient;
+use kactor_client::blocking::block_on;
 use kactor_fork::{Fork, SourceCluster, Trial, TrialResult, forbid_connections};
-use kactor_host::blocking::block_on;
-use kactor_host::client::ApiClient;
 use kactor_json::{Value, json};
 use kactor_model::{json, meta};
 use kactor_runtime::env::HostRuntime;

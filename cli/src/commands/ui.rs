@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, bail};
-use kactor_host::blocking::block_on;
+use kactor_client::blocking::block_on;
 use kactor_json::json;
 use kactor_text::terminal::escape;
 

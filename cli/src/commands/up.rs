@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::FutureExt;
+use kactor_client::blocking::block_on;
 use kactor_cluster::host::HostRole;
 use kactor_cluster::join::JoinPreview;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::identity::given_keys;
 use kactor_data_dir::{DataDir, LockHolder, integrity, quarantine, reserved_space};
-use kactor_host::blocking::block_on;
 use kactor_host::join::{self, JoinOptions, JoinTarget};
 use kactor_host::logging::otlp;
 use kactor_host::network::pod_encryption::{self, PodEncryption};

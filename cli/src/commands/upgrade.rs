@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use kactor_host::blocking::block_on;
+use kactor_client::blocking::block_on;
 use kactor_protocol::upgrade::UpgradeRequest;
 use kactor_text::format::error_chain;
 use kactor_text::terminal::escape;

@@ -4,10 +4,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
+use kactor_client::ApiClient;
+use kactor_client::admin_api::{WHAT_IF_PATH, parse};
+use kactor_client::blocking::block_on;
 use kactor_control::what_if::{ApplyOutcome, ApplyQuery, PodPrediction, WhatIfQuery, WhatIfResult};
-use kactor_host::admin_api::{WHAT_IF_PATH, parse};
-use kactor_host::blocking::block_on;
-use kactor_host::client::ApiClient;
 use kactor_json::{Value, json};
 use kactor_text::terminal::escape;
 use kactor_why::{ChangeReport, ChangeVerdict};

@@ -4,10 +4,10 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use anyhow::{bail, ensure};
+use kactor_client::ApiClient;
+use kactor_client::admin_api::WHAT_IF_PATH;
+use kactor_client::blocking::block_on;
 use kactor_control::what_if::WhatIfQuery;
-use kactor_host::admin_api::WHAT_IF_PATH;
-use kactor_host::blocking::block_on;
-use kactor_host::client::ApiClient;
 use kactor_json::{Value, json};
 use kactor_objects::registry::registry;
 use kactor_protocol::Timestamp;

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use clap::Args;
+use kactor_client::ApiClient;
+use kactor_client::kubeconfig::Kubeconfig;
 use kactor_data_dir::DataDir;
-use kactor_host::client::ApiClient;
-use kactor_host::client::kubeconfig::Kubeconfig;
 
 use crate::kubeconfig_file;
 

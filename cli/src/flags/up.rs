@@ -5,11 +5,11 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::Args;
+use kactor_client::admin_api::settings::Setting;
 use kactor_data_dir::kubelet_dir::DEFAULT_DIR;
 use kactor_data_dir::network_choice::PodNetwork;
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_data_dir::tls_san::{TlsSan, is_dns_name};
-use kactor_host::admin_api::settings::Setting;
 use kactor_host::config::ControllerSelection;
 use kactor_host::network::nat::Nat;
 use kactor_host::network::pod_encryption::PodEncryption;

@@ -10,7 +10,7 @@ use kactor_apiserver::query::Query;
 use kactor_apiserver::{
     AdminBackend, ByteStream, ClusterHandler, ClusterRequest, HostMembership, ImageRequest,
 };
-use kactor_host::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
+use kactor_client::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
 use kactor_json::{Value, json};
 use kactor_protocol::Deadline;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};

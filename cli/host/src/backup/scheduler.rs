@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
+use kactor_client::admin_api::status::{HostSummary, SnapshotStatus};
 use kactor_cluster::host::KeyHash;
 use kactor_data_dir::copies::remove_durably;
 use kactor_data_dir::store_swap::create_private_dir;
@@ -29,7 +30,6 @@ use super::names::SnapshotSeries;
 use super::s3::{S3Client, S3Config};
 use super::uploads::UploadRecord;
 use super::writer::{SnapshotFileWriter, TEMP_SUFFIX};
-use crate::admin_api::status::{HostSummary, SnapshotStatus};
 use crate::replica::snapshot::{encode_snapshot, host_flags};
 
 /// How long to wait for the leader to confirm that the store is current.

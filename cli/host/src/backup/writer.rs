@@ -145,11 +145,11 @@ impl Drop for SnapshotFileWriter {
 mod tests {
     use std::os::unix::fs::FileExt;
 
+    use kactor_client::blocking::block_on;
     use kactor_replica::snapshot_file::{SnapshotFileHeader, encode};
     use kactor_state::ClusterState;
 
     use super::*;
-    use crate::blocking::block_on;
 
     #[test]
     fn file_that_differs_on_disk_is_not_saved() {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use kactor_api::{Api, Status, rotation_error_status};
+use kactor_client::admin_api::ca_rotation::CaRotationProgress;
 use kactor_cluster::records::{ClusterRecords, RecordError};
 use kactor_data_dir::ca_file::CaFile;
 use kactor_data_dir::shared_pki::SharedPki;
@@ -25,7 +26,6 @@ use kactor_transport::HostTransport;
 
 use self::record::CaRecord;
 use super::key_rotation::check_feature_level;
-use crate::admin_api::ca_rotation::CaRotationProgress;
 use crate::ca_sync::CaSync;
 use crate::ca_sync_actor::{CLUSTER_CA, CaSyncActor};
 

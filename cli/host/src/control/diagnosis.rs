@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kactor_client::admin_api::problems::{NodeCondition, ProblemKind, Problems};
 use kactor_cluster::host::{FIRST_REPLICA, HostRecord, Hosts};
 use kactor_data_dir::quarantine;
 use kactor_json::Value;
@@ -15,7 +16,6 @@ use kactor_transport::HostTransport;
 use super::admin_backend::ControlAdminBackend;
 use super::hosts_status::HostsSnapshot;
 use super::{old_cluster, shared_settings};
-use crate::admin_api::problems::{NodeCondition, ProblemKind, Problems};
 use crate::peers::describe_disconnected;
 use crate::replica::rebuild;
 

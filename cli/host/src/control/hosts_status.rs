@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use kactor_client::admin_api::status::{FeatureLevel, MemberRole, MemberStatus};
 use kactor_cluster::host::{HostRecord, Hosts};
 use kactor_protocol::HostId;
 use kactor_protocol::ids::ReplicaId;
 use kactor_store::MembershipState;
 use kactor_text::format::format_duration;
 
-use crate::admin_api::status::{FeatureLevel, MemberRole, MemberStatus};
 use crate::peers::CertificateExpiry;
 
 /// A member that has not responded for this long is reported.

@@ -2,13 +2,12 @@
 //! node's connection to this control host.
 
 use kactor_api::Status;
+use kactor_client::admin_api::INGRESS_POLL_RESOURCE;
 use kactor_ingress::{ConfigSnapshot, IngressWorkers, WorkerPoll, WorkerReply};
 use kactor_protocol::node::{ApiReply, CallApi};
 use kactor_sessions::call::to_api_reply;
 use kactor_sessions::internal_calls::InternalCallFn;
 use kactor_store::Store;
-
-use crate::admin_api::INGRESS_POLL_RESOURCE;
 
 /// Far larger than any valid poll.
 const POLL_BYTES_MAX: usize = 256 << 10;

@@ -14,6 +14,8 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kactor_api::{Api, ServiceRange, Status, StatusReason};
 use kactor_apiserver::{ClusterHandler, ClusterRequest, HostMembership};
+use kactor_client::admin_api::checksum::ChecksumReport;
+use kactor_client::admin_api::tokens::{CreatedToken, TokenList, TokenSummary};
 use kactor_cluster::host::{HostRecord, HostRole, KeyHash, known_hosts};
 use kactor_cluster::join::{
     ControlCredentials, JoinPreview, JoinReply, JoinRequest, KubeletCredentials,
@@ -40,8 +42,6 @@ use super::ca_rotation::CaRotation;
 use super::certificates::{CertificateIssuer, host_membership};
 use super::key_rotation::rotate_key;
 use super::kubelet_names;
-use crate::admin_api::checksum::ChecksumReport;
-use crate::admin_api::tokens::{CreatedToken, TokenList, TokenSummary};
 use crate::imported_settings::{IMPORTED_FIELD, ImportedSettings};
 
 /// Maximum length of a host's explanation of why it cannot be a worker.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Resource};
+use kactor_client::admin_api::settings::{Setting, SettingSource};
 use kactor_cluster::records::ClusterRecords;
 use kactor_json::{Map, SmolStr, Value, json};
 use kactor_objects::meta;
@@ -17,7 +18,6 @@ use ring::digest;
 use serde::{Deserialize, Serialize};
 
 use crate::access::admission_files::AdmissionFiles;
-use crate::admin_api::settings::{Setting, SettingSource};
 
 /// The annotation's key is this prefix followed by the host's name.
 const ANNOTATION_PREFIX: &str = "settings.kactor.dev/";

@@ -11,6 +11,7 @@ use kactor_apiserver::{
     ApiServer, ApiServerConfig, ApiServerLimits, EgressClient, KubeletScraper, KubeletTls,
     Listener, NodeRouter, activity_sink,
 };
+use kactor_client::admin_api::settings::public_flags;
 use kactor_cluster::records::ClusterRecords;
 use kactor_cluster::records::departed::DepartedWorkers;
 use kactor_control::what_if::ControlPlaneObserver;
@@ -42,7 +43,6 @@ use super::serving::{AdminKubeconfigIssuer, listen, load_encryption_key, readine
 use super::{ControlHost, api_address, certificates, component_status};
 use crate::access::admission_files::AdmissionFiles;
 use crate::access::audit_log::AuditLog;
-use crate::admin_api::settings::public_flags;
 use crate::backup::scheduler::SnapshotScheduler;
 use crate::ca_sync::CaSync;
 use crate::config::{HostConfig, config_summary};

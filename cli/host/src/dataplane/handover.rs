@@ -112,10 +112,10 @@ fn try_receive(stream: BorrowedFd<'_>) -> io::Result<Vec<OwnedFd>> {
 mod tests {
     use std::net::{TcpListener, TcpStream};
 
+    use kactor_client::blocking::block_on;
     use tokio::net::UnixStream;
 
     use super::*;
-    use crate::blocking::block_on;
 
     fn hand_over(sockets: Vec<OwnedFd>) -> (Vec<OwnedFd>, HandoverState) {
         let text = r#"{"zone":{"format":1},"ingress":null}"#;

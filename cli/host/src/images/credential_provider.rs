@@ -296,8 +296,9 @@ impl CredentialProvider {
 
 #[cfg(test)]
 mod tests {
+    use kactor_client::blocking::block_on;
+
     use super::*;
-    use crate::blocking::block_on;
 
     const CONFIG: &str = "apiVersion: kubelet.config.k8s.io/v1
 kind: CredentialProviderConfig

@@ -79,12 +79,12 @@ pub fn startup_message(env: &Env, dir: &DataDir, runtime: RuntimeKind) -> Option
 
 #[cfg(test)]
 mod tests {
+    use kactor_client::blocking::block_on;
     use kactor_data_dir::integrity::repair_running;
     use kactor_runtime::env::HostRuntime;
 
     use super::PodEncryption::{Off, On};
     use super::*;
-    use crate::blocking::block_on;
 
     #[test]
     fn cni_and_encryption_conflict_even_if_saved() {

@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
+use kactor_client::blocking::block_on;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::network_choice::{
     PodNetwork, network_dir, reject_damaged_choice, reject_newer_format, save_choice, saved_choice,
@@ -15,8 +16,6 @@ use kactor_json::Value;
 use kactor_network::cni::{self, CniRunner, CniSettings};
 use kactor_network::links;
 use kactor_runtime::env::{Env, ProcessSpec};
-
-use crate::blocking::block_on;
 
 /// Whether the runtime runs real containers, which need a network.
 pub fn needs_network(runtime: RuntimeKind) -> bool {

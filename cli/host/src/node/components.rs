@@ -12,6 +12,7 @@ use kactor_agent::host_volumes::{
     HostVolumes, remove_kubelet_bind_mounts, unmount_csi_volumes, unmount_inside,
 };
 use kactor_agent::start::NodeBackends;
+use kactor_client::blocking::block_on;
 use kactor_control::cidrs;
 use kactor_cri::{CriConfig, CriDriver};
 use kactor_data_dir::{DataDir, data_dir_id, kubelet_dir, network_choice};
@@ -28,7 +29,6 @@ use kactor_network::prober::HostProber;
 use kactor_runtime::env::Env;
 
 use super::host_logs;
-use crate::blocking::block_on;
 use crate::host_facts;
 use crate::network::pod_network;
 

@@ -180,7 +180,7 @@ pub fn start_node(
     );
     // A host can have thousands of additional hollow nodes, and each would hold a copy.
     if !matches!(context.kind, NodeKind::Extra) {
-        kubelet.set_flags(crate::admin_api::settings::public_flags(&config.settings));
+        kubelet.set_flags(kactor_client::admin_api::settings::public_flags(&config.settings));
     }
     let setup = NodeSetup {
         name_suffix: context.actor_suffix(),
@@ -218,7 +218,7 @@ pub fn is_node_ready(node: &[u8]) -> bool {
 pub(crate) fn is_node_starting(node: &Value) -> bool {
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     conditions.find(|it| it["type"] == "Ready").is_none_or(|it| {
-        it["status"] == "Unknown" || it["message"] == kactor_agent::node_object::STARTING_MESSAGE
+        it["status"] == "Unknown" || it["message"] == kactor_model::hosts::STARTING_MESSAGE
     })
 }
 

@@ -4,15 +4,14 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use kactor_client::admin_api::settings::SettingSource;
+use kactor_client::admin_api::status::HostSummary;
 use kactor_data_dir::ca_file::CA_FILE;
 use kactor_data_dir::saved_settings::SavedSettings;
 use kactor_data_dir::{DataDir, HOST_KEY};
 use kactor_protocol::ids::Revision;
 use kactor_replica::snapshot_file::{self, KeyFile, SnapshotFileHeader};
 use kactor_store::Store;
-
-use crate::admin_api::settings::SettingSource;
-use crate::admin_api::status::HostSummary;
 
 /// The files in `DATA/pki` that are required to use the state.
 const KEY_FILES: [&str; 4] = ["ca.crt", "ca.key", "sa.key", "secrets.key"];

@@ -9,6 +9,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use kactor_client::ApiClient;
+use kactor_client::admin_api::problems::ProblemKind;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::store_swap::sync_dir;
 use kactor_protocol::upgrade::{
@@ -21,8 +23,6 @@ use kactor_text::format::{error_chain, format_bytes};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::executable::{self, InstallPaths, RUNNING, open};
-use crate::admin_api::problems::ProblemKind;
-use crate::client::ApiClient;
 use crate::node::startup;
 use crate::release;
 

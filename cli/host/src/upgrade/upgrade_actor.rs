@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use kactor_client::admin_api::upgrade::UpgradeResponse;
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_json::{Value, json};
 use kactor_protocol::frame::Rejection;
@@ -16,7 +17,6 @@ use kactor_runtime::prelude::*;
 use kactor_runtime::{ActorStartError, watch};
 
 use super::installer::{Installer, UpgradeRestart};
-use crate::admin_api::upgrade::UpgradeResponse;
 use crate::config::HostConfig;
 
 const NAME: &str = "upgrade";

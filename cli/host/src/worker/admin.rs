@@ -17,6 +17,11 @@ use kactor_agent::session_client::RemoteSessionClient;
 use kactor_api_proxy::ApiProxy;
 use kactor_apiserver::tls::ClientIdentity;
 use kactor_apiserver::{ALL_HOSTS, ImageRequest, ReplyBody};
+use kactor_client::admin_api::STATUS_PATH;
+use kactor_client::admin_api::problems::{NodeCondition, ProblemKind, Problems};
+use kactor_client::admin_api::status::{
+    ApiProxyStatus, HostStatus, HostSummary, RoleStatus, WorkerStatus, WorkerTag,
+};
 use kactor_data_dir::quarantine;
 use kactor_drivers::driver::Driver;
 use kactor_json::{Value, json};
@@ -27,14 +32,9 @@ use kactor_runtime::ActorSystem;
 use kactor_transport::HostTransport;
 
 use super::{WorkerMembership, get_node_request};
-use crate::admin_api::STATUS_PATH;
-use crate::admin_api::images::run_image_command;
-use crate::admin_api::problems::{NodeCondition, ProblemKind, Problems};
-use crate::admin_api::status::{
-    ApiProxyStatus, HostStatus, HostSummary, RoleStatus, WorkerStatus, WorkerTag,
-};
 use crate::dataplane::Dataplane;
 use crate::file_monitor::FileMonitor;
+use crate::images::requests::run_image_command;
 use crate::node::kubelet::AdminHandler;
 use crate::node::startup;
 use crate::peers::{certificate_expiry, describe_disconnected};

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use kactor_agent::ports::ControlPlaneClient;
 use kactor_agent::session_client::SessionHandle;
+use kactor_client::admin_api::INGRESS_POLL_RESOURCE;
 use kactor_ingress::{
     IngressListen, IngressProblems, IngressSpec, ListenerStatus, ProxyHandle, TransferError,
     UpdateReceiver, WORKER_CONFIG_ERROR, WORKER_LAG_MAX, WORKER_POLL_TIMEOUT, WorkerPoll,
@@ -20,8 +21,6 @@ use kactor_runtime::env::Env;
 use kactor_runtime::watch;
 use kactor_sessions::internal_calls::INTERNAL_GROUP;
 use serde_json::value::RawValue;
-
-use crate::admin_api::INGRESS_POLL_RESOURCE;
 
 /// Detects a control host that has stopped. It must exceed the time for which a control host holds a long poll.
 const REPLY_TIMEOUT: Duration = WORKER_POLL_TIMEOUT.saturating_mul(3);

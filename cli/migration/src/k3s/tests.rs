@@ -71,7 +71,7 @@ impl Machine {
     fn read(&self) -> anyhow::Result<(Inventory, ClusterSettings)> {
         let mut source = K3sSource::open(&self.path(DEFAULT_DATA_DIR), None)?;
         let (mut inventory, mut settings) = (Inventory::default(), ClusterSettings::default());
-        kactor_host::blocking::block_on(source.read(&mut inventory, &mut settings, &mut |_| {}))?;
+        kactor_client::blocking::block_on(source.read(&mut inventory, &mut settings, &mut |_| {}))?;
         Ok((inventory, settings))
     }
 }

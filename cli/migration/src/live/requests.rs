@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use kactor_host::client::{ApiClient, ApiResponse};
+use kactor_client::{ApiClient, ApiResponse};
 use kactor_json::Value;
 use kactor_objects::json;
 use kactor_runtime::env::Env;

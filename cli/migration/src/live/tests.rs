@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use kactor_host::client::ApiResponse;
+use kactor_client::ApiResponse;
 use kactor_json::json;
 
 use super::requests::Transport;

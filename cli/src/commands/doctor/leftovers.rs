@@ -1,7 +1,7 @@
 //! Removes what another Kubernetes left on this host, for `doctor --remove-leftovers` and `import`.
 
 use anyhow::{bail, ensure};
-use kactor_host::blocking::block_on;
+use kactor_client::blocking::block_on;
 use kactor_network::leftovers::{ChosenParts, Leftovers};
 use kactor_runtime::env::Env;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kactor_host::admin_api::status::HostStatus;
+use kactor_client::admin_api::status::HostStatus;
 use kactor_json::Value;
 use kactor_model::well_known::MIRROR_POD_ANNOTATION;
 use kactor_objects::{json, meta};
@@ -73,7 +73,7 @@ mod tests {
     fn host_is_reachable_from_itself_or_over_live_connection() {
         let links = json!([{ "host": "b", "live": true }, { "host": "c", "live": false }]);
         let status = json!({ "host": { "node": "a" }, "links": { "links": links } });
-        let status = kactor_host::admin_api::parse(&status).unwrap();
+        let status = kactor_client::admin_api::parse(&status).unwrap();
         assert_eq!(
             ["a", "b", "c", "d"].map(|it| can_reach(&status, it)),
             [true, true, false, false]

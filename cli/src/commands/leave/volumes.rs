@@ -1,7 +1,7 @@
 //! Names the local PVs whose data would stay behind on a host that leaves, and moves them on request.
 
 use anyhow::{Context, ensure};
-use kactor_host::client::ApiClient;
+use kactor_client::ApiClient;
 use kactor_json::{Value, json};
 use kactor_model::volume_transfer::VolumeTransfer;
 use kactor_objects::{json, meta};

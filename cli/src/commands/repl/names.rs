@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kactor_host::blocking::block_on;
+use kactor_client::blocking::block_on;
 use kactor_json::json;
 use kactor_model::{json, meta};
 use kactor_objects::registry::{Verb, registry};

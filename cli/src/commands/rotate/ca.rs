@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use kactor_apiserver::ClusterRequest;
-use kactor_host::admin_api::ca_rotation::CaRotationProgress;
-use kactor_host::admin_api::parse;
+use kactor_client::admin_api::ca_rotation::CaRotationProgress;
+use kactor_client::admin_api::parse;
 use kactor_model::hosts::is_kactor_host;
 use kactor_objects::{json, meta};
 use kactor_runtime::env::Env;

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
+use kactor_client::blocking::block_on;
 use kactor_fork::SourceCluster;
 use kactor_fork::host_loss::{HostLoss, HostLossSimulation, Impact, Outage};
-use kactor_host::blocking::block_on;
 use kactor_runtime::env::Env;
 use kactor_simulations::duration_range::DisplayDuration;
 use kactor_simulations::parse_duration;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use kactor_host::blocking::block_on;
+use kactor_client::blocking::block_on;
 use kactor_runtime::env::Env;
 
 use super::outcome::RunOutcome;

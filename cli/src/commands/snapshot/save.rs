@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
+use kactor_client::ApiClient;
+use kactor_client::blocking::block_on;
 use kactor_data_dir::DataDir;
 use kactor_host::backup::writer::SnapshotFileWriter;
-use kactor_host::blocking::block_on;
-use kactor_host::client::ApiClient;
 use kactor_replica::snapshot_file::SnapshotFileInfo;
 
 use crate::flags::{OutputFormat, SnapshotSaveArgs};

@@ -7,11 +7,11 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use kactor_client::ApiClient;
+use kactor_client::blocking::block_on;
 use kactor_data_dir::DataDir;
 use kactor_host::backup::age::{self, Decryptor, Identity};
 use kactor_host::backup::s3::S3Client;
-use kactor_host::blocking::block_on;
-use kactor_host::client::ApiClient;
 use kactor_replica::snapshot_file::{self, SnapshotFileInfo, SnapshotFileParser};
 use kactor_runtime::env::Env;
 use kactor_state::{ClusterState, SnapshotReader};

@@ -3,7 +3,7 @@
 //! An error can quote a value in any form, so text is judged by its author, not its content. It is kept only if the
 //! code that wrote it never has the value of a Secret. This runs in the command, so it also covers older hosts.
 
-use kactor_host::admin_api::problems::ProblemKind;
+use kactor_client::admin_api::problems::ProblemKind;
 use kactor_json::{Value, json};
 
 use super::hints;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use kactor_apiserver::ALL_HOSTS;
+use kactor_client::ApiClient;
+use kactor_client::admin_api::parse;
 use kactor_history::response::{HistoryOperation, HistoryResponse};
-use kactor_host::admin_api::parse;
-use kactor_host::client::ApiClient;
 use kactor_json::Value;
 use kactor_model::{json, labels, meta};
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply, TraceEventRow};

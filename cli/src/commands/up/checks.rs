@@ -5,12 +5,12 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
+use kactor_client::blocking::block_on;
 use kactor_cluster::token::Token;
 use kactor_control::cidrs;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_data_dir::tls_san::TLS_SANS_MAX;
-use kactor_host::blocking::block_on;
 use kactor_host::control::scheduler_config;
 use kactor_host::join::JoinOptions;
 use kactor_host::network::{load_balancer_pool, nat, pod_encryption, pod_network};

@@ -1,12 +1,12 @@
 //! Determines the settings that `up` saves in the data directory, and reports the values that it derived.
 
 use clap::ValueEnum;
+use kactor_client::admin_api::settings::{Setting, SettingSource};
 use kactor_data_dir::network_choice;
 use kactor_data_dir::network_choice::PodNetwork;
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_data_dir::saved_settings::{DEFAULT_CLUSTER_DOMAIN, SavedSettings};
 use kactor_data_dir::tls_san::TlsSan;
-use kactor_host::admin_api::settings::{Setting, SettingSource};
 use kactor_host::config::HostConfig;
 use kactor_host::host_facts;
 use kactor_host::network::pod_encryption::{self, PodEncryption};

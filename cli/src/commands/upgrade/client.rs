@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use kactor_host::admin_api;
-use kactor_host::admin_api::status::ControlStatus;
-use kactor_host::admin_api::upgrade::{UPGRADE_PATH, UpgradeResponse};
-use kactor_host::client::ApiClient;
+use kactor_client::admin_api::status::ControlStatus;
+use kactor_client::admin_api::upgrade::{UPGRADE_PATH, UpgradeResponse};
+use kactor_client::{ApiClient, admin_api};
 use kactor_host::node::startup::is_node_ready;
 use kactor_protocol::upgrade::{UpgradeReply, UpgradeRequest, UpgradeStatus};
 use kactor_runtime::env::Env;

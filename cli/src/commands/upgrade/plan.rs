@@ -2,7 +2,7 @@
 //! version that gates new behavior, like etcd's cluster version).
 
 use anyhow::{bail, ensure};
-use kactor_host::admin_api::status::{ControlStatus, MemberRole};
+use kactor_client::admin_api::status::{ControlStatus, MemberRole};
 use kactor_protocol::upgrade::BinaryInfo;
 
 /// Returns the hosts to upgrade: control hosts first, as in Kubernetes. The leader is the last of them, so that
@@ -53,7 +53,7 @@ pub(super) fn check_feature_level(cluster: &ControlStatus, new: &BinaryInfo) -> 
 
 #[cfg(test)]
 mod tests {
-    use kactor_host::admin_api::status::MemberStatus;
+    use kactor_client::admin_api::status::MemberStatus;
 
     use super::*;
 

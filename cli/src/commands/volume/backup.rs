@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use kactor_host::admin_api::parse;
+use kactor_client::admin_api::parse;
+use kactor_client::blocking::block_on;
 use kactor_host::backup_engine::{Backup, Consistency};
-use kactor_host::blocking::block_on;
 use kactor_host::volume_backup::messages::{BackupListing, HostCommand};
 use kactor_host::volume_backup::records::ClaimName;
 use kactor_model::meta;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use kactor_host::admin_api::parse;
-use kactor_host::client::ApiClient;
+use kactor_client::ApiClient;
+use kactor_client::admin_api::parse;
 use kactor_host::volume_backup::messages::{
     BackupListing, HostCommand, JobResult, JobStatus, OPERATION,
 };

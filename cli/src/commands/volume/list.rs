@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use kactor_agent::volume_report::{TrashReport, USAGE_OPERATION, VolumeNames, VolumeUsage};
-use kactor_host::admin_api::parse;
-use kactor_host::blocking::block_on;
-use kactor_host::client::ApiClient;
+use kactor_client::ApiClient;
+use kactor_client::admin_api::parse;
+use kactor_client::blocking::block_on;
 use kactor_host::volume_backup::records::BackupRecord;
 use kactor_json::Value;
 use kactor_model::hosts::is_kactor_host;

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use kactor_host::blocking::block_on;
-use kactor_host::client::ApiClient;
+use kactor_client::ApiClient;
+use kactor_client::blocking::block_on;
 use kactor_json::{Value, json};
 use kactor_model::volume_transfer::request::{
     TRANSFER_OPERATION, TransferReply, TransferRequest, TransferStep,

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use kactor_agent::volume_report::{PURGE_OPERATION, VolumeNames};
-use kactor_host::blocking::block_on;
+use kactor_client::blocking::block_on;
 use kactor_runtime::env::Env;
 use kactor_text::terminal::escape;
 

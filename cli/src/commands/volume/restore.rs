@@ -5,8 +5,8 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
+use kactor_client::blocking::block_on;
 use kactor_host::backup_engine::Backup;
-use kactor_host::blocking::block_on;
 use kactor_host::volume_backup::messages::{BackupListing, HostCommand};
 use kactor_host::volume_backup::records::{
     ClaimDescription, ClaimName, HOLD_REASON, RestoreOrder, identity_tags, uses_claim,

@@ -22,9 +22,6 @@ use kactor_protocol::time::Timestamp;
 use super::node_options::{NodeOptions, NodeTaint};
 use super::stored_node::StoredNode;
 
-/// The message of the condition `Ready` until the node has its pod CIDR.
-pub const STARTING_MESSAGE: &str = "the pod network is not set up yet";
-
 /// Schedulers place pods that use these features only on nodes that declare them. The API requires a sorted list.
 const DECLARED_FEATURES: [&str; 5] = [
     well_known::TRUST_BUNDLE_FEATURE,

@@ -19,7 +19,7 @@ use kactor_protocol::Timestamp;
 use kactor_runtime::env::Env;
 use tokio::io::AsyncReadExt;
 
-use super::{Credentials, endpoint_tls_config};
+use crate::{Credentials, endpoint_tls_config};
 
 const V1: &str = "client.authentication.k8s.io/v1";
 const V1_BETA1: &str = "client.authentication.k8s.io/v1beta1";

@@ -3,6 +3,8 @@
 //! On a host, it authenticates with the admin credentials in the data directory and trusts only that directory's CA.
 //! On another machine, it uses a kubeconfig.
 
+#![forbid(unsafe_code)]
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,9 +32,11 @@ use rustls::server::ParsedCertificate;
 use tokio::net::TcpStream;
 
 use self::exec_plugin::ExecPlugin;
+use crate::admin_api::STATUS_PATH;
 use crate::admin_api::status::HostStatus;
-use crate::admin_api::{self, STATUS_PATH};
 
+pub mod admin_api;
+pub mod blocking;
 mod exec_plugin;
 pub mod kubeconfig;
 
@@ -146,7 +150,7 @@ impl ApiClient {
     }
 
     /// Creates a client with which this host and a control host identify each other by their host keys.
-    pub(crate) fn for_control_host(
+    pub fn for_control_host(
         dir: &DataDir,
         ca: &str,
         address: SocketAddr,

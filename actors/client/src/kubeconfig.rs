@@ -9,8 +9,8 @@ use kactor_json::Value;
 use kactor_text::text_file;
 use kactor_text::yaml_source::YamlSource;
 
-use super::exec_plugin::ExecPlugin;
-use super::{ApiClient, DEFAULT_NAMESPACE, REQUEST_TIMEOUT, endpoint_tls_config};
+use crate::exec_plugin::ExecPlugin;
+use crate::{ApiClient, DEFAULT_NAMESPACE, REQUEST_TIMEOUT, endpoint_tls_config};
 
 /// A parsed kubeconfig file.
 pub struct Kubeconfig<'a> {

@@ -10,7 +10,6 @@ use serde::de::DeserializeOwned;
 
 pub mod ca_rotation;
 pub mod checksum;
-pub mod images;
 pub mod problems;
 pub mod settings;
 pub mod status;

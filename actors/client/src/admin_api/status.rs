@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use kactor_agent::node_object::STARTING_MESSAGE;
+use kactor_model::hosts::STARTING_MESSAGE;
 use kactor_replica::StoreReport;
 use kactor_transport::ConnectionsReport;
 use serde::{Deserialize, Serialize};
