@@ -16,8 +16,9 @@ use kactor_runtime::env::Env;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 pub use self::child::child_main;
+use kactor_snapshots::s3::{S3Client, S3Config};
+
 use self::job::{ChildMessage, Job, JobLocation};
-use crate::backup::s3::{S3Client, S3Config};
 
 mod bucket;
 mod child;

@@ -20,9 +20,9 @@ use kactor_data_dir::saved_settings::SavedSettings;
 use kactor_model::components::DisabledComponents;
 use kactor_runtime::LocalDelivery;
 use kactor_runtime::env::Env;
+use kactor_snapshots::config::SnapshotConfig;
 
 use crate::access::AccessConfig;
-use crate::backup::config::SnapshotConfig;
 use crate::network::nat::Nat;
 use crate::network::node_ip::{self, NodeIp};
 use crate::network::pod_encryption::PodEncryption;

@@ -3,7 +3,6 @@
 //! `control` and `worker` create and connect all components of a host. README.md shows the layers below them.
 
 pub mod access;
-pub mod backup;
 pub mod backup_engine;
 mod ca_sync;
 mod ca_sync_actor;

@@ -27,7 +27,6 @@ use self::rebuild::PLACEHOLDER_REPLICA;
 use crate::release;
 
 pub mod rebuild;
-pub mod snapshot;
 
 pub struct RunningStore {
     replica: Arc<Replica>,

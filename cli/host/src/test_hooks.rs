@@ -21,8 +21,6 @@ pub const PANIC_VARIABLE: &str = "KACTOR_TEST_PANIC";
 const LEVEL_VARIABLE: &str = "KACTOR_TEST_LEVEL_MAX";
 /// Overrides the certificate lifetime, in seconds.
 const LIFETIME_VARIABLE: &str = "KACTOR_TEST_CERTIFICATE_SECONDS";
-/// Overrides how late a scheduled snapshot may be, in seconds.
-const OVERDUE_VARIABLE: &str = "KACTOR_TEST_SNAPSHOT_OVERDUE_SECONDS";
 /// Overrides after how many seconds the Ingress proxy counts as hung.
 const HANG_VARIABLE: &str = "KACTOR_TEST_PROXY_HANG_SECONDS";
 
@@ -36,10 +34,6 @@ pub fn feature_level_max() -> Option<u32> {
 
 pub fn certificate_lifetime() -> Option<Duration> {
     env_number(LIFETIME_VARIABLE).map(Duration::from_secs)
-}
-
-pub fn snapshot_overdue_after() -> Option<Duration> {
-    env_number(OVERDUE_VARIABLE).map(Duration::from_secs)
 }
 
 /// # Panics

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use kactor_api::parse_go_duration;
-use kactor_host::backup::config::SnapshotConfig;
-use kactor_host::backup::s3::credentials::{CredentialSource, S3Credentials};
-use kactor_host::backup::s3::{BucketLookup, S3Client, S3Config, bucket_url};
 use kactor_runtime::env::Env;
+use kactor_snapshots::config::SnapshotConfig;
+use kactor_snapshots::s3::credentials::{CredentialSource, S3Credentials};
+use kactor_snapshots::s3::{BucketLookup, S3Client, S3Config, bucket_url};
 
 use super::OutputFormat;
 use super::remote::RemoteArgs;

@@ -21,7 +21,6 @@ use kactor_control::cidrs::parse_pod_cidrs;
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_data_dir::ca_file::{CA_FILE, CaFile};
 use kactor_data_dir::identity::SERVICE_ACCOUNT_ISSUER;
-use kactor_host::replica::snapshot::check_keys;
 use kactor_json::Value;
 use kactor_model::well_known::{
     BOOTSTRAP_TOKEN_TYPE, LAST_APPLIED_ANNOTATION, SERVICE_ACCOUNT_TOKEN_TYPE,
@@ -33,6 +32,7 @@ use kactor_protocol::{Deadline, ReplicaId, Timestamp};
 use kactor_replica::snapshot_file::SnapshotFileHeader;
 use kactor_runtime::env::{Env, OpenMode};
 use kactor_simulations::{BehaviorRules, FaultyDisk, SimRng};
+use kactor_snapshots::encode::check_keys;
 use kactor_state::ClusterState;
 use kactor_store::{Store, StoredObject};
 

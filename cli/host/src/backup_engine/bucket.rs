@@ -8,11 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kactor_restic::{Store, StoredFile};
 use kactor_runtime::env::Env;
+use kactor_snapshots::listing::FileEntry;
+use kactor_snapshots::s3::{S3Client, S3Config};
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
-
-use crate::backup::listing::FileEntry;
-use crate::backup::s3::{S3Client, S3Config};
 
 /// A new client reads the credentials again, because a backup can outlast short-lived ones.
 const CLIENT_LIFETIME: Duration = Duration::from_secs(60);

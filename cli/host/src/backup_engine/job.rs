@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kactor_restic::{Error, Event, Operation, Outcome};
+use kactor_snapshots::s3::S3Config;
+use kactor_snapshots::s3::credentials::CredentialSource;
 use serde::{Deserialize, Serialize};
-
-use crate::backup::s3::S3Config;
-use crate::backup::s3::credentials::CredentialSource;
 
 /// The child's standard input.
 #[derive(Serialize, Deserialize)]

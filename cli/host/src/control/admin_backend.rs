@@ -24,6 +24,9 @@ use kactor_protocol::time::Deadline;
 use kactor_protocol::upgrade::UpgradeRequest;
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Executor;
+use kactor_snapshots::encode::{encode_snapshot, host_flags};
+use kactor_snapshots::listing::SnapshotListing;
+use kactor_snapshots::scheduler::SnapshotScheduler;
 use kactor_store::{MembershipControl, Store};
 use kactor_streams::BoxFuture;
 use kactor_text::format::error_chain;
@@ -37,15 +40,12 @@ use super::manifest_sync::ManifestProblems;
 use super::quorum::QuorumProbe;
 use super::serving::store_unready_reason;
 use crate::access::admission_files::AdmissionFiles;
-use crate::backup::listing::SnapshotListing;
-use crate::backup::scheduler::SnapshotScheduler;
 use crate::dataplane::Dataplane;
 use crate::file_monitor::FileMonitor;
 use crate::images::requests::run_image_command;
 use crate::peers::certificate_expiry;
 use crate::rejoin::RejoinFailure;
 use crate::replica::rebuild::PLACEHOLDER_REPLICA;
-use crate::replica::snapshot::{encode_snapshot, host_flags};
 use crate::upgrade::upgrade_actor::UpgradeActor;
 
 /// How long a snapshot request waits for the leader to confirm that the store is current. The snapshot is sent even

@@ -27,6 +27,7 @@ use kactor_pki::CERTIFICATE_LIFETIME;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
 use kactor_sessions::streams::SessionStreams;
+use kactor_snapshots::scheduler::SnapshotScheduler;
 
 use super::admin_backend::ControlAdminBackend;
 use super::ca_rotation::CaRotation;
@@ -43,7 +44,6 @@ use super::serving::{AdminKubeconfigIssuer, listen, load_encryption_key, readine
 use super::{ControlHost, api_address, certificates, component_status};
 use crate::access::admission_files::AdmissionFiles;
 use crate::access::audit_log::AuditLog;
-use crate::backup::scheduler::SnapshotScheduler;
 use crate::ca_sync::CaSync;
 use crate::config::{HostConfig, config_summary};
 use crate::dataplane::Dataplane;

@@ -8,13 +8,13 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::Executor;
+use kactor_snapshots::schedule::SnapshotSchedule;
 use kactor_text::format::error_chain;
 use kactor_volumes::local_dir::describe_missing;
 
 use super::messages::{BackupContext, ControlCall, JobResult, JobStatus};
 use super::records::{BackupRecord, identity_tags};
 use super::service::VolumeBackups;
-use crate::backup::schedule::SnapshotSchedule;
 use crate::backup_engine::{
     Backup, BackupReport, BackupRequest, EngineError, EngineErrorKind, Event, Progress, Repository,
     Verification,

@@ -6,10 +6,10 @@ use anyhow::{anyhow, ensure};
 use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_snapshots::schedule::SnapshotSchedule;
 use kactor_text::text_file;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::schedule::SnapshotSchedule;
 use crate::backup_engine::BackupStore;
 
 /// On a PVC. `true` matches the default selector, and `false` excludes the PVC from every selection.

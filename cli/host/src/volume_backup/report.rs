@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use kactor_metrics::{MetricType, MetricsPage};
 use kactor_protocol::Timestamp;
+use kactor_snapshots::schedule::overdue_after;
 use kactor_text::format::format_duration;
 use kactor_text::terminal::escape;
 
 use super::records::{BackupRecord, ClaimName, RECORD_ANNOTATION, RestoreOrder};
-use crate::backup::schedule::overdue_after;
 
 /// Within this time, a daily schedule should have seen a labeled PVC.
 pub(crate) const UNSEEN_AGE_MAX: Duration = Duration::from_secs(25 * 3600);

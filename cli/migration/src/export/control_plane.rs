@@ -11,10 +11,10 @@ use kactor_data_dir::identity::token_settings::TokenSettings;
 use kactor_data_dir::store_swap::create_private_dir;
 use kactor_data_dir::stored_file::write_private;
 use kactor_data_dir::tls_san::TlsSan;
-use kactor_host::replica::snapshot::{CLUSTER_DOMAIN_SETTING, SHARED_FLAG_PREFIX, TLS_SAN_SETTING};
 use kactor_objects::{json, meta};
 use kactor_pki::{CertificateSubject, Pki, PrivateKey, ServingNames};
 use kactor_protocol::Timestamp;
+use kactor_snapshots::encode::{CLUSTER_DOMAIN_SETTING, SHARED_FLAG_PREFIX, TLS_SAN_SETTING};
 
 use crate::inventory::{Inventory, ObjectId};
 use crate::plan::Outcome;

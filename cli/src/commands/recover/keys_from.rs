@@ -10,11 +10,11 @@ use kactor_data_dir::copies::ProtectedFile;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::store_swap::{create_private_dir, unused_backup_dir};
 use kactor_data_dir::stored_file::write_private;
-use kactor_host::replica::snapshot::check_keys;
 use kactor_pki::{is_signed_by, key_hash, private_key_hash};
 use kactor_replica::data_dir::read_identity;
 use kactor_replica::snapshot_file::KeyFile;
 use kactor_runtime::env::Env;
+use kactor_snapshots::encode::check_keys;
 
 use crate::commands::snapshot::source::read_local;
 use crate::flags::RecoverArgs;

@@ -6,10 +6,10 @@ use anyhow::ensure;
 use kactor_client::admin_api::{self, SNAPSHOTS_PATH};
 use kactor_client::blocking::block_on;
 use kactor_data_dir::DataDir;
-use kactor_host::backup::listing::{FileEntry, SnapshotListing};
-use kactor_host::backup::s3::S3Client;
 use kactor_json::json;
 use kactor_runtime::env::Env;
+use kactor_snapshots::listing::{FileEntry, SnapshotListing};
+use kactor_snapshots::s3::S3Client;
 use kactor_text::format::{format_bytes, format_duration};
 use kactor_text::terminal::escape;
 

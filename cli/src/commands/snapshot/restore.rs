@@ -24,15 +24,15 @@ use kactor_data_dir::store_swap::{
 };
 use kactor_data_dir::stored_file::{self, write_private};
 use kactor_data_dir::{DataDir, HOST_KEY, integrity};
-use kactor_host::replica::snapshot::{
-    CLUSTER_DOMAIN_SETTING, SHARED_FLAG_PREFIX, TLS_SAN_SETTING, check_keys,
-};
 use kactor_host::volume_backup::recovery_marker::RecoveryMarker;
 use kactor_protocol::HostId;
 use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::snapshot_file::{self, KeyFile, SnapshotFileInfo};
 use kactor_replica::state_db::SledStateDb;
 use kactor_runtime::env::{Env, HostRuntime};
+use kactor_snapshots::encode::{
+    CLUSTER_DOMAIN_SETTING, SHARED_FLAG_PREFIX, TLS_SAN_SETTING, check_keys,
+};
 use kactor_state::ClusterState;
 use kactor_text::terminal::escape;
 

@@ -8,8 +8,8 @@ use anyhow::{bail, ensure};
 use kactor_client::ApiClient;
 use kactor_client::blocking::block_on;
 use kactor_data_dir::DataDir;
-use kactor_host::backup::writer::SnapshotFileWriter;
 use kactor_replica::snapshot_file::SnapshotFileInfo;
+use kactor_snapshots::writer::SnapshotFileWriter;
 
 use crate::flags::{OutputFormat, SnapshotSaveArgs};
 

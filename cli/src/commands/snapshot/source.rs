@@ -10,10 +10,10 @@ use anyhow::{Context, bail};
 use kactor_client::ApiClient;
 use kactor_client::blocking::block_on;
 use kactor_data_dir::DataDir;
-use kactor_host::backup::age::{self, Decryptor, Identity};
-use kactor_host::backup::s3::S3Client;
 use kactor_replica::snapshot_file::{self, SnapshotFileInfo, SnapshotFileParser};
 use kactor_runtime::env::Env;
+use kactor_snapshots::age::{self, Decryptor, Identity};
+use kactor_snapshots::s3::S3Client;
 use kactor_state::{ClusterState, SnapshotReader};
 
 use crate::flags::backup::SnapshotSourceArgs;

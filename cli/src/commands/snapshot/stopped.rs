@@ -6,8 +6,8 @@ use anyhow::{Context, bail, ensure};
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::{DataDir, integrity};
 use kactor_host::replica::RunningStore;
-use kactor_host::replica::snapshot::encode_snapshot;
 use kactor_runtime::env::{Env, HostRuntime};
+use kactor_snapshots::encode::encode_snapshot;
 
 /// How long the store of a stopped kactor may take to recover.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use super::age::AgeRecipient;
-use super::s3::S3Config;
-use super::schedule::SnapshotSchedule;
+use crate::age::AgeRecipient;
+use crate::s3::S3Config;
+use crate::schedule::SnapshotSchedule;
 
 #[derive(Clone)]
 pub struct SnapshotConfig {

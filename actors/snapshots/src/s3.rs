@@ -23,8 +23,8 @@ use rusty_s3::Method;
 
 use self::credentials::{CredentialSource, S3Credentials};
 use self::retry::{Attempts, ErrorResponse};
-use super::digest::{Hasher, read_chunk};
-use super::listing::FileEntry;
+use crate::digest::{Hasher, read_chunk};
+use crate::listing::FileEntry;
 
 pub mod credentials;
 mod objects;

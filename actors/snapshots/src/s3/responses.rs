@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use roxmltree::{Document, Node};
 
-use crate::backup::listing::FileEntry;
+use crate::listing::FileEntry;
 
 /// Maximum length of a server's error message quoted in an error.
 const MESSAGE_CHARS_MAX: usize = 300;

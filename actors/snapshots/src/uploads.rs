@@ -9,7 +9,7 @@ use kactor_cluster::host::KeyHash;
 use kactor_data_dir::{DataDir, stored_file};
 use serde::{Deserialize, Serialize};
 
-use super::names::SnapshotSeries;
+use crate::names::SnapshotSeries;
 
 /// How many unverified uploads are remembered. With write-only credentials, no upload is ever verified.
 const UNVERIFIED_MAX: usize = 32;
@@ -106,7 +106,7 @@ mod tests {
         let mut expected = UploadRecord::default();
         expected.record_verified(&name(1), 5);
         expected.record_unverified(&name(2), HASH);
-        let golden = include_str!("../formats/s3-uploads.1.json");
+        let golden = include_str!("formats/s3-uploads.1.json");
         kactor_test_support::stored_file::check_first_format(golden, &expected);
     }
 

@@ -52,7 +52,7 @@ pub fn encode_snapshot(
 }
 
 /// Returns the host's settings in the form in which a snapshot records them.
-pub(crate) fn host_flags(host: &HostSummary) -> Vec<(String, String)> {
+pub fn host_flags(host: &HostSummary) -> Vec<(String, String)> {
     let settings = kactor_json::json!(host);
     let settings = settings.as_object().into_iter().flatten();
     let settings =

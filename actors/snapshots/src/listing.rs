@@ -9,8 +9,8 @@ use kactor_protocol::Timestamp;
 use kactor_text::format::error_chain;
 use serde::{Deserialize, Serialize};
 
-use super::last_success::LastSnapshot;
-use super::names::{ENCRYPTED_SUFFIX, PLAIN_SUFFIX};
+use crate::last_success::LastSnapshot;
+use crate::names::{ENCRYPTED_SUFFIX, PLAIN_SUFFIX};
 
 /// A file in a directory, or an object in a bucket's folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

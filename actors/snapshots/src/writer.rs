@@ -15,8 +15,8 @@ use kactor_replica::snapshot_file::{SnapshotFileInfo, SnapshotFileParser};
 use kactor_runtime::env::durable;
 use kactor_state::SnapshotReader;
 
-use super::age::{AgeRecipient, encrypt};
-use super::digest::{Hasher, HashingFile, hash_from_disk};
+use crate::age::{AgeRecipient, encrypt};
+use crate::digest::{Hasher, HashingFile, hash_from_disk};
 
 pub(super) const TEMP_SUFFIX: &str = ".tmp";
 const INVALID_SNAPSHOT: &str = "kactor sent an invalid snapshot; nothing was saved";

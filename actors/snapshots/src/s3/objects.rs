@@ -10,7 +10,7 @@ use rusty_s3::Method;
 
 use super::retry::{ErrorResponse, status_of};
 use super::{NOT_STORED, S3Client, read_xml, redact, responses, send};
-use crate::backup::listing::FileEntry;
+use crate::listing::FileEntry;
 
 /// With 1000 objects of at least 8 MiB on a page, this allows for a repository of 15 TiB.
 const PAGES_MAX: usize = 2000;

@@ -5,14 +5,19 @@
 //! snapshots, which it selects by file name (`names.rs`) and by whether they were read back
 //! (`uploads.rs`), and records the successful run (`last_success.rs`).
 
+#![forbid(unsafe_code)]
+
 pub mod age;
 pub mod config;
 mod digest;
+pub mod encode;
 pub mod last_success;
 pub mod listing;
 mod names;
 pub mod s3;
 pub mod schedule;
 pub mod scheduler;
+#[cfg(debug_assertions)]
+mod test_hooks;
 mod uploads;
 pub mod writer;

@@ -12,7 +12,7 @@ const DELAY_MAX: Duration = Duration::from_secs(5 * 60);
 /// How long a snapshot may be late. It allows for the delay after a start and for a slow upload.
 const OVERDUE_AFTER: Duration = Duration::from_secs(30 * 60);
 
-pub(crate) fn overdue_after() -> Duration {
+pub fn overdue_after() -> Duration {
     #[cfg(debug_assertions)]
     if let Some(limit) = crate::test_hooks::snapshot_overdue_after() {
         return limit;
@@ -45,11 +45,11 @@ impl SnapshotSchedule {
 
     /// Returns when the next snapshot is due, given the time of the last one. If `last` is in the future, the clock was
     /// set back, and a snapshot is due now.
-    pub(crate) fn due_at(self, last: Timestamp, now: Timestamp) -> Option<Timestamp> {
+    pub fn due_at(self, last: Timestamp, now: Timestamp) -> Option<Timestamp> {
         if last > now { Some(now) } else { self.next_after(last) }
     }
 
-    pub(crate) fn is_due(self, last: Timestamp, now: Timestamp) -> bool {
+    pub fn is_due(self, last: Timestamp, now: Timestamp) -> bool {
         self.due_at(last, now).is_some_and(|it| it <= now)
     }
 
@@ -61,7 +61,7 @@ impl SnapshotSchedule {
 
     /// How long to wait after startup or after a failed snapshot. At startup, a snapshot would slow down the recovery
     /// of pods.
-    pub(crate) fn delay(self, now: Timestamp) -> Duration {
+    pub fn delay(self, now: Timestamp) -> Duration {
         let next = self.next_after(now);
         let interval = next.and_then(|it| Some(self.next_after(it)?.since(it)));
         interval.map_or(DELAY_MAX, |it| it.min(DELAY_MAX))

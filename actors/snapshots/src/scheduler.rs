@@ -22,15 +22,15 @@ use kactor_store::Store;
 use kactor_text::format::{error_chain, format_bytes, format_duration};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::config::SnapshotConfig;
-use super::digest::hash_from_disk;
-use super::last_success::LastSnapshot;
-use super::listing::{FileEntry, list_dir};
-use super::names::SnapshotSeries;
-use super::s3::{S3Client, S3Config};
-use super::uploads::UploadRecord;
-use super::writer::{SnapshotFileWriter, TEMP_SUFFIX};
-use crate::replica::snapshot::{encode_snapshot, host_flags};
+use crate::config::SnapshotConfig;
+use crate::digest::hash_from_disk;
+use crate::encode::{encode_snapshot, host_flags};
+use crate::last_success::LastSnapshot;
+use crate::listing::{FileEntry, list_dir};
+use crate::names::SnapshotSeries;
+use crate::s3::{S3Client, S3Config};
+use crate::uploads::UploadRecord;
+use crate::writer::{SnapshotFileWriter, TEMP_SUFFIX};
 
 /// How long to wait for the leader to confirm that the store is current.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,9 +42,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// Fails if this host's keys are unfit for a snapshot. Such snapshots would displace those that can be restored.
-pub(crate) type KeyCheck = Box<dyn Fn() -> anyhow::Result<()> + Send + Sync>;
+pub type KeyCheck = Box<dyn Fn() -> anyhow::Result<()> + Send + Sync>;
 
-pub(crate) struct SnapshotScheduler {
+pub struct SnapshotScheduler {
     env: Env,
     store: Store,
     data_dir: DataDir,

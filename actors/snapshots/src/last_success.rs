@@ -46,10 +46,10 @@ mod tests {
             sha256: None,
             unverified: None,
         };
-        let golden = include_str!("../formats/last-snapshot.1.json");
+        let golden = include_str!("formats/last-snapshot.1.json");
         kactor_test_support::stored_file::check_first_format(golden, &expected);
         let (sha256, unverified) = (Some(KeyHash([0x11; 32])), Some("denied".to_owned()));
-        let golden = include_str!("../formats/last-snapshot.1-verified.json");
+        let golden = include_str!("formats/last-snapshot.1-verified.json");
         kactor_test_support::stored_file::check_first_format(
             golden,
             &LastSnapshot { sha256, unverified, ..expected },
