@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use kactor_host::backup_engine;
+use kactor_backups::engine;
 use kactor_host::upgrade::installer::CHECK_COMMAND;
 use kactor_text::format::error_chain;
 use kactor_text::terminal;
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
         Some("shim") => return kactor_embedded::shim_main(&argv[1..], heap::trim),
         Some("pause") => return kactor_docker::pause_main(),
         Some(kactor_host::dataplane::COMMAND) => return dataplane::main(&argv[1..]),
-        Some(backup_engine::COMMAND) => return backup_engine::child_main(),
+        Some(engine::COMMAND) => return engine::child_main(),
         Some(upgrade_trial::COMMAND) => return upgrade_trial::supervisor_main(&argv[1..]),
         Some(child::COMMAND) => return child::launcher_main(&argv[1..]),
         Some(kactor_chaos::WORKER_COMMAND) => return commands::chaos::worker_main(&argv[1..]),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use kactor_agent::kubelet_config::KubeletConfig;
 use kactor_agent::shutdown::ShutdownPeriods;
 use kactor_agent::start::NodeBackends;
+use kactor_backups::config::VolumeBackupConfig;
 use kactor_client::admin_api::settings::Setting;
 use kactor_client::admin_api::status::HostSummary;
 use kactor_control::cidrs;
@@ -21,12 +22,12 @@ use kactor_model::components::DisabledComponents;
 use kactor_runtime::LocalDelivery;
 use kactor_runtime::env::Env;
 use kactor_snapshots::config::SnapshotConfig;
+use kactor_volume_ops::backups::BackupStartup;
 
 use crate::access::AccessConfig;
 use crate::network::nat::Nat;
 use crate::network::node_ip::{self, NodeIp};
 use crate::network::pod_encryption::PodEncryption;
-use crate::volume_backup::config::VolumeBackupConfig;
 
 /// In debug builds, every message that could cross hosts is round-tripped through the codec.
 pub(crate) const LOCAL_DELIVERY: LocalDelivery =
@@ -113,6 +114,15 @@ pub struct HostConfig {
 }
 
 impl HostConfig {
+    pub(crate) fn backup_startup(&self) -> BackupStartup<'_> {
+        BackupStartup {
+            dir: &self.dir,
+            node_name: &self.node_name,
+            selection: &self.volume_backups.selection,
+            key_file: self.volume_backups.key_file.clone(),
+        }
+    }
+
     pub(crate) fn hollow_backends(&self, env: &Env) -> NodeBackends {
         match &self.scripted_backends {
             Some(create) => create(env, &self.node_name),

@@ -54,8 +54,6 @@ pub mod scheduler_config;
 mod serving;
 mod shared_settings;
 mod start;
-mod volume_backups;
-mod volume_transfers;
 
 pub use manifest_sync::directory as manifest_directory;
 

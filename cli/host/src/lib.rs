@@ -3,7 +3,6 @@
 //! `control` and `worker` create and connect all components of a host. README.md shows the layers below them.
 
 pub mod access;
-pub mod backup_engine;
 mod ca_sync;
 mod ca_sync_actor;
 pub mod config;
@@ -27,5 +26,4 @@ pub mod systemd;
 #[cfg(debug_assertions)]
 mod test_hooks;
 pub mod upgrade;
-pub mod volume_backup;
 pub mod worker;

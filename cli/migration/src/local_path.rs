@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kactor_agent::host_volumes::{is_reserved_dir, is_volume_path};
 use kactor_json::Value;
 use kactor_model::components::BuiltInComponent;
+use kactor_model::volume_paths::{is_reserved_dir, is_volume_path};
 use kactor_model::well_known::{
     DIRECTORY_ANNOTATION, DIRECTORY_CREATED, HOSTNAME_LABEL, PROVISIONED_BY_ANNOTATION,
 };

@@ -250,7 +250,7 @@ fn parse_local_volume_dir(text: &str) -> anyhow::Result<PathBuf> {
         "expected an absolute path below / without `..`"
     );
     anyhow::ensure!(
-        !kactor_agent::host_volumes::is_reserved_dir(&dir),
+        !kactor_model::volume_paths::is_reserved_dir(&dir),
         "this path stands for the data directory's own volumes; choose another, or omit the flag"
     );
     Ok(dir)

@@ -4,14 +4,13 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use kactor_host::backup_engine::BackupStore;
-use kactor_host::volume_backup::config::{
-    ClaimSelection, DEFAULT_SELECTOR, VolumeBackupConfig, read_key,
-};
+use kactor_backups::config::VolumeBackupConfig;
+use kactor_backups::engine::BackupStore;
 use kactor_model::labels::LabelSelector;
 use kactor_runtime::env::Env;
 use kactor_snapshots::s3::S3Client;
 use kactor_snapshots::schedule::SnapshotSchedule;
+use kactor_volume_ops::settings::{ClaimSelection, DEFAULT_SELECTOR, read_key};
 
 use super::ConnectArgs;
 use super::backup::S3Args;

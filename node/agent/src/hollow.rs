@@ -89,7 +89,7 @@ impl VolumeBackend for HollowBackends {
     }
 
     fn local_volumes_dir(&self) -> PathBuf {
-        PathBuf::from(kactor_volumes::local_dir::HOLLOW_VOLUMES_DIR)
+        PathBuf::from(kactor_model::volume_paths::HOLLOW_VOLUMES_DIR)
     }
 }
 

@@ -4,18 +4,15 @@
 //! directory. Mounting or removing a pod's volumes never touches their contents, and never creates one: a missing
 //! directory may have been lost with its data.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
 
 use kactor_json::Value;
+use kactor_model::volume_paths::external_path;
 use kactor_runtime::env::{durable, tree};
 
 use crate::host::{create_dir_once, unmount_below};
-
-/// Where a node with simulated pods claims to keep its volumes.
-pub const HOLLOW_VOLUMES_DIR: &str = "/hollow/volumes";
 
 /// Identifies the directory of a local PV.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,13 +32,7 @@ impl LocalVolume {
     /// A PV's path is immutable, so the result does not depend on the node's current settings.
     pub fn from_pv(volume: &Value) -> Self {
         let name = volume["metadata"]["name"].as_str().unwrap_or_default();
-        let spec = &volume["spec"];
-        let path = spec["local"]["path"].as_str().or(spec["hostPath"]["path"].as_str());
-        let path = path.map(Path::new).filter(|path| {
-            is_volume_path(path, name) && path.parent().is_some_and(|it| !is_reserved_dir(it))
-        });
-        // With a trailing `/` or `/.`, the kernel would follow a symlink in the volume's place.
-        Self { name: name.to_owned(), path: path.map(|it| it.components().collect()) }
+        Self { name: name.to_owned(), path: external_path(volume) }
     }
 
     /// Returns the directory, which need not exist yet. `root` is the kubelet directory.
@@ -57,21 +48,6 @@ impl LocalVolume {
             _ => Err(io::Error::other(format!("invalid volume name {:?}", self.name))),
         }
     }
-}
-
-/// Whether a provisioner made `path` for the PV `name`: it ends in `pvc-UID`, or in k3s' `pvc-UID_NAMESPACE_CLAIM`.
-/// Nothing else is ever created or removed, so that a mistake in a PV cannot delete `/home`.
-pub fn is_volume_path(path: &Path, name: &str) -> bool {
-    let suffix = path.file_name().and_then(|it| it.to_str()?.strip_prefix(name));
-    name.starts_with("pvc-")
-        && suffix.is_some_and(|it| it.is_empty() || it.starts_with('_'))
-        && path.is_absolute()
-        && !path.components().any(|it| it == Component::ParentDir)
-}
-
-/// Whether volumes that claim to be in `dir` belong in the data directory, wherever that is now.
-pub fn is_reserved_dir(dir: &Path) -> bool {
-    dir.ends_with("kubelet/volumes") || dir == Path::new(HOLLOW_VOLUMES_DIR)
 }
 
 /// Returns the default parent directory of local volumes; `root` is the kubelet directory.

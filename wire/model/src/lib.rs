@@ -25,6 +25,7 @@ pub mod resource_names;
 pub mod resources;
 pub mod taints;
 pub mod version;
+pub mod volume_paths;
 pub mod volume_transfer;
 pub mod volume_trash;
 pub mod well_known;

@@ -144,7 +144,7 @@ impl AdminBackend for ControlAdminBackend {
         let free_bytes = env.disk.free_bytes(&self.dir.store()).ok();
         host_metrics::write_store(page, &self.store, self.store_bytes_max, free_bytes);
         host_metrics::write_hosts(page, &self.records.hosts(), &self.connections, env.wall());
-        super::volume_backups::write_metrics(page, env, &self.observer);
+        kactor_volume_ops::backups::write_metrics(page, env, self.observer.cache().as_ref());
     }
 
     fn inspect(&self, query: InspectionQuery) -> BoxFuture<'_, InspectionReply> {

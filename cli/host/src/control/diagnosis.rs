@@ -89,7 +89,8 @@ impl ControlAdminBackend {
         problems.push(ProblemKind::Keys, super::ca_rotation::problem(&self.store, &self.pki));
         problems.push(ProblemKind::DamagedFile, self.history.as_ref().and_then(|it| it.problem()));
         problems.push(ProblemKind::Snapshot, self.snapshots.as_ref().and_then(|it| it.problem()));
-        let backups = super::volume_backups::problems(self.system.env(), &self.observer);
+        let backups =
+            kactor_volume_ops::backups::problems(self.system.env(), self.observer.cache().as_ref());
         problems.push(ProblemKind::VolumeBackup, backups);
         problems
     }

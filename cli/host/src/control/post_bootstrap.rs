@@ -106,12 +106,12 @@ impl PostBootstrap {
             self.start_ingress().transpose().context("failed to start the ingress controller")?;
         let ingress_polls = ingress_polls::handler(self.api.store().clone(), workers);
         let cluster = self.endpoints.records.cluster();
-        let calls = super::volume_backups::handler(&self.api, cluster, ingress_polls);
+        let calls = kactor_volume_ops::backups::handler(&self.api, cluster, ingress_polls);
         let _ = sessions.internal_calls.set(calls); // The control plane starts only once.
         let quorum = self.quorum.clone();
         let _ = sessions.has_quorum.set(Box::new(move || quorum.failure().is_none()));
         let transfers =
-            super::volume_transfers::run(self.api.clone(), Arc::new(self.streams.clone()));
+            kactor_volume_ops::transfers::run(self.api.clone(), Arc::new(self.streams.clone()));
         self.system.env().spawn(Executor::Control, transfers);
         let Some((node_dependencies, kubelet_server)) = self.node.take() else { return Ok(()) };
         let early_node = self.early_node.take();

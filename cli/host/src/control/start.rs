@@ -508,7 +508,8 @@ fn spawn_bootstrap(
                 let update = load_balancer_pool::store_in_cluster(startup.api.clone(), pool);
                 startup.api.env().spawn(Executor::Control, update);
             }
-            super::volume_backups::prepare(&startup.api, &startup.config).await;
+            kactor_volume_ops::backups::prepare(&startup.api, &startup.config.backup_startup())
+                .await;
             startup.start()?;
             key_proof.maintain().await
         };

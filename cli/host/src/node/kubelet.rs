@@ -21,6 +21,8 @@ use kactor_apiserver::tls::{
     ClientCertChecker, ClientIdentity, ServingCertificate, server_with_rotation,
 };
 use kactor_apiserver::{ConnectionInfo, HttpHandler, Listener, ReplyBody};
+use kactor_backups::requests::BackupRequests;
+use kactor_backups::service::VolumeBackups;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::shared_pki::SharedPki;
 use kactor_kubelet::host_stats::ProcfsStats;
@@ -31,9 +33,6 @@ use kactor_protocol::{HostId, Timestamp};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 use kactor_transport::HostTransport;
-
-use crate::volume_backup::requests::BackupRequests;
-use crate::volume_backup::service::VolumeBackups;
 
 mod certificate;
 

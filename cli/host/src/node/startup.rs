@@ -12,12 +12,13 @@ use kactor_agent::eviction_resource::EvictionResource;
 use kactor_agent::host_addresses::HostAddresses;
 use kactor_agent::node_object::{self, MachineInfo};
 use kactor_agent::offline::OfflineStart;
-use kactor_agent::ports::{HostStatsProvider, NoResponseError, SessionClient, StaticPodSource};
+use kactor_agent::ports::{HostStatsProvider, SessionClient, StaticPodSource};
 use kactor_agent::qos_cgroups::QosCgroups;
 use kactor_agent::start::{AGENT, NodeActors, NodeBackends, NodeSetup, actor_name};
 use kactor_agent::streams_actor::StreamRoutes;
 use kactor_agent::thresholds::hard_threshold;
 use kactor_agent::{NodeConfig, TokenCache};
+use kactor_backups::service::VolumeBackups;
 use kactor_data_dir::data_dir_id;
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_json::Value;
@@ -33,11 +34,6 @@ use super::manifests::ManifestDir;
 use super::{host_logs, kubelet, offline};
 use crate::config::HostConfig;
 use crate::host_facts;
-use crate::volume_backup::service::VolumeBackups;
-
-fn to_session_error(error: impl ToString) -> NoResponseError {
-    NoResponseError { message: error.to_string() }
-}
 
 /// Whether a node is the host's primary node or an additional hollow node.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -17,6 +17,7 @@ use kactor_agent::session_client::RemoteSessionClient;
 use kactor_api_proxy::ApiProxy;
 use kactor_apiserver::tls::ClientIdentity;
 use kactor_apiserver::{ALL_HOSTS, ImageRequest, ReplyBody};
+use kactor_backups::service::VolumeBackups;
 use kactor_client::admin_api::STATUS_PATH;
 use kactor_client::admin_api::problems::{NodeCondition, ProblemKind, Problems};
 use kactor_client::admin_api::status::{
@@ -38,7 +39,6 @@ use crate::images::requests::run_image_command;
 use crate::node::kubelet::AdminHandler;
 use crate::node::startup;
 use crate::peers::{certificate_expiry, describe_disconnected};
-use crate::volume_backup::service::VolumeBackups;
 
 /// Far larger than any valid request.
 const BODY_BYTES_MAX: usize = 64 << 10;

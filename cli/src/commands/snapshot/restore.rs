@@ -24,7 +24,6 @@ use kactor_data_dir::store_swap::{
 };
 use kactor_data_dir::stored_file::{self, write_private};
 use kactor_data_dir::{DataDir, HOST_KEY, integrity};
-use kactor_host::volume_backup::recovery_marker::RecoveryMarker;
 use kactor_protocol::HostId;
 use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::snapshot_file::{self, KeyFile, SnapshotFileInfo};
@@ -35,6 +34,7 @@ use kactor_snapshots::encode::{
 };
 use kactor_state::ClusterState;
 use kactor_text::terminal::escape;
+use kactor_volume_ops::recovery_marker::RecoveryMarker;
 
 use crate::flags::{SnapshotRestoreArgs, UpArgs};
 use crate::prompt::confirm;

@@ -3,14 +3,14 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
+use kactor_backups::commands::{BackupListing, HostCommand};
+use kactor_backups::engine::{Backup, Consistency};
 use kactor_client::admin_api::parse;
 use kactor_client::blocking::block_on;
-use kactor_host::backup_engine::{Backup, Consistency};
-use kactor_host::volume_backup::messages::{BackupListing, HostCommand};
-use kactor_host::volume_backup::records::ClaimName;
 use kactor_model::meta;
 use kactor_text::format::{error_chain, format_bytes};
 use kactor_text::terminal::escape;
+use kactor_volume_ops::records::ClaimName;
 use serde::Serialize;
 
 use super::backup_hosts::{BackupHosts, host_of};

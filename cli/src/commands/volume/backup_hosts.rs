@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use kactor_backups::commands::{BackupListing, HostCommand, JobResult, JobStatus, OPERATION};
 use kactor_client::ApiClient;
 use kactor_client::admin_api::parse;
-use kactor_host::volume_backup::messages::{
-    BackupListing, HostCommand, JobResult, JobStatus, OPERATION,
-};
-use kactor_host::volume_backup::records::{ClaimName, RestoreOrder};
 use kactor_json::Value;
 use kactor_model::hosts::is_kactor_host;
 use kactor_model::{json, meta};
@@ -16,6 +13,7 @@ use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_runtime::env::Env;
 use kactor_text::format::format_bytes;
 use kactor_text::terminal::escape;
+use kactor_volume_ops::records::{ClaimName, RestoreOrder};
 
 use super::operation_path;
 use crate::flags::ConnectArgs;

@@ -8,7 +8,6 @@ use kactor_agent::volume_report::{TrashReport, USAGE_OPERATION, VolumeNames, Vol
 use kactor_client::ApiClient;
 use kactor_client::admin_api::parse;
 use kactor_client::blocking::block_on;
-use kactor_host::volume_backup::records::BackupRecord;
 use kactor_json::Value;
 use kactor_model::hosts::is_kactor_host;
 use kactor_model::volume_trash::TRASH_ANNOTATION;
@@ -17,6 +16,7 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_runtime::env::Env;
 use kactor_text::format::{error_chain, format_bytes};
+use kactor_volume_ops::records::BackupRecord;
 use serde::Serialize;
 
 use super::operation_path;

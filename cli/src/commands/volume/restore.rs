@@ -5,12 +5,9 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
+use kactor_backups::commands::{BackupListing, HostCommand};
+use kactor_backups::engine::Backup;
 use kactor_client::blocking::block_on;
-use kactor_host::backup_engine::Backup;
-use kactor_host::volume_backup::messages::{BackupListing, HostCommand};
-use kactor_host::volume_backup::records::{
-    ClaimDescription, ClaimName, HOLD_REASON, RestoreOrder, identity_tags, uses_claim,
-};
 use kactor_json::{Value, json};
 use kactor_model::volume_transfer::node_affinity;
 use kactor_model::well_known::{
@@ -21,6 +18,9 @@ use kactor_model::{json, meta};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_text::format::error_chain;
 use kactor_text::terminal::escape;
+use kactor_volume_ops::records::{
+    ClaimDescription, ClaimName, HOLD_REASON, RestoreOrder, identity_tags, uses_claim,
+};
 
 use super::backup::{BackupRow, describe, print_json};
 use super::backup_hosts::{BackupHosts, VOLUMES_PATH, claims_path, host_of};

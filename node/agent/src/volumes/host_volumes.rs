@@ -51,7 +51,6 @@ const CSI_TIMEOUT: Duration = Duration::from_secs(120);
 pub use kactor_volumes::host::{unmount_below, unmount_inside};
 
 pub use kactor_volumes::kubelet_mounts::{bind, is_same_dir, unbind};
-pub use kactor_volumes::local_dir::{is_reserved_dir, is_volume_path};
 
 /// Removes the mounts in `kubelet_dir` of all pods whose volumes are under `root`.
 pub fn remove_kubelet_bind_mounts(root: &Path, kubelet_dir: &Path) -> io::Result<()> {

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 
 use kactor_data_dir::copies::remove_durably;
 use kactor_data_dir::{DataDir, stored_file};
+use kactor_volume_ops::hook_annotations::Hook;
 use serde::{Deserialize, Serialize};
-
-use super::hook_annotations::Hook;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -71,7 +70,7 @@ mod tests {
             staged: vec![StagedCopy { volume, dir: "/v/pvc-1".into(), attempt: 7 }],
             scratch: BTreeSet::from([PathBuf::from("/v/.backup/pvc-1")]),
         };
-        let golden = include_str!("../formats/volume-backups.1.json");
+        let golden = include_str!("formats/volume-backups.1.json");
         kactor_test_support::stored_file::check_first_format(golden, &expected);
     }
 }

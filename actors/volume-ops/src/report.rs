@@ -10,12 +10,12 @@ use kactor_snapshots::schedule::overdue_after;
 use kactor_text::format::format_duration;
 use kactor_text::terminal::escape;
 
-use super::records::{BackupRecord, ClaimName, RECORD_ANNOTATION, RestoreOrder};
+use crate::records::{BackupRecord, ClaimName, RECORD_ANNOTATION, RestoreOrder};
 
 /// Within this time, a daily schedule should have seen a labeled PVC.
 pub(crate) const UNSEEN_AGE_MAX: Duration = Duration::from_secs(25 * 3600);
 
-pub(crate) struct VolumeState {
+pub struct VolumeState {
     pub volume: String,
     pub claim: ClaimName,
     pub host: String,
@@ -23,7 +23,7 @@ pub(crate) struct VolumeState {
     pub order: Option<RestoreOrder>,
 }
 
-pub(crate) struct BackupReporter {
+pub struct BackupReporter {
     pub now: Timestamp,
     /// After a start, the hosts first get the time to catch up.
     pub uptime: Duration,

@@ -12,15 +12,16 @@ use anyhow::{Context, bail, ensure};
 use kactor_json::json;
 use kactor_runtime::env::Executor;
 use kactor_text::format::error_chain;
+use kactor_volume_ops::messages::{AssignedVolume, ControlCall};
+use kactor_volume_ops::records::{BackupRecord, RestoreOrder, identity_tags};
 use kactor_volumes::host::is_mount_point;
 use kactor_volumes::local_dir::LocalVolume;
 use kactor_volumes::staging::Staging;
 
-use super::messages::{AssignedVolume, ControlCall, JobResult, JobStatus};
-use super::records::{BackupRecord, RestoreOrder, identity_tags};
-use super::service::VolumeBackups;
-use super::unfinished::{StagedCopy, UnfinishedWork};
-use crate::backup_engine::{EngineError, Event, Progress, RestoreRequest};
+use crate::commands::{JobResult, JobStatus};
+use crate::engine::{EngineError, Event, Progress, RestoreRequest};
+use crate::service::VolumeBackups;
+use crate::unfinished::{StagedCopy, UnfinishedWork};
 
 const RETRY_INITIAL: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(5 * 60);

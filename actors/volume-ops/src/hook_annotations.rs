@@ -17,7 +17,7 @@ const CONTAINER_CHARS_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Hook {
+pub struct Hook {
     pub pod: String,
     pub pod_uid: String,
     pub container: String,
@@ -28,7 +28,7 @@ pub(crate) struct Hook {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PodHooks {
+pub struct PodHooks {
     pub pre: Option<Hook>,
     pub post: Option<Hook>,
 }

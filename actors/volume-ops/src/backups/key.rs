@@ -12,8 +12,8 @@ use kactor_model::json;
 use kactor_text::format::error_chain;
 
 use super::core;
-use crate::volume_backup::config::read_key;
-use crate::volume_backup::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
+use crate::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
+use crate::settings::read_key;
 
 const KEY_FIELD: &str = "password";
 const RETRY_DELAY: Duration = Duration::from_secs(10);

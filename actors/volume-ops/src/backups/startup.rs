@@ -1,6 +1,9 @@
 //! What a control host does for backups of volumes before it starts any pod.
 
+use std::path::PathBuf;
+
 use kactor_api::Api;
+use kactor_data_dir::DataDir;
 use kactor_json::{Value, json};
 use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, RESTORE_ANNOTATION};
 use kactor_model::{json, meta};
@@ -8,12 +11,20 @@ use kactor_runtime::env::Executor;
 use kactor_text::format::error_chain;
 
 use super::{claimed_volumes, client, core, host_of, key};
-use crate::config::HostConfig;
-use crate::volume_backup::records::{BackupRecord, RestoreOrder};
-use crate::volume_backup::recovery_marker::RecoveryMarker;
+use crate::records::{BackupRecord, RestoreOrder};
+use crate::recovery_marker::RecoveryMarker;
+use crate::settings::ClaimSelection;
 
-pub(crate) async fn prepare(api: &Api, config: &HostConfig) {
-    if let Some(file) = config.volume_backups.key_file.clone() {
+/// The settings of the starting host.
+pub struct BackupStartup<'a> {
+    pub dir: &'a DataDir,
+    pub node_name: &'a str,
+    pub selection: &'a ClaimSelection,
+    pub key_file: Option<PathBuf>,
+}
+
+pub async fn prepare(api: &Api, config: &BackupStartup<'_>) {
+    if let Some(file) = config.key_file.clone() {
         api.env().spawn(Executor::Control, key::store(client(api), file));
     }
     // The pods of a lost volume wait in any case, so the rest of the cluster may start.
@@ -26,20 +37,20 @@ pub(crate) async fn prepare(api: &Api, config: &HostConfig) {
 }
 
 /// After `kactor snapshot restore`, orders every volume that may have a backup to be restored if it is missing.
-async fn order_restores(api: &Api, config: &HostConfig) -> anyhow::Result<()> {
-    let Some(marker) = RecoveryMarker::read(&config.dir)? else { return Ok(()) };
+async fn order_restores(api: &Api, config: &BackupStartup<'_>) -> anyhow::Result<()> {
+    let Some(marker) = RecoveryMarker::read(config.dir)? else { return Ok(()) };
     let client = client(api);
     for (volume, claim) in claimed_volumes(&client, &|_: &Value| true).await? {
         let unfinished = RestoreOrder::of(&volume);
         // The first backup may be later than the snapshot.
         let may_have_backup = BackupRecord::of(&volume).is_some()
             || unfinished.is_some()
-            || config.volume_backups.selection.includes(&claim);
+            || config.selection.includes(&claim);
         if !may_have_backup || json::text(&volume, "status.phase") == "Released" {
             continue;
         }
         let old_host = unfinished.as_ref().map_or(host_of(&volume), |it| it.host.as_str());
-        let host = marker.new_host(old_host, &config.node_name);
+        let host = marker.new_host(old_host, config.node_name);
         let order = RestoreOrder::for_lost_volume(&volume, host, api.env().wall());
         let order = serde_json::to_string(&order)?;
         // A volume that was still unused in the snapshot may have had data since, so it must not be created empty.
@@ -50,5 +61,5 @@ async fn order_restores(api: &Api, config: &HostConfig) -> anyhow::Result<()> {
         let resource = core("persistentvolumes").named(meta::name(&volume));
         client.merge_patch_at_startup(resource, patch).await?;
     }
-    RecoveryMarker::remove(&config.dir)
+    RecoveryMarker::remove(config.dir)
 }

@@ -5,9 +5,9 @@ use std::path::Path;
 use kactor_runtime::env::Executor;
 use kactor_text::format::error_chain;
 
-use super::service::VolumeBackups;
-use super::unfinished::UnfinishedWork;
-use crate::backup_engine::remove_scratch;
+use crate::engine::remove_scratch;
+use crate::service::VolumeBackups;
+use crate::unfinished::UnfinishedWork;
 
 impl VolumeBackups {
     /// A full disk must not prevent a backup, so the path may be remembered only in memory.

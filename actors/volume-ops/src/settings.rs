@@ -1,36 +1,18 @@
-//! A host's settings for backups of volumes.
+//! The settings for backups that the control plane also needs: the selection of PVCs, and the key.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{anyhow, ensure};
 use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
-use kactor_snapshots::schedule::SnapshotSchedule;
 use kactor_text::text_file;
 use serde::{Deserialize, Serialize};
-
-use crate::backup_engine::BackupStore;
 
 /// On a PVC. `true` matches the default selector, and `false` excludes the PVC from every selection.
 pub const BACKUP_LABEL: &str = "kactor.dev/backup";
 pub const DEFAULT_SELECTOR: &str = "kactor.dev/backup=true";
 const KEY_BYTES: std::ops::RangeInclusive<usize> = 16..=4096;
-
-#[derive(Clone)]
-pub struct VolumeBackupConfig {
-    /// Without one, this host neither backs up nor restores.
-    pub store: Option<BackupStore>,
-    /// Without one, backups are made only on demand.
-    pub schedule: Option<SnapshotSchedule>,
-    pub selection: ClaimSelection,
-    /// The number of backups that are kept of each PVC; at least 1.
-    pub retention: usize,
-    /// How much of a repository's data is read back after each backup.
-    pub verify_percent: u8,
-    /// Without one, the cluster's key is used.
-    pub key_file: Option<PathBuf>,
-}
 
 /// The PVCs that are backed up on schedule: those that match the selector, and those of the classes.
 #[derive(Debug, Clone, Serialize, Deserialize)]

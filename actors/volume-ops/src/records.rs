@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn reads_and_writes_first_format() {
-        let text = include_str!("../formats/volume-backup-records.1.json");
+        let text = include_str!("formats/volume-backup-records.1.json");
         let golden: Golden = serde_json::from_str(text).unwrap();
         let written = serde_json::to_value(&golden).unwrap();
         assert_eq!(written, serde_json::from_str::<serde_json::Value>(text).unwrap());

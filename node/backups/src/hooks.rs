@@ -12,10 +12,10 @@ use kactor_drivers::{ContainerState, DriverError, SandboxId};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
 use kactor_text::format::error_chain;
+use kactor_volume_ops::hook_annotations::{Hook, PodHooks};
 
-use super::hook_annotations::{Hook, PodHooks};
-use super::service::VolumeBackups;
-use super::unfinished::{PendingHook, UnfinishedWork};
+use crate::service::VolumeBackups;
+use crate::unfinished::{PendingHook, UnfinishedWork};
 
 /// How much of a failed hook's standard error is reported.
 const OUTPUT_CHARS_MAX: usize = 200;

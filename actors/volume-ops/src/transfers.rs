@@ -40,7 +40,7 @@ struct Coordinator {
     clone_slots: Semaphore,
 }
 
-pub(super) async fn run(api: Api, nodes: Arc<dyn NodeStreams>) {
+pub async fn run(api: Api, nodes: Arc<dyn NodeStreams>) {
     let mut leadership = api.store().leadership();
     let hosts = Box::new(KubeletConnector { env: api.env().clone(), nodes });
     let coordinator = Coordinator::new(api, hosts);

@@ -51,7 +51,7 @@ mod tests {
     fn reads_first_format_and_maps_hosts() {
         let hosts = BTreeMap::from([("b".to_owned(), "y".to_owned())]);
         let marker = RecoveryMarker { replaced_host: Some("a".to_owned()), hosts };
-        let golden = include_str!("../formats/restore-volumes.1.json");
+        let golden = include_str!("formats/restore-volumes.1.json");
         kactor_test_support::stored_file::check_first_format(golden, &marker);
         assert_eq!(["a", "b", "c"].map(|it| marker.new_host(it, "x")), ["x", "y", "c"]);
     }

@@ -1,21 +1,21 @@
 //! Collects the state of all hosts' volume backups from the cache, for `kactor status` and `/metrics`.
 
-use kactor_control::what_if::ControlPlaneObserver;
+use kactor_cache::reflector::SharedCache;
 use kactor_metrics::MetricsPage;
 use kactor_model::well_known::RESTORE_ANNOTATION;
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_runtime::env::Env;
 
-use crate::volume_backup::config::BACKUP_LABEL;
-use crate::volume_backup::records::{BackupRecord, ClaimName, RECORD_ANNOTATION, RestoreOrder};
-use crate::volume_backup::report::{BackupReporter, UNSEEN_AGE_MAX, VolumeState};
+use crate::records::{BackupRecord, ClaimName, RECORD_ANNOTATION, RestoreOrder};
+use crate::report::{BackupReporter, UNSEEN_AGE_MAX, VolumeState};
+use crate::settings::BACKUP_LABEL;
 
 fn reporter(env: &Env) -> BackupReporter {
     BackupReporter { now: env.wall(), uptime: env.monotonic() }
 }
 
-fn volume_states(observer: &ControlPlaneObserver) -> Vec<VolumeState> {
-    let Some(cache) = observer.cache().map(|it| it.snapshot()) else { return Vec::new() };
+fn volume_states(cache: Option<&SharedCache>) -> Vec<VolumeState> {
+    let Some(cache) = cache.map(|it| it.snapshot()) else { return Vec::new() };
     let volumes = cache.persistent_volumes().iter().filter(|it| it.phase != "Released");
     let states = volumes.filter_map(|volume| {
         let record = BackupRecord::parse(volume.meta.annotation(RECORD_ANNOTATION));
@@ -32,10 +32,10 @@ fn volume_states(observer: &ControlPlaneObserver) -> Vec<VolumeState> {
     states.collect()
 }
 
-pub(crate) fn problems(env: &Env, observer: &ControlPlaneObserver) -> Vec<String> {
-    let (reporter, states) = (reporter(env), volume_states(observer));
+pub fn problems(env: &Env, cache: Option<&SharedCache>) -> Vec<String> {
+    let (reporter, states) = (reporter(env), volume_states(cache));
     let mut problems: Vec<String> = states.iter().filter_map(|it| reporter.problem(it)).collect();
-    let Some(cache) = observer.cache().map(|it| it.snapshot()) else { return problems };
+    let Some(cache) = cache.map(|it| it.snapshot()) else { return problems };
     for claim in cache.persistent_volume_claims().iter() {
         let is_expected = claim.meta.labels.get(BACKUP_LABEL).is_some_and(|it| it == "true")
             && claim.is_bound()
@@ -55,6 +55,6 @@ pub(crate) fn problems(env: &Env, observer: &ControlPlaneObserver) -> Vec<String
     problems
 }
 
-pub(crate) fn write_metrics(page: &mut MetricsPage, env: &Env, observer: &ControlPlaneObserver) {
-    reporter(env).write_metrics(page, &volume_states(observer));
+pub fn write_metrics(page: &mut MetricsPage, env: &Env, cache: Option<&SharedCache>) {
+    reporter(env).write_metrics(page, &volume_states(cache));
 }

@@ -10,15 +10,16 @@ use kactor_protocol::Timestamp;
 use kactor_runtime::env::Executor;
 use kactor_snapshots::schedule::SnapshotSchedule;
 use kactor_text::format::error_chain;
+use kactor_volume_ops::messages::{BackupContext, ControlCall};
+use kactor_volume_ops::records::{BackupRecord, identity_tags};
 use kactor_volumes::local_dir::describe_missing;
 
-use super::messages::{BackupContext, ControlCall, JobResult, JobStatus};
-use super::records::{BackupRecord, identity_tags};
-use super::service::VolumeBackups;
-use crate::backup_engine::{
+use crate::commands::{JobResult, JobStatus};
+use crate::engine::{
     Backup, BackupReport, BackupRequest, EngineError, EngineErrorKind, Event, Progress, Repository,
     Verification,
 };
+use crate::service::VolumeBackups;
 
 /// The longest sleep. Timers are monotonic, but the schedule follows the wall clock, which may jump.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);

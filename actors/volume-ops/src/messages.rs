@@ -1,4 +1,4 @@
-//! The JSON that a host exchanges with its control host and with `kactor volume`. Both ends may be different versions,
+//! The JSON that a host exchanges with its control host. Both ends may be different versions,
 //! so a field is never renamed or removed, and a new one needs a default.
 
 use std::path::PathBuf;
@@ -6,17 +6,16 @@ use std::path::PathBuf;
 use kactor_protocol::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::config::ClaimSelection;
-use super::hook_annotations::PodHooks;
-use super::records::{BackupRecord, ClaimDescription, ClaimName, RestoreOrder};
-use crate::backup_engine::{Backup, Progress};
+use crate::hook_annotations::PodHooks;
+use crate::records::{BackupRecord, ClaimDescription, ClaimName, RestoreOrder};
+use crate::settings::ClaimSelection;
 
 /// The resource name of a [`ControlCall`].
-pub(crate) const CONTROL_RESOURCE: &str = "volumebackups";
+pub const CONTROL_RESOURCE: &str = "volumebackups";
 
 /// A node's call to its control host. It must be about a volume that the node has, or is ordered to restore.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum ControlCall {
+pub enum ControlCall {
     /// Returns a list of [`AssignedVolume`].
     ListVolumes {
         selection: ClaimSelection,
@@ -57,7 +56,7 @@ pub(crate) enum ControlCall {
 
 /// A local PV that has a PVC.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct AssignedVolume {
+pub struct AssignedVolume {
     pub name: String,
     pub uid: String,
     pub host: String,
@@ -75,54 +74,10 @@ pub(crate) struct AssignedVolume {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct BackupContext {
+pub struct BackupContext {
     pub volume: AssignedVolume,
     pub cluster: String,
     pub description: ClaimDescription,
     /// The pods with hooks that use the volume.
     pub pods: Vec<PodHooks>,
-}
-
-/// The name of a [`HostCommand`] among a host's volume operations.
-pub const OPERATION: &str = "backups";
-
-/// A request of `kactor volume` to a host.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum HostCommand {
-    /// Returns the ID of a job.
-    StartBackup { volume: String, verify_all: bool },
-    /// Makes the host read the orders on its PVs.
-    StartRestores,
-    /// Returns a [`JobStatus`], or null if this process has not started the job.
-    ReadJob { job: String },
-    /// Returns a list of [`ClaimName`]: the PVCs that have a repository, even if they no longer exist.
-    ListClaims { namespace: String },
-    /// Returns a [`BackupListing`].
-    ListBackups { claim: ClaimName },
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct BackupListing {
-    pub claim: ClaimName,
-    /// The value of restic's `--repo`.
-    pub repository: String,
-    /// Oldest first.
-    pub backups: Vec<Backup>,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum JobStatus {
-    /// What it waits for.
-    Waiting(String),
-    Running(Progress),
-    Succeeded(JobResult),
-    Failed(String),
-}
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct JobResult {
-    /// The backup that was made or restored. `None` if a restore had nothing left to do.
-    pub backup: Option<Backup>,
-    /// Untrusted text.
-    pub warnings: Vec<String>,
 }

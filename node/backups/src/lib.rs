@@ -1,8 +1,8 @@
 //! Backups of local volumes: when they are made, how long they are kept, and how they are restored.
 //!
 //! Each host does the work for its own volumes (`service.rs`), with its own settings (`config.rs`). What has happened
-//! and what is still to do is in annotations of the PVs (`records.rs`), so it survives the loss of a host. A node may
-//! not read or write these itself, so it asks its control host (`messages.rs`, `control/volume_backups.rs`).
+//! and what is still to do is in annotations of the PVs, so it survives the loss of a host. A node may
+//! not read or write these itself, so it asks its control host (`actors/volume-ops`).
 //!
 //! ```text
 //! schedule, `kactor volume backup`    --> backups.rs:  pre hooks, backup, post hooks, verification, retention
@@ -11,15 +11,14 @@
 //! `kactor snapshot restore`           --> restores.rs: fill a staging directory, stop the pods, swap
 //! ```
 
+#![forbid(unsafe_code)]
+
 mod backups;
+pub mod commands;
 pub mod config;
-pub(crate) mod hook_annotations;
+pub mod engine;
 mod hooks;
-pub mod messages;
-pub mod records;
-pub mod recovery_marker;
-pub(crate) mod report;
-pub(crate) mod requests;
+pub mod requests;
 mod restores;
 mod scratch;
 pub mod service;

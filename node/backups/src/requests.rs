@@ -5,12 +5,12 @@ use std::sync::Arc;
 use kactor_agent::ports::{VolumeReply, VolumeRequest, VolumeRequestError, VolumeRequestHandler};
 use kactor_json::{Value, json};
 use kactor_text::format::error_chain;
+use kactor_volume_ops::records::ClaimName;
 
-use super::messages::{BackupListing, HostCommand, OPERATION};
-use super::records::ClaimName;
-use super::service::{REPOSITORIES_DIR, VolumeBackups};
+use crate::commands::{BackupListing, HostCommand, OPERATION};
+use crate::service::{REPOSITORIES_DIR, VolumeBackups};
 
-pub(crate) struct BackupRequests {
+pub struct BackupRequests {
     pub backups: Arc<VolumeBackups>,
     pub agent: Arc<dyn VolumeRequestHandler>,
 }

@@ -11,6 +11,7 @@ use anyhow::{Context, ensure};
 use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Resource, Status};
 use kactor_json::{Value, json};
+use kactor_model::volume_paths::{external_path, is_volume_path};
 use kactor_model::volume_transfer::{node_affinity, spec_at};
 use kactor_model::well_known::{
     DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING, HOLD_ANNOTATION, RESTORE_ANNOTATION,
@@ -20,24 +21,21 @@ use kactor_protocol::node::{ApiReply, LOCAL_PV_NODE_LABEL};
 use kactor_sessions::call::to_api_reply;
 use kactor_sessions::internal_calls::InternalCallFn;
 use kactor_text::format::error_chain;
-use kactor_volumes::local_dir::{LocalVolume, is_volume_path};
 
-use crate::volume_backup::config::ClaimSelection;
-use crate::volume_backup::hook_annotations::PodHooks;
-use crate::volume_backup::messages::{
-    AssignedVolume, BackupContext, CONTROL_RESOURCE, ControlCall,
-};
-use crate::volume_backup::records::{
+use crate::hook_annotations::PodHooks;
+use crate::messages::{AssignedVolume, BackupContext, CONTROL_RESOURCE, ControlCall};
+use crate::records::{
     BackupRecord, ClaimDescription, ClaimName, HOLD_REASON, RECORD_ANNOTATION, RestoreOrder,
     uses_claim,
 };
+use crate::settings::ClaimSelection;
 
 mod key;
 mod startup;
 mod status;
 
-pub(super) use self::startup::prepare;
-pub(super) use self::status::{problems, write_metrics};
+pub use self::startup::{BackupStartup, prepare};
+pub use self::status::{problems, write_metrics};
 
 /// Maximum length of an error in an annotation.
 const ERROR_CHARS_MAX: usize = 600;
@@ -87,7 +85,7 @@ fn describe(volume: &Value, is_selected: bool) -> AssignedVolume {
         name: meta::name(volume).to_owned(),
         uid: meta::uid(volume).to_owned(),
         host: host_of(volume).to_owned(),
-        path: LocalVolume::from_pv(volume).path,
+        path: external_path(volume),
         capacity_bytes: capacity.and_then(|it| u64::try_from(it.value()).ok()).unwrap_or(0),
         created: meta::creation_timestamp(volume).unwrap_or_default(),
         claim: ClaimName::of(volume),
@@ -102,7 +100,7 @@ fn describe(volume: &Value, is_selected: bool) -> AssignedVolume {
 }
 
 /// Answers the calls about backups, and passes all others to `next`.
-pub(super) fn handler(api: &Api, cluster: &str, next: InternalCallFn) -> InternalCallFn {
+pub fn handler(api: &Api, cluster: &str, next: InternalCallFn) -> InternalCallFn {
     let calls = Arc::new(NodeCalls { client: client(api), cluster: cluster.to_owned() });
     Box::new(move |node, call| {
         if call.target.resource != CONTROL_RESOURCE {

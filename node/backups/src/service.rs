@@ -18,17 +18,19 @@ use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::env::{Env, Executor};
 use kactor_sessions::internal_calls::INTERNAL_GROUP;
 use kactor_text::format::error_chain;
+use kactor_volume_ops::messages::{AssignedVolume, CONTROL_RESOURCE, ControlCall};
+use kactor_volume_ops::records::{ClaimName, KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
+use kactor_volume_ops::report::{BackupReporter, VolumeState};
+use kactor_volume_ops::settings::read_key;
 use kactor_volumes::local_dir::LocalVolume;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 
-use super::config::{VolumeBackupConfig, read_key};
-use super::messages::{AssignedVolume, CONTROL_RESOURCE, ControlCall, JobResult, JobStatus};
-use super::records::{ClaimName, KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
-use super::report::{BackupReporter, VolumeState};
-use super::unfinished::UnfinishedWork;
-use crate::backup_engine::{BackupStore, Event, Repository};
+use crate::commands::{JobResult, JobStatus};
+use crate::config::VolumeBackupConfig;
+use crate::engine::{BackupStore, Event, Repository};
+use crate::unfinished::UnfinishedWork;
 
 /// The directory of the repositories in a store. Each is `NAMESPACE/PVC` below it.
 pub(super) const REPOSITORIES_DIR: &str = "volumes";
@@ -72,7 +74,7 @@ impl Drop for VolumeGuard<'_> {
 }
 
 impl VolumeBackups {
-    pub(crate) fn new(
+    pub fn new(
         env: &Env,
         (host, data_dir): (&str, &DataDir),
         config: &VolumeBackupConfig,
@@ -100,7 +102,7 @@ impl VolumeBackups {
         })
     }
 
-    pub(crate) fn start(self: &Arc<Self>) {
+    pub fn start(self: &Arc<Self>) {
         self.env.spawn(Executor::Node, self.clone().run_pending_work());
         if let Some(schedule) = self.config.schedule {
             self.env.spawn(Executor::Node, self.clone().run_schedule(schedule));
@@ -254,7 +256,7 @@ impl VolumeBackups {
     }
 
     /// Returns the problems of this host's volumes, for the status of a worker.
-    pub(crate) async fn problems(&self) -> Vec<String> {
+    pub async fn problems(&self) -> Vec<String> {
         if self.config.store.is_none() {
             return Vec::new();
         }

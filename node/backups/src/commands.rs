@@ -1,0 +1,51 @@
+//! The JSON that a host exchanges with `kactor volume`. Both ends may be different versions, so a field is never
+//! renamed or removed, and a new one needs a default.
+
+use kactor_volume_ops::records::ClaimName;
+use serde::{Deserialize, Serialize};
+
+use crate::engine::{Backup, Progress};
+
+/// The name of a [`HostCommand`] among a host's volume operations.
+pub const OPERATION: &str = "backups";
+
+/// A request of `kactor volume` to a host.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum HostCommand {
+    /// Returns the ID of a job.
+    StartBackup { volume: String, verify_all: bool },
+    /// Makes the host read the orders on its PVs.
+    StartRestores,
+    /// Returns a [`JobStatus`], or null if this process has not started the job.
+    ReadJob { job: String },
+    /// Returns a list of [`ClaimName`]: the PVCs that have a repository, even if they no longer exist.
+    ListClaims { namespace: String },
+    /// Returns a [`BackupListing`].
+    ListBackups { claim: ClaimName },
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct BackupListing {
+    pub claim: ClaimName,
+    /// The value of restic's `--repo`.
+    pub repository: String,
+    /// Oldest first.
+    pub backups: Vec<Backup>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum JobStatus {
+    /// What it waits for.
+    Waiting(String),
+    Running(Progress),
+    Succeeded(JobResult),
+    Failed(String),
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct JobResult {
+    /// The backup that was made or restored. `None` if a restore had nothing left to do.
+    pub backup: Option<Backup>,
+    /// Untrusted text.
+    pub warnings: Vec<String>,
+}
