@@ -4,7 +4,6 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use kactor_data_dir::DataDir;
-use kactor_host::dataplane;
 use kactor_text::format::error_chain;
 use kactor_text::terminal;
 
@@ -23,7 +22,9 @@ pub fn main(args: &[String]) -> ExitCode {
     };
     logging::log_to_stderr(LOG_FILTER);
     terminal::escape_panic_messages();
-    match DataDir::find(Some(dir)).and_then(|it| dataplane::run_command(&it, rest, heap::trim)) {
+    match DataDir::find(Some(dir))
+        .and_then(|it| kactor_dataplane::run_command(&it, rest, heap::trim))
+    {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("kactor: {}", error_chain(&error));

@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use kactor_backups::engine;
 use kactor_host::upgrade::installer::CHECK_COMMAND;
 use kactor_text::format::error_chain;
 use kactor_text::terminal;
@@ -37,8 +36,8 @@ fn main() -> ExitCode {
     match argv.first().map(String::as_str) {
         Some("shim") => return kactor_embedded::shim_main(&argv[1..], heap::trim),
         Some("pause") => return kactor_docker::pause_main(),
-        Some(kactor_host::dataplane::COMMAND) => return dataplane::main(&argv[1..]),
-        Some(engine::COMMAND) => return engine::child_main(),
+        Some(kactor_dataplane::COMMAND) => return dataplane::main(&argv[1..]),
+        Some(kactor_backups::engine::COMMAND) => return kactor_backups::engine::child_main(),
         Some(upgrade_trial::COMMAND) => return upgrade_trial::supervisor_main(&argv[1..]),
         Some(child::COMMAND) => return child::launcher_main(&argv[1..]),
         Some(kactor_chaos::WORKER_COMMAND) => return commands::chaos::worker_main(&argv[1..]),

@@ -12,6 +12,10 @@ use kactor_backups::config::VolumeBackupConfig;
 use kactor_client::admin_api::settings::Setting;
 use kactor_client::admin_api::status::HostSummary;
 use kactor_control::cidrs;
+use kactor_dataplane::DataplaneConfig;
+use kactor_model::components::BuiltInComponent;
+
+use crate::network::pod_network::needs_network;
 pub use kactor_controllers::selection::ControllerSelection;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::host_identity::HostIdentity;
@@ -114,6 +118,17 @@ pub struct HostConfig {
 }
 
 impl HostConfig {
+    pub(crate) fn dataplane(&self) -> DataplaneConfig<'_> {
+        DataplaneConfig {
+            dir: &self.dir,
+            has_containers: needs_network(self.runtime),
+            serves_dns: !self.disabled.contains(BuiltInComponent::Dns),
+            serves_ingress: self.ingress.is_some(),
+            ingress_memory_bytes: self.ingress_memory_bytes,
+            resolv_conf: self.resolv_conf.as_deref(),
+        }
+    }
+
     pub(crate) fn backup_startup(&self) -> BackupStartup<'_> {
         BackupStartup {
             dir: &self.dir,

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kactor_api::Api;
 use kactor_apiserver::{ApiServer, Listener};
+use kactor_dataplane::Dataplane;
 use kactor_drivers::driver::Driver;
 use kactor_history::History;
 use kactor_protocol::ErrorChain;
@@ -19,7 +20,6 @@ use kactor_transport::HostTransport;
 
 use self::ipv6_listener::Ipv6Listener;
 use crate::access::audit_log::AuditLog;
-use crate::dataplane::Dataplane;
 use crate::node::kubelet::KubeletListener;
 use crate::rejoin::RejoinSignal;
 use crate::replica::RunningStore;

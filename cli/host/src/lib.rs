@@ -2,12 +2,13 @@
 //!
 //! `control` and `worker` create and connect all components of a host. README.md shows the layers below them.
 
+#![forbid(unsafe_code)]
+
 pub mod access;
 mod ca_sync;
 mod ca_sync_actor;
 pub mod config;
 pub mod control;
-pub mod dataplane;
 pub mod envtest;
 mod file_monitor;
 pub mod host_facts;

@@ -8,6 +8,7 @@ use nix::sys::socket::{self, Backlog};
 pub mod attached;
 pub mod chosen_parts;
 pub mod free_port;
+pub(crate) mod ingress_addresses;
 pub mod load_balancer_pool;
 pub mod nat;
 pub mod node_ip;

@@ -2,11 +2,11 @@
 
 use kactor_agent::start::NodeBackends;
 use kactor_data_dir::runtime_kind::RuntimeKind;
+use kactor_dataplane::Dataplane;
 use kactor_network::network::NetworkOverrides;
 use kactor_runtime::env::Env;
 
 use crate::config::HostConfig;
-use crate::dataplane::Dataplane;
 use crate::network::{chosen_parts, pod_encryption, pod_network};
 
 pub mod components;
@@ -58,6 +58,6 @@ pub(crate) async fn create_node_dependencies(
         resolv_conf: config.resolv_conf.clone(),
     });
     network.follow_resolv_conf();
-    dataplane.start(env, config, &network);
+    dataplane.start(env, &config.dataplane(), &network);
     Ok(Some(backends))
 }

@@ -1,5 +1,5 @@
-//! Test hooks, compiled only with debug assertions: panicking reconciles, simulating an older kactor, certificates
-//! that last only seconds, snapshots that are overdue at once, and a shorter wait for a hung proxy.
+//! Test hooks, compiled only with debug assertions: panicking reconciles, simulating an older kactor, and certificates
+//! that last only seconds.
 //!
 //! This file is not part of a release build (`tests/tests/tidy.rs` enforces that), so users cannot trigger these hooks.
 
@@ -21,12 +21,6 @@ pub const PANIC_VARIABLE: &str = "KACTOR_TEST_PANIC";
 const LEVEL_VARIABLE: &str = "KACTOR_TEST_LEVEL_MAX";
 /// Overrides the certificate lifetime, in seconds.
 const LIFETIME_VARIABLE: &str = "KACTOR_TEST_CERTIFICATE_SECONDS";
-/// Overrides after how many seconds the Ingress proxy counts as hung.
-const HANG_VARIABLE: &str = "KACTOR_TEST_PROXY_HANG_SECONDS";
-
-pub fn hang_seconds(child: &str) -> Option<u32> {
-    env_number(HANG_VARIABLE).filter(|_| child == "proxy")
-}
 
 pub fn feature_level_max() -> Option<u32> {
     env_number(LEVEL_VARIABLE)

@@ -25,6 +25,7 @@ use kactor_data_dir::copies::ProtectedFile;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_data_dir::{DataDir, HOST_KEY, KUBELET_CERTIFICATE};
+use kactor_dataplane::Dataplane;
 use kactor_pki::{HostKey, RequestedUsage, TlsIdentity};
 use kactor_protocol::certificates::RenewedCertificate;
 use kactor_protocol::message::PeerRole;
@@ -46,12 +47,11 @@ use self::refusals::{Refusals, Removal};
 use crate::ca_sync::CaSync;
 use crate::ca_sync_actor::CaSyncActor;
 use crate::config::{HostConfig, LOCAL_DELIVERY, config_summary};
-use crate::dataplane::{self, Dataplane};
 use crate::file_monitor::FileMonitor;
 use crate::join::save_kubelet_certificate;
 use crate::logging::recent_log_actor::RecentLogActor;
-use crate::network::bind;
 use crate::network::nat::{Nat, recorded_address};
+use crate::network::{bind, ingress_addresses};
 use crate::node::kubelet::{self, KubeletListener, KubeletServer};
 use crate::node::startup::{self, NodeKind, NodeStartContext};
 use crate::node::{create_node_dependencies, offline};
@@ -198,7 +198,7 @@ impl WorkerHost {
             local_host.incarnation,
             membership.control_hosts.subscribe(),
         )?;
-        let dataplane = Dataplane::new(env, config);
+        let dataplane = Dataplane::new(env, &config.dataplane());
         let node_dependencies = create_node_dependencies(env, config, &dataplane)
             .await?
             .context("a worker requires a container runtime")?;
@@ -214,7 +214,7 @@ impl WorkerHost {
         let started = startup::start_node(&node, session.clone(), routes, node_dependencies)
             .context("failed to start the node")?;
         membership.offline.get_or_init(|| started.offline.clone());
-        let ingress_listen = dataplane::ingress_listen(config);
+        let ingress_listen = ingress_addresses::ingress_listen(config);
         let ingress_problems = kactor_ingress::IngressProblems::default();
         let poller = IngressPoller::new(
             env,

@@ -10,7 +10,6 @@ use kactor_client::blocking::block_on;
 use kactor_data_dir::quarantine::DIR_NAME;
 use kactor_data_dir::reserved_space::FILE_NAME;
 use kactor_data_dir::{DataDir, LockHolder, copies, is_backup_dir_name};
-use kactor_host::dataplane;
 use kactor_host::node::components;
 use kactor_runtime::env::Env;
 
@@ -32,7 +31,7 @@ pub fn run(args: &DownArgs) -> anyhow::Result<ExitCode> {
                 "; its pods keep running, and the next `kactor up` adopts them"
             };
             println!("stopped kactor with pid {}{hint}", holder.pid);
-            if !args.purge && dataplane::is_running(&dir) {
+            if !args.purge && kactor_dataplane::is_running(&dir) {
                 println!(
                     "cluster DNS and Ingresses keep being served; `kactor down --purge` also stops them"
                 );
@@ -102,7 +101,7 @@ const OWNED_FILES: &[&str] = &[
     "s3-uploads.json",
     "volume-backups.json",
     "restore-volumes.json",
-    dataplane::DIR_NAME,
+    kactor_dataplane::DIR_NAME,
     DIR_NAME, // The records of objects that crashed kactor.
     "kubeconfigs.json",
     "admin.kubeconfig",
@@ -155,7 +154,7 @@ fn purge(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
         );
     }
     kactor_host::node::offline::remove(dir, None)?;
-    dataplane::purge(dir)?;
+    kactor_dataplane::purge(dir)?;
     components::purge(dir)?;
     if nix::unistd::geteuid().is_root() {
         println!("removed pods, their networks, rules and mounts");

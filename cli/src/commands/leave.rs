@@ -86,7 +86,7 @@ pub fn run(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
         write_private(&dir.left_marker(), b"")?;
         down::stop(&dir, &running_kactor)?;
         kactor_host::node::offline::remove(&dir, None)?;
-        kactor_host::dataplane::purge(&dir)?;
+        kactor_dataplane::purge(&dir)?;
         println!(
             "stopped kactor with pid {}; run `kactor down --purge` to remove its remaining data, \
                  including the cluster's keys",

@@ -14,6 +14,7 @@ use kactor_controllers::cluster_dns::ClusterDnsController;
 use kactor_controllers::cronjob::HostTimeZone;
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_controllers::root_ca::RootCaBundle;
+use kactor_dataplane::Dataplane;
 use kactor_ingress::IngressWorkers;
 use kactor_kubelet::Kubelet;
 use kactor_local_session::{LocalControlPlane, UnconnectedNode};
@@ -28,8 +29,8 @@ use super::quorum::QuorumProbe;
 use super::{identity_lease, ingress_polls, role_label, scheduler_config, shared_settings};
 use crate::access::admission_files::AdmissionFiles;
 use crate::config::HostConfig;
-use crate::dataplane::{self, Dataplane};
 use crate::host_facts::advertised_address;
+use crate::network::ingress_addresses;
 use crate::node::kubelet::KubeletServer;
 use crate::node::offline;
 use crate::node::startup::{NodeKind, NodeStartContext, start_local_node};
@@ -181,7 +182,7 @@ impl PostBootstrap {
         let other_addresses = Arc::new(move || -> Vec<IpAddr> {
             endpoints.endpoints().into_iter().skip(1).map(|it| it.address).collect()
         });
-        let Some(ingress_listen) = dataplane::ingress_listen(&self.config) else {
+        let Some(ingress_listen) = ingress_addresses::ingress_listen(&self.config) else {
             let classes = self.config.ingress_classes.clone();
             kactor_ingress::withdraw_address(
                 self.api.clone(),

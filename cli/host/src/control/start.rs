@@ -20,6 +20,7 @@ use kactor_controllers::load_balancer::EXTERNAL_CONTROLLER;
 use kactor_controllers::root_ca::RootCaBundle;
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_data_dir::shared_pki::SharedPki;
+use kactor_dataplane::Dataplane;
 use kactor_drivers::driver::Driver;
 use kactor_history::{ChangeFeed, History};
 use kactor_model::components::BuiltInComponent;
@@ -46,7 +47,6 @@ use crate::access::admission_files::AdmissionFiles;
 use crate::access::audit_log::AuditLog;
 use crate::ca_sync::CaSync;
 use crate::config::{HostConfig, config_summary};
-use crate::dataplane::Dataplane;
 use crate::file_monitor::FileMonitor;
 use crate::imported_settings::ImportedSettings;
 use crate::network::{bind, load_balancer_pool};
@@ -280,7 +280,7 @@ impl<'a> OpenHost<'a> {
                 None
             }
         };
-        let dataplane = Dataplane::new(env, config);
+        let dataplane = Dataplane::new(env, &config.dataplane());
         let node = create_node_dependencies(env, config, &dataplane).await?;
         Ok(Services {
             api,

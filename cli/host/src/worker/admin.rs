@@ -24,6 +24,7 @@ use kactor_client::admin_api::status::{
     ApiProxyStatus, HostStatus, HostSummary, RoleStatus, WorkerStatus, WorkerTag,
 };
 use kactor_data_dir::quarantine;
+use kactor_dataplane::Dataplane;
 use kactor_drivers::driver::Driver;
 use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
@@ -33,7 +34,6 @@ use kactor_runtime::ActorSystem;
 use kactor_transport::HostTransport;
 
 use super::{WorkerMembership, get_node_request};
-use crate::dataplane::Dataplane;
 use crate::file_monitor::FileMonitor;
 use crate::images::requests::run_image_command;
 use crate::node::kubelet::AdminHandler;

@@ -13,8 +13,8 @@ use anyhow::{Context, bail};
 use kactor_data_dir::DataDir;
 use nix::unistd::{ForkResult, fork};
 
-use super::paths::DataplanePaths;
-use super::pid_files::{EXIT_POLL_INTERVAL, EXIT_TIMEOUT};
+use crate::paths::DataplanePaths;
+use crate::pid_files::{EXIT_POLL_INTERVAL, EXIT_TIMEOUT};
 
 /// Lets a running `kactor up` restart the process first, and slows down a process that keeps crashing.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(1);

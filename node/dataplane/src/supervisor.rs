@@ -18,9 +18,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::de::DeserializeOwned;
 
-use super::paths::DataplanePaths;
-use super::pid_files;
-use super::protocol::{
+use crate::paths::DataplanePaths;
+use crate::pid_files;
+use crate::protocol::{
     COMMAND, ChildProblems, ControlConnection, DataplaneRequest, OWN_EXECUTABLE, ProcessIdentity,
     ProcessStatus, executable_id,
 };

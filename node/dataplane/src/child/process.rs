@@ -16,8 +16,8 @@ use super::log::{self, LogDestination};
 use super::messages::{
     ChildArgs, ChildReply, ChildRequest, DrainTimes, SandboxResult, sanitize_message,
 };
-use crate::dataplane::handover;
-use crate::dataplane::protocol::{ControlConnection, OWN_EXECUTABLE};
+use crate::handover;
+use crate::protocol::{ControlConnection, OWN_EXECUTABLE};
 
 /// A child that takes longer to answer a ping is hung. A thread that is merely busy answers in between its tasks.
 const PING_TIMEOUT_SECONDS: u32 = 10;

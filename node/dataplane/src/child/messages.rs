@@ -12,8 +12,8 @@ use kactor_network::dns::source_objects::ZoneUpdate;
 use kactor_text::terminal;
 use serde::{Deserialize, Serialize};
 
-use crate::dataplane::protocol::COMMAND;
-use crate::dataplane::sandbox::{ChildRole, Sandbox};
+use crate::protocol::COMMAND;
+use crate::sandbox::{ChildRole, Sandbox};
 
 const REPLY_BYTES_MAX: u64 = 4 << 20;
 const METRICS_BYTES_MAX: u64 = 64 << 20;

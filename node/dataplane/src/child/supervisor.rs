@@ -15,8 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 use super::log::LogDestination;
 use super::messages::{ChildArgs, ChildReply, ChildRequest, DrainTimes};
 use super::process::ChildProcess;
-use crate::dataplane::protocol::ChildProblems;
-use crate::dataplane::sandbox::root::SandboxRoot;
+use crate::protocol::ChildProblems;
+use crate::sandbox::root::SandboxRoot;
 
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before a restart doubles up to the maximum.

@@ -9,9 +9,9 @@ use kactor_ingress::{IngressSpec, IngressUpdate, ListenerStatus, ListeningSocket
 use kactor_runtime::env::{BoxFuture, Env};
 use parking_lot::Mutex;
 
-use super::child::log::LogDestination;
-use super::child::messages::{ChildArgs, ChildRequest, DrainTimes};
-use super::child::supervisor::{ChildSupervisor, ChildUpdate, DesiredState};
+use crate::child::log::LogDestination;
+use crate::child::messages::{ChildArgs, ChildRequest, DrainTimes};
+use crate::child::supervisor::{ChildSupervisor, ChildUpdate, DesiredState};
 
 #[derive(Clone)]
 pub struct ProxyService {

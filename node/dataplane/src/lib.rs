@@ -9,15 +9,14 @@
 //! The dataplane is a separate process only on a host that runs real containers. On other hosts no pod outlives `kactor
 //! up`, so the proxy is a child of `kactor up`.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use kactor_client::admin_api::problems::{ProblemKind, Problems};
 use kactor_data_dir::DataDir;
-use kactor_ingress::{IngressListen, ProxyHandle};
-use kactor_model::components::BuiltInComponent;
+use kactor_ingress::ProxyHandle;
 use kactor_network::network::NodeNetwork;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
@@ -29,9 +28,6 @@ use self::protocol::ChildProblems;
 use self::proxy_service::ProxyService;
 use self::sandbox::{ChildRole, PROXY_MEMORY_DEFAULT, Sandbox};
 use self::supervisor::Supervisor;
-use crate::config::HostConfig;
-use crate::host_facts;
-use crate::network::pod_network;
 
 mod child;
 mod dns_service;
@@ -47,6 +43,8 @@ mod saved_ingress;
 mod standby;
 mod state_files;
 mod supervisor;
+#[cfg(debug_assertions)]
+mod test_hooks;
 
 /// The name of the hidden command that runs the process.
 pub const COMMAND: &str = protocol::COMMAND;
@@ -54,6 +52,16 @@ pub const COMMAND: &str = protocol::COMMAND;
 pub const DIR_NAME: &str = paths::DIR_NAME;
 /// How long a starting host waits for a control host before it uses its saved routes to other nodes.
 const RESTORE_ROUTES_DELAY: Duration = Duration::from_secs(5);
+
+pub struct DataplaneConfig<'a> {
+    pub dir: &'a DataDir,
+    /// Whether the host runs real containers, which outlive `kactor up`.
+    pub has_containers: bool,
+    pub serves_dns: bool,
+    pub serves_ingress: bool,
+    pub ingress_memory_bytes: u64,
+    pub resolv_conf: Option<&'a Path>,
+}
 
 /// This host's dataplane.
 #[derive(Clone)]
@@ -67,14 +75,14 @@ enum DataplaneMode {
 }
 
 impl Dataplane {
-    pub(crate) fn new(env: &Env, config: &HostConfig) -> Self {
+    pub fn new(env: &Env, config: &DataplaneConfig<'_>) -> Self {
         let (paths, memory_bytes_max) =
-            (DataplanePaths::new(&config.dir), config.ingress_memory_bytes);
-        if pod_network::needs_network(config.runtime) {
+            (DataplanePaths::new(config.dir), config.ingress_memory_bytes);
+        if config.has_containers {
             // A process keeps serving the zone that it once got.
-            if config.disabled.contains(BuiltInComponent::Dns)
+            if !config.serves_dns
                 && paths.zone_file().exists()
-                && let Err(error) = purge(&config.dir)
+                && let Err(error) = purge(config.dir)
             {
                 tracing::warn!(error = %ErrorChain(&*error), "failed to stop cluster DNS of an earlier run");
             }
@@ -82,7 +90,7 @@ impl Dataplane {
             return Self(DataplaneMode::Separate(Arc::new(supervisor)));
         }
         // A run with another runtime may have left a process that holds the ingress ports.
-        if let Err(error) = purge(&config.dir) {
+        if let Err(error) = purge(config.dir) {
             tracing::warn!(error = %ErrorChain(&*error), "failed to stop the dataplane process of an earlier run");
         }
         paths.create_state_dir();
@@ -93,21 +101,21 @@ impl Dataplane {
     }
 
     /// Starts or adopts the process, and makes it serve this network's DNS zone.
-    pub(crate) fn start(&self, env: &Env, config: &HostConfig, network: &Arc<NodeNetwork>) {
+    pub fn start(&self, env: &Env, config: &DataplaneConfig<'_>, network: &Arc<NodeNetwork>) {
         let DataplaneMode::Separate(supervisor) = &self.0 else { return };
-        let paths = DataplanePaths::new(&config.dir);
+        let paths = DataplanePaths::new(config.dir);
         paths.create_state_dir();
-        if let Err(error) = paths.link_resolv_conf(config.resolv_conf.as_deref()) {
+        if let Err(error) = paths.link_resolv_conf(config.resolv_conf) {
             tracing::error!(error = %ErrorChain(&*error), "cluster DNS cannot use --resolv-conf");
         }
-        if config.ingress.is_none() {
+        if !config.serves_ingress {
             supervisor.set_ingress(None);
         }
         let zone = network.delegate_dns();
         env.spawn(Executor::Node, supervisor.clone().run(network.clone(), zone));
         network.save_routes(paths.routes_file());
         // Only the proxy uses the routes: after a reboot, no pod starts until a control host responds.
-        if config.ingress.is_some() && paths.ingress_file().exists() {
+        if config.serves_ingress && paths.ingress_file().exists() {
             let (delay, network) = (env.sleep(RESTORE_ROUTES_DELAY), network.clone());
             env.spawn(Executor::Blocking, async move {
                 delay.await;
@@ -116,7 +124,7 @@ impl Dataplane {
         }
     }
 
-    pub(crate) fn proxy(&self) -> Arc<dyn ProxyHandle> {
+    pub fn proxy(&self) -> Arc<dyn ProxyHandle> {
         match &self.0 {
             DataplaneMode::Attached(proxy) => Arc::new(proxy.clone()),
             DataplaneMode::Separate(supervisor) => supervisor.clone(),
@@ -124,7 +132,7 @@ impl Dataplane {
     }
 
     /// Adds the processes that are not running or were restarted, for `kactor status`.
-    pub(crate) fn report_problems(&self, problems: &mut Problems) {
+    pub fn report_problems(&self, problems: &mut Problems) {
         let mut found = ChildProblems::default();
         match &self.0 {
             DataplaneMode::Attached(proxy) => proxy.child.report_problems(&mut found),
@@ -135,7 +143,7 @@ impl Dataplane {
     }
 
     /// The PID of the process, if it is running.
-    pub(crate) fn pid(&self) -> Option<u32> {
+    pub fn pid(&self) -> Option<u32> {
         match &self.0 {
             DataplaneMode::Attached(_) => None,
             DataplaneMode::Separate(supervisor) => supervisor.pid(),
@@ -143,7 +151,7 @@ impl Dataplane {
     }
 
     /// The proxy's metrics in the Prometheus text format.
-    pub(crate) async fn metrics(&self) -> String {
+    pub async fn metrics(&self) -> String {
         match &self.0 {
             DataplaneMode::Attached(proxy) => proxy.metrics().await,
             DataplaneMode::Separate(supervisor) => supervisor.metrics().await,
@@ -151,7 +159,7 @@ impl Dataplane {
     }
 
     /// Call this when `kactor up` stops. A separate process keeps serving.
-    pub(crate) async fn drain(&self, grace: Duration) {
+    pub async fn drain(&self, grace: Duration) {
         if let DataplaneMode::Attached(proxy) = &self.0 {
             proxy.shut_down(DrainTimes { linger: Duration::ZERO, grace }).await;
         }
@@ -183,31 +191,6 @@ pub fn run_command(dir: &DataDir, args: &[String], trim_heap: fn()) -> anyhow::R
     }
 }
 
-/// Where this host serves Ingresses; `None` if they are disabled.
-pub(crate) fn ingress_listen(config: &HostConfig) -> Option<IngressListen> {
-    let node_ipv6 = config.node_ip.and_then(|it| it.ipv6);
-    let addresses = listen_addresses(config.listen.ip(), config.is_dual_stack(), node_ipv6);
-    Some(IngressListen { addresses, ports: config.ingress? })
-}
-
-fn listen_addresses(
-    listen: IpAddr,
-    is_dual_stack: bool,
-    node_ipv6: Option<Ipv6Addr>,
-) -> Vec<IpAddr> {
-    match node_ipv6 {
-        _ if listen.is_unspecified() => {
-            vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()]
-        }
-        _ if !is_dual_stack || listen.is_loopback() => vec![listen],
-        Some(ipv6) => vec![listen, ipv6.into()],
-        None => {
-            let addresses = host_facts::with_ipv6(vec![listen.to_string()]);
-            addresses.iter().filter_map(|it| it.parse().ok()).collect()
-        }
-    }
-}
-
 /// Whether a dataplane process of this data directory is running.
 pub fn is_running(dir: &DataDir) -> bool {
     !pid_files::running(&DataplanePaths::new(dir)).is_empty()
@@ -218,22 +201,4 @@ pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
     let paths = DataplanePaths::new(dir);
     standby::stop_all(&paths, || pid_files::kill_other_processes(&paths))?;
     paths.remove_all()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ingress_listens_on_the_ipv6_address_of_node_ip() {
-        for (listen, expected) in [
-            ("192.0.2.1", "[192.0.2.1, 2001:db8::1]"),
-            ("127.0.0.1", "[127.0.0.1]"),
-            ("0.0.0.0", "[0.0.0.0, ::]"),
-        ] {
-            let addresses =
-                listen_addresses(listen.parse().unwrap(), true, "2001:db8::1".parse().ok());
-            assert_eq!(format!("{addresses:?}"), expected);
-        }
-    }
 }

@@ -15,7 +15,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::paths::DataplanePaths;
+use crate::paths::DataplanePaths;
 
 pub const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub const EXIT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -14,9 +14,9 @@ use tokio::net::UnixStream;
 
 use super::dns::DnsChild;
 use super::messages::{ChildReply, ChildRequest, DrainTimes, SandboxResult};
-use crate::dataplane::handover;
-use crate::dataplane::protocol::ControlConnection;
-use crate::dataplane::sandbox::{self, ChildRole, Sandbox};
+use crate::handover;
+use crate::protocol::ControlConnection;
+use crate::sandbox::{self, ChildRole, Sandbox};
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 

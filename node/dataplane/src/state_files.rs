@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::protocol::MESSAGE_BYTES_MAX;
+use crate::protocol::MESSAGE_BYTES_MAX;
 
 pub trait SavedState: Serialize + DeserializeOwned {
     /// The name of this state in log and error messages.
@@ -106,7 +106,7 @@ mod tests {
 
     use super::*;
 
-    const ZONE: &str = include_str!("../../../../tests/data/formats/dataplane-zone-1.json");
+    const ZONE: &str = include_str!("../../../tests/data/formats/dataplane-zone-1.json");
 
     #[test]
     fn zone_format_1_is_read_and_written_privately() {
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn ingress_format_1_is_read() {
-        let text = include_str!("../../../../tests/data/formats/dataplane-ingress-1.json");
+        let text = include_str!("../../../tests/data/formats/dataplane-ingress-1.json");
         let spec: IngressSpec = try_decode(text).unwrap();
         assert_eq!((spec.listen.ports.https, spec.proxy.to_config().routes.len()), (443, 2));
         assert_eq!(try_decode::<IngressSpec>(encode(&spec).get()).unwrap(), spec);
@@ -136,7 +136,7 @@ mod tests {
             !encode(&spec).get().contains("dedicated"),
             "an older kactor would reject the field"
         );
-        let text = include_str!("../../../../tests/data/formats/dataplane-ingress-1-gateways.json");
+        let text = include_str!("../../../tests/data/formats/dataplane-ingress-1-gateways.json");
         let proxy = try_decode::<IngressSpec>(text).unwrap().proxy.to_config();
         assert_eq!(proxy.dedicated_gateways[0].routes.len(), 1);
         assert_eq!(proxy.settings.connections_per_client_max, Some(100));

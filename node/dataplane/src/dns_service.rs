@@ -15,10 +15,10 @@ use nix::sys::socket::{SockType, getsockopt, sockopt};
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
 
-use super::child::log::LogDestination;
-use super::child::messages::{ChildArgs, ChildRequest, DrainTimes};
-use super::child::supervisor::{ChildSupervisor, ChildUpdate, DesiredState};
-use super::state_files;
+use crate::child::log::LogDestination;
+use crate::child::messages::{ChildArgs, ChildRequest, DrainTimes};
+use crate::child::supervisor::{ChildSupervisor, ChildUpdate, DesiredState};
+use crate::state_files;
 
 /// A child that is further behind gets the whole zone.
 const UNSENT_CHANGES_MAX: usize = 10_000;

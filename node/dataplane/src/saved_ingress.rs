@@ -9,7 +9,7 @@ use std::sync::Arc;
 use kactor_ingress::{IngressSpec, IngressUpdate};
 use serde::{Deserialize, Serialize};
 
-use super::state_files::{self, SavedState};
+use crate::state_files::{self, SavedState};
 
 /// A smaller configuration is always written in full.
 const SPLIT_BYTES_MIN: usize = 256 << 10;
@@ -91,9 +91,9 @@ impl SavedIngress {
 mod tests {
     use super::*;
 
-    const SPEC: &str = include_str!("../../../../tests/data/formats/dataplane-ingress-1.json");
+    const SPEC: &str = include_str!("../../../tests/data/formats/dataplane-ingress-1.json");
     const CHANGES: &str =
-        include_str!("../../../../tests/data/formats/dataplane-ingress-changes-1.json");
+        include_str!("../../../tests/data/formats/dataplane-ingress-changes-1.json");
 
     #[test]
     fn change_of_a_large_configuration_is_written_by_itself() {

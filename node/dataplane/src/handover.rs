@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::io::Interest;
 
-use super::protocol::{ControlConnection, DataplaneRequest};
+use crate::protocol::{ControlConnection, DataplaneRequest};
 
 /// The kernel's limit for one message (`SCM_MAX_FD`).
 pub const SOCKETS_MAX: usize = 253;

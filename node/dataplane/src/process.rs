@@ -25,21 +25,21 @@ use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 
-use super::child::log::LogDestination;
-use super::child::messages::{ChildArgs, DrainTimes};
-use super::dns_service::DnsService;
-use super::handover::{self, HandoverState};
-use super::paths::DataplanePaths;
-use super::pid_files::{self, PidFile};
-use super::protocol::{
+use crate::child::log::LogDestination;
+use crate::child::messages::{ChildArgs, DrainTimes};
+use crate::dns_service::DnsService;
+use crate::handover::{self, HandoverState};
+use crate::paths::DataplanePaths;
+use crate::pid_files::{self, PidFile};
+use crate::protocol::{
     ChildProblems, ControlConnection, DataplaneRequest, ProcessIdentity, ProcessStatus,
     executable_id,
 };
-use super::proxy_service::ProxyService;
-use super::sandbox::{ChildRole, DNS_MEMORY_MAX, Sandbox};
-use super::saved_ingress::{self, SavedIngress};
-use super::standby::{self, Standby};
-use super::{log_file, state_files};
+use crate::proxy_service::ProxyService;
+use crate::sandbox::{ChildRole, DNS_MEMORY_MAX, Sandbox};
+use crate::saved_ingress::{self, SavedIngress};
+use crate::standby::{self, Standby};
+use crate::{log_file, state_files};
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);

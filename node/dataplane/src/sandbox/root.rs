@@ -10,7 +10,7 @@ use kactor_network::host_resolver::{HOST_FILE, UPSTREAM_FILE};
 use kactor_runtime::env::durable;
 
 use super::{ChildRole, Sandbox};
-use crate::dataplane::paths::RESOLV_CONF_LINK;
+use crate::paths::RESOLV_CONF_LINK;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// These two sources are built into glibc. The sandbox cannot load others.
