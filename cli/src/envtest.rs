@@ -4,16 +4,17 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
-use kactor_host::envtest::parent::{CHECK_INTERVAL, ParentProcess};
-use kactor_host::envtest::{EnvtestServer, etcd};
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_text::format::error_chain;
 
 use self::flags::{FlagTable, GoFlags};
+use crate::envtest::server::parent::{CHECK_INTERVAL, ParentProcess};
+use crate::envtest::server::{EnvtestServer, etcd};
 use crate::signals::StopSignals;
 
 mod config;
 mod flags;
+mod server;
 
 pub const PROGRAMS: [&str; 2] = ["kube-apiserver", "etcd"];
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kactor_api::{ApiOptions, DefaultTolerations, OptionalPlugin, ReviewVersion, TokenWebhook};
 use kactor_data_dir::identity::token_settings::TokenSettings;
 
-pub(crate) mod admission_files;
+pub mod admission_files;
 pub mod audit_log;
 pub mod authentication;
 mod kubelet_ca;
@@ -92,7 +92,7 @@ impl AccessConfig {
         })
     }
 
-    pub(crate) fn kubelet_serving_cas(&self) -> anyhow::Result<Option<Vec<u8>>> {
+    pub fn kubelet_serving_cas(&self) -> anyhow::Result<Option<Vec<u8>>> {
         self.kubelet_certificate_authority.as_deref().map(kubelet_ca::read).transpose()
     }
 

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
-use kactor_host::k3s_config;
 use kactor_model::{json, meta};
 use kactor_text::config_file::{self, ConfigFile};
 
@@ -13,10 +12,10 @@ use self::kine::KineStore;
 use self::server_dir::ServerDir;
 use self::stored_object::{ObjectKey, StoredValue};
 use crate::inventory::{Inventory, ObjectId};
-use crate::local_path;
 use crate::plan::Outcome;
 use crate::settings::ClusterSettings;
 use crate::source::{OnProgress, Progress, Source, check_version, minor_version};
+use crate::{k3s_config, local_path};
 
 mod addons;
 mod encryption;

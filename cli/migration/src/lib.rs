@@ -12,6 +12,7 @@ pub mod export;
 pub mod import;
 pub mod inventory;
 pub mod k3s;
+pub mod k3s_config;
 pub mod live;
 mod local_path;
 pub mod plan;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use kactor_host::k3s_config::{self, Answer, Translation};
+use kactor_migration::k3s_config::{self, Answer, Translation};
 use kactor_text::config_file::{COMMAND_LINE, ConfigFile, DocumentEntry, EntryValue};
 
 /// The value that the configuration files set for one flag.

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 
 use clap::{ArgAction, Command};
-use kactor_host::k3s_config::{self, Translation, Verdict};
+use kactor_migration::k3s_config::{self, Translation, Verdict};
 use kactor_text::config_file::{ConfigFile, DocumentEntry, EntryValue};
 
 use super::file_flags::find_flag;

@@ -1,6 +1,6 @@
 //! Tests of k3s' keys and flags in `kactor up`.
 
-use kactor_host::k3s_config;
+use kactor_migration::k3s_config;
 
 use super::tests::up;
 use super::*;

@@ -8,11 +8,11 @@ use clap::{Args, FromArgMatches};
 use kactor_api::{AuthenticationConfig, AuthorizerChain, DefaultTolerations, OptionalPlugin};
 use kactor_host::access::AccessConfig;
 use kactor_host::access::authentication::read_webhook_kubeconfig;
-use kactor_host::envtest::{EnvtestConfig, etcd, read_file};
 use kactor_json::{Value, json};
 use kactor_pki::{PrivateKey, TlsIdentity, TokenPublicKey};
 
 use super::flags::{GoFlags, parse_bool};
+use crate::envtest::server::{EnvtestConfig, etcd, read_file};
 use crate::flags::access::AccessFlags;
 use crate::flags::components::parse_port_range;
 

@@ -29,7 +29,7 @@ type Files = BTreeMap<PathBuf, String>;
 
 /// The state of this host's static manifests. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct AdmissionFiles(Arc<Mutex<BTreeMap<ManifestPlugin, DirectoryStatus>>>);
+pub struct AdmissionFiles(Arc<Mutex<BTreeMap<ManifestPlugin, DirectoryStatus>>>);
 
 #[derive(Clone)]
 struct DirectoryStatus {

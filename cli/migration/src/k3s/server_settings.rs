@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use kactor_host::k3s_config::{Translation, Verdict};
 use kactor_json::Value;
 use kactor_model::{json, meta};
 use kactor_text::config_file::{ConfigFile, DocumentEntry, EntryValue};
 
 use crate::inventory::{Inventory, ObjectId};
+use crate::k3s_config::{Translation, Verdict};
 use crate::plan::Outcome;
 use crate::settings::{self, ClusterSettings};
 

@@ -19,6 +19,10 @@ use kactor_apiserver::{
 };
 use kactor_controllers::selection::ControllerSelection;
 use kactor_controllers::start::{ControllersConfig, start_cache, start_selected};
+use kactor_host::access::AccessConfig;
+use kactor_host::access::admission_files::AdmissionFiles;
+use kactor_host::access::audit_log::AuditLog;
+use kactor_host::host_facts;
 use kactor_pki::{ClientCas, Pki, PrivateKey, TlsIdentity, TokenPublicKey};
 use kactor_protocol::{HostId, Incarnation};
 use kactor_runtime::env::{Env, Executor, open_files};
@@ -28,10 +32,6 @@ use kactor_store::{CompactionPolicy, run_maintenance_loop};
 
 use self::admin::NoHost;
 use self::saved_store::SavedStore;
-use crate::access::AccessConfig;
-use crate::access::admission_files::AdmissionFiles;
-use crate::access::audit_log::AuditLog;
-use crate::host_facts;
 
 mod admin;
 pub mod etcd;
