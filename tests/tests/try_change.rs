@@ -1,5 +1,5 @@
-//! `kactor try` and the verdict of `kactor whatif -f`, with kubectl and Helm. The tables in `actors/why/src/change`
-//! cover the rules that need no API server.
+//! `kactor try` and the verdict of `kactor whatif -f`, with kubectl and Helm. The tables in
+//! `simulations/fork/src/change` cover the rules that need no API server.
 
 use std::process::Stdio;
 

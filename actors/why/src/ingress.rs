@@ -19,8 +19,8 @@ use crate::service::{self, Clients};
 
 mod conflicts;
 pub(crate) mod gateways;
-pub(crate) mod rules;
-pub(crate) mod tls;
+pub mod rules;
+pub mod tls;
 
 /// An Ingress has no conditions, so the built-in controller reports a refusal as an Event with one of these reasons.
 const REFUSAL_REASONS: [&str; 8] = [

@@ -5,10 +5,7 @@ const NAME_BYTES_MAX: usize = 253;
 
 /// Returns the candidate that is most like `name`: one that differs by a typing error, by case, or by a word at its
 /// start or end, as `db-secret` does from `db`. Never returns `name` itself.
-pub(crate) fn closest<'a>(
-    name: &str,
-    candidates: impl Iterator<Item = &'a str>,
-) -> Option<&'a str> {
+pub fn closest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     candidates.filter_map(|it| Some((difference(name, it)?, it))).min().map(|it| it.1)
 }
 
@@ -27,7 +24,7 @@ fn difference(a: &str, b: &str) -> Option<usize> {
 }
 
 /// Counts insertions, deletions, replacements and swaps of neighbors.
-pub(crate) fn edit_distance(a: &[u8], b: &[u8]) -> usize {
+pub fn edit_distance(a: &[u8], b: &[u8]) -> usize {
     let (mut before, mut last) = (Vec::<usize>::new(), Vec::from_iter(0..=b.len()));
     for (i, x) in a.iter().enumerate() {
         let mut row = vec![i + 1];

@@ -11,7 +11,7 @@ pub(crate) mod advice;
 pub(crate) mod review;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Direction {
+pub enum Direction {
     Ingress,
     Egress,
 }
@@ -34,14 +34,14 @@ impl Direction {
 }
 
 /// One end of a connection.
-pub(crate) struct Peer {
+pub struct Peer {
     /// `Null` for an address that belongs to no pod.
     pub pod: Value,
     pub namespace_labels: Value,
     pub addresses: Vec<IpAddr>,
 }
 
-pub(crate) struct Connection<'a> {
+pub struct Connection<'a> {
     pub source: &'a Peer,
     pub destination: &'a Peer,
     pub port: i64,
@@ -49,11 +49,7 @@ pub(crate) struct Connection<'a> {
 }
 
 /// Returns the policies that isolate the pod in one direction. Policies do not apply to the host's network.
-pub(crate) fn isolating<'a>(
-    policies: &'a [Value],
-    pod: &Value,
-    direction: Direction,
-) -> Vec<&'a Value> {
+pub fn isolating<'a>(policies: &'a [Value], pod: &Value, direction: Direction) -> Vec<&'a Value> {
     if !is_on_pod_network(pod) {
         return Vec::new();
     }
@@ -67,7 +63,7 @@ pub(crate) fn isolating<'a>(
 }
 
 /// Returns the policies that block the connection in this direction: all that isolate the pod, unless one allows it.
-pub(crate) fn blocking<'a>(
+pub fn blocking<'a>(
     policies: &'a [Value],
     connection: &Connection<'_>,
     direction: Direction,
@@ -94,7 +90,7 @@ pub(crate) fn blocking<'a>(
 }
 
 /// Whether an ingress or egress rule covers this port of the destination pod.
-pub(crate) fn allows_port(rule: &Value, pod: &Value, port: i64, protocol: &str) -> bool {
+pub fn allows_port(rule: &Value, pod: &Value, port: i64, protocol: &str) -> bool {
     let ports = json::list(rule, "ports");
     ports.is_empty()
         || ports.iter().filter(|it| protocol_of(it) == protocol).any(|it| match &it["port"] {
@@ -106,16 +102,16 @@ pub(crate) fn allows_port(rule: &Value, pod: &Value, port: i64, protocol: &str) 
         })
 }
 
-pub(crate) fn protocol_of(port: &Value) -> &str {
+pub fn protocol_of(port: &Value) -> &str {
     json::opt_text(port, "protocol").unwrap_or("TCP")
 }
 
-pub(crate) fn container_ports(pod: &Value) -> impl Iterator<Item = &Value> {
+pub fn container_ports(pod: &Value) -> impl Iterator<Item = &Value> {
     let containers = json::list(pod, "spec.containers").iter();
     containers.chain(json::list(pod, "spec.initContainers")).flat_map(|it| json::list(it, "ports"))
 }
 
-pub(crate) fn named_port(pod: &Value, name: &str, protocol: &str) -> Option<i64> {
+pub fn named_port(pod: &Value, name: &str, protocol: &str) -> Option<i64> {
     let port = container_ports(pod).find(|it| it["name"] == name && protocol_of(it) == protocol)?;
     port["containerPort"].as_i64()
 }

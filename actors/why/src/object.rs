@@ -37,12 +37,12 @@ impl fmt::Display for ObjectRef {
 }
 
 /// Names an object in a sentence: `Pod web`.
-pub(crate) fn title(object: &Value) -> String {
+pub fn title(object: &Value) -> String {
     format!("{} {}", meta::kind(object), meta::name(object))
 }
 
 /// Names an object in the chain of objects that leads to a root cause: `pod/default/web`.
-pub(crate) fn path(object: &Value) -> String {
+pub fn path(object: &Value) -> String {
     format!("{}/{}", meta::kind(object).to_lowercase(), meta::full_name(object))
 }
 
@@ -64,19 +64,19 @@ pub(crate) fn shell_word(word: &str) -> String {
 }
 
 /// Returns the object's condition of this type if it has this status.
-pub(crate) fn condition<'a>(object: &'a Value, name: &str, status: &str) -> Option<&'a Value> {
+pub fn condition<'a>(object: &'a Value, name: &str, status: &str) -> Option<&'a Value> {
     let conditions = json::list(object, "status.conditions");
     conditions.iter().find(|it| it["type"] == name && it["status"] == status)
 }
 
 /// Returns the `message` of a condition, Event or container state without a trailing period. Falls back to `reason`.
-pub(crate) fn message(value: &Value) -> &str {
+pub fn message(value: &Value) -> &str {
     let text = json::opt_text(value, "message").or_else(|| json::opt_text(value, "reason"));
     text.unwrap_or("no reason is given").trim().trim_end_matches('.')
 }
 
 /// Lists at most five names.
-pub(crate) fn join_truncated<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
+pub fn join_truncated<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
     const LISTED_MAX: usize = 5;
     let names: Vec<T> = names.into_iter().collect();
     let listed: Vec<&str> = names.iter().take(LISTED_MAX).map(AsRef::as_ref).collect();

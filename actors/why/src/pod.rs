@@ -35,7 +35,7 @@ mod scheduling;
 mod variables;
 mod view;
 
-pub(crate) use references::claim_names;
+pub use references::claim_names;
 
 /// How many of a workload's unready pods are examined.
 const PODS_EXAMINED_MAX: usize = 3;
@@ -47,7 +47,7 @@ pub fn is_ready(pod: &Value) -> bool {
     !meta::is_terminating(pod) && condition(pod, "Ready", "True").is_some()
 }
 
-pub(crate) fn has_finished(pod: &Value) -> bool {
+pub fn has_finished(pod: &Value) -> bool {
     matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
 }
 

@@ -22,7 +22,7 @@ use crate::object::{condition, join_truncated, message, title};
 use crate::traffic_path::is_headless;
 use crate::{access_log, conditions, pod};
 
-pub(crate) mod names;
+pub mod names;
 pub(crate) mod selector;
 pub(crate) mod sockets;
 
@@ -119,7 +119,7 @@ pub(crate) async fn find_backend(
     }
 }
 
-pub(crate) fn is_port(port: &Value, wanted: &Value) -> bool {
+pub fn is_port(port: &Value, wanted: &Value) -> bool {
     wanted.is_null() || port["port"] == *wanted || port["name"] == *wanted
 }
 
@@ -203,7 +203,7 @@ async fn ready_pods(
     Ok((pods, total))
 }
 
-pub(crate) fn target_port(port: &Value, pod: &Value) -> Option<i64> {
+pub fn target_port(port: &Value, pod: &Value) -> Option<i64> {
     match &port["targetPort"] {
         Value::String(name) => named_port(pod, name, protocol_of(port)),
         number => number.as_i64().or(port["port"].as_i64()),

@@ -7,13 +7,13 @@ use std::process::ExitCode;
 use anyhow::{Context, anyhow};
 use kactor_client::ApiClient;
 use kactor_client::blocking::block_on;
+use kactor_fork::change::{ChangeVerdict, ClusterObjects};
 use kactor_fork::{Fork, SourceCluster, Trial, TrialResult, forbid_connections};
 use kactor_json::{Value, json};
 use kactor_model::{json, meta};
 use kactor_runtime::env::HostRuntime;
 use kactor_text::format::error_chain;
 use kactor_text::terminal::{escape, escape_json};
-use kactor_why::{ChangeVerdict, ClusterObjects};
 use nix::sys::signal::Signal;
 use serde::Serialize;
 

@@ -8,9 +8,9 @@ use kactor_client::ApiClient;
 use kactor_client::admin_api::{WHAT_IF_PATH, parse};
 use kactor_client::blocking::block_on;
 use kactor_control::what_if::{ApplyOutcome, ApplyQuery, PodPrediction, WhatIfQuery, WhatIfResult};
+use kactor_fork::change::{ChangeReport, ChangeVerdict};
 use kactor_json::{Value, json};
 use kactor_text::terminal::escape;
-use kactor_why::{ChangeReport, ChangeVerdict};
 
 use super::inspect::object_key;
 use super::try_change::with_trial;

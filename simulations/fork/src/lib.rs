@@ -4,6 +4,7 @@
 //! `kactor sim run --from-snapshot` runs it on virtual time to simulate the loss of hosts, with one run per host.
 
 mod admin;
+pub mod change;
 mod cluster_copy;
 mod copied_pods;
 mod egress;

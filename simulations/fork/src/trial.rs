@@ -1,4 +1,4 @@
-//! Watches a change to a fork: waits until the fork has settled before and after it, and has `kactor_why` judge it.
+//! Watches a change to a fork: waits until the fork has settled before and after it, and has `change` judge it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,8 +14,8 @@ use kactor_model::meta;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::{Deadline, TraceId};
 use kactor_text::format::format_duration;
-use kactor_why::{ChangeReport, ClusterObjects, judge_change};
 
+use crate::change::{ChangeReport, ClusterObjects, judge_change};
 use crate::host_loss::{HostLossSimulation, Impact};
 use crate::server::Fork;
 use crate::source::{SourceCluster, parse};

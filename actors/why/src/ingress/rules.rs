@@ -72,7 +72,7 @@ impl PathRule<'_> {
 }
 
 /// Returns an annotation of ingress-nginx.
-pub(crate) fn annotation<'a>(ingress: &'a Value, name: &str) -> Option<&'a str> {
+pub fn annotation<'a>(ingress: &'a Value, name: &str) -> Option<&'a str> {
     meta::annotation(ingress, &format!("{ANNOTATION_PREFIX}{name}"))
 }
 

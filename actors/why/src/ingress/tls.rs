@@ -56,7 +56,7 @@ fn is_pair(public_key: &[u8], encoded_key: &str) -> Option<bool> {
 }
 
 /// Whether a TLS Secret's key is known not to belong to its certificate.
-pub(crate) fn has_wrong_key(secret: &Value) -> bool {
+pub fn has_wrong_key(secret: &Value) -> bool {
     let entry = |name: &str| secret["data"][name].as_str().unwrap_or_default();
     parse(entry("tls.crt"))
         .is_some_and(|it| is_pair(&it.public_key, entry("tls.key")) == Some(false))

@@ -16,7 +16,7 @@ use crate::storage;
 const REFERENCES_MAX: usize = 32;
 
 /// Returns the names of the pod's claims, including those of its generic ephemeral volumes.
-pub(crate) fn claim_names(pod: &Value) -> Vec<String> {
+pub fn claim_names(pod: &Value) -> Vec<String> {
     let name = |volume: &Value| match volume["ephemeral"].is_object() {
         true => Some(format!("{}-{}", meta::name(pod), json::text(volume, "name"))),
         false => json::opt_text(volume, "persistentVolumeClaim.claimName").map(str::to_owned),

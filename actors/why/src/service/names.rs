@@ -190,6 +190,6 @@ pub(crate) async fn endpoint_slices(cluster: &Cluster<'_>, service: &Value) -> O
     cluster.select(ApiResourceType::ENDPOINT_SLICES, meta::namespace(service), &selector).await
 }
 
-pub(crate) fn ready_endpoints(slice: &Value) -> impl Iterator<Item = &Value> {
+pub fn ready_endpoints(slice: &Value) -> impl Iterator<Item = &Value> {
     json::list(slice, "endpoints").iter().filter(|it| it["conditions"]["ready"] != false)
 }

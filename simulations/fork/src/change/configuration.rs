@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_why::object::join_truncated;
 
 use super::report::{Category, ChangeReport};
 use super::slips::{ADDRESSES, has_any};
 use super::state::{ClusterObjects, Workload, containers, mentions, settings};
-use crate::object::join_truncated;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Usage<'a> {

@@ -3,6 +3,7 @@
 
 use kactor_json::Value;
 use kactor_model::{json, quantity};
+use kactor_why::near_miss::closest;
 
 use super::report::{Category, ChangeReport};
 use super::services::{SERVICES, addresses};
@@ -10,7 +11,6 @@ use super::slips::{has_any, is_any};
 use super::state::{
     ClusterObjects, Workload, command_line, containers, image_name, mounts, security, writes_claim,
 };
-use crate::near_miss::closest;
 
 /// Official images that start as root and write outside their volumes.
 const ROOT_IMAGES: &str = "nginx|httpd|postgres|mysql|mariadb|mongo|tomcat|wordpress";

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_why::object::{join_truncated, path};
 
 use super::gateways;
 use super::report::{Category, ChangeReport};
 use super::state::ClusterObjects;
-use crate::object::{join_truncated, path};
 
 pub(super) const CRDS: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
 

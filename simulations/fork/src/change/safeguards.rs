@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_why::ingress::rules::annotation;
+use kactor_why::object::path;
 
 use super::availability::{AUTOSCALERS, n_autoscalers, scale_target};
 use super::report::{Category, ChangeReport};
 use super::slips::{has_any, is_any};
 use super::state::{ClusterObjects, Workload, containers, writes_claim};
 use super::values::values;
-use crate::ingress::rules::annotation;
-use crate::object::path;
 
 /// A kind, a field, the value that protects or nothing for any value, and the consequence of losing it.
 const FIELDS: [[&str; 4]; 8] = [

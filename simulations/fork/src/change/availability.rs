@@ -8,12 +8,12 @@ use kactor_model::node_affinity::pod_matches_node;
 use kactor_model::pod_resources::{ResourceSource, pod_requests};
 use kactor_model::taints::tolerates;
 use kactor_model::{ResourceList, json, meta, resource_list};
+use kactor_why::object::{condition, join_truncated, message, path};
 
 use super::report::{Category, ChangeReport};
 use super::retirement;
 use super::services::{SERVICES, n_endpoints};
 use super::state::{ClusterObjects, Workload};
-use crate::object::{condition, join_truncated, message, path};
 
 pub(super) const AUTOSCALERS: &str = "/autoscaling/horizontalpodautoscalers/";
 

@@ -8,6 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_why::near_miss::closest;
 
 use super::containers::{declared_ports, memory_limit};
 use super::report::{Category, ChangeReport};
@@ -16,7 +17,6 @@ use super::slips::{
     ADDRESSES, COMMAND_LINE, Receiver, Values, describe_slip, has_any, has_word, is_any,
 };
 use super::state::{ClusterObjects, command_line, containers, image_name, writes_claim};
-use crate::near_miss::closest;
 
 /// Words in the names of values that a server stores on its volume when it first starts.
 const STORED: &str =

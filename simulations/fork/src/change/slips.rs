@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_why::near_miss::edit_distance;
 use serde::de::IgnoredAny;
-
-use crate::near_miss::edit_distance;
 
 /// By variable name or absolute file path: the origin, such as ` (Secret db)`, and the text.
 pub(super) type Values = BTreeMap<String, (String, String)>;

@@ -215,7 +215,7 @@ fn settle(manifests: &[Value]) -> ClusterObjects {
             object["status"] = json!({"allocatable": {"cpu": "4"}, "conditions": [{"type": "Ready", "status": "True"}]});
         }
         if let Some(error) = json::opt_text(&object, "rejected") {
-            replacements.push((crate::object::path(&object), Err(error.to_owned())));
+            replacements.push((kactor_why::object::path(&object), Err(error.to_owned())));
         }
         if ["Deployment", "StatefulSet", "DaemonSet"].contains(&&*kind) {
             json::default_if_missing(
@@ -624,7 +624,7 @@ false {kind: ServiceAccount, metadata: {name: default}, imagePullSecrets: [{name
 
 #[test]
 fn a_tls_key_must_stay_that_of_the_certificate() {
-    let certificate = include_str!("../tests/certificate.pem");
+    let certificate = include_str!("../../../../actors/why/src/tests/certificate.pem");
     // Like its private key, the certificate contains the public key.
     let own = certificate.replace("CERTIFICATE", "PRIVATE KEY");
     let other =
@@ -660,21 +660,6 @@ fn what_the_objects_cannot_show_leaves_the_verdict_incomplete() {
         "+{kind: IngressClass, name: i, spec: {controller: a}}; Ingress/web /spec/ingressClassName=i => IngressClass/i /spec/controller=b",
     ] {
         assert_eq!(judge(row).verdict(), ChangeVerdict::Incomplete, "{row}");
-    }
-}
-
-#[test]
-fn a_fix_says_when_the_user_may_not_read_logs() {
-    let state = settle(&[]);
-    let reader = StateReader { state: &state, now: Timestamp(0) };
-    for (error, expected) in [("pods a is forbidden", true), ("timeout", false)] {
-        let cluster = crate::cluster::Cluster::new(&reader);
-        cluster.add_failed_read(format!("the output of container c in pod a: {error}"));
-        let finding = cluster.note_forbidden_logs(crate::finding::Finding::problem(
-            "a".to_owned(),
-            "Read `kubectl logs a`.",
-        ));
-        assert_eq!(finding.fix.unwrap().contains("pods/log"), expected, "{error}");
     }
 }
 

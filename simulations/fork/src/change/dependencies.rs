@@ -9,12 +9,12 @@ use kactor_json::{Value, json};
 use kactor_model::node_affinity::pod_matches_node;
 use kactor_model::taints::tolerates;
 use kactor_model::{json, meta};
+use kactor_why::object::path;
+use kactor_why::pod::claim_names;
 
 use super::report::{Category, ChangeReport};
 use super::route_table::INGRESSES;
 use super::state::{ClusterObjects, Workload, containers};
-use crate::object::path;
-use crate::pod::claim_names;
 
 const STORAGE_CLASSES: &str = "/storage.k8s.io/storageclasses/";
 

@@ -8,17 +8,17 @@ use std::net::{IpAddr, Ipv4Addr};
 use kactor_json::{Value, json};
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_why::network_policy::{
+    Connection, Direction, Peer, allows_port, blocking, isolating, protocol_of,
+};
+use kactor_why::object::{join_truncated, path};
+use kactor_why::service::target_port;
 
 use super::report::{Category, ChangeReport};
 use super::services::{SERVICES, addresses};
 use super::slips::has_any;
 use super::state::{ClusterObjects, Workload, containers};
 use super::values::values;
-use crate::network_policy::{
-    Connection, Direction, Peer, allows_port, blocking, isolating, protocol_of,
-};
-use crate::object::{join_truncated, path};
-use crate::service::target_port;
 
 const BOTH: &[Direction] = &[Direction::Egress, Direction::Ingress];
 /// An address for documentation, which stands for any client outside the cluster.

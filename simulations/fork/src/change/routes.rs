@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_why::ingress::tls::has_wrong_key;
+use kactor_why::object::path;
 
 use super::certificates::has_private_key;
 use super::report::{Category, ChangeReport};
 use super::route_table::{INGRESSES, Route, all_routes};
 use super::services::{SERVICES, describe_dead_backend};
 use super::state::{ClusterObjects, Workload};
-use crate::ingress::tls::has_wrong_key;
-use crate::object::path;
 
 pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
     for route in all_routes(state) {

@@ -6,10 +6,10 @@ use kactor_json::{Value, json};
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
+use kactor_why::{ApiReadError, ApiReader};
 use percent_encoding::percent_decode_str;
 
 use super::state::ClusterObjects;
-use crate::{ApiReadError, ApiReader};
 
 pub(super) struct StateReader<'a> {
     pub state: &'a ClusterObjects,

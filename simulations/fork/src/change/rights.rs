@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_why::object::join_truncated;
 
 use super::report::{Category, ChangeReport};
 use super::state::{ClusterObjects, Workload};
-use crate::object::join_truncated;
 
 /// The most combinations of verb, group, resource and name that are checked for one changed rule.
 const COMBINATIONS_MAX: usize = 10_000;

@@ -3,13 +3,13 @@
 use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_why::object::path;
 
 use super::certificates::pem_blocks;
 use super::custom_resources::CRDS;
 use super::report::{Category, ChangeReport};
 use super::services::{SERVICES, describe_dead_backend};
 use super::state::{ClusterObjects, Workload};
-use crate::object::path;
 
 const API_SERVICES: &str = "/apiregistration.k8s.io/apiservices/";
 

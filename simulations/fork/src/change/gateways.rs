@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_why::object::{path, title};
 
 use super::certificates::describe_unusable_secret;
 use super::report::{Category, ChangeReport};
 use super::state::ClusterObjects;
-use crate::object::{path, title};
 
 pub(super) const GROUP: &str = "gateway.networking.k8s.io";
 const GATEWAYS: &str = "/gateway.networking.k8s.io/gateways/";

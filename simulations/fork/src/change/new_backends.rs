@@ -2,12 +2,12 @@
 
 use kactor_json::Value;
 use kactor_model::json;
+use kactor_why::object::path;
+use kactor_why::service::target_port;
 
 use super::report::{Category, ChangeReport};
 use super::services::SERVICES;
 use super::state::{ClusterObjects, Workload, containers, image_name};
-use crate::object::path;
-use crate::service::target_port;
 
 /// Whether the container declares or probes the port.
 fn serves(container: &Value, port: i64) -> bool {

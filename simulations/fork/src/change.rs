@@ -7,8 +7,7 @@
 use std::collections::BTreeSet;
 
 use kactor_protocol::Timestamp;
-
-use crate::{HealthVerdict, find_problems};
+use kactor_why::{HealthVerdict, find_problems};
 
 mod availability;
 mod certificates;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use kactor_json::Value;
 use kactor_model::{Quantity, json, quantity};
+use kactor_why::network_policy::{container_ports, named_port};
+use kactor_why::object::join_truncated;
 
 use super::report::{Category, ChangeReport};
 use super::state::{ClusterObjects, containers, mentions, security};
-use crate::network_policy::{container_ports, named_port};
-use crate::object::join_truncated;
 
 /// A container runtime needs about half of this to start a container at all.
 const MEMORY_LIMIT_MIN: i64 = 12 << 20;

@@ -5,6 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_why::network_policy::protocol_of;
+use kactor_why::object::{join_truncated, path};
+use kactor_why::service::names::ready_endpoints;
+use kactor_why::service::{is_port, target_port};
 
 use super::configuration::references;
 use super::containers::{declared_ports, describe_undeclared};
@@ -12,10 +16,6 @@ use super::report::{Category, ChangeReport};
 use super::retirement;
 use super::route_table::all_routes;
 use super::state::{ClusterObjects, Workload, containers, mentions, settings};
-use crate::network_policy::protocol_of;
-use crate::object::{join_truncated, path};
-use crate::service::names::ready_endpoints;
-use crate::service::{is_port, target_port};
 
 pub(super) const SERVICES: &str = "//services/";
 

@@ -91,7 +91,7 @@ impl ChangeReport {
         };
         let restarts = self.restarts.iter();
         let restarts =
-            restarts.map(|it| format!("{}: {}", it.0, crate::object::join_truncated(it.1)));
+            restarts.map(|it| format!("{}: {}", it.0, kactor_why::object::join_truncated(it.1)));
         section("pods that would restart or stop", restarts.collect());
         for (category, title) in [
             (Category::Data, "data that would be lost"),

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_why::object::{join_truncated, path};
 
 use super::custom_resources::{CRDS, key_prefix};
 use super::report::{Category, ChangeReport};
 use super::state::{ClusterObjects, containers};
-use crate::object::{join_truncated, path};
 
 const CLAIMS: &str = "//persistentvolumeclaims/";
 const VOLUMES: &str = "//persistentvolumes/";

@@ -4,10 +4,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_json::Value;
 use kactor_model::meta;
+use kactor_why::ingress::tls::has_wrong_key;
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
-
-use crate::ingress::tls::has_wrong_key;
 
 /// Returns the PEM blocks of a base64 field whose label ends in `label`.
 pub(super) fn pem_blocks(encoded: &Value, label: &str) -> Vec<Pem> {

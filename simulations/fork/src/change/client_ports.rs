@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_why::object::join_truncated;
+use kactor_why::service::target_port;
 
 use super::containers::declared_ports;
 use super::report::{Category, ChangeReport};
 use super::services::{SERVICES, parse_addresses, variables};
 use super::state::{ClusterObjects, Workload, mentions};
-use crate::object::join_truncated;
-use crate::service::target_port;
 
 /// Returns for each variable and the Service that it names why the port is wrong, if it is.
 fn check_ports<'a>(

@@ -8,9 +8,8 @@ use kactor_model::labels::LabelSelector;
 use kactor_model::well_known::NO_PROVISIONER;
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_PROVISIONER;
-
-use crate::object::{condition, path};
-use crate::pod::{claim_names, has_finished, is_ready};
+use kactor_why::object::{condition, path};
+use kactor_why::pod::{claim_names, has_finished, is_ready};
 
 /// Owners come before what they own.
 const WORKLOAD_PREFIXES: [(&str, &str); 8] = [
