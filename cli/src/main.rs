@@ -13,8 +13,6 @@ mod command_line;
 mod commands;
 mod dataplane;
 mod envtest;
-#[cfg(test)]
-mod fixtures;
 mod flags;
 mod heap;
 mod kubeconfig_file;

@@ -364,7 +364,7 @@ mod tests {
         let identity = HostIdentity {
             pod_cidr: String::new(),
             service_cidr: String::new(),
-            ..crate::fixtures::member_identity("c")
+            ..kactor_test_support::hosts::member_identity("c")
         };
         let text = describe_recovery(&env, &identity, &recovered, None, OriginKind::Recovered);
         for expected in [

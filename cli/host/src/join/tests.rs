@@ -16,7 +16,12 @@ fn target(ca: [u8; 32]) -> JoinTarget {
 }
 
 fn identity(joined: bool) -> HostIdentity {
-    HostIdentity { joined, ca: String::new(), revision: 0, ..HostIdentity::for_member("n2") }
+    HostIdentity {
+        joined,
+        ca: String::new(),
+        revision: 0,
+        ..kactor_test_support::hosts::member_identity("n2")
+    }
 }
 
 fn start_error(

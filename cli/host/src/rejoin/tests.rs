@@ -28,7 +28,7 @@ fn old_member(root: &Path) -> DataDir {
     runtime.block_on(claim(&runtime.env().disk, &dir.store(), &identity)).unwrap().unwrap();
     runtime.stop();
     std::fs::write(dir.store().join("data"), "entries").unwrap();
-    let saved = HostIdentity { joined: false, ..HostIdentity::for_member("b") };
+    let saved = HostIdentity { joined: false, ..kactor_test_support::hosts::member_identity("b") };
     saved.write(&dir).unwrap();
     write_private(&dir.rejoining_marker(), &serde_json::to_vec(&record()).unwrap()).unwrap();
     dir

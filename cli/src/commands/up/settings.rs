@@ -257,7 +257,7 @@ mod tests {
         let identity = HostIdentity {
             pod_cidr: "10.42.0.0/16".to_owned(),
             service_cidr: "10.43.0.0/16".to_owned(),
-            ..crate::fixtures::member_identity("c")
+            ..kactor_test_support::hosts::member_identity("c")
         };
         identity.write(&dir).unwrap();
         reset_to_single_host(&dir).unwrap();

@@ -44,7 +44,7 @@ fn host_identity(name: &str, role: HostRole) -> HostIdentity {
         pod_cidr: "10.1.0.0/16".to_owned(),
         service_cidr: "10.2.0.0/16".to_owned(),
         hosts: vec![KnownHost { host: host_id, address: listen, key_hash, role }],
-        ..crate::fixtures::member_identity(name)
+        ..kactor_test_support::hosts::member_identity(name)
     }
 }
 

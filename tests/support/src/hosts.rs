@@ -1,4 +1,4 @@
-//! Test data shared by the commands.
+//! Sample records of hosts.
 
 use std::net::SocketAddr;
 
