@@ -27,9 +27,14 @@ const LOG_MODULES: &[(&str, KeptText)] = &[
     ("kactor_state", KeptText::All),
     ("kactor_store", KeptText::All),
     ("kactor_transport", KeptText::All),
-    ("kactor_host::backup", KeptText::All),
+    ("kactor_snapshots", KeptText::All),
+    ("kactor_backups::engine", KeptText::All),
+    ("kactor_data_dir::identity", KeptText::Message),
+    ("kactor_data_dir::shared_pki", KeptText::Message),
+    ("kactor_data_dir", KeptText::All),
+    ("kactor_host::backup", KeptText::All), // On hosts of 0.2.
+    ("kactor_host::data_dir", KeptText::All), // On hosts of 0.2.
     ("kactor_host::ca_sync", KeptText::All),
-    ("kactor_host::data_dir", KeptText::All),
     ("kactor_host::join", KeptText::All),
     ("kactor_host::rejoin", KeptText::All),
     ("kactor_host::replica", KeptText::All),
@@ -39,16 +44,19 @@ const LOG_MODULES: &[(&str, KeptText)] = &[
     ("kactor_host::", KeptText::Message),
     ("kactor_agent", KeptText::Message),
     ("kactor_api", KeptText::Message),
+    ("kactor_backups", KeptText::Message),
     ("kactor_cache", KeptText::Message),
     ("kactor_control", KeptText::Message),
     ("kactor_cri", KeptText::Message),
     ("kactor_csi", KeptText::Message),
+    ("kactor_dataplane", KeptText::Message),
     ("kactor_embedded", KeptText::Message),
     ("kactor_history", KeptText::Message),
     ("kactor_images", KeptText::Message),
     ("kactor_kubelet", KeptText::Message),
     ("kactor_runtime", KeptText::Message),
     ("kactor_sessions", KeptText::Message),
+    ("kactor_volume_ops", KeptText::Message),
 ];
 
 /// The log fields that say when, where and about what a line was written.
