@@ -42,9 +42,17 @@ fn every_declared_dependency_is_used() {
     let (metadata, sources) = (tidy::metadata(), tidy::sources());
     let mut unused = Vec::new();
     let mut declared = BTreeSet::new();
-    for member in tidy::members(metadata) {
+    let members = tidy::members(metadata);
+    let dirs: Vec<String> = members.iter().map(|it| format!("{}/", it.dir)).collect();
+    // Crates are nested, so a file belongs to the innermost one.
+    let owners: Vec<_> = sources
+        .iter()
+        .map(|file| dirs.iter().filter(|it| file.path.starts_with(it.as_str())).max())
+        .collect();
+    for member in members {
         let dir = format!("{}/", member.dir);
-        let crate_sources: Vec<_> = sources.iter().filter(|it| it.path.starts_with(&dir)).collect();
+        let crate_sources: Vec<_> =
+            sources.iter().zip(&owners).filter(|it| *it.1 == Some(&dir)).map(|it| it.0).collect();
         for name in member.all_dependencies {
             let path = name.replace('-', "_");
             let patterns = [format!("{path}::"), format!("use {path}")];

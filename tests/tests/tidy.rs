@@ -19,6 +19,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire/protobuf", &["wire/json"]),
     ("wire/metrics", &["wire/protocol"]),
     ("wire/quic", &["wire/protocol"]),
+    ("wire/text", &["wire/protocol"]),
     ("actors/runtime", &["wire"]),
     ("raft", &["actors/runtime", "wire", "raft"]),
     ("actors/cache", &["actors/runtime", "raft/store", "wire"]),
@@ -46,7 +47,31 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "wire",
         ],
     ),
+    (
+        "actors/data-dir",
+        &["actors/api", "actors/apiserver", "actors/cluster", "actors/runtime", "raft", "wire"],
+    ),
+    ("actors/client", &["actors", "raft/replica", "wire"]),
+    ("actors/snapshots", &["actors", "raft", "wire"]),
+    ("actors/volume-ops", &["actors", "raft/store", "wire"]),
     ("node", &["actors/runtime", "wire", "node"]),
+    (
+        "node/backups",
+        &[
+            "actors/data-dir",
+            "actors/runtime",
+            "actors/sessions",
+            "actors/snapshots",
+            "actors/volume-ops",
+            "wire",
+            "node",
+        ],
+    ),
+    (
+        "node/dataplane",
+        &["actors/client", "actors/data-dir", "actors/ingress", "actors/runtime", "wire", "node"],
+    ),
+    ("node/local-session", &["actors/runtime", "actors/sessions", "wire", "node/agent"]),
     ("node/pod", &["wire", "node/drivers", "node/volumes"]),
     ("node/interfaces", &["actors/runtime", "wire", "node/csi", "node/drivers", "node/pod"]),
     (
@@ -62,24 +87,23 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cli/demo", &[]),
     ("actors/why", &["wire/json", "wire/model", "wire/protocol"]),
     ("actors/ui", &["actors/why", "actors/apiserver", "wire"]),
-    ("cli/migration", &["node", "actors", "raft", "wire"]),
-    ("node/restic", &["actors/runtime", "wire/protocol", "tests/skip"]),
+    ("cli/migration", &["actors", "raft", "wire"]),
+    ("node/restic", &["actors/runtime", "wire/protocol"]),
     ("cli/host", &["node", "actors", "raft", "wire"]),
-    ("cli", &["cli/allocator", "cli/demo", "simulations", "node", "actors", "raft", "wire"]),
+    ("cli", &["cli", "simulations", "node", "actors", "raft", "wire"]),
     ("tests", &["simulations", "node", "actors", "raft", "wire", "tests/skip"]),
 ];
 
-/// These use real files and sockets, so the simulator and the tests must not reach them through `actors`.
+/// These use real files and sockets, so the simulator and the tests must not use them.
 const HOST_CRATES: &[&str] = &[
     "actors/history",
-    "cli/host",
-    "cli/migration",
+    "node/backups",
+    "node/dataplane",
     "node/restic",
     "simulations/chaos",
     "simulations/fork",
 ];
-const HOST_USERS: &[&str] =
-    &["cli/host", "cli/migration", "cli", "simulations/chaos", "simulations/fork"];
+const HOST_USERS: &[&str] = &["cli", "cli/host", "node/backups", "simulations/chaos"];
 
 fn allowed_dependencies(dir: &str) -> &'static [&'static str] {
     let mut rules: Vec<_> =
@@ -112,10 +136,34 @@ fn crate_dependencies_are_allowed() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
+/// A crate may use only its own folder and those before it, whatever `ALLOWED_DEPENDENCIES` says. The runtime has a
+/// place of its own, because the store is an actor.
+const FOLDER_ORDER: &[&str] =
+    &["wire", "actors/runtime", "raft", "actors", "node", "simulations", "cli", "tests"];
+
+#[test]
+fn folders_depend_one_way() {
+    let members = tidy::members(tidy::metadata());
+    let rank = |it: &WorkspaceMember| {
+        FOLDER_ORDER.iter().position(|folder| is_within(&it.dir, folder)).expect(&it.dir)
+    };
+    for member in &members {
+        for used in members.iter().filter(|it| member.dependencies.contains(&it.name)) {
+            assert!(rank(used) <= rank(member), "{} must not use {}", member.dir, used.dir);
+        }
+    }
+}
+
+/// The crates that run beside the agent and share code with the control plane. No other crate of `node` may use them.
+const BESIDE_THE_AGENT: &[&str] = &["node/backups", "node/dataplane", "node/local-session"];
+
 #[test]
 fn node_does_not_depend_on_raft_or_the_control_plane() {
     let members = tidy::members(tidy::metadata());
-    for start in members.iter().filter(|it| is_within(&it.dir, "node")) {
+    for start in members
+        .iter()
+        .filter(|it| is_within(&it.dir, "node") && !BESIDE_THE_AGENT.contains(&it.dir.as_str()))
+    {
         let mut reachable: Vec<&str> = vec![&start.name];
         let mut next = 0;
         while next < reachable.len() {
@@ -141,8 +189,9 @@ fn node_does_not_depend_on_raft_or_the_control_plane() {
 fn fault_injection_is_absent_from_release_builds() {
     const GATE: &str = "#[cfg(debug_assertions)]";
     let mut uses = 0;
-    let is_in_binary = |path: &str| is_within(path, "cli") || is_within(path, "cli/host");
-    for SourceFile { path, text } in tidy::sources().iter().filter(|it| is_in_binary(&it.path)) {
+    for SourceFile { path, text } in
+        tidy::sources().iter().filter(|it| !is_within(&it.path, "tests"))
+    {
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         for (index, line) in lines.iter().enumerate() {
             if line.contains("mod test_hooks;") || line.contains("test_hooks::") {
@@ -151,7 +200,7 @@ fn fault_injection_is_absent_from_release_builds() {
             }
         }
     }
-    assert_eq!(uses, 6, "expected the `test_hooks` module and its five call sites");
+    assert_eq!(uses, 8, "expected three `test_hooks` modules and their five call sites");
     let manifest = std::fs::read_to_string(tidy::root().join("Cargo.toml")).unwrap();
     for section in manifest.split("\n[").filter(|it| it.contains("debug-assertions")) {
         let is_dev = section.starts_with("profile.dev.package");
@@ -167,10 +216,7 @@ struct RestrictedNames {
 
 const RESTRICTED_NAMES: &[RestrictedNames] = &[
     // Fault injection for tests; see `fault_injection_is_absent_from_release_builds`.
-    RestrictedNames {
-        names: &["KACTOR_TEST_"],
-        allowed_in: &["cli/host/src/test_hooks.rs", "tests"],
-    },
+    RestrictedNames { names: &["KACTOR_TEST_"], allowed_in: &["*/src/test_hooks.rs", "tests"] },
     RestrictedNames {
         names: &["actix::", "use actix", "actix_rt::"],
         allowed_in: &["actors/runtime", "*_actor.rs"],
@@ -185,6 +231,8 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
             "actors/apiserver/src/tls",
             "actors/ingress/src/listener",
             "actors/ingress/src/tls",
+            "actors/client/src",
+            "actors/snapshots/src/s3",
             "cli/host/src",
             "node/images/src/registry",
             "node/network/src/prober/insecure_tls",
@@ -273,11 +321,11 @@ fn restricted_names_are_only_used_where_allowed() {
 
 /// The roots of the crates that may use unsafe code, and what they need it for.
 const UNSAFE_ALLOWED_IN: &[&str] = &[
-    "cli/host/src/lib.rs",         // fork
     "actors/runtime/src/lib.rs",   // fork, getrandom
     "cli/allocator/src/lib.rs",    // an allocator
     "cli/demo/src/lib.rs",         // a signal handler
     "cli/src/main.rs",             // signal handlers, pre_exec
+    "node/dataplane/src/lib.rs",   // fork, Landlock
     "node/embedded/src/lib.rs",    // fork, exec, bpf, seccomp
     "node/images/src/lib.rs",      // mount_setattr
     "node/network/src/lib.rs",     // TUN devices

@@ -114,7 +114,7 @@ fn add_production_files(path: &Path, files: &mut Vec<PathBuf>) {
 #[test]
 fn fields_in_production_code_exist_in_the_schema() {
     let (known, mut files) = (KnownFields::load(), Vec::new());
-    for directory in ["actors", "cli", "node", "raft", "wire"] {
+    for directory in ["actors", "cli", "node", "raft", "simulations/fork/src/change", "wire"] {
         add_production_files(&Path::new(WORKSPACE).join(directory), &mut files);
     }
     files.sort();
