@@ -17,6 +17,11 @@ use crate::message::{
 };
 use crate::{certificates, cluster, inspection, node, raft, store, upgrade};
 
+/// Does something for each type in the table, such as deriving its golden files.
+pub trait MessageVisitor {
+    fn visit<M: Message>(&mut self);
+}
+
 macro_rules! priority {
     () => {
         Priority::Latency
@@ -42,6 +47,11 @@ macro_rules! messages {
     )*) => {
         /// All message descriptors, in ascending ID order.
         pub const MESSAGES: &[MessageDescriptor] = &[$(<$message as Message>::DESCRIPTOR),*];
+
+        /// Calls the visitor with the type of each message.
+        pub fn visit(visitor: &mut impl MessageVisitor) {
+            $(visitor.visit::<$message>();)*
+        }
 
         $(impl Message for $message {
             type Reply = $reply;

@@ -1,8 +1,8 @@
 //! Golden files: one encoded example of every message and every variant, kept forever.
 //!
 //! A committed file must always decode to a value that encodes to the same bytes. `UPDATE_EXPECT=1` writes the examples
-//! that have no file yet; it never changes an existing one. A test fails if a message has no example. The variant names
-//! and sample strings below are part of the committed files, so they cannot be changed.
+//! that have no file yet; it never changes an existing one. The variant names and sample strings below are part of the
+//! committed files, so they cannot be changed. A message that has no example here gets them from its type.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -22,6 +22,8 @@ use kactor_protocol::*;
 
 #[path = "golden/cluster_examples.rs"]
 mod cluster_examples;
+#[path = "golden/derived_examples.rs"]
+mod derived_examples;
 #[path = "golden/node_examples.rs"]
 mod node_examples;
 #[path = "golden/raft_examples.rs"]
@@ -58,6 +60,7 @@ fn examples() -> Examples {
     inspection_queries(&mut out);
     inspection_replies(&mut out);
     forward_inspection_examples(&mut out);
+    table::visit(&mut out);
     out
 }
 
@@ -319,6 +322,8 @@ fn every_example_encodes_to_its_committed_bytes() {
         }
     }
     assert!(missing.is_empty(), "no golden bytes; UPDATE_EXPECT=1 writes them: {missing:?}");
+    files.retain(|name, _| name.starts_with('0'));
+    assert!(files.is_empty(), "no example has these files' names any more: {:?}", files.keys());
 }
 
 #[test]
