@@ -25,7 +25,10 @@ use crate::object::StoredObject;
 ///    unchanged.
 /// 4. A replica may write format 3 of its state machine database, which older versions cannot read. `apply` is
 ///    unchanged.
-pub const FEATURE_LEVEL_MAX: u32 = 4;
+/// 5. Hosts may send and store everything that kactor 0.3 adds. `apply` is unchanged.
+pub const FEATURE_LEVEL_MAX: u32 = 5;
+/// The first feature level at which every host runs kactor 0.3 or later.
+pub const LEVEL_0_3: u32 = 5;
 /// The first feature level at which the state machine database may keep object versions in a file of their own.
 pub const LEVEL_VERSION_FILE: u32 = 4;
 /// The first feature level at which keys may be rotated.

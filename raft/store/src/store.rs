@@ -95,6 +95,11 @@ impl Store {
         self.shared_state.has_caught_up() && !self.log.is_retired()
     }
 
+    /// The cluster's feature level. Every host supports it, and it never falls.
+    pub fn feature_level(&self) -> u32 {
+        self.shared_state.read().feature_level()
+    }
+
     /// Waits until `revision` is applied locally.
     pub async fn wait_applied(
         &self,

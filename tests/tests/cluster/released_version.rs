@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kactor_state::FEATURE_LEVEL_MAX;
 use kactor_tests::harness::hosts::TestHost;
 use kactor_tests::harness::{
     Kubectl, TestHosts, binary, busybox, kubectl, process, skip, wait_until,
@@ -14,6 +15,7 @@ use crate::cluster::upgrade_command::{install, installed_binary, upgrade, write_
 use crate::cluster::workload::Workload;
 
 const N_HOSTS: usize = 3;
+const LEVEL_VARIABLE: &str = "KACTOR_TEST_LEVEL_MAX";
 /// Each container serves a UUID generated at startup, which reveals a restart even if the pod status does not.
 const WORKLOAD: &str = "
 apiVersion: apps/v1
@@ -187,6 +189,9 @@ fn loses_no_write_and_restarts_no_container() {
     assert_eq!(links.len(), N_HOSTS);
     println!("before:\n{}", before.join("\n"));
     let [current, next] = ["current", "next"].map(|it| copy_of_this_build(&hosts.all()[0], it));
+    // host-2 holds the feature level, as a host that is not upgraded would, so that it can roll back in the end.
+    let released_level = hosts.status(0).unwrap()["featureLevel"]["cluster"].to_string();
+    hosts.host(1).set_env(LEVEL_VARIABLE, &released_level);
     let load = Workload::start(&hosts, CLIENTS);
 
     // One host is upgraded manually, and so are all if the released version lacks `kactor upgrade`.
@@ -223,4 +228,10 @@ fn loses_no_write_and_restarts_no_container() {
     println!("no container restarted");
     check_released_pods(&hosts, &kubectl, &links);
     check_new_pods_and_rollback(&mut hosts, &kubectl, &old);
+    hosts.host(1).set_env(LEVEL_VARIABLE, &FEATURE_LEVEL_MAX.to_string());
+    restart_with(&mut hosts, 1, &next);
+    wait_until("the feature level rises", || {
+        let level = hosts.status(0)?["featureLevel"].take();
+        if level["cluster"] == FEATURE_LEVEL_MAX { Ok(()) } else { Err(level.to_string()) }
+    });
 }
