@@ -7,5 +7,6 @@
 mod container_lifecycle;
 mod failing_host_actor;
 mod harness;
+mod node_calls;
 mod sessions;
 mod streams;

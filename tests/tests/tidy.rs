@@ -60,7 +60,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "actors/data-dir",
             "actors/runtime",
-            "actors/sessions",
             "actors/snapshots",
             "actors/volume-ops",
             "wire",

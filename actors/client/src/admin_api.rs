@@ -19,8 +19,6 @@ pub mod upgrade;
 pub const STATUS_PATH: &str = "/kactor/v1/status";
 pub const SNAPSHOTS_PATH: &str = "/kactor/v1/snapshots";
 pub const WHAT_IF_PATH: &str = "/kactor/v1/whatif";
-/// The resource name under which a worker polls its control host for its ingress configuration.
-pub const INGRESS_POLL_RESOURCE: &str = "ingresspolls";
 
 /// Deserializes a response into its Rust type.
 pub fn parse<T: DeserializeOwned>(response: &Value) -> anyhow::Result<T> {

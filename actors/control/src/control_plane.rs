@@ -15,7 +15,9 @@ use kactor_controllers::root_ca::RootCaBundle;
 use kactor_controllers::selection::ControllerSelection;
 use kactor_controllers::start::{ControllersConfig, NodeLiveness, ReconcileHook};
 use kactor_protocol::Timestamp;
-use kactor_protocol::node::{Heartbeats, OpenSession, StreamCredit, StreamData, StreamEnded};
+use kactor_protocol::node::{
+    Heartbeats, OpenSession, SilentHosts, StreamCredit, StreamData, StreamEnded,
+};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec};
 use kactor_sessions::heartbeats::HeartbeatTracker;
@@ -141,7 +143,7 @@ impl ControlPlane {
             };
             let child = ChildSpec::new(host_monitor_actor::NAME, Executor::Control);
             let monitor = system.start(child, move || HostMonitorActor::new(context.clone()))?;
-            monitor.accept_remote_asks::<Heartbeats>();
+            monitor.accept_remote_asks::<SilentHosts>().accept_remote_asks::<Heartbeats>();
         }
         let publish_task = publish_endpoints(api.clone(), self.endpoints.clone());
         system.env().spawn(Executor::Control, publish_task);

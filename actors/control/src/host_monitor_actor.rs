@@ -11,13 +11,14 @@ use kactor_cache::nodes::SUSPECTED_ANNOTATION;
 use kactor_cache::reflector::SharedCache;
 use kactor_json::{Value, json};
 use kactor_protocol::ids::LeaderEpoch;
-use kactor_protocol::node::{Heartbeats, NODES_PER_HEARTBEATS_MAX, NodeHeartbeat};
+use kactor_protocol::node::{Heartbeats, NODES_PER_HEARTBEATS_MAX, SilentHosts};
 use kactor_protocol::store::Key;
-use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation, TraceId};
+use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation, TraceId, v0_2};
 use kactor_runtime::MessageOrigin;
 use kactor_runtime::env::BoxFuture;
 use kactor_runtime::prelude::*;
 use kactor_sessions::heartbeats_actor::LeaderHostFn;
+use kactor_store::LEVEL_0_3;
 
 use crate::endpoints::ApiEndpoints;
 use crate::host_monitor::{
@@ -125,24 +126,33 @@ impl HostMonitorActor {
             .silent_hosts()
             .filter(|it| it.1 < REPORT_PERIOD_MIN || is_unmarked(it.0))
             .take(NODES_PER_HEARTBEATS_MAX);
-        let nodes: Vec<NodeHeartbeat> = silent
-            .map(|(host, age)| NodeHeartbeat {
-                node: host.to_string(),
-                age_ms: age.as_millis() as u64,
-            })
-            .collect();
-        if nodes.is_empty() {
+        let report = SilentHosts { hosts: silent.map(|it| it.0.to_string()).collect() };
+        if report.hosts.is_empty() {
             return;
         }
         let (Some(host), Ok(name)) = ((self.context.leader_host)(), ActorName::new(NAME)) else {
             return;
         };
         let (system, incarnation) = (&self.context.system, Incarnation::default());
-        let leader =
-            system.remote_request_sender::<Heartbeats>(ActorAddress { host, name, incarnation });
-        let sent = leader.ask(Heartbeats { nodes }, system.deadline(REPORT_TIMEOUT));
-        // The next tick reports again.
-        ctx.spawn(sent.into_actor(self).map(|_, _, _| {}));
+        let (leader, deadline) =
+            (ActorAddress { host, name, incarnation }, system.deadline(REPORT_TIMEOUT));
+        // A failure is ignored, because the next tick reports again.
+        if self.context.api.store().feature_level() < LEVEL_0_3 {
+            let report = v0_2::silent_hosts_to_heartbeats(report);
+            let sent = system.remote_request_sender::<Heartbeats>(leader).ask(report, deadline);
+            ctx.spawn(sent.into_actor(self).map(|_, _, _| {}));
+        } else {
+            let sent = system.remote_request_sender::<SilentHosts>(leader).ask(report, deadline);
+            ctx.spawn(sent.into_actor(self).map(|_, _, _| {}));
+        }
+    }
+
+    fn record_report(&mut self, from: &MessageOrigin, report: SilentHosts) {
+        if let MessageOrigin::Peer { host, .. } = from {
+            let silent: BTreeSet<String> =
+                report.hosts.into_iter().take(NODES_PER_HEARTBEATS_MAX).collect();
+            self.monitor.record_report(host, silent);
+        }
     }
 
     fn write_verdicts(&mut self, epoch: LeaderEpoch, ctx: &mut Context<Self>) {
@@ -209,16 +219,20 @@ impl Inspect for HostMonitorActor {
     }
 }
 
-/// Here the message lists the hosts that are silent to the sender, with the age of their last sign of life.
+impl Handler<Ask<SilentHosts>> for HostMonitorActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<SilentHosts>, _: &mut Context<Self>) {
+        self.record_report(&ask.trace_context.from, ask.body);
+        ask.reply.reply(());
+    }
+}
+
 impl Handler<Ask<Heartbeats>> for HostMonitorActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<Heartbeats>, _: &mut Context<Self>) {
-        if let MessageOrigin::Peer { host, .. } = &ask.trace_context.from {
-            let nodes = ask.body.nodes.into_iter().take(NODES_PER_HEARTBEATS_MAX);
-            let silent: BTreeSet<String> = nodes.map(|it| it.node).collect();
-            self.monitor.record_report(host, silent);
-        }
+        self.record_report(&ask.trace_context.from, v0_2::silent_hosts_from_heartbeats(ask.body));
         ask.reply.reply(());
     }
 }

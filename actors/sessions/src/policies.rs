@@ -20,6 +20,7 @@ use kactor_cache::pods::{ContainerPort, Pod};
 use kactor_cache::{ClusterCache, Object, ObjectChange};
 use kactor_protocol::policies::{CLUSTER_DNS_UID, NamedPort, PolicyChunk, PolicySubject};
 use kactor_protocol::store::Key;
+use kactor_protocol::v0_2;
 
 mod cluster_dns;
 mod limits;
@@ -100,6 +101,10 @@ impl PolicySnapshot {
         }
         for (qualified_name, cached) in self.policies_on(node) {
             chunks.insert(format!("policy {qualified_name}"), cached.chunk.clone());
+            if !Arc::ptr_eq(&cached.policy, &cached.original) {
+                let chunk = PolicyChunk::OverLimit(qualified_name.clone());
+                chunks.insert(format!("over limit {qualified_name}"), encode_chunk(&chunk));
+            }
         }
         for members in self.groups_on(node).into_values() {
             chunks.extend(members.chunks.iter().map(|(name, chunk)| (name.clone(), chunk.clone())));
@@ -111,6 +116,19 @@ impl PolicySnapshot {
             subject.policies.retain(|it| self.policies.contains_key(it));
         }
         chunks.insert("subjects".to_owned(), encode_chunk(&PolicyChunk::Subjects(subjects)));
+        chunks
+    }
+
+    /// Like `chunks_for`, for a node that may run kactor 0.2.
+    pub fn chunks_for_0_2(&self, node: &str) -> EncodedChunks {
+        let mut chunks = self.chunks_for(node);
+        for (qualified_name, cached) in self.policies_on(node) {
+            if chunks.remove(&format!("over limit {qualified_name}")).is_some() {
+                let chunk =
+                    PolicyChunk::Policy(v0_2::mark_over_limit(cached.policy.policy.clone()));
+                chunks.insert(format!("policy {qualified_name}"), encode_chunk(&chunk));
+            }
+        }
         chunks
     }
 

@@ -97,7 +97,10 @@ impl PolicyPublisher {
                 last_snapshot.as_ref().is_some_and(|previous| previous.is_same_for(it, &node))
             };
             if let Some(snapshot) = snapshot.filter(|it| is_bookmark_due || !is_unchanged(it)) {
-                let chunks = snapshot.chunks_for(&node);
+                let chunks = match api.store().feature_level() < kactor_store::LEVEL_0_3 {
+                    true => snapshot.chunks_for_0_2(&node),
+                    false => snapshot.chunks_for(&node),
+                };
                 if is_bookmark_due || sent.as_ref() != Some(&chunks) {
                     let revision = self.cache.snapshot().revision();
                     current_position = current_position

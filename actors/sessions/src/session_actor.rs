@@ -16,14 +16,16 @@ use kactor_protocol::node::{
     ApiReply, CallApi, Heartbeat, NodeWatchKind, ObjectsChanged, StartNodeWatch,
     StartNodeWatchReply,
 };
+use kactor_protocol::node_calls::{BackupCall, NodeCallError, PollIngress};
 use kactor_protocol::time::Timestamp;
+use kactor_protocol::v0_2;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::{LocalTaskSet, MessageOrigin};
 
 use crate::call;
 use crate::heartbeats::HeartbeatTracker;
-use crate::internal_calls::{INTERNAL_GROUP, InternalCallSlot};
+use crate::internal_calls::{InternalCallFn, InternalCallSlot, InternalCalls};
 use crate::node_cache::NodeCache;
 use crate::node_watch::{NodeWatchTask, restore_epoch};
 use crate::object_format::ObjectFormat;
@@ -149,14 +151,13 @@ impl Handler<Ask<CallApi>> for SessionActor {
             target.subresource.as_deref().map(|it| format!("/{it}")).unwrap_or_default();
         let description = format!("{:?} {} {name}{subresource}", ask.body.verb, target.resource);
         annotate(&description);
-        if target.group == INTERNAL_GROUP
-            && let Some(handle) = self.context.internal_calls.get()
-        {
-            let (env, work) = (self.context.api.env().clone(), handle(&self.node, ask.body));
-            let responder = ask.reply;
-            return self.calls.spawn(async move {
-                responder.reply(Ok(env.run_on(Executor::Api, work).await));
-            });
+        if let Some(call) = v0_2::call_from_api(&ask.body) {
+            let reply = |it| ask.reply.reply(Ok(v0_2::reply_to_api::<BackupCall>(it)));
+            return self.spawn_internal_call(|it| &it.backups, call, reply);
+        }
+        if let Some(call) = v0_2::call_from_api(&ask.body) {
+            let reply = |it| ask.reply.reply(Ok(v0_2::reply_to_api::<PollIngress>(it)));
+            return self.spawn_internal_call(|it| &it.ingress_polls, call, reply);
         }
         let reply_by = ask.deadline.min(self.call_deadline());
         let limiter = self.write_limiters.for_call(&ask.body);
@@ -175,7 +176,45 @@ impl Handler<Ask<CallApi>> for SessionActor {
     }
 }
 
+impl Handler<Ask<BackupCall>> for SessionActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<BackupCall>, _: &mut Context<Self>) {
+        if !self.is_from_node(&ask.trace_context) {
+            return ask.reply.reject(self.not_permitted(BackupCall::NAME));
+        }
+        self.spawn_internal_call(|it| &it.backups, Ok(ask.body), |it| ask.reply.reply(it));
+    }
+}
+
+impl Handler<Ask<PollIngress>> for SessionActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<PollIngress>, _: &mut Context<Self>) {
+        if !self.is_from_node(&ask.trace_context) {
+            return ask.reply.reject(self.not_permitted(PollIngress::NAME));
+        }
+        self.spawn_internal_call(|it| &it.ingress_polls, Ok(ask.body), |it| ask.reply.reply(it));
+    }
+}
+
 impl SessionActor {
+    /// `call` is an error if it could not be parsed.
+    fn spawn_internal_call<C, T: Send + 'static>(
+        &self,
+        select_handler: fn(&InternalCalls) -> &InternalCallFn<C, T>,
+        call: Result<C, NodeCallError>,
+        reply: impl FnOnce(Result<T, NodeCallError>) + 'static,
+    ) {
+        let work = match (self.context.internal_calls.get(), call) {
+            (Some(handlers), Ok(call)) => select_handler(handlers)(&self.node, call),
+            (None, _) => return reply(Err(NodeCallError::NotServed)),
+            (_, Err(error)) => return reply(Err(error)),
+        };
+        let env = self.context.api.env().clone();
+        self.calls.spawn(async move { reply(env.run_on(Executor::Api, work).await) });
+    }
+
     fn call_deadline(&self) -> kactor_protocol::time::Deadline {
         kactor_protocol::time::Deadline::after(self.context.api.env().monotonic(), CALL_TIMEOUT)
     }

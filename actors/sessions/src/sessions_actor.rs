@@ -15,6 +15,7 @@ use kactor_protocol::node::{
     CallApi, Heartbeat, ObjectsChanged, OpenSession, OpenSessionError, SessionOpened,
     StartNodeWatch,
 };
+use kactor_protocol::node_calls::{BackupCall, PollIngress};
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
@@ -148,6 +149,8 @@ impl SessionsActor {
             self.system.start(child, factory).map_err(|it| not_serving(it.to_string()))?;
         session
             .accept_remote_asks::<CallApi>()
+            .accept_remote_asks::<BackupCall>()
+            .accept_remote_asks::<PollIngress>()
             .accept_remote_asks::<StartNodeWatch>()
             .accept_remote_tells::<Heartbeat>();
         let session = session.address().incarnation;

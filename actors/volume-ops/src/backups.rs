@@ -17,18 +17,20 @@ use kactor_model::well_known::{
     DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING, HOLD_ANNOTATION, RESTORE_ANNOTATION,
 };
 use kactor_model::{json, meta, quantity};
-use kactor_protocol::node::{ApiReply, LOCAL_PV_NODE_LABEL};
-use kactor_sessions::call::to_api_reply;
+use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
+use kactor_protocol::node_calls::{
+    BackupCall, BackupContext, BackupReply, ClaimName, ClaimSelection, NodeCallError,
+    VolumeAssignment,
+};
 use kactor_sessions::internal_calls::InternalCallFn;
 use kactor_text::format::error_chain;
 
-use crate::hook_annotations::PodHooks;
-use crate::messages::{AssignedVolume, BackupContext, CONTROL_RESOURCE, ControlCall};
+use crate::hook_annotations::pod_hooks;
 use crate::records::{
-    BackupRecord, ClaimDescription, ClaimName, HOLD_REASON, RECORD_ANNOTATION, RestoreOrder,
+    BackupRecord, ClaimDescription, HOLD_REASON, RECORD_ANNOTATION, RestoreOrder, claim_of,
     uses_claim,
 };
-use crate::settings::ClaimSelection;
+use crate::settings;
 
 mod key;
 mod startup;
@@ -77,41 +79,35 @@ async fn claimed_volumes(
     Ok(volumes.into_iter().filter_map(with_claim).collect())
 }
 
-fn describe(volume: &Value, is_selected: bool) -> AssignedVolume {
+fn describe(volume: &Value, is_selected: bool) -> VolumeAssignment {
     let order = RestoreOrder::of(volume);
     let capacity = quantity::from_json(json::get(volume, "spec.capacity.storage")).ok();
     let is_unused = meta::annotation(volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING);
-    AssignedVolume {
+    VolumeAssignment {
         name: meta::name(volume).to_owned(),
         uid: meta::uid(volume).to_owned(),
         host: host_of(volume).to_owned(),
         path: external_path(volume),
         capacity_bytes: capacity.and_then(|it| u64::try_from(it.value()).ok()).unwrap_or(0),
         created: meta::creation_timestamp(volume).unwrap_or_default(),
-        claim: ClaimName::of(volume),
+        claim: claim_of(volume),
         claim_uid: json::text(volume, "spec.claimRef.uid").to_owned(),
         is_selected: is_selected && !is_unused,
         is_ready: !is_unused
             && order.is_none()
             && meta::annotation(volume, HOLD_ANNOTATION).is_none(),
-        record: BackupRecord::of(volume).unwrap_or_default(),
-        order,
+        record: json!(BackupRecord::of(volume).unwrap_or_default()).to_string(),
+        order: order.map(|it| json!(it).to_string()),
     }
 }
 
-/// Answers the calls about backups, and passes all others to `next`.
-pub fn handler(api: &Api, cluster: &str, next: InternalCallFn) -> InternalCallFn {
+/// Answers the nodes' calls about backups.
+pub fn handler(api: &Api, cluster: &str) -> InternalCallFn<BackupCall, BackupReply> {
     let calls = Arc::new(NodeCalls { client: client(api), cluster: cluster.to_owned() });
     Box::new(move |node, call| {
-        if call.target.resource != CONTROL_RESOURCE {
-            return next(node, call);
-        }
         let (calls, node) = (calls.clone(), node.to_owned());
         Box::pin(async move {
-            match calls.handle(&node, &call.body).await {
-                Ok(reply) => ApiReply { code: 200, body: reply.to_string().into() },
-                Err(error) => to_api_reply(Err(Status::bad_request(error_chain(&error)))),
-            }
+            calls.handle(&node, call).await.map_err(|it| NodeCallError::Failed(error_chain(&it)))
         })
     })
 }
@@ -122,34 +118,33 @@ struct NodeCalls {
 }
 
 impl NodeCalls {
-    async fn handle(&self, node: &str, body: &[u8]) -> anyhow::Result<Value> {
-        let call: ControlCall = serde_json::from_slice(body).context("invalid call")?;
+    async fn handle(&self, node: &str, call: BackupCall) -> anyhow::Result<BackupReply> {
         match call {
-            ControlCall::ListVolumes { selection } => self.list_volumes(node, &selection).await,
-            ControlCall::ReadKey => {
-                Ok(key::read(&self.client).await?.map_or(Value::Null, Value::from))
-            }
-            ControlCall::PrepareBackup { volume } => self.prepare_backup(node, &volume).await,
-            ControlCall::SaveRecord { volume, record } => {
+            BackupCall::ListVolumes { selection } => self.list_volumes(node, &selection).await,
+            BackupCall::ReadKey => Ok(BackupReply::Key(key::read(&self.client).await?)),
+            BackupCall::PrepareBackup { volume } => self.prepare_backup(node, &volume).await,
+            BackupCall::SaveRecord { volume, record } => {
                 let volume = self.own_volume(node, &volume).await?;
+                let record: BackupRecord =
+                    serde_json::from_str(&record).context("invalid record")?;
                 let record = BackupRecord { error: shorten(record.error), ..record };
                 let text = serde_json::to_string(&record)?;
                 self.patch(&volume, json!({ RECORD_ANNOTATION: text }), json!({})).await
             }
-            ControlCall::StopPods { volume, attempt } => {
+            BackupCall::StopPods { volume, attempt } => {
                 self.stop_pods(node, &volume, attempt).await
             }
-            ControlCall::BeginSwap { volume, attempt } => {
+            BackupCall::BeginSwap { volume, attempt } => {
                 let (volume, order) = self.ordered_volume(node, &volume, attempt).await?;
                 let order = RestoreOrder { is_swapping: true, error: None, ..order };
                 self.save_order(&volume, &order).await
             }
-            ControlCall::UpdateOrder { volume, attempt, error } => {
+            BackupCall::UpdateOrder { volume, attempt, error } => {
                 let (volume, order) = self.ordered_volume(node, &volume, attempt).await?;
                 let order = RestoreOrder { is_swapping: false, error: shorten(error), ..order };
                 self.save_order(&volume, &order).await
             }
-            ControlCall::FinishOrder { volume, attempt, dir } => {
+            BackupCall::FinishOrder { volume, attempt, dir } => {
                 self.finish_order(node, &volume, attempt, &dir).await
             }
         }
@@ -186,33 +181,41 @@ impl NodeCalls {
         volume: &Value,
         annotations: Value,
         mut patch: Value,
-    ) -> anyhow::Result<Value> {
+    ) -> anyhow::Result<BackupReply> {
         json::set(&mut patch, "metadata.annotations", annotations);
         json::copy(&mut patch, volume, "metadata.resourceVersion");
         self.client.merge_patch(core("persistentvolumes").named(meta::name(volume)), patch).await?;
-        Ok(Value::Null)
+        Ok(BackupReply::Done)
     }
 
-    async fn save_order(&self, volume: &Value, order: &RestoreOrder) -> anyhow::Result<Value> {
+    async fn save_order(
+        &self,
+        volume: &Value,
+        order: &RestoreOrder,
+    ) -> anyhow::Result<BackupReply> {
         let text = serde_json::to_string(order)?;
         self.patch(volume, json!({ RESTORE_ANNOTATION: text }), json!({})).await
     }
 
-    async fn list_volumes(&self, node: &str, selection: &ClaimSelection) -> anyhow::Result<Value> {
+    async fn list_volumes(
+        &self,
+        node: &str,
+        selection: &ClaimSelection,
+    ) -> anyhow::Result<BackupReply> {
         let is_assigned = |volume: &Value| {
             host_of(volume) == node || RestoreOrder::of(volume).is_some_and(|it| it.host == node)
         };
         let volumes = claimed_volumes(&self.client, &is_assigned).await?;
-        let volumes: Vec<AssignedVolume> = volumes
+        let volumes: Vec<VolumeAssignment> = volumes
             .iter()
-            .map(|(volume, claim)| describe(volume, selection.includes(claim)))
+            .map(|(volume, claim)| describe(volume, settings::is_selected(selection, claim)))
             .collect();
-        Ok(json!(volumes))
+        Ok(BackupReply::Volumes(volumes))
     }
 
     /// Returns the scheduled pods that use the volume and have not ended.
     async fn pods(&self, volume: &Value) -> anyhow::Result<Vec<Value>> {
-        let claim = ClaimName::of(volume);
+        let claim = claim_of(volume);
         let pods =
             self.client.list(core("pods").in_namespace(&claim.namespace), String::new()).await?;
         let pods = json::list(&pods, "items").iter().filter(|pod| uses_claim(pod, &claim.name));
@@ -221,7 +224,7 @@ impl NodeCalls {
 
     /// Fails if the PV's claim is gone, because a PVC of that name and its pods are then somebody else's.
     async fn claim(&self, volume: &Value) -> anyhow::Result<Value> {
-        let ClaimName { namespace, name } = ClaimName::of(volume);
+        let ClaimName { namespace, name } = claim_of(volume);
         ensure!(!name.is_empty(), "the volume has no PVC");
         let resource = core("persistentvolumeclaims").in_namespace(&namespace).named(&name);
         let claim = self.client.get(resource).await?;
@@ -229,7 +232,7 @@ impl NodeCalls {
         claim.context("the volume's PVC was deleted")
     }
 
-    async fn prepare_backup(&self, node: &str, name: &str) -> anyhow::Result<Value> {
+    async fn prepare_backup(&self, node: &str, name: &str) -> anyhow::Result<BackupReply> {
         let volume = self.own_volume(node, name).await?;
         let claim = self.claim(&volume).await?;
         let pods = self.pods(&volume).await?;
@@ -239,13 +242,13 @@ impl NodeCalls {
         let context = BackupContext {
             volume: describe(&volume, true),
             cluster: self.cluster.clone(),
-            description: ClaimDescription::of(&claim),
-            pods: running.filter_map(PodHooks::of).collect(),
+            description: serde_json::to_string(&ClaimDescription::of(&claim))?,
+            pods: running.filter_map(pod_hooks).collect(),
         };
-        Ok(json!(context))
+        Ok(BackupReply::Context(Box::new(context)))
     }
 
-    async fn stop_pods(&self, node: &str, name: &str, attempt: u64) -> anyhow::Result<Value> {
+    async fn stop_pods(&self, node: &str, name: &str, attempt: u64) -> anyhow::Result<BackupReply> {
         let (volume, _) = self.ordered_volume(node, name, attempt).await?;
         self.claim(&volume).await?;
         match meta::annotation(&volume, HOLD_ANNOTATION) {
@@ -254,7 +257,7 @@ impl NodeCalls {
                 self.patch(&volume, json!({ HOLD_ANNOTATION: HOLD_REASON }), json!({})).await?;
             }
         }
-        let mut n_pods: usize = 0;
+        let mut n_pods = 0;
         for pod in self.pods(&volume).await? {
             let resource = core("pods").in_namespace(meta::namespace(&pod)).named(meta::name(&pod));
             if json::text(&pod, "spec.nodeName") == node {
@@ -267,7 +270,7 @@ impl NodeCalls {
                 self.client.force_delete(resource, meta::uid(&pod)).await?;
             }
         }
-        Ok(json!(n_pods))
+        Ok(BackupReply::PodsLeft(n_pods))
     }
 
     async fn finish_order(
@@ -276,7 +279,7 @@ impl NodeCalls {
         name: &str,
         attempt: u64,
         dir: &Path,
-    ) -> anyhow::Result<Value> {
+    ) -> anyhow::Result<BackupReply> {
         let (volume, _) = self.ordered_volume(node, name, attempt).await?;
         let mut annotations =
             json!({ RESTORE_ANNOTATION: null, DIRECTORY_ANNOTATION: DIRECTORY_CREATED });

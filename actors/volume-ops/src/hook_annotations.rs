@@ -5,7 +5,7 @@
 use kactor_json::Value;
 use kactor_model::quantity::duration;
 use kactor_model::{json, meta};
-use serde::{Deserialize, Serialize};
+use kactor_protocol::node_calls::{Hook, PodHooks};
 
 const DEFAULT_TIMEOUT_MS: u64 = 30_000;
 /// A host makes one backup at a time, so a tenant's hook must not take forever.
@@ -15,32 +15,12 @@ const COMMAND_BYTES_MAX: usize = 8 << 10;
 /// Longer than any container's name.
 const CONTAINER_CHARS_MAX: usize = 64;
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Hook {
-    pub pod: String,
-    pub pod_uid: String,
-    pub container: String,
-    /// Empty if the annotation is unusable, which makes the hook fail.
-    pub command: Vec<String>,
-    pub timeout_ms: u64,
-    pub continue_on_error: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PodHooks {
-    pub pre: Option<Hook>,
-    pub post: Option<Hook>,
-}
-
-impl PodHooks {
-    /// Returns `None` for a pod without hooks.
-    pub fn of(pod: &Value) -> Option<Self> {
-        // Annotations without a phase are the older form of a pre hook.
-        let pre = read_hook(pod, "pre.").or_else(|| read_hook(pod, ""));
-        let post = read_hook(pod, "post.");
-        (pre.is_some() || post.is_some()).then_some(Self { pre, post })
-    }
+/// Returns `None` for a pod without hooks.
+pub fn pod_hooks(pod: &Value) -> Option<PodHooks> {
+    // Annotations without a phase are the older form of a pre hook.
+    let pre = read_hook(pod, "pre.").or_else(|| read_hook(pod, ""));
+    let post = read_hook(pod, "post.");
+    (pre.is_some() || post.is_some()).then_some(PodHooks { pre, post })
 }
 
 fn read_hook(pod: &Value, phase: &str) -> Option<Hook> {
@@ -86,7 +66,7 @@ mod tests {
         for (phase, name, value) in annotations {
             meta::set_annotation(&mut pod, &format!("{phase}hook.backup.velero.io/{name}"), value);
         }
-        PodHooks::of(&pod)
+        pod_hooks(&pod)
     }
 
     #[test]

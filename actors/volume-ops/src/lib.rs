@@ -3,8 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod backups;
-pub mod hook_annotations;
-pub mod messages;
+mod hook_annotations;
 pub mod records;
 pub mod recovery_marker;
 pub mod report;

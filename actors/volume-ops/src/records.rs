@@ -6,6 +6,7 @@ use kactor_json::Value;
 use kactor_model::well_known::RESTORE_ANNOTATION;
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
+use kactor_protocol::node_calls::{ClaimName, VolumeAssignment};
 use serde::{Deserialize, Serialize};
 
 /// On a local PV: a [`BackupRecord`].
@@ -47,26 +48,11 @@ impl BackupRecord {
     }
 }
 
-/// Names a PVC, and with it a repository.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClaimName {
-    pub namespace: String,
-    pub name: String,
-}
-
-impl ClaimName {
-    /// The PVC that a PV is bound to.
-    pub fn of(volume: &Value) -> Self {
-        Self {
-            namespace: json::text(volume, "spec.claimRef.namespace").to_owned(),
-            name: json::text(volume, "spec.claimRef.name").to_owned(),
-        }
-    }
-}
-
-impl std::fmt::Display for ClaimName {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.namespace, self.name)
+/// The PVC that a PV is bound to.
+pub fn claim_of(volume: &Value) -> ClaimName {
+    ClaimName {
+        namespace: json::text(volume, "spec.claimRef.namespace").to_owned(),
+        name: json::text(volume, "spec.claimRef.name").to_owned(),
     }
 }
 
@@ -108,7 +94,7 @@ impl RestoreOrder {
         Self {
             attempt: Self::of(volume).map_or(0, |it| it.attempt.saturating_add(1)).max(now.0),
             host: host.to_owned(),
-            source: ClaimName::of(volume),
+            source: claim_of(volume),
             backup: None,
             only_if_missing: false,
             is_swapping: false,
@@ -167,6 +153,22 @@ pub fn uses_claim(pod: &Value, claim: &str) -> bool {
     !json::text(pod, "spec.nodeName").is_empty()
         && !["Succeeded", "Failed"].contains(&json::text(pod, "status.phase"))
         && json::list(pod, "spec.volumes").iter().any(is_claim)
+}
+
+/// Parses the annotations that a node gets with a volume.
+pub trait VolumeRecords {
+    fn record(&self) -> BackupRecord;
+    fn order(&self) -> Option<RestoreOrder>;
+}
+
+impl VolumeRecords for VolumeAssignment {
+    fn record(&self) -> BackupRecord {
+        BackupRecord::parse(Some(&self.record)).unwrap_or_default()
+    }
+
+    fn order(&self) -> Option<RestoreOrder> {
+        RestoreOrder::parse(self.order.as_deref())
+    }
 }
 
 #[cfg(test)]

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use kactor_metrics::{MetricType, MetricsPage};
 use kactor_protocol::Timestamp;
+use kactor_protocol::node_calls::ClaimName;
 use kactor_snapshots::schedule::overdue_after;
 use kactor_text::format::format_duration;
 use kactor_text::terminal::escape;
 
-use crate::records::{BackupRecord, ClaimName, RECORD_ANNOTATION, RestoreOrder};
+use crate::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 
 /// Within this time, a daily schedule should have seen a labeled PVC.
 pub(crate) const UNSEEN_AGE_MAX: Duration = Duration::from_secs(25 * 3600);

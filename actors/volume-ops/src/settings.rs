@@ -6,29 +6,20 @@ use anyhow::{anyhow, ensure};
 use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_protocol::node_calls::ClaimSelection;
 use kactor_text::text_file;
-use serde::{Deserialize, Serialize};
 
 /// On a PVC. `true` matches the default selector, and `false` excludes the PVC from every selection.
 pub const BACKUP_LABEL: &str = "kactor.dev/backup";
 pub const DEFAULT_SELECTOR: &str = "kactor.dev/backup=true";
 const KEY_BYTES: std::ops::RangeInclusive<usize> = 16..=4096;
 
-/// The PVCs that are backed up on schedule: those that match the selector, and those of the classes.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ClaimSelection {
-    pub selector: String,
-    pub classes: Vec<String>,
-}
-
-impl ClaimSelection {
-    pub(crate) fn includes(&self, claim: &Value) -> bool {
-        let class = json::text(claim, "spec.storageClassName");
-        let selector = LabelSelector::parse(&self.selector);
-        meta::label(claim, BACKUP_LABEL) != Some("false")
-            && (self.classes.iter().any(|it| it == class)
-                || selector.is_ok_and(|it| it.matches(meta::labels(claim))))
-    }
+pub(crate) fn is_selected(selection: &ClaimSelection, claim: &Value) -> bool {
+    let class = json::text(claim, "spec.storageClassName");
+    let selector = LabelSelector::parse(&selection.selector);
+    meta::label(claim, BACKUP_LABEL) != Some("false")
+        && (selection.classes.iter().any(|it| it == class)
+            || selector.is_ok_and(|it| it.matches(meta::labels(claim))))
 }
 
 /// Reads the repositories' password as `restic --password-file` does: the whole file, without surrounding white space.
@@ -65,7 +56,7 @@ mod tests {
                 ClaimSelection { selector: selector.to_owned(), classes: vec!["kept".to_owned()] };
             let claim =
                 json!({"metadata": {"labels": labels}, "spec": {"storageClassName": class}});
-            assert_eq!(selection.includes(&claim), expected, "{selector} {claim}");
+            assert_eq!(is_selected(&selection, &claim), expected, "{selector} {claim}");
         }
     }
 

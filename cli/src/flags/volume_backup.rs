@@ -7,10 +7,11 @@ use clap::Args;
 use kactor_backups::config::VolumeBackupConfig;
 use kactor_backups::engine::BackupStore;
 use kactor_model::labels::LabelSelector;
+use kactor_protocol::node_calls::ClaimSelection;
 use kactor_runtime::env::Env;
 use kactor_snapshots::s3::S3Client;
 use kactor_snapshots::schedule::SnapshotSchedule;
-use kactor_volume_ops::settings::{ClaimSelection, DEFAULT_SELECTOR, read_key};
+use kactor_volume_ops::settings::{DEFAULT_SELECTOR, read_key};
 
 use super::ConnectArgs;
 use super::backup::S3Args;

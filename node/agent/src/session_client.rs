@@ -13,12 +13,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use kactor_interfaces::{ControlPlaneClient, NoResponseError, SessionClient};
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::node::{
     ApiReply, ApiVerb, CallApi, Heartbeat, StartNodeWatch, StartNodeWatchReply,
 };
-use kactor_protocol::{ActorAddress, ActorName, Deadline, HostId, Incarnation};
+use kactor_protocol::node_calls::{BackupCall, BackupReply, NodeCallError, PollIngress};
+use kactor_protocol::{ActorAddress, ActorName, Deadline, HostId, Incarnation, v0_2};
 use kactor_runtime::{ActorMessage, ActorRef, ActorSystem, Recipient, RequestSender, watch};
 
 use crate::session_client::session_client_actor::{
@@ -44,6 +46,8 @@ pub struct SessionHandle {
     /// The incarnation of the session actor.
     pub session: Incarnation,
     call: RequestSender<CallApi>,
+    backups: RequestSender<BackupCall>,
+    poll_ingress: RequestSender<PollIngress>,
     start_watch: RequestSender<StartNodeWatch>,
     heartbeat: Recipient<Heartbeat>,
     /// Number of consecutive server errors.
@@ -59,6 +63,8 @@ impl SessionHandle {
             host,
             session,
             call: system.remote_request_sender(address.clone()),
+            backups: system.remote_request_sender(address.clone()),
+            poll_ingress: system.remote_request_sender(address.clone()),
             start_watch: system.remote_request_sender(address.clone()),
             heartbeat: system.remote_recipient(address),
             n_server_errors: Arc::default(),
@@ -144,13 +150,36 @@ impl RemoteSessionClient {
         }
     }
 
-    /// Sends the request to successive sessions until one responds, as long as retrying is safe.
+    pub async fn poll_ingress(&self, poll: PollIngress) -> Result<Bytes, NodeCallError> {
+        self.call_control_host(poll, |it| &it.poll_ingress).await
+    }
+
+    /// The API server does not handle these calls, so their replies do not indicate its health.
+    async fn call_control_host<M, T>(
+        &self,
+        call: M,
+        select_sender: fn(&SessionHandle) -> &RequestSender<M>,
+    ) -> Result<T, NodeCallError>
+    where
+        M: v0_2::JsonCall<Output = T, Reply = Result<T, NodeCallError>> + Clone + Sync,
+    {
+        let policy = (false, self.system.deadline(CALL_TIMEOUT));
+        if let Some((_, reply)) = self.ask(call.clone(), select_sender, policy).await? {
+            return reply;
+        }
+        let reply = self.ask(v0_2::call_to_api(&call)?, |it| &it.call, policy).await?;
+        let (_, reply) = reply.ok_or(NodeCallError::NotServed)?;
+        v0_2::reply_from_api(&call, reply.map_err(no_response)?)
+    }
+
+    /// Sends the request to successive sessions until one responds, as long as retrying is safe. Returns `None` if the
+    /// host does not know the message, which is no reason to leave it.
     async fn ask<M: ActorMessage + Clone + Sync>(
         &self,
         body: M,
         select_sender: fn(&SessionHandle) -> &RequestSender<M>,
         (is_idempotent, deadline): (bool, Deadline),
-    ) -> Result<(SessionHandle, M::Reply), NoResponseError> {
+    ) -> Result<Option<(SessionHandle, M::Reply)>, NoResponseError> {
         loop {
             let session = self.wait_for_session(deadline).await?;
             let attempt_deadline = if is_idempotent {
@@ -160,7 +189,10 @@ impl RemoteSessionClient {
             };
             let rejection = match select_sender(&session).ask(body.clone(), attempt_deadline).await
             {
-                Ok(response) => return Ok((session, response)),
+                Ok(response) => return Ok(Some((session, response))),
+                Err(Rejection::Unsupported { theirs, ours, .. }) if theirs == ours => {
+                    return Ok(None);
+                }
                 Err(rejection) => rejection,
             };
             let class = retry_class(&rejection);
@@ -186,13 +218,11 @@ impl RemoteSessionClient {
 impl ControlPlaneClient for RemoteSessionClient {
     async fn call(&self, call: CallApi) -> Result<ApiReply, NoResponseError> {
         let is_read = matches!(call.verb, ApiVerb::Get | ApiVerb::List);
-        // The API server does not handle these calls, so their replies do not indicate its health.
-        let is_internal = call.target.group == "kactor.internal";
         let policy = (is_read, self.system.deadline(CALL_TIMEOUT));
-        let (session, response) = self.ask(call, |it| &it.call, policy).await?;
+        let reply = self.ask(call, |it| &it.call, policy).await?;
+        let (session, response) = reply.ok_or_else(|| no_response(NodeCallError::NotServed))?;
         let response: Result<ApiReply, _> = response;
         if let Ok(reply) = &response
-            && !is_internal
             && session.record_status(reply.code)
         {
             let unhealthy = SessionUnhealthy { host: session.host, session: session.session };
@@ -212,6 +242,10 @@ impl SessionClient for RemoteSessionClient {
         let deadline = self.system.deadline(WATCH_START_TIMEOUT);
         let session = self.wait_for_session(deadline).await?;
         session.start_watch.ask(request, deadline).await.map_err(no_response)
+    }
+
+    async fn call_backups(&self, call: BackupCall) -> Result<BackupReply, NodeCallError> {
+        self.call_control_host(call, |it| &it.backups).await
     }
 
     fn host(&self) -> Option<HostId> {

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use kactor_protocol::Timestamp;
+use kactor_protocol::node_calls::{BackupCall, BackupContext, BackupReply};
 use kactor_runtime::env::Executor;
 use kactor_snapshots::schedule::SnapshotSchedule;
 use kactor_text::format::error_chain;
-use kactor_volume_ops::messages::{BackupContext, ControlCall};
-use kactor_volume_ops::records::{BackupRecord, identity_tags};
+use kactor_volume_ops::records::{BackupRecord, VolumeRecords, identity_tags};
 use kactor_volumes::local_dir::describe_missing;
 
 use crate::commands::{JobResult, JobStatus};
@@ -19,7 +19,7 @@ use crate::engine::{
     Backup, BackupReport, BackupRequest, EngineError, EngineErrorKind, Event, Progress, Repository,
     Verification,
 };
-use crate::service::VolumeBackups;
+use crate::service::{VolumeBackups, WRONG_REPLY};
 
 /// The longest sleep. Timers are monotonic, but the schedule follows the wall clock, which may jump.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -126,21 +126,21 @@ impl VolumeBackups {
         let now = self.env.wall();
         self.stored_but_failed.lock().retain(|_, time| !schedule.is_due(*time, now));
         for volume in volumes {
-            if volume.order.is_some() {
+            if volume.order().is_some() {
                 self.work_available.notify_one();
             }
             if volume.host != self.host {
                 continue;
             }
             // Published first, so that a backup that hangs or never gets its turn becomes overdue.
-            let last = volume.record.last_success.unwrap_or(volume.created);
+            let record = volume.record();
+            let last = record.last_success.unwrap_or(volume.created);
             let due_at = schedule.due_at(last, now).filter(|_| volume.is_selected);
-            let due_at = due_at.map(|it| due_since_selection(it, volume.record.due_at, now));
-            if volume.record.due_at != due_at {
-                let is_relevant = due_at.is_some() || volume.record.is_damaged;
-                let error = volume.record.error.clone().filter(|_| is_relevant);
-                self.save_record(&volume.name, BackupRecord { due_at, error, ..volume.record })
-                    .await;
+            let due_at = due_at.map(|it| due_since_selection(it, record.due_at, now));
+            if record.due_at != due_at {
+                let is_relevant = due_at.is_some() || record.is_damaged;
+                let error = record.error.clone().filter(|_| is_relevant);
+                self.save_record(&volume.name, BackupRecord { due_at, error, ..record }).await;
             }
             if !volume.is_selected {
                 continue;
@@ -186,17 +186,17 @@ impl VolumeBackups {
         let guard = self.try_lock_volume(volume);
         let guard =
             guard.context("the volume is being restored, or a hook still runs; try again")?;
-        let context: BackupContext =
-            self.ask(ControlCall::PrepareBackup { volume: volume.to_owned() }).await?;
+        let call = BackupCall::PrepareBackup { volume: volume.to_owned() };
+        let BackupReply::Context(context) = self.call(call).await? else { bail!(WRONG_REPLY) };
         ensure!(
             context.volume.is_ready,
             "the volume is being moved or restored, or no pod has used it yet"
         );
         self.update_job(job, JobStatus::Running(Progress::default()));
         let started = self.env.wall();
-        let verify_all = verify_all || context.volume.record.is_damaged;
+        let verify_all = verify_all || context.volume.record().is_damaged;
         let result = self.back_up_and_prune(&context, job, verify_all).await;
-        let record = context.volume.record;
+        let record = context.volume.record();
         let record = match &result {
             Ok(_) => {
                 tracing::info!(volume, "backed up a volume");
@@ -222,7 +222,8 @@ impl VolumeBackups {
     }
 
     pub(super) async fn save_record(&self, volume: &str, record: BackupRecord) {
-        let call = ControlCall::SaveRecord { volume: volume.to_owned(), record };
+        let record = kactor_json::json!(record).to_string();
+        let call = BackupCall::SaveRecord { volume: volume.to_owned(), record };
         if let Err(error) = self.call(call).await {
             tracing::warn!(volume, error = %error_chain(&error), "failed to save the status of a volume's backups");
         }
@@ -246,7 +247,7 @@ impl VolumeBackups {
         let volume_tags = identity_tags(&volume.name, &volume.claim_uid);
         let mut tags = volume_tags.to_vec();
         tags.push(cluster_tag.clone());
-        let description = Some(serde_json::to_string(&context.description)?);
+        let description = Some(context.description.clone());
         let request =
             BackupRequest { source, scratch, hostname: self.host.clone(), tags, description };
         let started = self.env.wall();
@@ -260,7 +261,7 @@ impl VolumeBackups {
 
         let backups = repository.list().await?;
         let verify_all =
-            verify_all || has_unverified(&backups, &backup.id, volume.record.last_success);
+            verify_all || has_unverified(&backups, &backup.id, volume.record().last_success);
         let level = match if verify_all { 100 } else { self.config.verify_percent } {
             0 => Verification::Structure,
             100.. => Verification::AllData,

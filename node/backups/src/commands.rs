@@ -1,7 +1,7 @@
 //! The JSON that a host exchanges with `kactor volume`. Both ends may be different versions, so a field is never
 //! renamed or removed, and a new one needs a default.
 
-use kactor_volume_ops::records::ClaimName;
+use kactor_protocol::node_calls::ClaimName;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::{Backup, Progress};

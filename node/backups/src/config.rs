@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use kactor_protocol::node_calls::ClaimSelection;
 use kactor_snapshots::schedule::SnapshotSchedule;
-use kactor_volume_ops::settings::ClaimSelection;
 
 use crate::engine::BackupStore;
 

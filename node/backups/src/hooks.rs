@@ -10,9 +10,9 @@ use futures::future::join_all;
 use kactor_drivers::driver::{Driver, exec_sync};
 use kactor_drivers::{ContainerState, DriverError, SandboxId};
 use kactor_protocol::ErrorChain;
+use kactor_protocol::node_calls::{Hook, PodHooks};
 use kactor_runtime::env::Env;
 use kactor_text::format::error_chain;
-use kactor_volume_ops::hook_annotations::{Hook, PodHooks};
 
 use crate::service::VolumeBackups;
 use crate::unfinished::{PendingHook, UnfinishedWork};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use kactor_agent::ports::{VolumeReply, VolumeRequest, VolumeRequestError, VolumeRequestHandler};
 use kactor_json::{Value, json};
+use kactor_protocol::node_calls::ClaimName;
 use kactor_text::format::error_chain;
-use kactor_volume_ops::records::ClaimName;
 
 use crate::commands::{BackupListing, HostCommand, OPERATION};
 use crate::service::{REPOSITORIES_DIR, VolumeBackups};

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use kactor_json::json;
+use kactor_protocol::node_calls::{BackupCall, BackupReply, VolumeAssignment};
 use kactor_runtime::env::Executor;
 use kactor_text::format::error_chain;
-use kactor_volume_ops::messages::{AssignedVolume, ControlCall};
-use kactor_volume_ops::records::{BackupRecord, RestoreOrder, identity_tags};
+use kactor_volume_ops::records::{BackupRecord, RestoreOrder, VolumeRecords, identity_tags};
 use kactor_volumes::host::is_mount_point;
 use kactor_volumes::local_dir::LocalVolume;
 use kactor_volumes::staging::Staging;
 
 use crate::commands::{JobResult, JobStatus};
 use crate::engine::{EngineError, Event, Progress, RestoreRequest};
-use crate::service::VolumeBackups;
+use crate::service::{VolumeBackups, WRONG_REPLY};
 use crate::unfinished::{StagedCopy, UnfinishedWork};
 
 const RETRY_INITIAL: Duration = Duration::from_secs(2);
@@ -90,8 +90,8 @@ impl VolumeBackups {
             return Ok(true);
         }
         let mut orders = Vec::new();
-        for mut volume in self.list_volumes().await? {
-            if let Some(order) = volume.order.take().filter(|it| it.host == self.host) {
+        for volume in self.list_volumes().await? {
+            if let Some(order) = volume.order().filter(|it| it.host == self.host) {
                 orders.push((volume, order));
             }
         }
@@ -128,7 +128,7 @@ impl VolumeBackups {
     }
 
     /// Returns whether the order is gone.
-    async fn run_order(&self, volume: &AssignedVolume, order: &RestoreOrder) -> bool {
+    async fn run_order(&self, volume: &VolumeAssignment, order: &RestoreOrder) -> bool {
         let (name, attempt, job) = (volume.name.as_str(), order.attempt, order.job(&volume.name));
         // Without a job, only the progress is missing.
         let _ = self.add_job(&job, JobStatus::Waiting("a backup of the volume".to_owned()));
@@ -159,13 +159,12 @@ impl VolumeBackups {
     }
 
     /// Reads the record again, because a backup may have ended while the order waited for the volume's lock.
-    async fn mark_damaged(&self, volume: &AssignedVolume) {
+    async fn mark_damaged(&self, volume: &VolumeAssignment) {
         let volumes = self.list_volumes().await.unwrap_or_default();
         // An outdated record does less harm than damage that is forgotten.
-        let record = &volumes.iter().find(|it| it.name == volume.name).unwrap_or(volume).record;
+        let record = volumes.iter().find(|it| it.name == volume.name).unwrap_or(volume).record();
         if !record.is_damaged {
-            self.save_record(&volume.name, BackupRecord { is_damaged: true, ..record.clone() })
-                .await;
+            self.save_record(&volume.name, BackupRecord { is_damaged: true, ..record }).await;
         }
     }
 
@@ -173,7 +172,7 @@ impl VolumeBackups {
     /// Returns whether the order is gone.
     async fn handle_failure(
         &self,
-        volume: &AssignedVolume,
+        volume: &VolumeAssignment,
         order: &RestoreOrder,
         copy: &StagedCopy,
         error: String,
@@ -186,17 +185,17 @@ impl VolumeBackups {
             let _ = self.discard_copy(copy).await;
         }
         if exists && !is_sealed && volume.host == self.host {
-            let call = ControlCall::FinishOrder { volume: name, attempt, dir: copy.dir.clone() };
+            let call = BackupCall::FinishOrder { volume: name, attempt, dir: copy.dir.clone() };
             return self.call(call).await.is_ok();
         }
         let _ =
-            self.call(ControlCall::UpdateOrder { volume: name, attempt, error: Some(error) }).await;
+            self.call(BackupCall::UpdateOrder { volume: name, attempt, error: Some(error) }).await;
         false
     }
 
     async fn restore(
         &self,
-        volume: &AssignedVolume,
+        volume: &VolumeAssignment,
         order: &RestoreOrder,
         copy: &StagedCopy,
     ) -> anyhow::Result<JobResult> {
@@ -221,14 +220,14 @@ impl VolumeBackups {
             self.stop_pods(name, attempt).await?;
         }
         // This and a cancellation are both conditional writes of the PV, so only one of them succeeds.
-        self.call(ControlCall::BeginSwap { volume: name.clone(), attempt }).await?;
+        self.call(BackupCall::BeginSwap { volume: name.clone(), attempt }).await?;
         match self.next_step(&staging, order).await? {
             NextStep::Fill => bail!("the restored copy or the volume's directory has disappeared"),
             NextStep::Swap => self.swap(volume, staging).await?,
             NextStep::Finish => {}
         }
         let dir = copy.dir.clone();
-        self.call(ControlCall::FinishOrder { volume: name.clone(), attempt, dir }).await?;
+        self.call(BackupCall::FinishOrder { volume: name.clone(), attempt, dir }).await?;
         Ok(result)
     }
 
@@ -242,7 +241,7 @@ impl VolumeBackups {
     /// Leaves a sealed copy.
     async fn fill(
         &self,
-        volume: &AssignedVolume,
+        volume: &VolumeAssignment,
         order: &RestoreOrder,
         copy: &StagedCopy,
     ) -> anyhow::Result<JobResult> {
@@ -284,8 +283,8 @@ impl VolumeBackups {
     async fn stop_pods(&self, volume: &str, attempt: u64) -> anyhow::Result<()> {
         let deadline = self.env.monotonic() + STOP_TIMEOUT;
         loop {
-            let call = ControlCall::StopPods { volume: volume.to_owned(), attempt };
-            let n_pods: usize = self.ask(call).await?;
+            let call = BackupCall::StopPods { volume: volume.to_owned(), attempt };
+            let BackupReply::PodsLeft(n_pods) = self.call(call).await? else { bail!(WRONG_REPLY) };
             if n_pods == 0 {
                 return Ok(());
             }
@@ -294,7 +293,7 @@ impl VolumeBackups {
         }
     }
 
-    async fn swap(&self, volume: &AssignedVolume, staging: Staging) -> anyhow::Result<()> {
+    async fn swap(&self, volume: &VolumeAssignment, staging: Staging) -> anyhow::Result<()> {
         let replaced = json!({
             "metadata": { "name": volume.name, "uid": volume.uid },
             "spec": {

@@ -7,24 +7,20 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use kactor_agent::VolumeBackend;
-use kactor_agent::ports::ControlPlaneClient;
+use kactor_agent::ports::SessionClient;
 use kactor_agent::start::NodeBackends;
 use kactor_data_dir::DataDir;
 use kactor_drivers::driver::Driver;
-use kactor_json::Value;
-use kactor_model::{json, names};
+use kactor_model::names;
 use kactor_protocol::Timestamp;
-use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
+use kactor_protocol::node_calls::{BackupCall, BackupReply, ClaimName, VolumeAssignment};
 use kactor_runtime::env::{Env, Executor};
-use kactor_sessions::internal_calls::INTERNAL_GROUP;
 use kactor_text::format::error_chain;
-use kactor_volume_ops::messages::{AssignedVolume, CONTROL_RESOURCE, ControlCall};
-use kactor_volume_ops::records::{ClaimName, KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
+use kactor_volume_ops::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE, VolumeRecords};
 use kactor_volume_ops::report::{BackupReporter, VolumeState};
 use kactor_volume_ops::settings::read_key;
 use kactor_volumes::local_dir::LocalVolume;
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 
 use crate::commands::{JobResult, JobStatus};
@@ -34,6 +30,7 @@ use crate::unfinished::UnfinishedWork;
 
 /// The directory of the repositories in a store. Each is `NAMESPACE/PVC` below it.
 pub(super) const REPOSITORIES_DIR: &str = "volumes";
+pub(super) const WRONG_REPLY: &str = "the control host's reply does not match the call";
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// `kactor status` must answer without a control host.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +45,7 @@ pub struct VolumeBackups {
     pub(super) driver: Arc<dyn Driver>,
     pub(super) volumes: Arc<dyn VolumeBackend>,
     data_dir: DataDir,
-    control_plane: Arc<dyn ControlPlaneClient>,
+    control_plane: Arc<dyn SessionClient>,
     /// Held during a backup, because each takes a process with its memory.
     pub(super) backup_turn: tokio::sync::Mutex<()>,
     /// Notified when there may be an order, or a post hook to retry.
@@ -79,7 +76,7 @@ impl VolumeBackups {
         (host, data_dir): (&str, &DataDir),
         config: &VolumeBackupConfig,
         node: &NodeBackends,
-        control_plane: Arc<dyn ControlPlaneClient>,
+        control_plane: Arc<dyn SessionClient>,
     ) -> Arc<Self> {
         let unfinished = UnfinishedWork::read(data_dir).unwrap_or_else(|error| {
             tracing::warn!(error = %error_chain(&error), "ignoring the record of unfinished backups");
@@ -109,42 +106,22 @@ impl VolumeBackups {
         }
     }
 
-    /// Sends a call and parses its result.
-    pub(super) async fn ask<T: DeserializeOwned>(&self, call: ControlCall) -> anyhow::Result<T> {
-        let reply = self.call(call).await?;
-        kactor_json::from_value(reply).context("failed to parse the control host's reply")
-    }
-
-    pub(super) async fn call(&self, call: ControlCall) -> anyhow::Result<Value> {
-        let target = ApiTarget {
-            group: INTERNAL_GROUP.to_owned(),
-            version: "v1".to_owned(),
-            resource: CONTROL_RESOURCE.to_owned(),
-            subresource: None,
-            namespace: None,
-            name: None,
-        };
-        let body = serde_json::to_vec(&call)?.into();
-        let call = CallApi { verb: ApiVerb::Create, target, options: Vec::new(), body };
-        let reply = tokio::select! {
+    pub(super) async fn call(&self, call: BackupCall) -> anyhow::Result<BackupReply> {
+        tokio::select! {
             biased;
-            reply = self.control_plane.call(call) => reply.context("no control host responds")?,
+            reply = self.control_plane.call_backups(call) => Ok(reply?),
             () = self.env.sleep(CALL_TIMEOUT) => bail!("no control host responds"),
-        };
-        let body: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-        match reply.code {
-            200 => Ok(body),
-            403 | 404 => bail!("the control host does not support backups of volumes; upgrade it"),
-            _ => bail!("{}", json::text(&body, "message")),
         }
     }
 
-    pub(super) async fn list_volumes(&self) -> anyhow::Result<Vec<AssignedVolume>> {
-        self.ask(ControlCall::ListVolumes { selection: self.config.selection.clone() }).await
+    pub(super) async fn list_volumes(&self) -> anyhow::Result<Vec<VolumeAssignment>> {
+        let call = BackupCall::ListVolumes { selection: self.config.selection.clone() };
+        let BackupReply::Volumes(volumes) = self.call(call).await? else { bail!(WRONG_REPLY) };
+        Ok(volumes)
     }
 
     /// Where the volume is on this host, or will be once this host has taken it over.
-    pub(super) fn volume_dir(&self, volume: &AssignedVolume) -> PathBuf {
+    pub(super) fn volume_dir(&self, volume: &VolumeAssignment) -> PathBuf {
         if volume.host != self.host {
             return self.volumes.local_volumes_dir().join(&volume.name);
         }
@@ -176,7 +153,9 @@ impl VolumeBackups {
         claim: &ClaimName,
     ) -> anyhow::Result<Repository> {
         self.store()?;
-        let key: Option<String> = self.ask(ControlCall::ReadKey).await?;
+        let BackupReply::Key(key) = self.call(BackupCall::ReadKey).await? else {
+            bail!(WRONG_REPLY)
+        };
         let key = key.context(
             "the cluster has no key for backups of volumes; start a control host with --volume-backup-key-file",
         )?;
@@ -266,7 +245,9 @@ impl VolumeBackups {
             () = self.env.sleep(STATUS_TIMEOUT) => Vec::new(),
         };
         let reporter = BackupReporter { now: self.env.wall(), uptime: self.env.monotonic() };
-        let problem = |AssignedVolume { name, claim, host, record, order, .. }| {
+        let problem = |volume: VolumeAssignment| {
+            let (record, order) = (volume.record(), volume.order());
+            let VolumeAssignment { name, claim, host, .. } = volume;
             reporter.problem(&VolumeState { volume: name, claim, host, record, order })
         };
         volumes.into_iter().filter_map(problem).collect()

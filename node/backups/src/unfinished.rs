@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use kactor_data_dir::copies::remove_durably;
 use kactor_data_dir::{DataDir, stored_file};
-use kactor_volume_ops::hook_annotations::Hook;
+use kactor_protocol::node_calls::Hook;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,12 +5,19 @@
 use async_trait::async_trait;
 use kactor_protocol::HostId;
 use kactor_protocol::node::{ApiReply, CallApi, Heartbeat, StartNodeWatch, StartNodeWatchReply};
+use kactor_protocol::node_calls::{BackupCall, BackupReply, NodeCallError};
 
 /// The control plane did not respond. The request may or may not have been executed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the control plane is not responding: {message}")]
 pub struct NoResponseError {
     pub message: String,
+}
+
+impl From<NoResponseError> for NodeCallError {
+    fn from(error: NoResponseError) -> Self {
+        Self::Failed(error.to_string())
+    }
 }
 
 /// The node's API client, which runs over its session.
@@ -28,6 +35,8 @@ pub trait SessionClient: ControlPlaneClient {
         &self,
         request: StartNodeWatch,
     ) -> Result<StartNodeWatchReply, NoResponseError>;
+    /// After an error, the call may or may not have been executed.
+    async fn call_backups(&self, call: BackupCall) -> Result<BackupReply, NodeCallError>;
     /// The control host of the session; `None` if it is this host or there is no session.
     fn host(&self) -> Option<HostId>;
     /// Sends a heartbeat. There is no reply or retry.

@@ -11,6 +11,7 @@ use kactor_agent::start::NodeActors;
 use kactor_agent::streams_actor::{ControlRecipients, StreamRoutes};
 use kactor_protocol::HostId;
 use kactor_protocol::node::{ApiReply, CallApi, Heartbeat, StartNodeWatch, StartNodeWatchReply};
+use kactor_protocol::node_calls::{BackupCall, BackupReply, NodeCallError};
 use kactor_runtime::env::Executor;
 use kactor_runtime::{ActorRef, ActorSystem, ChildSpec, Recipient, RequestSender, watch};
 use kactor_sessions::session_actor::{AgentSlot, SessionActor, SessionContext};
@@ -142,6 +143,11 @@ impl SessionClient for LocalSession {
             .ask(request, self.system.deadline(START_WATCH_TIMEOUT))
             .await
             .map_err(to_session_error)
+    }
+
+    async fn call_backups(&self, call: BackupCall) -> Result<BackupReply, NodeCallError> {
+        let sender: RequestSender<BackupCall> = self.actor().await?.request_sender();
+        sender.ask(call, self.system.deadline(CALL_TIMEOUT)).await.map_err(to_session_error)?
     }
 
     fn host(&self) -> Option<HostId> {

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 
 use kactor_json::Value;
 use kactor_protocol::policies::{self as wire, PolicyChunk, PolicySubject};
+use kactor_protocol::v0_2;
 
 use crate::cidr::{Cidr, IpFamily};
 use crate::fair_share::list_names;
@@ -148,16 +149,12 @@ impl PolicyCache {
 
     /// Names the policies whose rules the control plane left out.
     pub fn problem(&self) -> Option<String> {
-        let is_over_limit = |policy: &&wire::ResolvedPolicy| {
-            let rule = policy.ingress.iter().chain(&policy.egress).flatten().next();
-            let peer = rule.and_then(|it| it.peers.as_ref()?.first());
-            matches!(peer, Some(wire::ResolvedPeer::Pods(it)) if it == wire::OVER_LIMIT_GROUP)
+        let name = |chunk: &PolicyChunk| match chunk {
+            PolicyChunk::OverLimit(name) => Some(name.clone()),
+            PolicyChunk::Policy(it) if v0_2::is_over_limit(it) => Some(it.qualified_name()),
+            _ => None,
         };
-        let names: Vec<String> = self
-            .policies()
-            .filter(is_over_limit)
-            .map(wire::ResolvedPolicy::qualified_name)
-            .collect();
+        let names: Vec<String> = self.chunks.values().filter_map(name).collect();
         Some(format!(
             "the NetworkPolicy {} isolates its pods but allows nothing, because the namespace's policies have too \
              many selectors, peers or ports",
@@ -212,7 +209,7 @@ pub fn plan_for_family(
                 let sockets = sockets.filter(|it| family.contains(it.0));
                 policy_rules.named_ports.entry(group.clone()).or_default().extend(sockets);
             }
-            PolicyChunk::Subjects(_) | PolicyChunk::Policy(_) => {}
+            PolicyChunk::Subjects(_) | PolicyChunk::Policy(_) | PolicyChunk::OverLimit(_) => {}
         }
     }
     policy_rules

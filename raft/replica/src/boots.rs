@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const PEER_BOOTS_MAX: usize = 64;
 /// Stored for a replica that must never participate again. No boot can follow it, so a version that does not know this
 /// value rejects such a peer too.
-pub(crate) const RETIRED: Boot = Boot { number: u64::MAX, nonce: 0 };
+const RETIRED: Boot = Boot { number: u64::MAX, nonce: 0 };
 
 /// The contents of the `boots` file. Its encoding is persisted and must stay compatible (`tests/golden`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +52,7 @@ impl BootsRecord {
             BootsUpdate::Retire => (local_id, RETIRED),
         };
         match self.peer_boots.get(&replica).copied() {
+            Some(RETIRED) if boot != RETIRED => return BootReply::Retired,
             Some(known) if known != boot && known.number >= boot.number => {
                 return BootReply::Outdated { known };
             }
@@ -106,6 +107,7 @@ mod tests {
             let peer_boots = known.map(|it| (2, it)).into_iter().collect();
             let mut record = BootsRecord { boot_count: 1, peer_boots };
             let (reply, stored) = match known.filter(|_| !is_confirmed) {
+                Some(RETIRED) => (BootReply::Retired, RETIRED),
                 Some(known) => (BootReply::Outdated { known }, known),
                 None => (BootReply::Confirmed, announced),
             };

@@ -8,13 +8,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::raft::{
-    AgreeOnRejected, BatchReply, BootReply, CompareError, CompareState, CompareStates, ConfirmBoot,
-    InstallSnapshot, LogId, ProposeBatch, RaftRejection, ReadIndex, ReadIndexError, RejectedReply,
-    SnapshotReply, StateChecksums, StateComparison, VoteKind,
+    AgreeOnRejected, AnnounceBoot, BatchReply, BootReply, CompareError, CompareState,
+    CompareStates, InstallSnapshot, LogId, ProposeBatch, RaftRejection, ReadIndex, ReadIndexError,
+    RejectedReply, SnapshotReply, StateChecksums, StateComparison, VoteKind,
 };
 use kactor_protocol::store::{CommitResult, Propose, ProposeError};
 use kactor_protocol::time::Deadline;
-use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
+use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation, v0_2};
 use kactor_runtime::{ActorRef, ActorSystem, Inspect};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse,
@@ -80,11 +80,16 @@ impl RaftTransport for MessageTransport {
         timeout: Duration,
     ) -> io::Result<BootReply> {
         let BootInfo { boot, vote, last } = boot_info;
-        let message = ConfirmBoot { header: convert::raft_header(peer), boot, vote, last };
-        match self.raft_actor(peer)?.ask(message, self.system.deadline(timeout)).await {
-            // Older kactor versions do not track boots (process starts).
+        let message = AnnounceBoot { header: convert::raft_header(peer), boot, vote, last };
+        let (actor, deadline) = (self.raft_actor(peer)?, self.system.deadline(timeout));
+        let result = actor.ask(message.clone(), deadline).await;
+        if !matches!(result, Err(Rejection::Unsupported { .. })) {
+            return into_io_result(peer, result);
+        }
+        match actor.ask(v0_2::ConfirmBoot(message), deadline).await {
+            // Still older versions do not track boots (process starts).
             Err(Rejection::Unsupported { .. }) => Ok(BootReply::Confirmed),
-            result => into_io_result(peer, result),
+            result => into_io_result(peer, result).map(BootReply::from),
         }
     }
 

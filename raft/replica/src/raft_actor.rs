@@ -3,7 +3,7 @@
 //! It makes no decisions: it validates the RPC header, converts messages to openraft's types, and handles requests
 //! concurrently, so that heartbeats never wait behind entries or a snapshot. It runs on the Raft executor.
 //!
-//! Three messages are not part of standard Raft. `ConfirmBoot` detects a disk rollback at process start,
+//! Three messages are not part of standard Raft. `AnnounceBoot` detects a disk rollback at process start,
 //! `AgreeOnRejected` exchanges the log entries that an administrator has marked to be skipped, and `CompareState`
 //! requests state checksums.
 
@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::raft::{
-    AgreeOnRejected, AppendEntries, CompareState, ConfirmBoot, InstallSnapshot, RaftHeader,
+    AgreeOnRejected, AnnounceBoot, AppendEntries, CompareState, InstallSnapshot, RaftHeader,
     RaftRejection, RaftVote, RequestVote, TransferLeader,
 };
+use kactor_protocol::v0_2;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::{ActorStartError, LocalTaskSet, MessageOrigin};
@@ -50,7 +51,8 @@ pub fn start(
         n_rejected: 0,
     })?;
     actor
-        .accept_remote_asks::<ConfirmBoot>()
+        .accept_remote_asks::<AnnounceBoot>()
+        .accept_remote_asks::<v0_2::ConfirmBoot>()
         .accept_remote_asks::<AgreeOnRejected>()
         .accept_remote_asks::<AppendEntries>()
         .accept_remote_asks::<RequestVote>()
@@ -121,16 +123,30 @@ impl RaftActor {
     }
 }
 
-impl Handler<Ask<ConfirmBoot>> for RaftActor {
+impl Handler<Ask<AnnounceBoot>> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<ConfirmBoot>, _: &mut Context<Self>) {
+    fn handle(&mut self, ask: Ask<AnnounceBoot>, _: &mut Context<Self>) {
         annotate(format!("boot {} of {}", ask.body.boot.number, ask.body.header.from.0));
         let from = ask.trace_context.from.clone();
         match self.check_header(&ask.body.header, None, &from) {
             Ok(()) => {
                 self.spawn_request(ask, async move |it, body| it.confirm_boot(body, &from).await);
             }
+            Err(rejection) => ask.reply.reply(Err(rejection)),
+        }
+    }
+}
+
+impl Handler<Ask<v0_2::ConfirmBoot>> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<v0_2::ConfirmBoot>, _: &mut Context<Self>) {
+        let from = ask.trace_context.from.clone();
+        match self.check_header(&ask.body.0.header, None, &from) {
+            Ok(()) => self.spawn_request(ask, async move |it, body| {
+                it.confirm_boot(body.0, &from).await.map(v0_2::ConfirmBootReply::from)
+            }),
             Err(rejection) => ask.reply.reply(Err(rejection)),
         }
     }

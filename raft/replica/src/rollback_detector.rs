@@ -31,7 +31,7 @@ use kactor_runtime::watch;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::boots::{BootsRecord, BootsUpdate, RETIRED};
+use crate::boots::{BootsRecord, BootsUpdate};
 use crate::data_dir::{DataDirError, read_record, write_record};
 use crate::disk_failure::DiskFailure;
 use crate::journal::JournalError;
@@ -222,7 +222,7 @@ impl RollbackDetector {
                     Some(reason) => reason,
                 }
             }
-            BootReply::Outdated { known: RETIRED } => {
+            BootReply::Retired => {
                 "the peer found earlier that this replica had lost entries".to_owned()
             }
             BootReply::Outdated { known } => format!(

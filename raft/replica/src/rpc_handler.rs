@@ -9,7 +9,7 @@ use futures::future::{Either, select};
 use kactor_json::{Value, json};
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::raft::{
-    AgreeOnRejected, AppendEntries, AppendReply, BootReply, CompareState, ConfirmBoot,
+    AgreeOnRejected, AnnounceBoot, AppendEntries, AppendReply, BootReply, CompareState,
     InstallSnapshot, LogId, RaftHeader, RaftRejection, RaftVote, RejectedReply, RequestVote,
     SnapshotEnd, SnapshotReply, StateChecksums, TransferLeader, TransferReply, VoteKind, VoteReply,
 };
@@ -157,10 +157,10 @@ impl RpcHandler {
     /// Handles a peer's announcement of a boot (process start): checks that its disk was not rolled back.
     pub async fn confirm_boot(
         &self,
-        message: ConfirmBoot,
+        message: AnnounceBoot,
         origin: &MessageOrigin,
     ) -> RpcResult<BootReply> {
-        let ConfirmBoot { header, boot, vote, last } = message;
+        let AnnounceBoot { header, boot, vote, last } = message;
         let (log, id) = (&self.log, header.from.0);
         let host = match origin {
             MessageOrigin::Peer { host, .. } => host.as_str(),

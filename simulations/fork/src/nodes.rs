@@ -24,6 +24,7 @@ use kactor_protocol::node::{
     ApiReply, ApiVerb, CallApi, Heartbeat, LOCAL_PV_ROOT_ANNOTATION, StartNodeWatch,
     StartNodeWatchReply,
 };
+use kactor_protocol::node_calls::{BackupCall, BackupReply, NodeCallError};
 use kactor_protocol::{Deadline, HostId, Timestamp, TraceId};
 use kactor_runtime::ActorSystem;
 use kactor_simulations::{BehaviorRules, SimContainerRuntime};
@@ -194,6 +195,10 @@ impl SessionClient for CopySession {
         request: StartNodeWatch,
     ) -> Result<StartNodeWatchReply, NoResponseError> {
         self.inner.start_watch(request).await
+    }
+
+    async fn call_backups(&self, call: BackupCall) -> Result<BackupReply, NodeCallError> {
+        self.inner.call_backups(call).await
     }
 
     fn host(&self) -> Option<HostId> {

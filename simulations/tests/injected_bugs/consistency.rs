@@ -13,7 +13,7 @@ use http::Method;
 use kactor_json::{Value, json};
 use kactor_protocol::frame::{Frame, Rejection};
 use kactor_protocol::message::Message;
-use kactor_protocol::raft::{AppendEntries, AppendReply, BootReply, ConfirmBoot, RaftRejection};
+use kactor_protocol::raft::{AnnounceBoot, AppendEntries, AppendReply, BootReply, RaftRejection};
 use kactor_protocol::store::{Key, ProposeError};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{HostId, codec};
@@ -229,7 +229,7 @@ impl Transport for ForgetfulTransport {
     }
 
     fn ask(&self, to: &HostId, frame: Bytes) -> BoxFuture<Result<Bytes, Rejection>> {
-        let is_boot = decode_request::<ConfirmBoot>(&frame).is_some();
+        let is_boot = decode_request::<AnnounceBoot>(&frame).is_some();
         let reply = self.inner.ask(to, frame);
         let (host, has_forgotten, rolled_back) =
             (self.host.clone(), self.has_forgotten, self.rolled_back.clone());

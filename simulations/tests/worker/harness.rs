@@ -29,10 +29,10 @@ use kactor_protocol::message::PeerRole;
 use kactor_protocol::node::{Heartbeats, OpenSession, StreamCredit, StreamData, StreamEnded};
 use kactor_protocol::{ActorName, Deadline, HostId, Incarnation, TraceId};
 use kactor_runtime::env::{Env, Executor};
-use kactor_runtime::watch;
-use kactor_runtime::{ActorSystem, ChildSpec, LocalDelivery};
+use kactor_runtime::{ActorSystem, ChildSpec, LocalDelivery, watch};
 use kactor_sessions::heartbeats::HeartbeatTracker;
 use kactor_sessions::heartbeats_actor::{self, HeartbeatsActor};
+use kactor_sessions::internal_calls::InternalCallSlot;
 use kactor_sessions::lease_actor::LeaseActor;
 use kactor_sessions::node_cache_actor;
 use kactor_sessions::policy_watch::PolicyPublisher;
@@ -62,6 +62,7 @@ pub struct ControlHost {
     pub system: ActorSystem,
     pub streams: SessionStreams,
     pub heartbeats: HeartbeatTracker,
+    pub internal_calls: InternalCallSlot,
 }
 
 /// One run of a worker's process.
@@ -155,6 +156,7 @@ impl WorkerCluster {
             .accept_remote_tells::<StreamCredit>()
             .accept_remote_tells::<StreamEnded>();
         let child = ChildSpec::new(sessions_actor::NAME, Executor::Control);
+        let internal_calls = InternalCallSlot::default();
         let sessions = {
             let node_cache = node_cache_actor::start(&system, &api).unwrap();
             let (api, heartbeats, policies) =
@@ -164,7 +166,7 @@ impl WorkerCluster {
                 heartbeats,
                 node_cache,
                 policies,
-                internal_calls: Default::default(),
+                internal_calls: internal_calls.clone(),
                 has_quorum: Default::default(),
                 write_limits: Default::default(),
             };
@@ -198,7 +200,7 @@ impl WorkerCluster {
         };
         let child = ChildSpec::new(heartbeats_actor::NAME, Executor::Control);
         system.start(child, new_heartbeats_actor).unwrap().accept_remote_asks::<Heartbeats>();
-        ControlHost { system, streams, heartbeats }
+        ControlHost { system, streams, heartbeats, internal_calls }
     }
 
     /// Starts a worker that knows both control hosts. `boot_id` counts its starts.

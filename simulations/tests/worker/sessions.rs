@@ -11,6 +11,7 @@ use kactor_protocol::message::PeerRole;
 use kactor_protocol::node::{
     ApiTarget, ApiVerb, CallApi, Heartbeat, OpenSession, OpenSessionError,
 };
+use kactor_protocol::node_calls::{BackupCall, PollIngress};
 use kactor_protocol::{ActorAddress, ActorName, Incarnation, Timestamp};
 use kactor_runtime::ActorSystem;
 
@@ -220,6 +221,13 @@ fn host_can_only_use_its_own_session() {
 
         let session = other_worker.remote_request_sender::<CallApi>(address("c1", "session/w1"));
         let error = session.ask(get_node("w1"), deadline).await.unwrap_err();
+        assert!(matches!(error, Rejection::NotPermitted { .. }), "{error}");
+
+        let backups = other_worker.remote_request_sender::<BackupCall>(address("c1", "session/w1"));
+        let error = backups.ask(BackupCall::ReadKey, deadline).await.unwrap_err();
+        assert!(matches!(error, Rejection::NotPermitted { .. }), "{error}");
+        let polls = other_worker.remote_request_sender::<PollIngress>(address("c1", "session/w1"));
+        let error = polls.ask(PollIngress { poll: "{}".into() }, deadline).await.unwrap_err();
         assert!(matches!(error, Rejection::NotPermitted { .. }), "{error}");
 
         let own_session =

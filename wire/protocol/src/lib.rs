@@ -18,6 +18,7 @@ pub mod ids;
 pub mod inspection;
 pub mod message;
 pub mod node;
+pub mod node_calls;
 pub mod policies;
 pub mod raft;
 pub mod store;
@@ -25,6 +26,7 @@ pub mod table;
 pub mod text_encoding;
 pub mod time;
 pub mod upgrade;
+pub mod v0_2;
 
 pub use address::{ActorAddress, ActorName, HostId, Incarnation};
 pub use error_chain::ErrorChain;

@@ -86,6 +86,15 @@ pub struct NodeHeartbeat {
     pub age_ms: u64,
 }
 
+/// The hosts of which a control host has no recent sign of life.
+///
+/// A follower sends this to the `host-monitor` actor on the leader at every tick, so a lost one is not resent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SilentHosts {
+    /// At most `NODES_PER_HEARTBEATS_MAX` names.
+    pub hosts: Vec<String>,
+}
+
 /// Performs one API request as the sending node.
 ///
 /// A node sends this to its own session. If the session is overloaded, the sender waits.

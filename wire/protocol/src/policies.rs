@@ -16,9 +16,6 @@ use serde::{Deserialize, Serialize};
 pub const CLUSTER_DNS_UID: &str = "cluster-dns";
 /// The placeholder address that represents cluster DNS in a peer group. No packet has this address.
 pub const CLUSTER_DNS_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-/// A peer group without members. It is the only peer of a policy whose namespace exceeds the limits, so that every node
-/// isolates the policy's pods, and a node that knows this name also reports the policy.
-pub const OVER_LIMIT_GROUP: &str = "over limit";
 
 /// One object of the `Policies` watch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +37,9 @@ pub enum PolicyChunk {
         protocol: String,
         sockets: BTreeSet<SocketAddr>,
     },
+    /// The policy `NAMESPACE/NAME` was sent without its rules, because its namespace exceeds the limits. Needs feature
+    /// level 5.
+    OverLimit(String),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -56,7 +56,7 @@ pub enum RaftRejection {
     /// The receiver's journal is at its size limit until a checkpoint is written.
     #[error("the receiver's disk is slow")]
     Slow,
-    /// The receiver has just started and is waiting for the sender to confirm its `ConfirmBoot`.
+    /// The receiver has just started and is waiting for the sender to confirm its `AnnounceBoot`.
     #[error("the receiver has not finished its startup check for a disk rollback")]
     Unconfirmed,
 }
@@ -65,8 +65,7 @@ pub enum RaftRejection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Boot {
     /// Counts the runs in which the replica has reached a peer. A replica first announces the last boot on its disk,
-    /// and persists and announces the next number once a peer has confirmed that one. `u64::MAX` marks a replica that
-    /// has lost data.
+    /// and persists and announces the next number once a peer has confirmed that one.
     pub number: u64,
     /// Chosen randomly at each start, because two copies of the same disk have the same `number`.
     pub nonce: u64,
@@ -78,7 +77,7 @@ pub struct Boot {
 /// between the two. The receiver persists the boot before confirming it. If the receiver is overloaded, the sender
 /// retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConfirmBoot {
+pub struct AnnounceBoot {
     pub header: RaftHeader,
     pub boot: Boot,
     pub vote: Option<RaftVote>,
@@ -94,6 +93,8 @@ pub enum BootReply {
     Outdated { known: Boot },
     /// The sender acknowledged this entry to the receiver but no longer has it.
     LostEntry { index: u64 },
+    /// The receiver found earlier that the sender had lost data.
+    Retired,
 }
 
 /// Appends entries after `previous`. With no entries it is a heartbeat.
@@ -344,7 +345,7 @@ pub enum CompareError {
 /// Proposes that all replicas skip these log entries, which an administrator has rejected with `kactor recover
 /// --reject-entry` because they cannot be applied.
 ///
-/// A replica that has just started sends this to the `raft` actor on every member, after `ConfirmBoot`. Before
+/// A replica that has just started sends this to the `raft` actor on every member, after `AnnounceBoot`. Before
 /// agreeing, the receiver persists the IDs that it did not know yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgreeOnRejected {

@@ -15,7 +15,7 @@ use crate::ids::MessageTypeId;
 use crate::message::{
     Message, MessageDescriptor, OverloadPolicy, PermittedSender, Priority, reencode,
 };
-use crate::{certificates, cluster, inspection, node, raft, store, upgrade};
+use crate::{certificates, cluster, inspection, node, node_calls, raft, store, upgrade, v0_2};
 
 /// Does something for each type in the table, such as deriving its golden files.
 pub trait MessageVisitor {
@@ -77,14 +77,18 @@ messages! {
     113 raft::InstallSnapshot => Result<raft::SnapshotReply, raft::RaftRejection>, from [Replica], Wait, Bulk;
     114 raft::CompareState => Result<raft::StateChecksums, raft::RaftRejection>, from [Replica], Wait;
     115 raft::TransferLeader => Result<raft::TransferReply, raft::RaftRejection>, from [Replica], Wait;
-    116 raft::ConfirmBoot => Result<raft::BootReply, raft::RaftRejection>, from [Replica], Wait;
+    116 v0_2::ConfirmBoot => Result<v0_2::ConfirmBootReply, raft::RaftRejection>, from [Replica], Wait;
     117 raft::CompareStates => Result<raft::StateComparison, raft::CompareError>, from [Control], Shed;
     118 raft::AgreeOnRejected => Result<raft::RejectedReply, raft::RaftRejection>, from [Replica], Wait;
+    119 raft::AnnounceBoot => Result<raft::BootReply, raft::RaftRejection>, from [Replica], Wait;
     201 node::CallApi => Result<node::ApiReply, node::CallApiError>, from [WorkerSelf], Wait;
     202 node::StartNodeWatch as "Follow" => node::StartNodeWatchReply, from [WorkerSelf], Wait, Bulk;
     203 node::Heartbeat => (), from [WorkerSelf], Coalesce;
     204 node::OpenSession => Result<node::SessionOpened, node::OpenSessionError>, from [WorkerSelf], Shed;
     205 node::Heartbeats => (), from [Control], Shed;
+    206 node::SilentHosts => (), from [Control], Shed;
+    207 node_calls::BackupCall => Result<node_calls::BackupReply, node_calls::NodeCallError>, from [WorkerSelf], Wait;
+    208 node_calls::PollIngress => Result<bytes::Bytes, node_calls::NodeCallError>, from [WorkerSelf], Wait;
     211 node::ObjectsChanged => (), from [Control], Wait, Bulk;
     221 node::OpenStream => Result<(), node::OpenStreamError>, from [Control], Shed, Bulk;
     222 node::StreamData => (), from [Control, WorkerSelf], Wait, Bulk;

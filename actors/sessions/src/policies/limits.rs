@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kactor_cache::network_policies::{AddressGroups, NetworkPolicy};
-use kactor_protocol::policies::{OVER_LIMIT_GROUP, ResolvedPeer, ResolvedPolicy, ResolvedRule};
+use kactor_protocol::policies::{ResolvedPeer, ResolvedPolicy, ResolvedRule};
 
 /// Distinct peer selectors and named egress ports.
 const GROUPS_MAX: usize = 2_000;
@@ -48,10 +48,8 @@ fn count_entries(rule: &ResolvedRule) -> usize {
     1 + peers.sum::<usize>() + rule.ports.as_ref().map_or(0, Vec::len)
 }
 
-/// Returns a policy that isolates the same pods in the same directions, and whose only peer has no addresses.
+/// Returns a policy that isolates the same pods in the same directions, and allows nothing.
 pub(super) fn without_rules(original: &NetworkPolicy) -> NetworkPolicy {
-    let peers = Some(vec![ResolvedPeer::Pods(OVER_LIMIT_GROUP.to_owned())]);
-    let rules = vec![ResolvedRule { peers, ports: None }];
     let resolved = &original.policy;
     NetworkPolicy {
         meta: original.meta.clone(),
@@ -60,8 +58,8 @@ pub(super) fn without_rules(original: &NetworkPolicy) -> NetworkPolicy {
             namespace: resolved.namespace.clone(),
             name: resolved.name.clone(),
             uid: resolved.uid.clone(),
-            ingress: resolved.ingress.is_some().then(|| rules.clone()),
-            egress: resolved.egress.is_some().then_some(rules),
+            ingress: resolved.ingress.is_some().then(Vec::new),
+            egress: resolved.egress.is_some().then(Vec::new),
         },
         groups: AddressGroups::new(),
     }
@@ -100,10 +98,18 @@ mod tests {
             let resolver = PolicyResolver::from_cache(cluster.cache());
             let snapshot = resolver.snapshot();
             let over_limit = snapshot.policies.iter().filter(|(_, it)| {
-                String::from_utf8_lossy(&it.chunk).contains(OVER_LIMIT_GROUP)
-                    && it.policy.policy.egress.is_none()
+                it.policy.policy.ingress == Some(Vec::new()) && it.policy.policy.egress.is_none()
             });
             assert_eq!(over_limit.map(|it| it.0.as_str()).collect::<Vec<_>>(), expected);
+            for (chunks, mark, other_mark) in [
+                (snapshot.chunks_for("n1"), "OverLimit", "over limit"),
+                (snapshot.chunks_for_0_2("n1"), "over limit", "OverLimit"),
+            ] {
+                let count = |text: &str| {
+                    chunks.values().filter(|it| String::from_utf8_lossy(it).contains(text)).count()
+                };
+                assert_eq!((count(mark), count(other_mark)), (expected.len(), 0));
+            }
             assert_eq!(snapshot.groups.len(), n_groups);
             assert_eq!(snapshot.subjects["n1"]["uid-pod-db"].policies, ["default/a", "default/b"]);
         }

@@ -29,6 +29,7 @@ fn describe_chunks(spec: &str, node: &str) -> Vec<String> {
             subjects.iter().map(label).collect::<Vec<_>>().join(" ")
         }
         PolicyChunk::Policy(it) => it.qualified_name(),
+        PolicyChunk::OverLimit(it) => format!("{it} is over the limit"),
         PolicyChunk::Peers { addresses, .. } => joined(&addresses),
         PolicyChunk::Sockets { sockets, .. } => joined(&sockets),
     };

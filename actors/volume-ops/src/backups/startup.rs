@@ -7,13 +7,14 @@ use kactor_data_dir::DataDir;
 use kactor_json::{Value, json};
 use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, RESTORE_ANNOTATION};
 use kactor_model::{json, meta};
+use kactor_protocol::node_calls::ClaimSelection;
 use kactor_runtime::env::Executor;
 use kactor_text::format::error_chain;
 
 use super::{claimed_volumes, client, core, host_of, key};
 use crate::records::{BackupRecord, RestoreOrder};
 use crate::recovery_marker::RecoveryMarker;
-use crate::settings::ClaimSelection;
+use crate::settings::is_selected;
 
 /// The settings of the starting host.
 pub struct BackupStartup<'a> {
@@ -45,7 +46,7 @@ async fn order_restores(api: &Api, config: &BackupStartup<'_>) -> anyhow::Result
         // The first backup may be later than the snapshot.
         let may_have_backup = BackupRecord::of(&volume).is_some()
             || unfinished.is_some()
-            || config.selection.includes(&claim);
+            || is_selected(config.selection, &claim);
         if !may_have_backup || json::text(&volume, "status.phase") == "Released" {
             continue;
         }

@@ -4,9 +4,10 @@ use kactor_cache::reflector::SharedCache;
 use kactor_metrics::MetricsPage;
 use kactor_model::well_known::RESTORE_ANNOTATION;
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
+use kactor_protocol::node_calls::ClaimName;
 use kactor_runtime::env::Env;
 
-use crate::records::{BackupRecord, ClaimName, RECORD_ANNOTATION, RestoreOrder};
+use crate::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 use crate::report::{BackupReporter, UNSEEN_AGE_MAX, VolumeState};
 use crate::settings::BACKUP_LABEL;
 

@@ -1,11 +1,9 @@
 //! Handles the requests with which worker nodes poll for their ingress configuration. The requests arrive over each
 //! node's connection to this control host.
 
-use kactor_api::Status;
-use kactor_client::admin_api::INGRESS_POLL_RESOURCE;
+use bytes::Bytes;
 use kactor_ingress::{ConfigSnapshot, IngressWorkers, WorkerPoll, WorkerReply};
-use kactor_protocol::node::{ApiReply, CallApi};
-use kactor_sessions::call::to_api_reply;
+use kactor_protocol::node_calls::{NodeCallError, PollIngress};
 use kactor_sessions::internal_calls::InternalCallFn;
 use kactor_store::Store;
 
@@ -15,15 +13,13 @@ const POLL_BYTES_MAX: usize = 256 << 10;
 const REPLY_BYTES_MAX: usize = 7 << 20;
 
 /// `workers` is `None` if this host's ingress controller is disabled.
-pub(super) fn handler(store: Store, workers: Option<IngressWorkers>) -> InternalCallFn {
+pub(super) fn handler(
+    store: Store,
+    workers: Option<IngressWorkers>,
+) -> InternalCallFn<PollIngress, Bytes> {
     Box::new(move |node, call| {
         let (node, store, workers) = (node.to_owned(), store.clone(), workers.clone());
-        Box::pin(async move {
-            match handle_poll(&store, workers.as_ref(), &node, &call).await {
-                Ok(body) => ApiReply { code: 200, body: body.into() },
-                Err(status) => to_api_reply(Err(status)),
-            }
-        })
+        Box::pin(async move { handle_poll(&store, workers.as_ref(), &node, &call.poll).await })
     })
 }
 
@@ -31,34 +27,28 @@ async fn handle_poll(
     store: &Store,
     workers: Option<&IngressWorkers>,
     node: &str,
-    call: &CallApi,
-) -> Result<Vec<u8>, Status> {
-    if call.target.resource != INGRESS_POLL_RESOURCE {
-        return Err(Status::path_not_found());
+    poll: &[u8],
+) -> Result<Bytes, NodeCallError> {
+    if poll.len() > POLL_BYTES_MAX {
+        return Err(NodeCallError::Failed("the ingress poll is too large".to_owned()));
     }
-    if call.body.len() > POLL_BYTES_MAX {
-        return Err(Status::bad_request("the ingress poll is too large"));
-    }
-    let poll: WorkerPoll = serde_json::from_slice(&call.body)
-        .map_err(|it| Status::bad_request(format!("invalid ingress poll: {it}")))?;
+    let poll: WorkerPoll = serde_json::from_slice(poll)
+        .map_err(|it| NodeCallError::Failed(format!("invalid ingress poll: {it}")))?;
     // Without a leader, this host's state may be older than what the worker has.
     if store.leadership().current().leader.is_none() {
-        return Err(Status::internal("no leader is known"));
+        return Err(NodeCallError::Failed("no leader is known".to_owned()));
     }
     let reply: WorkerReply<ConfigSnapshot> = match workers {
         Some(workers) => workers.poll(node, poll).await,
         None => WorkerReply::Denied,
     };
-    let body = serde_json::to_vec(&reply).map_err(|it| Status::internal(&it.to_string()))?;
+    let body = serde_json::to_vec(&reply).map_err(|it| NodeCallError::Failed(it.to_string()))?;
     if body.len() > REPLY_BYTES_MAX {
-        return Err(Status::new(
-            kactor_api::StatusReason::RequestEntityTooLarge,
-            format!(
-                "the configuration has {} bytes, over the limit of {REPLY_BYTES_MAX} of that kactor version; \
+        return Err(NodeCallError::TooLarge(format!(
+            "the configuration has {} bytes, over the limit of {REPLY_BYTES_MAX} of that kactor version; \
                  upgrade the worker",
-                body.len()
-            ),
-        ));
+            body.len()
+        )));
     }
-    Ok(body)
+    Ok(body.into())
 }

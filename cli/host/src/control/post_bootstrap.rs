@@ -20,6 +20,7 @@ use kactor_kubelet::Kubelet;
 use kactor_local_session::{LocalControlPlane, UnconnectedNode};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Executor;
+use kactor_sessions::internal_calls::InternalCalls;
 use kactor_sessions::streams::SessionStreams;
 use kactor_store::MembershipControl;
 
@@ -107,7 +108,8 @@ impl PostBootstrap {
             self.start_ingress().transpose().context("failed to start the ingress controller")?;
         let ingress_polls = ingress_polls::handler(self.api.store().clone(), workers);
         let cluster = self.endpoints.records.cluster();
-        let calls = kactor_volume_ops::backups::handler(&self.api, cluster, ingress_polls);
+        let backups = kactor_volume_ops::backups::handler(&self.api, cluster);
+        let calls = InternalCalls { backups, ingress_polls };
         let _ = sessions.internal_calls.set(calls); // The control plane starts only once.
         let quorum = self.quorum.clone();
         let _ = sessions.has_quorum.set(Box::new(move || quorum.failure().is_none()));

@@ -7,19 +7,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_agent::ports::ControlPlaneClient;
-use kactor_agent::session_client::SessionHandle;
-use kactor_client::admin_api::INGRESS_POLL_RESOURCE;
+use bytes::Bytes;
+use kactor_agent::session_client::{RemoteSessionClient, SessionHandle};
 use kactor_ingress::{
     IngressListen, IngressProblems, IngressSpec, ListenerStatus, ProxyHandle, TransferError,
     UpdateReceiver, WORKER_CONFIG_ERROR, WORKER_LAG_MAX, WORKER_POLL_TIMEOUT, WorkerPoll,
     WorkerReply, WorkerReport,
 };
-use kactor_json::Value;
-use kactor_protocol::node::{ApiReply, ApiTarget, ApiVerb, CallApi};
+use kactor_protocol::node_calls::{NodeCallError, PollIngress};
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
-use kactor_sessions::internal_calls::INTERNAL_GROUP;
 use serde_json::value::RawValue;
 
 /// Detects a control host that has stopped. It must exceed the time for which a control host holds a long poll.
@@ -32,9 +29,22 @@ const DENIED_DELAY: Duration = Duration::from_secs(5);
 /// a rejected API request.
 const UNSUPPORTED_DELAY: Duration = Duration::from_secs(30);
 
+/// The worker's current control host.
+#[async_trait::async_trait]
+pub(super) trait IngressSource: Send + Sync {
+    async fn poll(&self, poll: PollIngress) -> Result<Bytes, NodeCallError>;
+}
+
+#[async_trait::async_trait]
+impl IngressSource for RemoteSessionClient {
+    async fn poll(&self, poll: PollIngress) -> Result<Bytes, NodeCallError> {
+        self.poll_ingress(poll).await
+    }
+}
+
 pub(super) struct IngressPoller {
     env: Env,
-    session: Arc<dyn ControlPlaneClient>,
+    session: Arc<dyn IngressSource>,
     /// A change ends every wait. If the control host has lost power, the session moves seconds before the poll fails,
     /// and the proxy would send to that host's pods meanwhile.
     current_session: watch::Receiver<Option<SessionHandle>>,
@@ -59,7 +69,7 @@ struct AppliedConfig {
 impl IngressPoller {
     pub fn new(
         env: &Env,
-        session: Arc<dyn ControlPlaneClient>,
+        session: Arc<dyn IngressSource>,
         current_session: watch::Receiver<Option<SessionHandle>>,
         proxy: Arc<dyn ProxyHandle>,
         listen: Option<IngressListen>,
@@ -88,7 +98,7 @@ impl IngressPoller {
             let reply = tokio::select! {
                 biased;
                 Ok(()) = session_for_poll.changed() => None,
-                reply = self.session.call(call) => reply.ok(),
+                reply = self.session.poll(call) => Some(reply),
                 () = self.env.sleep(REPLY_TIMEOUT) => None,
             };
             let delay = reply.map_or(RETRY_DELAY, |it| self.handle_reply(&it));
@@ -116,7 +126,7 @@ impl IngressPoller {
         Some(self.proxy.sync(self.applied.as_ref()?.spec.clone()).await)
     }
 
-    async fn sync_proxy_and_build_poll(&self) -> CallApi {
+    async fn sync_proxy_and_build_poll(&self) -> PollIngress {
         // After a restart, the proxy is still serving. Reporting otherwise would remove this worker from the Ingresses'
         // status.
         let mut listeners = match self.sync_proxy().await {
@@ -139,31 +149,23 @@ impl IngressPoller {
             report,
             transfer: Some(self.updates.progress()),
         };
-        let target = ApiTarget {
-            group: INTERNAL_GROUP.to_owned(),
-            version: "v1".to_owned(),
-            resource: INGRESS_POLL_RESOURCE.to_owned(),
-            subresource: None,
-            namespace: None,
-            name: None,
-        };
         let body = serde_json::to_vec(&poll).expect("a poll request serializes to JSON").into();
-        CallApi { verb: ApiVerb::Create, target, options: Vec::new(), body }
+        PollIngress { poll: body }
     }
 
     /// Returns the delay until the next poll.
-    fn handle_reply(&mut self, reply: &ApiReply) -> Duration {
-        match reply.code {
-            200 => self.answered_at = self.env.monotonic(),
-            403 | 404 => return UNSUPPORTED_DELAY,
-            413 => {
-                let status: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-                self.set_config_error(status["message"].as_str().unwrap_or_default());
+    fn handle_reply(&mut self, reply: &Result<Bytes, NodeCallError>) -> Duration {
+        let body = match reply {
+            Ok(body) => body,
+            Err(NodeCallError::NotServed) => return UNSUPPORTED_DELAY,
+            Err(NodeCallError::TooLarge(message)) => {
+                self.set_config_error(message);
                 return DENIED_DELAY;
             }
-            _ => return RETRY_DELAY,
-        }
-        self.apply(&reply.body).unwrap_or_else(|error| {
+            Err(NodeCallError::Failed(_)) => return RETRY_DELAY,
+        };
+        self.answered_at = self.env.monotonic();
+        self.apply(body).unwrap_or_else(|error| {
             self.set_config_error(&error.to_string());
             DENIED_DELAY
         })
@@ -209,7 +211,6 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use futures::FutureExt;
-    use kactor_agent::ports::NoResponseError;
     use kactor_runtime::env::{BoxFuture, HostRuntime};
 
     use super::*;
@@ -219,8 +220,8 @@ mod tests {
     struct DeadHost(AtomicU32);
 
     #[async_trait::async_trait]
-    impl ControlPlaneClient for DeadHost {
-        async fn call(&self, _: CallApi) -> Result<ApiReply, NoResponseError> {
+    impl IngressSource for DeadHost {
+        async fn poll(&self, _: PollIngress) -> Result<Bytes, NodeCallError> {
             self.0.fetch_add(1, Ordering::Relaxed);
             std::future::pending().await
         }

@@ -8,9 +8,9 @@ use kactor_backups::engine::{Backup, Consistency};
 use kactor_client::admin_api::parse;
 use kactor_client::blocking::block_on;
 use kactor_model::meta;
+use kactor_protocol::node_calls::ClaimName;
 use kactor_text::format::{error_chain, format_bytes};
 use kactor_text::terminal::escape;
-use kactor_volume_ops::records::ClaimName;
 use serde::Serialize;
 
 use super::backup_hosts::{BackupHosts, host_of};

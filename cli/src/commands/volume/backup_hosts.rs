@@ -10,10 +10,11 @@ use kactor_json::Value;
 use kactor_model::hosts::is_kactor_host;
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
+use kactor_protocol::node_calls::ClaimName;
 use kactor_runtime::env::Env;
 use kactor_text::format::format_bytes;
 use kactor_text::terminal::escape;
-use kactor_volume_ops::records::{ClaimName, RestoreOrder};
+use kactor_volume_ops::records::RestoreOrder;
 
 use super::operation_path;
 use crate::flags::ConnectArgs;

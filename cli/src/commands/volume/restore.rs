@@ -16,10 +16,11 @@ use kactor_model::well_known::{
 };
 use kactor_model::{json, meta};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
+use kactor_protocol::node_calls::ClaimName;
 use kactor_text::format::error_chain;
 use kactor_text::terminal::escape;
 use kactor_volume_ops::records::{
-    ClaimDescription, ClaimName, HOLD_REASON, RestoreOrder, identity_tags, uses_claim,
+    ClaimDescription, HOLD_REASON, RestoreOrder, claim_of, identity_tags, uses_claim,
 };
 
 use super::backup::{BackupRow, describe, print_json};
@@ -44,7 +45,7 @@ pub fn run(args: &VolumeRestoreArgs) -> anyhow::Result<ExitCode> {
         };
         let (mut rows, mut code) = (Vec::new(), ExitCode::SUCCESS);
         for (volume, order) in &ordered {
-            let (claim, name) = (ClaimName::of(volume), meta::name(volume));
+            let (claim, name) = (claim_of(volume), meta::name(volume));
             match hosts.follow(&claim, (&order.host, &order.job(name)), Some(name)).await {
                 Ok(result) => {
                     if args.connect.output == OutputFormat::Text {
@@ -152,7 +153,7 @@ async fn announce_replacement(
     backup: &Backup,
     host: &str,
 ) -> anyhow::Result<()> {
-    let claim = ClaimName::of(volume);
+    let claim = claim_of(volume);
     let pods = hosts.client.get(&format!("/api/v1/namespaces/{}/pods", claim.namespace)).await?;
     let pods = pods.json()?;
     eprintln!("{claim} gets the data of {} on {host}:", describe(backup));
@@ -185,7 +186,7 @@ fn ensure_not_swapping(volume: &Value, host: &str) -> anyhow::Result<()> {
     ensure!(
         RestoreOrder::of(volume).is_none_or(|it| !it.is_swapping || it.host != host),
         "{host} is already putting the restored data of {} in place; wait for that, and start {host} if it is down",
-        ClaimName::of(volume)
+        claim_of(volume)
     );
     Ok(())
 }
@@ -195,7 +196,7 @@ async fn put_order(
     volume: Value,
     order: RestoreOrder,
 ) -> anyhow::Result<OrderedVolume> {
-    let claim = ClaimName::of(&volume);
+    let claim = claim_of(&volume);
     ensure!(
         meta::annotation(&volume, TRANSFER_ANNOTATION).is_none(),
         "{claim} is being moved or cloned; wait for that, or cancel it"
@@ -301,7 +302,7 @@ async fn order_lost(
     let namespace = args.connect.remote.namespace.as_ref();
     let mut planned: Vec<OrderedVolume> = Vec::new();
     for volume in json::list(&volumes, "items") {
-        let (claim, old_host) = (ClaimName::of(volume), host_of(volume));
+        let (claim, old_host) = (claim_of(volume), host_of(volume));
         if json::text(volume, "status.phase") != "Bound"
             || meta::annotation(volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING)
             || namespace.is_some_and(|it| *it != claim.namespace)

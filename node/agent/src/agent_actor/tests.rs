@@ -8,6 +8,7 @@ use kactor_drivers::{ContainerState, Driver, SandboxId};
 use kactor_interfaces::{ControlPlaneClient, ProbeCounts, TerminationCounts};
 use kactor_pod::downward::NodeValues;
 use kactor_protocol::node::BatchKind;
+use kactor_protocol::node_calls::{BackupCall, BackupReply, NodeCallError};
 use kactor_protocol::{HostId, Incarnation, Revision};
 use kactor_runtime::LocalDelivery;
 use kactor_runtime::env::{self, Env};
@@ -87,6 +88,10 @@ impl SessionClient for FakeControlPlane {
     ) -> Result<StartNodeWatchReply, NoResponseError> {
         self.watches.lock().push(request.watch);
         Ok(StartNodeWatchReply::Relist)
+    }
+
+    async fn call_backups(&self, _: BackupCall) -> Result<BackupReply, NodeCallError> {
+        Err(NodeCallError::NotServed)
     }
 
     fn host(&self) -> Option<HostId> {

@@ -136,7 +136,16 @@ fn invalid_chunk_is_removed_and_named_in_error() {
 
 #[test]
 fn reports_policy_whose_rules_were_left_out() {
-    for (group, is_reported) in [("web", false), (wire::OVER_LIMIT_GROUP, true)] {
+    let mut cache = cache_with_policy(Value::Null, json!([]));
+    assert_eq!(cache.problem(), None);
+    cache.apply_change("over limit", Some(&json!({"OverLimit": "default/db"}))).unwrap();
+    assert!(cache.problem().unwrap().contains("default/db"));
+    assert_eq!(plan_for_family(IpFamily::V4, &cache, &addresses()).egress.pods.len(), 1);
+}
+
+#[test]
+fn reports_policy_whose_rules_a_host_of_0_2_left_out() {
+    for (group, is_reported) in [("web", false), ("over limit", true)] {
         let rules = json!([{"peers": [{"Pods": group}], "ports": null}]);
         let cache = cache_with_policy(Value::Null, rules);
         assert_eq!(cache.problem().is_some_and(|it| it.contains("default/db")), is_reported);

@@ -6,10 +6,14 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use kactor_protocol::Message;
+use kactor_protocol::frame::Rejection;
 use kactor_protocol::ids::ReplicaId;
+use kactor_protocol::raft::AnnounceBoot;
 use kactor_replica::BootstrapMode;
 
 use crate::cluster::harness::{DiskCopy, ReplicaCluster, host_of, run};
+use crate::cluster::interceptor::Interception;
 
 /// Many election timeouts: long enough for any possible election to finish.
 const ELECTION_WAIT: Duration = Duration::from_secs(20);
@@ -124,6 +128,23 @@ fn retirement_survives_restarts() {
         let copy = copy_and_reboot(&cluster, 3).await;
         roll_back_acknowledged_write(&cluster, &copy).await;
         restart_repeatedly(&cluster).await;
+        assert_write_survives(&cluster).await;
+    });
+}
+
+#[test]
+fn peers_of_0_2_detect_a_rollback() {
+    run(7, |cluster| async move {
+        cluster.interceptor.on(|_, _: &AnnounceBoot| {
+            Interception::Reject(Rejection::Unsupported {
+                message: AnnounceBoot::ID,
+                theirs: 1,
+                ours: 1,
+            })
+        });
+        cluster.start_three().await;
+        let copy = copy_and_reboot(&cluster, 3).await;
+        roll_back_acknowledged_write(&cluster, &copy).await;
         assert_write_survives(&cluster).await;
     });
 }

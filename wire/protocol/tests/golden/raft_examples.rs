@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kactor_protocol::ids::{ReplicaId, Revision};
 use kactor_protocol::raft::*;
 use kactor_protocol::store::{CommitResult, Key, Precondition, Propose, ProposeError, Write};
+use kactor_protocol::v0_2::{ConfirmBoot, ConfirmBootReply};
 
 use super::Examples;
 
@@ -80,13 +81,13 @@ fn comparisons(out: &mut Examples) {
 /// A replica reports each start (boot) to its peers, so that they can detect a rolled-back disk.
 fn confirm_boot(out: &mut Examples) {
     let boot = Boot { number: 300, nonce: 1 << 60 };
-    let request = ConfirmBoot { header: header(), boot, vote: Some(VOTE), last: Some(LAST) };
-    out.request("begun", &request);
-    out.request("fresh", &ConfirmBoot { vote: None, last: None, ..request });
+    let request = AnnounceBoot { header: header(), boot, vote: Some(VOTE), last: Some(LAST) };
+    out.request("begun", &ConfirmBoot(request.clone()));
+    out.request("fresh", &ConfirmBoot(AnnounceBoot { vote: None, last: None, ..request }));
     for (variant, reply) in [
-        ("confirmed", Ok(BootReply::Confirmed)),
-        ("outdated", Ok(BootReply::Outdated { known: boot })),
-        ("lost-entry", Ok(BootReply::LostEntry { index: 70_000 })),
+        ("confirmed", Ok(ConfirmBootReply::Confirmed)),
+        ("outdated", Ok(ConfirmBootReply::Outdated { known: boot })),
+        ("lost-entry", Ok(ConfirmBootReply::LostEntry { index: 70_000 })),
         ("refused", Err(RaftRejection::Stopped)),
     ] {
         out.reply::<ConfirmBoot>(variant, &reply);
