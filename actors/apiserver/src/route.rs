@@ -6,7 +6,7 @@
 use kactor_api::Resource;
 use kactor_streams::zpages::ZPage;
 
-use crate::query::{PlusDecoding, decode};
+use crate::query::path_segments;
 
 /// No served path has more segments.
 const SEGMENTS_MAX: usize = 32;
@@ -144,12 +144,7 @@ impl HealthEndpoint {
 
 /// Parses a path as it appears in the URL, still percent-encoded.
 pub fn parse_route(path: &str) -> ApiRoute {
-    let segments: Vec<String> = path
-        .split('/')
-        .filter(|it| !it.is_empty())
-        .take(SEGMENTS_MAX + 1)
-        .map(|it| decode(it, PlusDecoding::Literal))
-        .collect();
+    let segments: Vec<String> = path_segments(path).take(SEGMENTS_MAX + 1).collect();
     if segments.len() > SEGMENTS_MAX {
         return ApiRoute::Unknown;
     }

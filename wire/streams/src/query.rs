@@ -59,6 +59,12 @@ pub enum PlusDecoding {
     Literal,
 }
 
+/// Returns the decoded segments of a URL's path, without the empty ones. Routing and authorization both use this, so
+/// that they agree on what a path means.
+pub fn path_segments(path: &str) -> impl Iterator<Item = String> {
+    path.split('/').filter(|it| !it.is_empty()).map(|it| decode(it, PlusDecoding::Literal))
+}
+
 /// Percent-decodes `text`. Invalid escapes are left as they are; invalid UTF-8 becomes U+FFFD.
 pub fn decode(text: &str, plus: PlusDecoding) -> String {
     let text = match plus {

@@ -6,31 +6,17 @@
 
 use std::sync::Arc;
 
+use kactor_streams::query::path_segments;
+
 use super::rule::{PolicyRule, path_matches};
 
 /// A snapshot has the cluster's keys, `cluster` creates join tokens, and `images` replaces the code that pods run.
 const PRIVILEGED_PATHS: [&str; 3] =
     ["/kactor/v1/snapshot", "/kactor/v1/cluster", "/kactor/v1/images"];
 
-/// Returns the privileged path that `path` is a spelling of. The router ignores empty segments and decodes each one.
+/// Returns the privileged path that `path` is a spelling of.
 pub(super) fn find(path: &str) -> Option<&'static str> {
-    PRIVILEGED_PATHS.into_iter().find(|privileged| {
-        let mut segments = path.split('/').filter(|it| !it.is_empty());
-        let mut expected = privileged.split('/').skip(1);
-        expected.all(|name| segments.next().is_some_and(|it| decodes_to(it, name)))
-            && segments.next().is_none()
-    })
-}
-
-fn decodes_to(segment: &str, name: &str) -> bool {
-    let rest = name.chars().try_fold(segment, |rest, letter| match rest.strip_prefix('%') {
-        Some(escape) => {
-            let (digits, rest) = escape.split_at_checked(2)?;
-            (u32::from_str_radix(digits, 16) == Ok(u32::from(letter))).then_some(rest)
-        }
-        None => rest.strip_prefix(letter),
-    });
-    rest == Some("")
+    PRIVILEGED_PATHS.into_iter().find(|it| path_segments(path).eq(path_segments(it)))
 }
 
 /// Whether one of the rules allows every verb on every resource.
