@@ -1,4 +1,4 @@
-//! A Raft replica: the openraft integration, journal (WAL), sled storage and snapshots.
+//! A Raft replica: the openraft integration, journal (WAL), checkpoints and snapshots.
 //!
 //! This is the only crate that uses openraft and sled. Writes are acknowledged once they are in the journal
 //! (`journal.rs`, on `Env`'s disk). The state machine is checkpointed (`state_db.rs`) off the write path.

@@ -1,6 +1,6 @@
 //! Starting and stopping a replica.
 //!
-//! Raft and its timers run on `Executor::Raft`, the journal writer on `Executor::Journal`, and sled on
+//! Raft and its timers run on `Executor::Raft`, the journal writer on `Executor::Journal`, and checkpoints on
 //! `Executor::Blocking`. The `Log` implementation is in `raft_log.rs`. When the disk fails, `failed` resolves and the
 //! caller must exit the process; nothing is retried.
 

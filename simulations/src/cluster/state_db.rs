@@ -1,8 +1,8 @@
 //! A simulated host's state machine database. Each update counts as a write to the simulated disk, so that a crash can
 //! be injected just before it.
 //!
-//! The data is in an `InMemoryStateDb`, which updates atomically. Production requires the same of sled, and the
-//! crash-point tests of the real binary verify that.
+//! The data is in an `InMemoryStateDb`, which updates atomically. Production requires the same of its checkpoint files,
+//! and the crash-point tests of the real binary verify that.
 
 use std::path::PathBuf;
 

@@ -1,7 +1,7 @@
 //! Compares kactor's store, without its API server, with etcd: 64 concurrent puts through a follower of three members.
 //!
 //! Both get the same requests from the same client: etcd's gRPC `Put` on one plaintext HTTP/2 connection. The replicas
-//! use the production journal, sled and QUIC transport. They run in this process, each on its own threads, so this
+//! use the production journal, checkpoints and QUIC. They run in this process, each on its own threads, so this
 //! measures the checkout and not `KACTOR_BIN`.
 
 use std::collections::BTreeMap;
