@@ -11,13 +11,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_driver_suite::{BUSYBOX_IMAGE, CASES, CaseOutcome, DriverFixture};
 use kactor_drivers::Driver;
 use kactor_drivers::error::DriverError;
 use kactor_drivers::event::DriverEvent;
 use kactor_drivers::image::RegistryAuth;
 use kactor_drivers::spec::{ContainerId, ContainerSpec, SandboxId, SandboxSpec};
 use kactor_drivers::status::{ContainerState, ExitReason, SandboxState};
-use kactor_drivers::suite::{self, BUSYBOX_IMAGE, CASES, CaseOutcome, DriverFixture};
 use kactor_json::json;
 use kactor_pod::probes::ProbeOutcome;
 use kactor_pod::spec::Container;
@@ -360,7 +360,7 @@ fn driver_passes_supported_suite_cases() {
             leftovers: Box::new(|_| Vec::new()),
             skipped: names.map(|it| (it, "simulated: runs no processes")).collect(),
         };
-        let report = suite::run(&fixture).await;
+        let report = kactor_driver_suite::run(&fixture).await;
         let n_ok = report.results.iter().filter(|(_, it)| *it == CaseOutcome::Ok).count();
         assert_eq!((report.failure_count(), n_ok), (0, SUPPORTED_CASES.len()), "{report}");
     });

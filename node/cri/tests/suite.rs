@@ -6,15 +6,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use containerd::{Containerd, PAUSE_IMAGE};
 use kactor_cri::{CriConfig, CriDriver};
+use kactor_driver_suite::{BUSYBOX_IMAGE, DriverFixture, find_leftovers};
 use kactor_drivers::cgroups::Hierarchy;
-use kactor_drivers::suite::{self, BUSYBOX_IMAGE, DriverFixture, find_leftovers};
 use kactor_drivers::{CgroupLimits, Driver, ImageConfig, SandboxSpec};
 use kactor_images::build::tarball_from_files;
 use kactor_images::busybox;
 use kactor_runtime::env::HostRuntime;
-
-use containerd::{Containerd, PAUSE_IMAGE};
 
 #[path = "suite/containerd.rs"]
 mod containerd;
@@ -63,7 +62,7 @@ fn cri_driver_passes_driver_suite() {
                 assert_eq!(imported.unwrap()[0].tags, [name]);
             }
             let restart_env = env.clone();
-            let restart: suite::RestartFn = Box::new(move || {
+            let restart: kactor_driver_suite::RestartFn = Box::new(move || {
                 let started = CriDriver::start(config(), restart_env.clone());
                 Box::pin(async { Arc::new(started.await.unwrap()) as Arc<dyn Driver> })
             });
@@ -75,8 +74,9 @@ fn cri_driver_passes_driver_suite() {
                 leftovers: Box::new(find_leftovers),
                 skipped: unsupported_cases(),
             };
-            let report = suite::run(&fixture).await;
-            suite::assert_sandbox_is_lost_when_pause_container_dies(&driver, kill).await;
+            let report = kactor_driver_suite::run(&fixture).await;
+            kactor_driver_suite::assert_sandbox_is_lost_when_pause_container_dies(&driver, kill)
+                .await;
             assert_running_pod_can_be_resized(&driver).await;
             driver.remove_image(BUSYBOX_IMAGE).await.unwrap();
             assert!(driver.image(BUSYBOX_IMAGE).await.unwrap().is_none());

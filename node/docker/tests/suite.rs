@@ -6,14 +6,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use dockerd::Dockerd;
 use kactor_docker::{DockerConfig, DockerDriver, PauseProgram};
-use kactor_drivers::suite::{self, BUSYBOX_IMAGE, DriverFixture, find_leftovers};
+use kactor_driver_suite::{BUSYBOX_IMAGE, DriverFixture, find_leftovers};
 use kactor_drivers::{Driver, ImageConfig};
 use kactor_images::build::image_from_files;
 use kactor_images::{ImageStore, ImageStoreLimits, busybox, export};
 use kactor_runtime::env::HostRuntime;
-
-use dockerd::Dockerd;
 
 #[path = "suite/dockerd.rs"]
 mod dockerd;
@@ -54,7 +53,7 @@ fn docker_driver_passes_suite() {
             let driver = DockerDriver::start(config(), env.clone()).await.unwrap();
             driver.import_images(&busybox_tarball(dir.path())).await.unwrap();
             let restart_env = env.clone();
-            let restart: suite::RestartFn = Box::new(move || {
+            let restart: kactor_driver_suite::RestartFn = Box::new(move || {
                 let started = DockerDriver::start(config(), restart_env.clone());
                 Box::pin(async { Arc::new(started.await.unwrap()) as Arc<dyn Driver> })
             });
@@ -69,8 +68,9 @@ fn docker_driver_passes_suite() {
                     "rejected with an error that names the field",
                 )]),
             };
-            let report = suite::run(&fixture).await;
-            suite::assert_sandbox_is_lost_when_pause_container_dies(&driver, kill).await;
+            let report = kactor_driver_suite::run(&fixture).await;
+            kactor_driver_suite::assert_sandbox_is_lost_when_pause_container_dies(&driver, kill)
+                .await;
             driver.remove_image(BUSYBOX_IMAGE).await.unwrap();
             driver.purge().await.unwrap();
             assert!(driver.list().await.unwrap().is_empty());

@@ -1,8 +1,8 @@
-//! The `Driver` trait for container runtimes, its conformance suite, and the hollow (simulated) driver.
+//! The `Driver` trait for container runtimes and the hollow (simulated) driver.
 //!
 //! A runtime driver runs containers on this host and knows nothing about Pod objects, volumes or networks. The node
 //! agent passes it fully resolved specs (`spec`), sets up the sandbox's network namespace itself, and reads back
-//! `status`. Every driver passes the conformance tests in `suite`. A driver never ignores an unsupported field: it
+//! `status`. Every driver passes the tests in `tests/driver-suite`. A driver never ignores an unsupported field: it
 //! returns an error that names the field.
 
 #![forbid(unsafe_code)]
@@ -24,7 +24,6 @@ pub mod session;
 pub mod session_pipes;
 pub mod spec;
 pub mod status;
-pub mod suite;
 pub mod topology;
 pub mod usage_counters;
 pub mod validation;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use kactor_driver_suite::{CASES, CaseOutcome, DriverFixture};
 use kactor_drivers::Driver;
 use kactor_drivers::hollow::HollowDriver;
-use kactor_drivers::suite::{self, CASES, CaseOutcome, DriverFixture};
 use kactor_runtime::env::HostRuntime;
 
 /// The cases that a driver without processes can still pass.
@@ -29,7 +29,7 @@ fn hollow_driver_passes_supported_cases() {
         leftovers: Box::new(|_| Vec::new()),
         skipped: skipped_cases.map(|it| (it, "simulated: the driver runs no processes")).collect(),
     };
-    let report = runtime.block_on(suite::run(&fixture)).unwrap();
+    let report = runtime.block_on(kactor_driver_suite::run(&fixture)).unwrap();
     eprintln!("{report}");
     let n_ok = report.results.iter().filter(|(_, it)| *it == CaseOutcome::Ok).count();
     assert_eq!((report.failure_count(), n_ok), (0, SUPPORTED_CASES.len()), "{report}");

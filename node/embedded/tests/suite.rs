@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_driver_suite::{BUSYBOX_IMAGE, DriverFixture};
 use kactor_drivers::driver::exec_sync;
-use kactor_drivers::suite::{self, BUSYBOX_IMAGE, DriverFixture};
 use kactor_drivers::topology::CpuTopology;
 use kactor_drivers::{ContainerId, ContainerSpec, Driver, ImageConfig, SandboxSpec};
 use kactor_embedded::{EmbeddedConfig, EmbeddedDriver, ShimProgram};
@@ -48,7 +48,7 @@ fn busybox_image(store: &ImageStore) {
 
 /// Returns everything on this host that has the pod's UID in its name.
 fn leftovers(uid: &str, dirs: &[PathBuf]) -> Vec<String> {
-    let mut remaining = suite::find_leftovers(uid);
+    let mut remaining = kactor_driver_suite::find_leftovers(uid);
     let pod_dirs = dirs.iter().map(|it| it.join(uid)).filter(|it| it.exists());
     remaining.extend(pod_dirs.map(|it| it.display().to_string()));
     remaining
@@ -185,7 +185,7 @@ fn embedded_driver_passes_suite() {
                 leftovers: Box::new(move |uid| leftovers(uid, &pod_dirs)),
                 skipped: BTreeMap::new(),
             };
-            let report = suite::run(&fixture).await;
+            let report = kactor_driver_suite::run(&fixture).await;
             // Start two shims, because a page of the executable counts as private while only one process maps it.
             for uid in ["memory", "memory-2"] {
                 driver.create_sandbox(&SandboxSpec::new(uid, "d", "p")).await.unwrap();

@@ -193,7 +193,7 @@ fn check_deletion(node: &RuntimeNode, name: &str) {
         "stopped\n"
     );
     wait_until("nothing of the pod is left", || {
-        let mut left = kactor_drivers::suite::find_leftovers(&uid);
+        let mut left = kactor_driver_suite::find_leftovers(&uid);
         left.retain(|it| !it.starts_with("/sys/fs/cgroup/unified/")); // crun writes to the tmpfs of `SETUP`.
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     });

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_driver_suite::BUSYBOX_IMAGE;
 use kactor_drivers::driver::exec_sync;
-use kactor_drivers::suite::BUSYBOX_IMAGE;
 use kactor_drivers::{ContainerId, ContainerSpec, Driver, SandboxId, SandboxSpec};
 use kactor_embedded::layout::NodeLayout;
 use kactor_embedded::{EmbeddedConfig, EmbeddedDriver, ShimProgram, purge_node};

@@ -6,6 +6,8 @@
 //! simulates (hollow runs no processes), but no others. Cases wait for conditions, never for fixed times, and clean up
 //! after themselves. Commands come from Debian's busybox-static, so `BUSYBOX_IMAGE` must be present.
 
+#![forbid(unsafe_code)]
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -14,14 +16,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
+use kactor_drivers::driver::Driver;
+use kactor_drivers::error::DriverError;
+use kactor_drivers::spec::{ContainerId, ContainerSpec, SandboxSpec};
+use kactor_drivers::status::{ContainerState, ContainerStatus, SandboxState};
+use kactor_drivers::{cgroups, hollow};
 use kactor_runtime::env::Env;
-
-use crate::cgroups;
-use crate::driver::Driver;
-use crate::error::DriverError;
-use crate::hollow;
-use crate::spec::{ContainerId, ContainerSpec, SandboxSpec};
-use crate::status::{ContainerState, ContainerStatus, SandboxState};
 
 mod isolation;
 mod lifecycle;

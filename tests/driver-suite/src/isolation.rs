@@ -3,13 +3,15 @@
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
+use kactor_drivers::cpu_set::CpuSet;
+use kactor_drivers::driver::exec_sync;
+use kactor_drivers::spec::{
+    Mount, MountSource, NO_QUOTA, NetworkMode, PidMode, Propagation, Seccomp,
+};
+use kactor_drivers::topology::CpuTopology;
 use kactor_runtime::env::ProcessSpec;
 
 use super::*;
-use crate::cpu_set::CpuSet;
-use crate::driver::exec_sync;
-use crate::spec::{Mount, MountSource, NO_QUOTA, NetworkMode, PidMode, Propagation, Seccomp};
-use crate::topology::CpuTopology;
 
 pub(super) fn host_mount(source: &Path, target: &str) -> Mount {
     Mount {

@@ -1,12 +1,12 @@
 //! Streaming cases: exec, attach and terminals.
 
 use futures::future::{Either, select};
+use kactor_drivers::driver::exec_sync;
+use kactor_drivers::session::{AttachSpec, ExecSession, ExecSpec, OnDrop, WindowSize};
+use kactor_drivers::spec::{Stdin, Terminal};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::driver::exec_sync;
-use crate::session::{AttachSpec, ExecSession, ExecSpec, OnDrop, WindowSize};
-use crate::spec::{Stdin, Terminal};
 
 type Reader = Box<dyn AsyncRead + Send + Unpin>;
 

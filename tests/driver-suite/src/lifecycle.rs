@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use kactor_drivers::event::DriverEvent;
+use kactor_drivers::status::ExitReason;
 use kactor_protocol::Timestamp;
 
 use super::*;
-use crate::event::DriverEvent;
-use crate::status::ExitReason;
 
 pub(super) async fn exit_code(ctx: &CaseContext<'_>) -> CaseResult {
     let spec = ctx.shell_container("main", "exit 7");
