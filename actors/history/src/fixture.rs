@@ -3,17 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_api::{
-    Api, ApiConfig, Body, Caller, EncryptionKey, Endpoint, MockEgress, NullSink, Operation,
-    Options, PatchType, Request, TokenKeys, User,
-};
+use kactor_api::{Body, Caller, Operation, Options, PatchType, Request, User};
 use kactor_json::Value;
 use kactor_objects::json;
 use kactor_protocol::Deadline;
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::HostRuntime;
-use kactor_store::{ApplyObserver, Store};
+use kactor_store::ApplyObserver;
 
 use crate::actions::ActionFilter;
 use crate::feed::ChangeFeed;
@@ -36,20 +33,8 @@ impl Fixture {
     pub fn run(test: impl AsyncFnOnce(Fixture)) {
         let (runtime, dir) = (HostRuntime::start(), tempfile::tempdir().unwrap());
         let env = runtime.env().clone();
-        let config = ApiConfig {
-            service_range: "10.96.0.0/24".parse().unwrap(),
-            node_ports: 30000..=30100,
-            encryption_keys: vec![EncryptionKey::generate(&env, 1)],
-            token_keys: vec![TokenKeys::generate().unwrap()],
-            issuer: "https://kubernetes.default.svc.cluster.local".into(),
-            audiences: vec!["https://kubernetes.default.svc.cluster.local".into()],
-            endpoint: Endpoint { address: [192, 0, 2, 1].into(), port: 6443 },
-            activity: Arc::new(NullSink),
-            audit: Arc::new(NullSink),
-            egress: Arc::new(MockEgress::default()),
-        };
         let deadline = Deadline::after(env.monotonic(), TIMEOUT);
-        let api = Api::new(Store::in_memory(env.clone()), env, config).unwrap();
+        let api = kactor_test_support::api::in_memory(&env);
         let run = async {
             api.bootstrap(deadline).await.unwrap();
             let feed = Arc::new(ChangeFeed::default());

@@ -17,9 +17,7 @@ use kactor_agent::ports::{Duplex, KubeletConnector};
 use kactor_agent::start::{NodeBackends, NodeSetup, start_node, start_session_client};
 use kactor_agent::streams_actor::StreamRoutes;
 use kactor_api::{
-    ActivityRecord, ActivitySink, Api, ApiConfig, Body, Caller, EncryptionKey, Endpoint,
-    MockEgress, NullSink, Operation, Options, PatchType, Request, Resource, Status, TokenKeys,
-    User,
+    Api, Body, Caller, Operation, Options, PatchType, Request, Resource, Status, User,
 };
 use kactor_drivers::driver::Driver;
 use kactor_drivers::hollow::HollowDriver;
@@ -71,12 +69,6 @@ pub struct Worker {
     pub driver: Arc<HollowDriver>,
 }
 
-struct NullActivitySink;
-
-impl ActivitySink for NullActivitySink {
-    fn record(&self, _: ActivityRecord) {}
-}
-
 /// These tests do not use the kubelet API.
 struct NoKubeletApi;
 
@@ -108,18 +100,7 @@ where
 }
 
 fn api(env: &Env, store: &Store) -> Api {
-    let config = ApiConfig {
-        service_range: "10.96.0.0/28".parse().unwrap(),
-        node_ports: 30000..=30003,
-        encryption_keys: vec![EncryptionKey { id: 1, secret: [7; 32] }],
-        token_keys: vec![TokenKeys::generate().unwrap()],
-        issuer: "https://kubernetes.default.svc.cluster.local".into(),
-        audiences: vec!["https://kubernetes.default.svc.cluster.local".into()],
-        endpoint: Endpoint { address: [192, 0, 2, 1].into(), port: 6443 },
-        activity: Arc::new(NullActivitySink),
-        audit: Arc::new(NullSink),
-        egress: Arc::new(MockEgress::default()),
-    };
+    let config = kactor_test_support::api::config();
     Api::new(store.clone(), env.clone(), config).unwrap()
 }
 

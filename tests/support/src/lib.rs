@@ -3,5 +3,6 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+pub mod api;
 pub mod hosts;
 pub mod stored_file;

@@ -5,9 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_api::{
-    Api, ApiConfig, ApiOptions, EncryptionKey, Endpoint, NullSink, Status, StatusReason,
-};
+use kactor_api::{Api, ApiConfig, ApiOptions, Status, StatusReason};
 use kactor_apiserver::{
     AdminBackend, ApiServer, ApiServerConfig, ApiServerLimits, ClusterHandler, ClusterRequest,
     ConnectionTimeouts, EgressClient, HostMembership, KubeletScraper, Listener, kubeconfig, tls,
@@ -167,16 +165,10 @@ impl TestServer {
         let egress = EgressClient::new(&env);
         let audit = Arc::new(AuditRecorder::default());
         let config = ApiConfig {
-            service_range: "10.96.0.0/24".parse().unwrap(),
-            node_ports: 30000..=32767,
-            encryption_keys: vec![EncryptionKey::generate(&env, 1)],
             token_keys: vec![pki.token_key_pkcs8()],
-            issuer: "https://kubernetes.default.svc.cluster.local".to_owned(),
-            audiences: vec!["https://kubernetes.default.svc.cluster.local".to_owned()],
-            endpoint: Endpoint { address: [192, 0, 2, 1].into(), port: 6443 },
-            activity: Arc::new(NullSink),
             audit: audit.clone(),
             egress: Arc::new(egress.clone()),
+            ..kactor_test_support::api::config()
         };
         let pod_server = Arc::new(Mutex::new(None));
         let node_streams = Arc::new(FakeNode { env: env.clone(), server: pod_server.clone() });

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use kactor_api::{
-    ApiConfig, Body, Caller, EncryptionKey, Endpoint, MockEgress, NullSink, Operation, Options,
-    Request, Resource, TokenKeys, User,
+    ApiConfig, Body, Caller, MockEgress, Operation, Options, Request, Resource, User,
 };
 use kactor_json::{Value, json};
 use kactor_protocol::{Deadline, HostId, Incarnation, TraceId};
@@ -19,18 +18,7 @@ use super::*;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn api(env: &Env, egress: MockEgress) -> Api {
-    let config = ApiConfig {
-        service_range: "10.96.0.0/24".parse().unwrap(),
-        node_ports: 30000..=30100,
-        encryption_keys: vec![EncryptionKey::generate(env, 1)],
-        token_keys: vec![TokenKeys::generate().unwrap()],
-        issuer: "https://kubernetes.default.svc.cluster.local".into(),
-        audiences: vec!["https://kubernetes.default.svc.cluster.local".into()],
-        endpoint: Endpoint { address: [192, 0, 2, 1].into(), port: 6443 },
-        activity: Arc::new(NullSink),
-        audit: Arc::new(NullSink),
-        egress: Arc::new(egress),
-    };
+    let config = ApiConfig { egress: Arc::new(egress), ..kactor_test_support::api::config() };
     let log = Arc::new(InMemoryLog::new(env.clone()));
     Api::new(Store::new(env.clone(), log.shared_state().clone(), log), env.clone(), config).unwrap()
 }

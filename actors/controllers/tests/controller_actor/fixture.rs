@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::{
-    Api, ApiConfig, Body, Caller, EncryptionKey, Endpoint, MockEgress, NullSink, Operation,
-    Options, PatchType, Request, Resource, Status, TokenKeys, User,
+    Api, Body, Caller, Operation, Options, PatchType, Request, Resource, Status, User,
 };
 use kactor_cache::reflector::SharedCache;
 use kactor_controllers::certificate_requests::{SignFn, SigningRequest};
@@ -31,18 +30,7 @@ pub(crate) struct ControllerFixture {
 pub(crate) fn block_on<F: Future>(test: impl FnOnce(ControllerFixture) -> F) -> F::Output {
     let runtime = HostRuntime::start();
     let env = runtime.env().clone();
-    let config = ApiConfig {
-        service_range: "10.96.0.0/24".parse().unwrap(),
-        node_ports: 30000..=30100,
-        encryption_keys: vec![EncryptionKey::generate(&env, 1)],
-        token_keys: vec![TokenKeys::generate().unwrap()],
-        issuer: "https://kubernetes.default.svc.cluster.local".into(),
-        audiences: vec!["https://kubernetes.default.svc.cluster.local".into()],
-        endpoint: Endpoint { address: [192, 0, 2, 1].into(), port: 6443 },
-        activity: Arc::new(NullSink),
-        audit: Arc::new(NullSink),
-        egress: Arc::new(MockEgress::default()),
-    };
+    let config = kactor_test_support::api::config();
     let host_id = HostId::new("n1").unwrap();
     let system = ActorSystem::new(env.clone(), host_id, Incarnation(1), LocalDelivery::Serialized);
     let log = Arc::new(InMemoryLog::new(env.clone()));

@@ -2,7 +2,6 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use kactor_api::{ApiConfig, EncryptionKey, Endpoint, MockEgress, NullSink, TokenKeys};
 use kactor_json::{Value, json};
 use kactor_model::volume_transfer::request::{TransferReply, TransferRequest, TransferStep};
 use kactor_model::volume_transfer::{
@@ -12,7 +11,6 @@ use kactor_model::well_known::{HOLD_ANNOTATION, PROVISIONED_BY_ANNOTATION, RESTO
 use kactor_model::{json, meta};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_runtime::env::{Env, HostRuntime};
-use kactor_store::Store;
 use parking_lot::Mutex;
 
 use super::state::core;
@@ -74,22 +72,6 @@ impl HostConnector for FakeHosts {
     }
 }
 
-fn new_api(env: &Env) -> Api {
-    let config = ApiConfig {
-        service_range: "10.96.0.0/24".parse().unwrap(),
-        node_ports: 30000..=30100,
-        encryption_keys: vec![EncryptionKey::generate(env, 1)],
-        token_keys: vec![TokenKeys::generate().unwrap()],
-        issuer: "https://kubernetes.default.svc.cluster.local".into(),
-        audiences: vec!["https://kubernetes.default.svc.cluster.local".into()],
-        endpoint: Endpoint { address: [192, 0, 2, 1].into(), port: 6443 },
-        activity: Arc::new(NullSink),
-        audit: Arc::new(NullSink),
-        egress: Arc::new(MockEgress::default()),
-    };
-    Api::new(Store::in_memory(env.clone()), env.clone(), config).unwrap()
-}
-
 /// Moves `pvc-1` from `a` to `b`, and returns the PV and the hosts' requests.
 async fn run_move(env: Env, fault: Fault) -> (Value, Vec<String>) {
     let hosts = FakeHosts {
@@ -97,7 +79,8 @@ async fn run_move(env: Env, fault: Fault) -> (Value, Vec<String>) {
         requests: Arc::default(),
         leader_lost: Arc::default(),
     };
-    let coordinator = Coordinator::new(new_api(&env), Box::new(hosts.clone()));
+    let coordinator =
+        Coordinator::new(kactor_test_support::api::in_memory(&env), Box::new(hosts.clone()));
     for name in ["a", "b"] {
         let annotations = json!({ LOCAL_PV_ROOT_ANNOTATION: format!("/{name}") });
         let node = json!({
