@@ -21,11 +21,14 @@ use kactor_protocol::frame::Rejection;
 use kactor_protocol::inspection::{
     ActorRow, ActorStatus, HandledMessageRow, HandlingRow, MailboxRow,
 };
-use kactor_protocol::{ActorAddress, ActorName, Deadline, EnvelopeId, MessageTypeId, TraceId};
+use kactor_protocol::{
+    ActorAddress, ActorName, Deadline, EnvelopeId, HostId, MessageTypeId, TraceId,
+};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use crate::env::{BoxFuture, Clock, Executor, TaskHandle};
+use crate::health::Health;
 use crate::mailbox::{ControlMessage, Envelope, Mailbox, MailboxItem};
 use crate::message::{ScopeGuard, TraceContext, TraceScope, take_annotation};
 use crate::message_history::MessageHistory;
@@ -76,8 +79,9 @@ impl ActorCell {
             oldest.first().map_or(Duration::ZERO, |it| now.saturating_sub(it.queued_at));
         let info = &self.info;
         let stats = info.stats();
+        let host = stats.assigned_host.as_ref().unwrap_or(&info.address.host).clone();
         ActorRow {
-            address: info.address.clone(),
+            address: ActorAddress { host, ..info.address.clone() },
             kind: info.kind.into(),
             executor: format!("{:?}", info.executor),
             status: stats.status,
@@ -147,6 +151,10 @@ pub(crate) struct ActorStats {
     pub busy: Duration,
     pub restarts: u32,
     pub last_error: Option<String>,
+    /// Boxed, because most actors, such as those of pods, never record a result.
+    pub health: Option<Box<Health>>,
+    /// Set for a task that started before its host had a name.
+    pub assigned_host: Option<HostId>,
     pub current_message: Option<CurrentMessage>,
     pub records: MessageHistory,
 }
@@ -159,6 +167,8 @@ impl Default for ActorStats {
             busy: Duration::ZERO,
             restarts: 0,
             last_error: None,
+            health: None,
+            assigned_host: None,
             current_message: None,
             records: MessageHistory::default(),
         }
@@ -312,6 +322,9 @@ impl<A: Inspect> ActorFuture<A> for MailboxPump {
                     let _ = reply.send(actor.state().to_string());
                 }
                 Some(MailboxItem::Control(ControlMessage::Stop)) => ctx.stop(),
+                Some(MailboxItem::Control(ControlMessage::Panic)) => {
+                    std::panic::resume_unwind(Box::new("panic injected by a test"))
+                }
                 Some(MailboxItem::Message(envelope)) => self.cell.deliver(envelope, actor, ctx),
             }
         }

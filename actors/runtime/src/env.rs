@@ -27,6 +27,7 @@ mod tasks;
 pub mod tree;
 
 pub use crate::disk::{Disk, DiskFile, OpenMode};
+pub use crate::system::background::TaskSupervisor;
 pub use host::HostRuntime;
 pub use tasks::{TaskSet, TooManyTasks};
 
@@ -164,6 +165,8 @@ pub struct Env {
     pub http_executors: u8,
     /// The API objects that are skipped because processing them crashed earlier runs of this host.
     pub quarantine: Quarantine,
+    /// Where `start_task` and `start_pump` register their actors.
+    pub task_supervisor: TaskSupervisor,
 }
 
 impl Env {
@@ -179,7 +182,7 @@ impl Env {
         self.clock.sleep_until(self.clock.monotonic() + time)
     }
 
-    /// Runs `future` on `executor`.
+    /// Runs `future` on `executor`, unsupervised. Work that outlasts a request or a connection uses `start_task`.
     pub fn spawn<F>(&self, executor: Executor, future: F) -> TaskHandle
     where
         F: Future<Output = ()> + Send + 'static,

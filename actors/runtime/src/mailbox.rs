@@ -140,6 +140,7 @@ where
 pub(crate) enum ControlMessage {
     State(oneshot::Sender<String>),
     Stop,
+    Panic,
 }
 
 pub(crate) enum MailboxItem {

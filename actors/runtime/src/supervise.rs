@@ -12,11 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kactor_protocol::ActorName;
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::inspection::ActorStatus;
 
 use crate::cell::{ActorCell, ActorExit, InstanceFactory, panic_message};
 use crate::env::Executor;
+use crate::mailbox::ControlMessage;
 use crate::message::current_scope;
 use crate::system::{ActorSystem, DownReason};
 
@@ -42,6 +44,8 @@ pub enum StopOrder {
     Normal,
     /// After all other actors, because they depend on it. Used for the store.
     Last,
+    /// When the executors stop. Used for tasks and pumps, which other actors need while they stop.
+    WithProcess,
 }
 
 /// How often and how quickly a failed actor is restarted.
@@ -82,6 +86,9 @@ impl SupervisionPolicy {
         on_exhausted: ExhaustionPolicy::GiveUp,
         ..SupervisionPolicy::ESSENTIAL
     };
+    /// For background work, which must neither end nor stop the host: restarts have no limit.
+    pub const PERSISTENT: SupervisionPolicy =
+        SupervisionPolicy { restarts_max: u32::MAX, ..SupervisionPolicy::NON_ESSENTIAL };
 
     /// Returns the backoff after `failure_count` failures within the window.
     pub fn backoff(&self, failure_count: u32) -> Duration {
@@ -205,6 +212,7 @@ async fn run_instance(cell: &Arc<ActorCell>, factory: &InstanceFactory) -> Actor
 }
 
 fn record_failure(cell: &ActorCell, error: &str) {
+    cell.record_panic(error);
     {
         let mut stats = cell.info.stats();
         stats.status = ActorStatus::BackingOff;
@@ -242,6 +250,13 @@ pub struct StepPanic {
 }
 
 impl ActorSystem {
+    /// Makes an actor panic before its next message, to test its recovery.
+    pub fn inject_panic(&self, actor: &ActorName) {
+        if let Some(cell) = self.entry(actor) {
+            cell.mailbox.push_control(ControlMessage::Panic);
+        }
+    }
+
     /// Runs one step of an actor's decision logic, such as the reconcile of one object, so that a panic causes a retry
     /// of that object instead of a restart of the actor. `inspect` shows the panic as the actor's last error. The
     /// caller must discard any state that the step may have partly modified (the state for that object).

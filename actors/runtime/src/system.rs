@@ -30,6 +30,8 @@ use crate::recorder::{DeadLetters, TraceEvent, TraceEventLog};
 use crate::remote::Transport;
 use crate::supervise::{ChildSpec, ShutdownGuard, StopOrder, Supervisor};
 
+pub(crate) mod background;
+
 /// Maximum number of watches on one actor or one peer.
 pub const WATCHES_MAX: usize = 64;
 /// How long a stopping actor may take before it is aborted.
@@ -54,7 +56,7 @@ struct ActorSystemInner {
     incarnation: Incarnation,
     delivery: LocalDelivery,
     transport: Option<Arc<dyn Transport>>,
-    registry: Mutex<ActorRegistry>,
+    registry: Arc<Mutex<ActorRegistry>>,
     dead_letters: DeadLetters,
     trace_events: TraceEventLog,
     next_message_id: AtomicU64,
@@ -133,10 +135,44 @@ pub struct TooManyWatches {
     pub watched: String,
 }
 
+impl ActorSystemInner {
+    fn new(
+        env: Env,
+        host: HostId,
+        incarnation: Incarnation,
+        delivery: LocalDelivery,
+        transport: Option<Arc<dyn Transport>>,
+    ) -> Self {
+        let trace_mask = env.random_u64();
+        Self {
+            env,
+            host,
+            incarnation,
+            delivery,
+            transport,
+            registry: Arc::default(),
+            dead_letters: DeadLetters::default(),
+            trace_events: TraceEventLog::default(),
+            next_message_id: AtomicU64::new(FIRST_MESSAGE_ID.0),
+            next_trace: AtomicU64::new(1),
+            trace_mask,
+            n_started: AtomicU64::new(0),
+            failure: Mutex::default(),
+            failed: Notify::new(),
+        }
+    }
+}
+
 impl ActorSystem {
     /// Creates a system without a transport to other hosts.
     pub fn new(env: Env, host: HostId, incarnation: Incarnation, delivery: LocalDelivery) -> Self {
-        Self::build(env, host, incarnation, delivery, None)
+        env.task_supervisor.install(ActorSystemInner::new(
+            env.clone(),
+            host,
+            incarnation,
+            delivery,
+            None,
+        ))
     }
 
     pub fn with_transport(
@@ -146,33 +182,13 @@ impl ActorSystem {
         delivery: LocalDelivery,
         transport: Arc<dyn Transport>,
     ) -> Self {
-        Self::build(env, host, incarnation, delivery, Some(transport))
-    }
-
-    fn build(
-        env: Env,
-        host: HostId,
-        incarnation: Incarnation,
-        delivery: LocalDelivery,
-        transport: Option<Arc<dyn Transport>>,
-    ) -> Self {
-        let trace_mask = env.random_u64();
-        Self(Arc::new(ActorSystemInner {
-            env,
+        env.task_supervisor.install(ActorSystemInner::new(
+            env.clone(),
             host,
             incarnation,
             delivery,
-            transport,
-            registry: Mutex::default(),
-            dead_letters: DeadLetters::default(),
-            trace_events: TraceEventLog::default(),
-            next_message_id: AtomicU64::new(FIRST_MESSAGE_ID.0),
-            next_trace: AtomicU64::new(1),
-            trace_mask,
-            n_started: AtomicU64::new(0),
-            failure: Mutex::default(),
-            failed: Notify::new(),
-        }))
+            Some(transport),
+        ))
     }
 
     pub fn env(&self) -> &Env {

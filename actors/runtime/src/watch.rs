@@ -203,6 +203,13 @@ impl<T> Receiver<T> {
         }
     }
 
+    /// Like `changed`, but never completes once all senders have been dropped.
+    pub async fn next_change(&mut self) {
+        if self.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+
     /// Waits until the value satisfies `predicate`, checking the current value first.
     ///
     /// # Errors

@@ -162,6 +162,7 @@ impl SimWorld {
                 spawner: tasks.clone(),
                 http_executors: 1,
                 quarantine: kactor_runtime::quarantine::Quarantine::default(),
+                task_supervisor: kactor_runtime::env::TaskSupervisor::default(),
             },
             disk,
             clock,

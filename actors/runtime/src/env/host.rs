@@ -69,6 +69,7 @@ impl HostRuntime {
             spawner: executors.clone(),
             http_executors,
             quarantine: crate::quarantine::Quarantine::default(),
+            task_supervisor: super::TaskSupervisor::default(),
         };
         HostRuntime { env, executors }
     }

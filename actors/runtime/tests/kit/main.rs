@@ -9,4 +9,5 @@ mod inspection;
 mod mailboxes;
 mod remoting;
 mod supervision;
+mod tasks;
 mod test_actor;

@@ -1,0 +1,271 @@
+//! The results of an actor's work, and the rule for when it *keeps failing*, which `kactor status` reports.
+
+use std::fmt;
+use std::time::Duration;
+
+use kactor_json::{Value, json};
+use kactor_protocol::{ActorName, Timestamp};
+
+use crate::cell::ActorCell;
+use crate::env::Env;
+use crate::message::{current_scope, truncate_utf8};
+use crate::system::ActorSystem;
+
+/// Errors are reported after this long without a success. An election or a restart of another host takes less.
+pub(crate) const ERROR_GRACE: Duration = Duration::from_secs(60);
+/// This many panics are reported, if each comes within `PANIC_WINDOW` of the one before, until that much time passes.
+const PANICS_MIN: u32 = 3;
+const PANIC_WINDOW: Duration = Duration::from_secs(120);
+const ERROR_BYTES_MAX: usize = 1000;
+const ERRORS_MAX: usize = 2000;
+
+/// An actor that keeps failing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailingActor {
+    pub actor: ActorName,
+    pub failure: Failure,
+    pub since: Timestamp,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Failure {
+    Errors {
+        last: String,
+    },
+    Panics {
+        last: String,
+    },
+    /// An activation has not finished.
+    Stuck,
+}
+
+impl fmt::Display for FailingActor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (actor, since) = (&self.actor, self.since.rfc3339());
+        match &self.failure {
+            Failure::Errors { last } => {
+                write!(f, "actor {actor} has been failing since {since}: {last}")
+            }
+            Failure::Panics { last } => {
+                write!(f, "actor {actor} has been panicking since {since}: {last}")
+            }
+            Failure::Stuck => write!(f, "actor {actor} has been stuck since {since}"),
+        }
+    }
+}
+
+/// Decisions use the monotonic time, and people read the wall-clock time.
+#[derive(Debug, Clone, Copy)]
+struct Moment {
+    monotonic: Duration,
+    wall: Timestamp,
+}
+
+/// Failures in a row.
+#[derive(Debug)]
+struct Streak {
+    count: u32,
+    first: Moment,
+    last: Moment,
+    message: String,
+}
+
+impl Streak {
+    fn extend(previous: Option<Self>, now: Moment, message: String) -> Self {
+        let (count, first) = previous.map_or((0, now), |it| (it.count, it.first));
+        Self { count: count.saturating_add(1), first, last: now, message }
+    }
+
+    fn is_recent(&self, now: Duration) -> bool {
+        now < self.last.monotonic + PANIC_WINDOW
+    }
+}
+
+/// Survives restarts of the actor.
+#[derive(Debug, Default)]
+pub(crate) struct Health {
+    last_success: Option<Timestamp>,
+    last_error_at: Option<Timestamp>,
+    errors: Option<Streak>,
+    /// All errors of the last result.
+    current_errors: Vec<String>,
+    /// Those of them that the log has.
+    logged_errors: Vec<String>,
+    panics: Option<Streak>,
+    /// The start of the current activation, and how long it may take.
+    activation: Option<(Moment, Duration)>,
+}
+
+impl Health {
+    fn record_success(&mut self, now: Moment) {
+        (self.last_success, self.activation, self.errors) = (Some(now.wall), None, None);
+    }
+
+    fn record_error(&mut self, now: Moment, message: String) {
+        (self.last_error_at, self.activation) = (Some(now.wall), None);
+        self.errors = Some(Streak::extend(self.errors.take(), now, message));
+    }
+
+    fn record_panic(&mut self, now: Moment, message: String) {
+        (self.last_error_at, self.activation) = (Some(now.wall), None);
+        let recent = self.panics.take().filter(|it| it.is_recent(now.monotonic));
+        self.panics = Some(Streak::extend(recent, now, message));
+    }
+
+    /// Returns the current errors that have not been logged, if they have lasted long enough.
+    fn take_unlogged(&mut self, log_after: Duration) -> Vec<String> {
+        if self.errors.as_ref().is_some_and(|it| it.last.monotonic < it.first.monotonic + log_after)
+        {
+            return Vec::new();
+        }
+        let logged = std::mem::replace(&mut self.logged_errors, self.current_errors.clone());
+        if logged == self.current_errors {
+            return Vec::new();
+        }
+        self.current_errors.iter().filter(|it| !logged.contains(it)).cloned().collect()
+    }
+
+    fn n_errors(&self) -> u32 {
+        self.errors.as_ref().map_or(0, |it| it.count)
+    }
+
+    fn failure(&self, now: Duration) -> Option<(Failure, Timestamp)> {
+        if let Some(it) =
+            self.panics.as_ref().filter(|it| it.count >= PANICS_MIN && it.is_recent(now))
+        {
+            return Some((Failure::Panics { last: it.message.clone() }, it.first.wall));
+        }
+        if let Some(it) = self.errors.as_ref().filter(|it| now >= it.first.monotonic + ERROR_GRACE)
+        {
+            return Some((Failure::Errors { last: it.message.clone() }, it.first.wall));
+        }
+        let (start, limit) = self.activation?;
+        (now >= start.monotonic + limit).then_some((Failure::Stuck, start.wall))
+    }
+}
+
+impl ActorCell {
+    fn now(&self) -> Moment {
+        Moment { monotonic: self.clock.monotonic(), wall: self.clock.wall() }
+    }
+
+    pub(crate) fn expect_result_within(&self, limit: Option<Duration>) {
+        self.info.stats().health.get_or_insert_default().activation =
+            limit.map(|it| (self.now(), it));
+    }
+
+    /// No errors mean success. Returns the number of failures in a row.
+    pub(crate) fn record_result(&self, errors: &[String], log_after: Duration) -> u32 {
+        let errors =
+            errors.iter().take(ERRORS_MAX).map(|it| truncate_utf8(it.clone(), ERROR_BYTES_MAX));
+        let mut stats = self.info.stats();
+        let health = stats.health.get_or_insert_default();
+        health.current_errors = errors.collect();
+        let first = health.current_errors.first().cloned();
+        match &first {
+            Some(error) => health.record_error(self.now(), error.clone()),
+            None => health.record_success(self.now()),
+        }
+        let (n_errors, unlogged) = (health.n_errors(), health.take_unlogged(log_after));
+        stats.last_error = first.or(stats.last_error.take());
+        drop(stats);
+        // The error may quote a Secret, so it goes into a field, which support bundles redact.
+        for error in unlogged {
+            tracing::warn!(actor = %self.info.address.name, %error, "background work failed; will retry");
+        }
+        n_errors
+    }
+
+    pub(crate) fn record_panic(&self, message: &str) {
+        let message = truncate_utf8(message.to_owned(), ERROR_BYTES_MAX);
+        self.info.stats().health.get_or_insert_default().record_panic(self.now(), message);
+    }
+
+    /// The results as `kactor inspect` shows them.
+    pub(crate) fn results(&self) -> Value {
+        let stats = self.info.stats();
+        let health = stats.health.as_deref();
+        json!({
+            "lastSuccess": health.and_then(|it| it.last_success).map(Timestamp::rfc3339),
+            "lastError": stats.last_error.clone(),
+            "lastErrorAt": health.and_then(|it| it.last_error_at).map(Timestamp::rfc3339),
+            "errorsInARow": health.map_or(0, Health::n_errors),
+        })
+    }
+}
+
+impl ActorSystem {
+    /// Returns the errors of an actor's last result, however recent they are.
+    pub fn current_errors(&self, actor: &str) -> Vec<String> {
+        let cell = ActorName::new(actor).ok().and_then(|it| self.entry(&it));
+        cell.and_then(|it| Some(it.info.stats().health.as_ref()?.current_errors.clone()))
+            .unwrap_or_default()
+    }
+
+    /// Returns the actors of this host that keep failing, sorted by name.
+    pub fn failing_actors(&self) -> Vec<FailingActor> {
+        let now = self.env().monotonic();
+        let failing = self.entries("").into_iter().filter_map(|cell| {
+            let (failure, since) = cell.info.stats().health.as_ref()?.failure(now)?;
+            Some(FailingActor { actor: cell.info.address.name.clone(), failure, since })
+        });
+        failing.collect()
+    }
+}
+
+impl Env {
+    /// Records a result of the calling actor's work. A `Task` returns its result instead.
+    pub fn report_result(&self, result: Result<(), String>) {
+        let actor = current_scope().and_then(|it| it.actor);
+        if let Some(cell) = actor.and_then(|it| self.task_supervisor.current()?.entry(&it)) {
+            cell.record_result(result.err().as_slice(), Duration::ZERO);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each event is `KIND@SECOND`.
+    fn failure_after(events: &str, now: u64) -> Option<(Failure, u64)> {
+        let mut health = Health::default();
+        for event in events.split_whitespace() {
+            let (kind, second) = event.split_once('@').unwrap();
+            let second = second.parse().unwrap();
+            let at = Moment {
+                monotonic: Duration::from_secs(second),
+                wall: Timestamp::from_seconds(second),
+            };
+            match kind {
+                "ok" => health.record_success(at),
+                "error" => health.record_error(at, event.to_owned()),
+                "panic" => health.record_panic(at, event.to_owned()),
+                _ => health.activation = Some((at, Duration::from_secs(600))),
+            }
+        }
+        health.failure(Duration::from_secs(now)).map(|(failure, since)| (failure, since.seconds()))
+    }
+
+    #[test]
+    fn only_lasting_failures_are_reported() {
+        let errors = |last: &str, since| Some((Failure::Errors { last: last.into() }, since));
+        let panics = |last: &str, since| Some((Failure::Panics { last: last.into() }, since));
+        for (events, now, expected) in [
+            ("", 9999, None),
+            ("error@1 error@30", 60, None),
+            ("error@1 error@30", 61, errors("error@30", 1)),
+            ("error@1 ok@70", 71, None),
+            ("error@1 ok@2 error@50", 70, None),
+            ("panic@1 panic@2", 100, None),
+            ("panic@1 ok@1 panic@2 ok@2 panic@3 ok@3", 3, panics("panic@3", 1)),
+            ("panic@1 panic@2 panic@3", 123, None),
+            ("panic@1 panic@2 panic@500", 500, None),
+            ("start@5", 604, None),
+            ("start@5", 605, Some((Failure::Stuck, 5))),
+            ("start@5 ok@700", 701, None),
+        ] {
+            assert_eq!(failure_after(events, now), expected, "{events} at {now}");
+        }
+    }
+}
