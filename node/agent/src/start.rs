@@ -162,8 +162,7 @@ pub fn start_node(system: &ActorSystem, setup: NodeSetup) -> Result<NodeActors, 
     let mut deps = AgentDependencies { system: Some(system.clone()), ..deps };
     if let Some(offline) = deps.offline.clone() {
         let node = deps.config.node_name.clone();
-        deps.env
-            .spawn(Executor::Blocking, saver::run(offline.clone(), deps.reference_fetcher(), node));
+        saver::start(offline.clone(), deps.reference_fetcher(), node);
         deps.control_plane = Arc::new(OfflineClient { offline, live: deps.control_plane.clone() });
     }
     let streams = {
@@ -183,21 +182,15 @@ pub fn start_node(system: &ActorSystem, setup: NodeSetup) -> Result<NodeActors, 
         .accept_remote_tells::<StreamEnded>();
     network.set_node_client(network_client::new_network_client(&deps, system));
     if let Some(unenforced_policies) = network.unenforced() {
-        system.env().spawn(
-            Executor::Node,
-            unenforced_policies::run_reporter(
-                deps.config.node_name.clone(),
-                deps.control_plane.clone(),
-                system.clone(),
-                unenforced_policies,
-            ),
+        unenforced_policies::start_reporter(
+            deps.config.node_name.clone(),
+            deps.control_plane.clone(),
+            system,
+            unenforced_policies,
         );
     }
     if let Some(storage) = deps.volumes.csi() {
-        system.env().spawn(
-            Executor::Node,
-            csi_node_info::run_publisher(deps.volume_context(), storage.subscribe()),
-        );
+        csi_node_info::start_publisher(deps.volume_context(), storage.subscribe());
     }
     let agent = {
         let name = actor_name(AGENT, name_suffix.as_deref());

@@ -1,5 +1,6 @@
 //! The proxy's listener: accepts connections up to a limit, connects each to a control host and counts them.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kactor_runtime::env::{Env, Executor, TaskHandle};
+use kactor_runtime::task::TaskSpec;
 use kactor_runtime::watch;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
@@ -15,6 +17,8 @@ use tokio::sync::Semaphore;
 use crate::balancer::HostBalancer;
 use crate::forward::forward_connection;
 
+const PUMP: TaskSpec =
+    TaskSpec::new("api-proxy", Executor::Node, "accepts connections for the control hosts");
 /// Delay after a failed `accept`, for example when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -95,7 +99,9 @@ impl ApiProxy {
             open_by_address: Mutex::default(),
             counters: ProxyCounters::default(),
         });
-        let accept_task = env.spawn(Executor::Node, inner.clone().accept(listener));
+        // The socket must be registered on the executor that polls it.
+        let (listener, proxy) = (LazyCell::new(|| TcpListener::from_std(listener)), inner.clone());
+        let accept_task = env.start_pump(PUMP, async move || proxy.accept(&listener).await);
         Ok(Self { inner, accept_task, address })
     }
 
@@ -127,8 +133,8 @@ impl Drop for ApiProxy {
 }
 
 impl ProxyInner {
-    async fn accept(self: Arc<Self>, listener: std::net::TcpListener) {
-        let listener = match TcpListener::from_std(listener) {
+    async fn accept(self: &Arc<Self>, listener: &std::io::Result<TcpListener>) {
+        let listener = match listener {
             Ok(it) => it,
             Err(error) => {
                 return tracing::error!(%error, "failed to register the listener; the API proxy is not running on this host");

@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::{BackupCall, BackupContext, BackupReply};
 use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use kactor_snapshots::schedule::SnapshotSchedule;
 use kactor_text::format::error_chain;
 use kactor_volume_ops::records::{BackupRecord, VolumeRecords, identity_tags};
@@ -21,8 +22,9 @@ use crate::engine::{
 };
 use crate::service::{VolumeBackups, WRONG_REPLY};
 
-/// The longest sleep. Timers are monotonic, but the schedule follows the wall clock, which may jump.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const TASK: TaskSpec =
+    TaskSpec::new("volumes/backups", Executor::Node, "backs up this host's volumes on schedule")
+        .without_time_limit();
 /// Beside the volumes, so that file system snapshots and reflinks are possible.
 const SCRATCH_DIR: &str = ".backup";
 const CLUSTER_TAG: &str = "cluster=";
@@ -96,24 +98,14 @@ fn source_and_scratch(dir: &Path, volume: &str) -> anyhow::Result<(PathBuf, Opti
 }
 
 impl VolumeBackups {
-    pub(super) async fn run_schedule(self: Arc<Self>, schedule: SnapshotSchedule) {
-        let env = &self.env;
-        env.sleep(schedule.delay(env.wall())).await;
-        loop {
-            let checked = self.back_up_due_volumes(schedule).await.unwrap_or_else(|error| {
-                tracing::warn!(error = %error_chain(&error), "failed to schedule backups of volumes; will retry");
-                None
-            });
-            let Some(started) = checked else {
-                env.sleep(schedule.delay(env.wall())).await;
-                continue;
-            };
-            while !schedule.is_due(started, env.wall()) {
-                let now = env.wall();
-                let wait = schedule.due_at(started, now).map(|it| it.since(now));
-                env.sleep(wait.unwrap_or(CLOCK_CHECK_INTERVAL).min(CLOCK_CHECK_INTERVAL)).await;
-            }
-        }
+    pub(super) fn start_schedule(self: &Arc<Self>, schedule: SnapshotSchedule) {
+        let (spec, backups) =
+            (TASK.with_start_delay(schedule.delay(self.env.wall())), self.clone());
+        self.env.start_task(spec, move || ScheduledBackups {
+            backups: backups.clone(),
+            schedule,
+            complete_at: None,
+        });
     }
 
     /// Returns the time from which the next check is scheduled, or `None` if a backup has failed.
@@ -314,6 +306,32 @@ impl VolumeBackups {
             self.run_post_hooks(volume).await
         };
         futures::join!(backup, post_hooks)
+    }
+}
+
+struct ScheduledBackups {
+    backups: Arc<VolumeBackups>,
+    schedule: SnapshotSchedule,
+    /// The time from which the next round is scheduled. `None` while a backup is missing.
+    complete_at: Option<Timestamp>,
+}
+
+impl Task for ScheduledBackups {
+    async fn activate(&mut self) -> TaskResult {
+        let (schedule, now) = (self.schedule, self.backups.env.wall());
+        if let Some(wait) = self.complete_at.and_then(|it| schedule.wait(it, now)) {
+            return Ok(Next::After(wait));
+        }
+        self.complete_at = self.backups.back_up_due_volumes(schedule).await.map_err(|error| {
+            TaskError::new(error.context("failed to schedule backups of volumes"))
+                .retry_after(schedule.delay(now))
+        })?;
+        // The record of each volume reports its failed backup.
+        Ok(Next::After(self.complete_at.map_or(schedule.delay(now), |_| Duration::ZERO)))
+    }
+
+    fn state(&self) -> Value {
+        json!({ "completeAt": self.complete_at.map(Timestamp::rfc3339) })
     }
 }
 

@@ -12,6 +12,7 @@ use anyhow::{Context, bail, ensure};
 use kactor_json::json;
 use kactor_protocol::node_calls::{BackupCall, BackupReply, VolumeAssignment};
 use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_text::format::error_chain;
 use kactor_volume_ops::records::{BackupRecord, RestoreOrder, VolumeRecords, identity_tags};
 use kactor_volumes::host::is_mount_point;
@@ -23,6 +24,13 @@ use crate::engine::{EngineError, Event, Progress, RestoreRequest};
 use crate::service::{VolumeBackups, WRONG_REPLY};
 use crate::unfinished::{StagedCopy, UnfinishedWork};
 
+const TASK: TaskSpec = TaskSpec::new(
+    "volumes/restores",
+    Executor::Node,
+    "runs restores, leftover post hooks and cleanups",
+)
+.without_time_limit()
+.quiet();
 const RETRY_INITIAL: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(5 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -64,23 +72,12 @@ fn next_step(staging: &Staging, only_if_missing: bool) -> io::Result<NextStep> {
 }
 
 impl VolumeBackups {
-    /// Runs leftover post hooks, cleanups and restores. Has a timer only while one of them must be retried.
-    pub(super) async fn run_pending_work(self: Arc<Self>) {
-        let mut backoff = RETRY_INITIAL;
-        loop {
-            let are_hooks_done = self.retry_post_hooks().await;
-            let is_scratch_clear = self.retry_clear_scratch().await;
-            let are_orders_done = self.run_orders().await.unwrap_or_else(|error| {
-                tracing::debug!(error = %error_chain(&error), "failed to check for restores; will retry");
-                false
-            });
-            let must_retry = !(are_hooks_done && is_scratch_clear && are_orders_done);
-            tokio::select! {
-                biased;
-                () = self.work_available.notified() => backoff = RETRY_INITIAL,
-                () = self.env.sleep(backoff), if must_retry => backoff = (backoff * 2).min(RETRY_MAX),
-            }
-        }
+    pub(super) fn start_pending_work(self: &Arc<Self>) {
+        let backups = self.clone();
+        self.env.start_task(TASK, move || PendingWork {
+            backups: backups.clone(),
+            delay: RETRY_INITIAL,
+        });
     }
 
     /// Returns whether no order is left.
@@ -309,6 +306,32 @@ impl VolumeBackups {
         published.context("failed to put the restored data in place")?;
         tracing::info!(volume = volume.name, "restored a volume from a backup");
         Ok(())
+    }
+}
+
+struct PendingWork {
+    backups: Arc<VolumeBackups>,
+    /// The wait while work is unfinished. That is no error here: a restore may be waiting for its pod to stop.
+    delay: Duration,
+}
+
+impl Task for PendingWork {
+    async fn activate(&mut self) -> TaskResult {
+        let are_hooks_done = self.backups.retry_post_hooks().await;
+        let is_scratch_clear = self.backups.retry_clear_scratch().await;
+        let orders = self.backups.run_orders().await;
+        let are_orders_done =
+            orders.map_err(|it| TaskError::new(it.context("failed to check for restores")))?;
+        if are_hooks_done && is_scratch_clear && are_orders_done {
+            return Ok(Next::OnChange);
+        }
+        let longer = (self.delay * 2).min(RETRY_MAX);
+        Ok(Next::After(std::mem::replace(&mut self.delay, longer)))
+    }
+
+    async fn changed(&mut self) {
+        self.backups.work_available.notified().await;
+        self.delay = RETRY_INITIAL;
     }
 }
 

@@ -100,9 +100,9 @@ impl VolumeBackups {
     }
 
     pub fn start(self: &Arc<Self>) {
-        self.env.spawn(Executor::Node, self.clone().run_pending_work());
+        self.start_pending_work();
         if let Some(schedule) = self.config.schedule {
-            self.env.spawn(Executor::Node, self.clone().run_schedule(schedule));
+            self.start_schedule(schedule);
         }
     }
 

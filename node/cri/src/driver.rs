@@ -16,7 +16,7 @@ use kactor_drivers::{
     validation,
 };
 use kactor_plugins::GrpcCallError;
-use kactor_runtime::env::{Env, Executor, durable};
+use kactor_runtime::env::{Env, durable};
 
 use crate::api::{self, container};
 use crate::config::{self, CgroupFeatures, CriContainerContext, RUNTIME_NAME};
@@ -123,7 +123,7 @@ impl CriDriver {
             events,
             hierarchy,
         });
-        env.spawn(Executor::Node, relist::run(inner.clone()));
+        relist::start(inner.clone());
         Ok(Self { inner })
     }
 }

@@ -7,34 +7,45 @@ use std::time::Duration;
 
 use kactor_drivers::{DriverError, DriverEvent};
 use kactor_protocol::ErrorChain;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 
 use crate::api::container;
 use crate::driver::CriDriverInner;
 use crate::labels;
 use crate::status::{CriContainer, CriSandbox};
 
+const TASK: TaskSpec =
+    TaskSpec::new("cri/relist", Executor::Node, "finds exited containers and rotates logs")
+        .with_backoff(RELIST_INTERVAL, RELIST_INTERVAL);
 const RELIST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether each sandbox or container has terminated, by CRI ID.
 type TerminatedById = BTreeMap<String, bool>;
 
-pub async fn run(inner: Arc<CriDriverInner>) {
-    let mut previous: Option<TerminatedById> = None;
-    loop {
-        match relist(&inner).await {
-            Ok((pods, containers)) => {
-                let (events, current) = diff_events(previous.as_ref(), &pods, &containers);
-                events.into_iter().for_each(|it| inner.events.publish(it));
-                previous = Some(current);
-                rotate_full_logs(&inner, &containers).await;
-            }
-            Err(error) if previous.is_some() => {
-                tracing::warn!(error = %ErrorChain(&error), "CRI runtime is not responding");
-                previous = None;
-            }
-            Err(_) => {}
-        }
-        inner.env.sleep(RELIST_INTERVAL).await;
+pub fn start(inner: Arc<CriDriverInner>) {
+    inner.env.clone().start_task(TASK, move || Relister { inner: inner.clone(), previous: None });
+}
+
+struct Relister {
+    inner: Arc<CriDriverInner>,
+    previous: Option<TerminatedById>,
+}
+
+impl Task for Relister {
+    async fn activate(&mut self) -> TaskResult {
+        let (inner, previous) = (&self.inner, self.previous.take());
+        let (pods, containers) =
+            relist(inner).await.map_err(TaskError::context("CRI runtime is not responding"))?;
+        let (events, current) = diff_events(previous.as_ref(), &pods, &containers);
+        events.into_iter().for_each(|it| inner.events.publish(it));
+        self.previous = Some(current);
+        rotate_full_logs(inner, &containers).await;
+        Ok(Next::After(RELIST_INTERVAL))
+    }
+
+    fn state(&self) -> Value {
+        json!({ "sandboxesAndContainers": self.previous.as_ref().map(BTreeMap::len) })
     }
 }
 

@@ -17,6 +17,7 @@ use kactor_plugins::checkpoint::{Checkpoint, blocking};
 use kactor_plugins::registry::{NodePluginRegistry, SCAN_INTERVAL};
 use kactor_plugins::{GrpcCallError, KeyedMutex};
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use kactor_runtime::watch;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -32,6 +33,11 @@ use crate::state::{CsiState, CsiVolumeId};
 
 pub(crate) mod usage;
 
+const DRIVER_SCAN: TaskSpec = TaskSpec::new("csi/drivers", Executor::Node, "registers CSI drivers");
+const UNSTAGE: TaskSpec =
+    TaskSpec::new("csi/unstage", Executor::Node, "unstages volumes that no pod uses")
+        .with_start_delay(UNSTAGE_RETRY_INITIAL)
+        .with_backoff(UNSTAGE_RETRY_INITIAL, UNSTAGE_RETRY_MAX);
 /// Initial and maximum backoff for unstaging unused volumes.
 const UNSTAGE_RETRY_INITIAL: Duration = Duration::from_secs(10);
 const UNSTAGE_RETRY_MAX: Duration = Duration::from_secs(300);
@@ -159,8 +165,9 @@ impl CsiManager {
             volume_locks: KeyedMutex::default(),
             usage_cache: Mutex::default(),
         });
-        env.spawn(Executor::Node, manager.clone().watch_drivers());
-        env.spawn(Executor::Node, manager.clone().unstage_unused());
+        let (for_scan, for_unstage) = (manager.clone(), manager.clone());
+        env.start_task(DRIVER_SCAN, move || CsiDriverScan::new(for_scan.clone()));
+        env.start_task_fn(UNSTAGE, async move || for_unstage.unstage_unused().await);
         Ok(manager)
     }
 
@@ -215,44 +222,19 @@ impl CsiManager {
         });
     }
 
-    async fn watch_drivers(self: Arc<Self>) {
-        let mut registry = NodePluginRegistry::new(
-            self.env.clone(),
-            self.root.join(KUBELET_SUBDIRS[0]),
-            CsiPluginHandler,
-        );
-        loop {
-            registry.scan().await;
-            let drivers = drivers_by_name(&registry);
-            let infos: Vec<CsiDriverInfo> = drivers.values().map(|it| it.info.clone()).collect();
-            *self.drivers.lock() = drivers;
-            self.node_state.send_if_modified(|it| {
-                let has_changed = it.drivers != infos;
-                it.drivers = infos;
-                has_changed
-            });
-            self.env.sleep(SCAN_INTERVAL).await;
-        }
-    }
-
-    /// Periodically unstages volumes whose pods are gone, or that were never published to a pod.
-    async fn unstage_unused(self: Arc<Self>) {
-        let mut backoff = UNSTAGE_RETRY_INITIAL;
-        loop {
-            self.env.sleep(backoff).await;
-            let mut all_unstaged = true;
-            for volume in self.checkpoint.inspect(|it| it.unpublished_volumes()) {
-                let _guard = self.volume_locks.lock(&volume).await;
-                if let Err(error) = self.unstage(&volume).await {
-                    tracing::warn!(volume, %error, "failed to unstage volume; will retry");
-                    all_unstaged = false;
-                }
+    /// Unstages volumes whose pods are gone, or that were never published to a pod.
+    async fn unstage_unused(&self) -> TaskResult {
+        let mut errors = Vec::new();
+        for volume in self.checkpoint.inspect(|it| it.unpublished_volumes()) {
+            let _guard = self.volume_locks.lock(&volume).await;
+            if let Err(error) = self.unstage(&volume).await {
+                errors.push(format!("failed to unstage volume {volume}: {error}"));
             }
-            backoff = if all_unstaged {
-                UNSTAGE_RETRY_INITIAL
-            } else {
-                (backoff * 2).min(UNSTAGE_RETRY_MAX)
-            };
+        }
+        if errors.is_empty() {
+            Ok(Next::After(UNSTAGE_RETRY_INITIAL))
+        } else {
+            Err(TaskError::several(errors))
         }
     }
 
@@ -607,6 +589,40 @@ fn remove_empty(dir: &Path, base_dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+struct CsiDriverScan {
+    manager: Arc<CsiManager>,
+    registry: NodePluginRegistry<CsiPluginHandler>,
+}
+
+impl CsiDriverScan {
+    fn new(manager: Arc<CsiManager>) -> Self {
+        let dir = manager.root.join(KUBELET_SUBDIRS[0]);
+        Self {
+            registry: NodePluginRegistry::new(manager.env.clone(), dir, CsiPluginHandler),
+            manager,
+        }
+    }
+}
+
+impl Task for CsiDriverScan {
+    async fn activate(&mut self) -> TaskResult {
+        self.registry.scan().await;
+        let drivers = drivers_by_name(&self.registry);
+        let infos: Vec<CsiDriverInfo> = drivers.values().map(|it| it.info.clone()).collect();
+        *self.manager.drivers.lock() = drivers;
+        self.manager.node_state.send_if_modified(|it| {
+            let has_changed = it.drivers != infos;
+            it.drivers = infos;
+            has_changed
+        });
+        Ok(Next::After(SCAN_INTERVAL))
+    }
+
+    fn state(&self) -> Value {
+        json!({ "drivers": self.registry.registered().len() })
+    }
 }
 
 #[cfg(test)]

@@ -112,7 +112,7 @@ impl Dataplane {
             supervisor.set_ingress(None);
         }
         let zone = network.delegate_dns();
-        env.spawn(Executor::Node, supervisor.clone().run(network.clone(), zone));
+        supervisor.start(network.clone(), zone);
         network.save_routes(paths.routes_file());
         // Only the proxy uses the routes: after a reboot, no pod starts until a control host responds.
         if config.serves_ingress && paths.ingress_file().exists() {

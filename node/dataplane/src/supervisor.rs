@@ -11,7 +11,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use kactor_ingress::{IngressSpec, IngressUpdate, ListenerStatus, ProxyHandle};
 use kactor_network::network::{NodeNetwork, ZoneFeed};
-use kactor_runtime::env::{BoxFuture, Env, ProcessSpec};
+use kactor_runtime::env::{BoxFuture, Env, Executor, ProcessSpec};
+use kactor_runtime::task::TaskSpec;
 use kactor_runtime::watch;
 use kactor_text::format::error_chain;
 use nix::sys::signal::{Signal, kill};
@@ -25,6 +26,8 @@ use crate::protocol::{
     ProcessStatus, executable_id,
 };
 
+const PUMP: TaskSpec =
+    TaskSpec::new("dataplane", Executor::Node, "runs the dataplane process and sends it changes");
 /// A process that takes longer to reply is replaced.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Long enough for a new process to give up on an unresponsive predecessor.
@@ -75,13 +78,6 @@ impl Supervisor {
         }
     }
 
-    fn problem(&self) -> Option<String> {
-        match &*self.state.borrow() {
-            ProcessState::Failed { problem } => Some(problem.clone()),
-            _ => None,
-        }
-    }
-
     pub fn pid(&self) -> Option<u32> {
         match &*self.state.borrow() {
             ProcessState::Running { status, .. } => Some(status.identity.pid),
@@ -113,13 +109,24 @@ impl Supervisor {
         self.desired.borrow().generation
     }
 
-    pub async fn run(self: Arc<Self>, network: Arc<NodeNetwork>, zone: Arc<ZoneFeed>) {
+    pub fn start(self: &Arc<Self>, network: Arc<NodeNetwork>, zone: Arc<ZoneFeed>) {
+        let (supervisor, mut has_run) = (self.clone(), false);
+        self.env.start_pump(PUMP, async move || {
+            if std::mem::replace(&mut has_run, true) {
+                zone.reset(); // The panic may have lost a change.
+            }
+            supervisor.run(&network, &zone).await;
+        });
+    }
+
+    async fn run(&self, network: &Arc<NodeNetwork>, zone: &Arc<ZoneFeed>) {
         let mut delay = RESTART_DELAY_MIN;
         loop {
             let started_at = self.env.monotonic();
             let (error, is_start_failure) = match self.connect_or_start().await {
                 Ok(connection) => {
-                    let Err(error) = self.send_changes(connection, &network, &zone).await;
+                    self.env.report_result(Ok(()));
+                    let Err(error) = self.send_changes(connection, network, zone).await;
                     (error, false)
                 }
                 Err(error) => (error, true),
@@ -134,9 +141,7 @@ impl Supervisor {
                 error_chain(&error),
                 self.paths.log_file().display()
             );
-            if self.problem().as_ref() != Some(&problem) {
-                tracing::warn!("{problem}");
-            }
+            self.env.report_result(Err(problem.clone()));
             // A restart that succeeds at once is not worth a Node condition.
             if is_start_failure {
                 network.set_dns_problem(Some(problem.clone()));

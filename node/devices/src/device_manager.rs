@@ -15,6 +15,7 @@ use kactor_plugins::{
     GrpcCallError, GrpcCode, GrpcResponse, PluginClient, clear_sockets_and_bind, serve,
 };
 use kactor_runtime::env::{Env, Executor, TaskHandle};
+use kactor_runtime::task::TaskSpec;
 use kactor_runtime::watch;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
@@ -31,6 +32,10 @@ use crate::messages::{
 use crate::run_options::ContainerRunOptions;
 use crate::state::{ContainerDeviceRequest, DeviceAllocation, DeviceState};
 
+const REGISTRATIONS: TaskSpec =
+    TaskSpec::new("device-plugins", Executor::Node, "accepts registrations of device plugins");
+const PLUGIN_WATCH: TaskSpec =
+    TaskSpec::new("device-plugin", Executor::Node, "receives a plugin's list of devices");
 const SOCKET: &str = "kubelet.sock";
 const VERSION: &str = "v1beta1";
 /// How long a registered plugin may take to start listening, and the interval between connection attempts.
@@ -87,7 +92,8 @@ impl DevicePluginManager {
             health_changes: watch::Sender::new(()),
         });
         manager.publish_counts();
-        env.spawn(Executor::Node, manager.clone().serve_registrations());
+        let server = manager.clone();
+        env.start_pump(REGISTRATIONS, async move || server.clone().serve_registrations().await);
         Ok(manager)
     }
 
@@ -203,8 +209,10 @@ impl DevicePluginManager {
         };
         tracing::info!(resource = request.resource_name, "registered device plugin");
         let resource = request.resource_name;
-        let watcher =
-            self.env.spawn(Executor::Node, self.clone().watch_plugin(resource.clone(), endpoint));
+        let (manager, watched) = (self.clone(), resource.clone());
+        let watcher = self.env.start_pump(PLUGIN_WATCH.instance(&watched), async move || {
+            manager.clone().watch_plugin(watched.clone(), endpoint.clone()).await;
+        });
         let previous = self.inner().watchers.insert(resource, watcher);
         if let Some(previous) = previous {
             previous.abort();

@@ -15,6 +15,7 @@ use kactor_plugins::checkpoint::Checkpoint;
 use kactor_plugins::registry::{NodePluginRegistry, PluginHandler, PluginInfo, SCAN_INTERVAL};
 use kactor_plugins::{KeyedMutex, PluginClient};
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec, Value, json};
 use kactor_runtime::watch;
 use parking_lot::Mutex;
 use prost::Message;
@@ -30,6 +31,7 @@ use crate::messages::{
 };
 use crate::pod_resources::messages::{ClaimResource, DynamicResource};
 
+const TASK: TaskSpec = TaskSpec::new("dra/drivers", Executor::Node, "registers DRA drivers");
 /// The gRPC service that a driver must support.
 const SERVICE: &str = "v1.DRAPlugin";
 
@@ -155,21 +157,18 @@ impl DraManager {
             health: HealthMonitor::new(env.clone()),
             locks: KeyedMutex::default(),
         });
-        let registry =
-            NodePluginRegistry::new(env.clone(), registry.to_owned(), DraPluginHandler::default());
-        env.spawn(Executor::Node, manager.clone().watch_drivers(registry));
+        let (scanned, dir) = (manager.clone(), registry.to_owned());
+        env.start_task(TASK, move || {
+            // The generations of a new registry start over, so none of the running streams may pass for current.
+            scanned.health.sync(&BTreeMap::new());
+            let registry = NodePluginRegistry::new(
+                scanned.env.clone(),
+                dir.clone(),
+                DraPluginHandler::default(),
+            );
+            DraDriverScan { manager: scanned.clone(), registry }
+        });
         Ok(manager)
-    }
-
-    async fn watch_drivers(self: Arc<Self>, mut registry: NodePluginRegistry<DraPluginHandler>) {
-        loop {
-            registry.scan().await;
-            let drivers: BTreeMap<String, DriverEndpoint> =
-                registry.registered().into_iter().cloned().collect();
-            self.health.sync(&drivers);
-            *self.drivers.lock() = drivers;
-            self.env.sleep(SCAN_INTERVAL).await;
-        }
     }
 
     /// Returns the UIDs of the pods that have claims.
@@ -361,6 +360,26 @@ fn check_result(method: &'static str, claim: &str, error: &str) -> Result<(), Dr
         message => {
             Err(DraError::Failed { method, claim: claim.to_owned(), message: message.to_owned() })
         }
+    }
+}
+
+struct DraDriverScan {
+    manager: Arc<DraManager>,
+    registry: NodePluginRegistry<DraPluginHandler>,
+}
+
+impl Task for DraDriverScan {
+    async fn activate(&mut self) -> TaskResult {
+        self.registry.scan().await;
+        let drivers: BTreeMap<String, DriverEndpoint> =
+            self.registry.registered().into_iter().cloned().collect();
+        self.manager.health.sync(&drivers);
+        *self.manager.drivers.lock() = drivers;
+        Ok(Next::After(SCAN_INTERVAL))
+    }
+
+    fn state(&self) -> Value {
+        json!({ "drivers": self.registry.registered().len() })
     }
 }
 

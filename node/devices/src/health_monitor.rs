@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use kactor_plugins::{GrpcCode, PluginClient};
 use kactor_runtime::env::{Env, Executor, TaskHandle};
+use kactor_runtime::task::TaskSpec;
 use kactor_runtime::watch;
 use parking_lot::Mutex;
 
 use crate::health::{DeviceHealth, DriverHealth};
 use crate::messages::{Empty, NodeWatchResourcesResponse};
 
+const PUMP: TaskSpec =
+    TaskSpec::new("dra/health", Executor::Node, "receives the health of a driver's devices");
 /// In order of preference. Both versions have the same messages.
 const METHODS: [&str; 2] =
     ["/v1.DRAResourceHealth/NodeWatchResources", "/v1alpha1.DRAResourceHealth/NodeWatchResources"];
@@ -66,10 +69,11 @@ impl HealthMonitor {
         });
         for (name, endpoint) in registered {
             if !drivers.contains_key(name) {
-                let stream = self.clone().watch_driver(name.clone(), endpoint.clone());
+                let (monitor, driver, watched) = (self.clone(), name.clone(), endpoint.clone());
+                let stream = async move || monitor.watch_driver(&driver, &watched).await;
                 let driver = MonitoredDriver {
                     generation: endpoint.generation,
-                    task: self.env.spawn(Executor::Node, stream),
+                    task: self.env.start_pump(PUMP.instance(name), stream),
                     health: DriverHealth::default(),
                 };
                 drivers.insert(name.clone(), driver);
@@ -80,12 +84,12 @@ impl HealthMonitor {
     }
 
     /// Returns only if the driver has no version of the service.
-    async fn watch_driver(self: Arc<Self>, name: String, endpoint: DriverEndpoint) {
+    async fn watch_driver(&self, name: &str, endpoint: &DriverEndpoint) {
         for method in METHODS {
             loop {
                 let on_response = |response: NodeWatchResourcesResponse| {
                     let now = self.env.monotonic();
-                    self.modify(&name, endpoint.generation, |it| it.update(response, now));
+                    self.modify(name, endpoint.generation, |it| it.update(response, now));
                 };
                 let result = endpoint.plugin.call_streaming(method, &Empty {}, on_response).await;
                 if result.as_ref().is_err_and(|it| it.has_code(GrpcCode::UNIMPLEMENTED)) {
@@ -93,7 +97,7 @@ impl HealthMonitor {
                 }
                 let cause = result.err().map(|it| it.to_string()).unwrap_or_default();
                 tracing::debug!(driver = name, cause, "device health stream ended; will retry");
-                self.modify(&name, endpoint.generation, |it| it.expire(Duration::MAX));
+                self.modify(name, endpoint.generation, |it| it.expire(Duration::MAX));
                 self.env.sleep(RECONNECT_DELAY).await;
             }
         }

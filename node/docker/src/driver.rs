@@ -23,6 +23,7 @@ use kactor_drivers::{
     Seccomp, capabilities, devices, validation,
 };
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::TaskSpec;
 use tokio::sync::Mutex;
 
 use crate::config::{
@@ -33,6 +34,8 @@ use crate::labels::{self, ContainerIdentity};
 use crate::logs::LogCopiers;
 use crate::remove::remove_container;
 use crate::status::DockerContainer;
+
+const EVENTS: TaskSpec = TaskSpec::new("docker/events", Executor::Node, "relays dockerd's events");
 
 pub(crate) const QOS_CLASSES: [QosCgroup; 3] =
     [QosCgroup::Guaranteed, QosCgroup::Burstable, QosCgroup::BestEffort];
@@ -119,7 +122,11 @@ impl DockerDriver {
         });
         inner.recover().await?;
         let watcher = inner.clone();
-        env.spawn(Executor::Node, async move {
+        let mut has_run = false;
+        env.start_pump(EVENTS, async move || {
+            if std::mem::replace(&mut has_run, true) {
+                watcher.events.publish(DriverEvent::Resync); // Events were lost during the restart.
+            }
             loop {
                 watcher.watch_events().await;
                 watcher.events.publish(DriverEvent::Resync);

@@ -16,6 +16,7 @@ use http_body_util::BodyExt;
 use kactor_drivers::cri_log::CriLog;
 use kactor_drivers::{ContainerSpec, DriverError, Terminal};
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::TaskSpec;
 use kactor_runtime::watch;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot};
@@ -25,6 +26,7 @@ use crate::frames::DockerFrameDecoder;
 use crate::log_entries::{LogEntryError, LogResumeState, LogSplitter};
 use crate::raw_streams::{self, DockerStreamError};
 
+const PUMP: TaskSpec = TaskSpec::new("docker/log", Executor::Node, "copies a container's log");
 /// Delay between attempts, and between checks of a lock that another kactor process holds.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long reporting a container's exit may wait for its log.
@@ -70,7 +72,7 @@ impl LogCopiers {
         copiers
             .insert(docker_id.to_owned(), LogCopierHandle { done, has_timed_out: false, rotate });
         drop(copiers);
-        let copier = LogCopier {
+        let mut copier = LogCopier {
             engine: self.engine.clone(),
             env: self.env.clone(),
             docker_id: docker_id.to_owned(),
@@ -78,7 +80,7 @@ impl LogCopiers {
             lock_path: self.dir.join(format!("{docker_id}.lock")),
             rotations,
         };
-        self.env.spawn(Executor::Node, async move {
+        self.env.start_pump(PUMP.instance(&spec.id), async move || {
             copier.run().await;
             let _ = finished.send(true); // There may be no receiver.
         });
@@ -142,7 +144,7 @@ enum CopyOutcome {
 }
 
 impl LogCopier {
-    async fn run(mut self) {
+    async fn run(&mut self) {
         let Some(_lock) = self.acquire_lock().await else { return };
         let mut last_error = String::new();
         loop {

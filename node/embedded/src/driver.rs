@@ -24,6 +24,7 @@ use kactor_images::ImageStore;
 use kactor_images::error::driver_error;
 use kactor_images::registry::hosts::RegistryHosts;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::TaskSpec;
 use kactor_volumes::usage;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
@@ -60,6 +61,9 @@ mod user_namespace;
 
 use connection::ShimConnection;
 use image_eviction::{ImageUse, ImageUses};
+
+const SHIM_WATCH: TaskSpec =
+    TaskSpec::new("shim", Executor::Node, "relays the exits of a pod's containers");
 pub use remove::purge_node;
 
 /// How to start a shim: an executable, and arguments that precede the shim's own.
@@ -139,10 +143,16 @@ struct EmbeddedDriverInner {
 }
 
 impl EmbeddedDriver {
-    /// Spawns a task that publishes a pod's container exits until its shim is gone.
+    /// Publishes a pod's container exits until its shim is gone.
     fn watch(&self, id: SandboxId) {
         let inner = self.inner.clone();
-        self.inner.env.clone().spawn(Executor::Node, async move { inner.watch(id).await });
+        let mut has_run = false;
+        self.inner.env.start_pump(SHIM_WATCH.instance(&id), async move || {
+            if std::mem::replace(&mut has_run, true) {
+                inner.events.publish(DriverEvent::Resync); // Exits were missed during the restart.
+            }
+            inner.watch(id.clone()).await;
+        });
     }
 
     /// Runs `work` on the blocking executor.

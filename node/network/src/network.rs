@@ -25,7 +25,7 @@ use kactor_pod::environment::{LinkedPort, LinkedService};
 use kactor_pod::pod_files::ResolvConf;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::NodeWatchKind;
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::Env;
 use kactor_runtime::watch;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -461,21 +461,19 @@ impl NodeNetwork {
         self.policy_sync.cache_changed.send_replace(());
         let Some(this) = self.this.upgrade() else { return };
         // Add the accept rules to the host's firewall before the node is ready, so that the first pod is not blocked.
-        let mut writer = FirewallRuleWriter::default();
-        self.add_firewall_rules(&mut writer);
-        self.env.spawn(Executor::Blocking, this.clone().maintain_firewall(writer));
-        self.env.spawn(Executor::Blocking, this.clone().run_service_sync());
+        self.add_firewall_rules(&mut FirewallRuleWriter::default());
+        this.start_firewall_sync();
+        this.start_service_sync();
         if self.cni.is_none() {
-            self.env.spawn(Executor::Node, this.clone().watch_interfaces());
-            self.env.spawn(Executor::Blocking, this.clone().run_route_sync());
+            this.start_route_sync();
         }
-        self.env.spawn(Executor::Blocking, this.clone().run_policy_sync());
-        self.env.spawn(Executor::Blocking, this.clone().run_announcer());
+        this.start_policy_sync();
+        this.start_announcer();
         if self.proxies_services() {
-            self.env.spawn(Executor::Node, this.clone().run_health_check_servers());
+            this.start_health_check_servers();
         }
         if self.serves_dns() && self.zone_feed.get().is_none() {
-            self.env.spawn(Executor::Node, this.run_dns_server());
+            this.start_dns_server();
         }
     }
 
@@ -618,8 +616,8 @@ impl NetworkWatchSink for NodeNetwork {
         if let Some(this) = self.this.upgrade() {
             let api = client.control_plane.clone();
             self.load_balancer_sync.api.get_or_init(|| api.clone());
-            self.env.spawn(Executor::Node, this.clone().run_peering_publisher(api));
-            self.env.spawn(Executor::Node, this.run_encryption_reporter(client));
+            this.start_peering_publisher(api);
+            this.start_encryption_reporter(client);
         }
     }
 

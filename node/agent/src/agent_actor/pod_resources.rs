@@ -10,12 +10,15 @@ use kactor_pod::spec::{Container, Pod};
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::task::TaskSpec;
 
 use super::AgentActor;
 use crate::dependencies::AgentDependencies;
 use crate::resources::cpu_policy::ExclusiveCpus;
 use crate::resources::devices::EXTENDED_CLAIM_NAME;
 
+const PUMP: TaskSpec =
+    TaskSpec::new("pod-resources-api", Executor::Node, "serves the PodResources API");
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts the PodResources API. It looks the agent up by name, so it survives agent restarts.
@@ -25,7 +28,10 @@ pub(crate) fn serve_pod_resources(system: &ActorSystem, agent: &str, deps: &Agen
         deps.kubelet_config.static_cpu_policy().map(|it| it.allocatable_cpus()).unwrap_or_default();
     let provider =
         Arc::new(AgentPodsProvider { system: system.clone(), agent: agent.to_owned(), cpus });
-    system.env().spawn(Executor::Node, devices.serve_pod_resources(deps.env.clone(), provider));
+    let env = deps.env.clone();
+    system.env().start_pump(PUMP, async move || {
+        devices.clone().serve_pod_resources(env.clone(), provider.clone()).await;
+    });
 }
 
 pub(super) struct AgentPodsProvider {

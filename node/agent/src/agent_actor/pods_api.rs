@@ -7,7 +7,7 @@ pub(super) mod messages;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -19,6 +19,7 @@ use kactor_plugins::{
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::task::TaskSpec;
 use tokio::sync::oneshot;
 
 use self::messages::{
@@ -28,6 +29,7 @@ use self::messages::{
 use super::AgentActor;
 use super::pod_object::PodObject;
 
+const PUMP: TaskSpec = TaskSpec::new("pods-api", Executor::Node, "serves the Pods API");
 const DIRECTORY: &str = "pods-api";
 const SOCKET: &str = "pods-api.sock";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,7 +76,8 @@ impl Handler<Ask<SnapshotPods>> for AgentActor {
 /// Starts the Pods API. It looks the agent up by name, so it survives agent restarts.
 pub(crate) fn serve_pods_api(system: &ActorSystem, agent: &str, kubelet_dir: &Path) {
     let server = PodsServer { system: system.clone(), agent: agent.to_owned() };
-    system.env().spawn(Executor::Node, server.run(kubelet_dir.join(DIRECTORY)));
+    let dir = kubelet_dir.join(DIRECTORY);
+    system.env().start_pump(PUMP, async move || server.run(&dir).await);
 }
 
 #[derive(Clone)]
@@ -85,10 +88,10 @@ struct PodsServer {
 
 impl PodsServer {
     /// If a kubelet already serves the socket, waits until it is free.
-    async fn run(self, dir: PathBuf) {
+    async fn run(&self, dir: &Path) {
         let mut last_error = String::new();
         loop {
-            if let Err(error) = self.listen(&dir).await {
+            if let Err(error) = self.listen(dir).await {
                 let cause = error.to_string();
                 if last_error != cause {
                     tracing::warn!(dir = %dir.display(), cause, "failed to serve the Pods API; will retry");

@@ -8,19 +8,42 @@ use kactor_interfaces::{ControlPlaneClient, PolicyName, UnenforcedPolicies};
 use kactor_json::json;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
 use kactor_runtime::{ActorSystem, watch};
 
 use crate::node::object_event::build_event;
 
-/// Reports each policy once per reason, for as long as the node's network runs.
-pub async fn run_reporter(
+const TASK: TaskSpec = TaskSpec::new(
+    "policy-events",
+    Executor::Node,
+    "records Events for NetworkPolicies that are not enforced",
+);
+
+/// Reports each policy once per reason.
+pub fn start_reporter(
+    node: String,
+    control_plane: Arc<dyn ControlPlaneClient>,
+    system: &ActorSystem,
+    updates: watch::Receiver<Option<UnenforcedPolicies>>,
+) {
+    let reporter =
+        PolicyReporter { node, control_plane, system: system.clone(), updates, reported: None };
+    system.env().start_task(TASK, move || reporter.clone());
+}
+
+#[derive(Clone)]
+struct PolicyReporter {
     node: String,
     control_plane: Arc<dyn ControlPlaneClient>,
     system: ActorSystem,
-    mut updates: watch::Receiver<Option<UnenforcedPolicies>>,
-) {
-    let mut reported = None;
-    loop {
+    updates: watch::Receiver<Option<UnenforcedPolicies>>,
+    reported: Option<UnenforcedPolicies>,
+}
+
+impl Task for PolicyReporter {
+    async fn activate(&mut self) -> TaskResult {
+        let Self { node, control_plane, system, updates, reported } = self;
         let current = updates.borrow_and_update().clone();
         let is_delegated = current.as_ref().is_some_and(|it| it.is_delegated);
         for (policy, reason) in unreported(reported.as_ref(), current.as_ref()) {
@@ -38,8 +61,7 @@ pub async fn run_reporter(
                 "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
                 "namespace": policy.namespace, "name": policy.name, "uid": policy.uid,
             });
-            let event =
-                build_event(system.env(), &node, involved_object, type_and_reason, &message);
+            let event = build_event(system.env(), node, involved_object, type_and_reason, &message);
             let target = ApiTarget {
                 group: String::new(),
                 version: "v1".to_owned(),
@@ -57,10 +79,12 @@ pub async fn run_reporter(
                 );
             }
         }
-        reported = current;
-        if updates.changed().await.is_err() {
-            return;
-        }
+        *reported = current;
+        Ok(Next::OnChange)
+    }
+
+    async fn changed(&mut self) {
+        self.updates.next_change().await;
     }
 }
 

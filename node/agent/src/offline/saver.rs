@@ -13,6 +13,8 @@ use kactor_model::{csi_names, json, meta};
 use kactor_pod::references::{self, RequiredObjects};
 use kactor_protocol::node::{ApiTarget, NodeWatchChange, NodeWatchKind};
 use kactor_protocol::{ErrorChain, fnv};
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_volumes::iscsi;
 
 use super::rules::{self, OFFLINE_START_ANNOTATION};
@@ -21,6 +23,13 @@ use super::{OfflineScope, OfflineStart};
 use crate::api::{core_target, get_object};
 use crate::reference_fetcher::{ReferenceFetchError, ReferenceFetcher};
 
+const TASK: TaskSpec = TaskSpec::new(
+    "offline-state",
+    Executor::Blocking,
+    "saves what pods need to start without a control plane",
+)
+.with_start_delay(URGENT_INTERVAL)
+.with_backoff(URGENT_INTERVAL, URGENT_INTERVAL);
 /// How soon a change of a pod or a NetworkPolicy is saved.
 const URGENT_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon any other watched change is saved.
@@ -37,24 +46,34 @@ struct Saver {
     /// The keys of the objects that were read in this round.
     fresh: BTreeSet<String>,
     written_hash: Option<u64>,
-    has_failed: bool,
+    save_at: Duration,
+    /// The outcome of the last save.
+    last_result: TaskResult,
 }
 
-/// Runs forever, on the blocking executor.
-pub(crate) async fn run(offline: Arc<OfflineStart>, fetcher: ReferenceFetcher, node: String) {
-    // The earlier state remains valid for pods whose objects cannot be read now.
-    let state = offline.host.read().and_then(|it| SavedState::decode(&it, &node));
-    let state = SavedState { node, is_in_use: false, ..state.unwrap_or_default() };
-    let env = fetcher.env.clone();
-    let mut saver = Saver::new(offline, fetcher, state);
-    let mut due_at = Duration::ZERO;
-    loop {
-        env.sleep(URGENT_INTERVAL).await;
-        if let Some(watched) = saver.offline.objects_to_save(env.monotonic() >= due_at) {
-            due_at = env.monotonic() + SAVE_INTERVAL;
-            saver.update_pods(&watched).await;
-            saver.save(&watched);
+pub(crate) fn start(offline: Arc<OfflineStart>, fetcher: ReferenceFetcher, node: String) {
+    fetcher.env.clone().start_task(TASK, move || {
+        // The earlier state remains valid for pods whose objects cannot be read now.
+        let state = offline.host.read().and_then(|it| SavedState::decode(&it, &node));
+        let state =
+            SavedState { node: node.clone(), is_in_use: false, ..state.unwrap_or_default() };
+        Saver::new(offline.clone(), fetcher.clone(), state)
+    });
+}
+
+impl Task for Saver {
+    async fn activate(&mut self) -> TaskResult {
+        let now = self.fetcher.env.monotonic();
+        if let Some(watched) = self.offline.objects_to_save(now >= self.save_at) {
+            self.save_at = now + SAVE_INTERVAL;
+            self.update_pods(&watched).await;
+            self.last_result = self.save(&watched);
         }
+        self.last_result.clone()
+    }
+
+    fn state(&self) -> Value {
+        json!({ "pods": self.state.pods.len(), "objects": self.state.objects.len() })
     }
 }
 
@@ -71,7 +90,8 @@ impl Saver {
             refresh_at: BTreeMap::new(),
             fresh: BTreeSet::new(),
             written_hash: None,
-            has_failed: false,
+            save_at: Duration::ZERO,
+            last_result: Ok(Next::After(URGENT_INTERVAL)),
         }
     }
 
@@ -235,22 +255,17 @@ impl Saver {
         targets.push(cluster_target("", "nodes", node));
     }
 
-    fn save(&mut self, watched: &[(NodeWatchKind, NodeWatchChange)]) {
-        let result = self.write(watched);
-        if let Err(error) = &result {
-            // An outdated state could lift a newer NetworkPolicy.
-            let is_removed = self.offline.host.remove().is_ok();
-            self.written_hash = None;
-            if !self.has_failed {
-                tracing::warn!(
-                    %error,
-                    is_removed,
-                    "failed to save the state for an offline start, so pods will wait for the API after a reboot; \
-                     will retry"
-                );
-            }
-        }
-        self.has_failed = result.is_err();
+    fn save(&mut self, watched: &[(NodeWatchKind, NodeWatchChange)]) -> TaskResult {
+        let Err(error) = self.write(watched) else { return Ok(Next::After(URGENT_INTERVAL)) };
+        self.written_hash = None;
+        // An outdated state could lift a newer NetworkPolicy.
+        let effect = match self.offline.host.remove() {
+            Ok(()) => "so pods will wait for the API after a reboot",
+            Err(_) => "and failed to remove the outdated one",
+        };
+        Err(TaskError::new(format!(
+            "failed to save the state for an offline start, {effect}: {error}"
+        )))
     }
 
     fn write(&mut self, watched: &[(NodeWatchKind, NodeWatchChange)]) -> io::Result<()> {

@@ -10,47 +10,43 @@ use kactor_csi::{CsiDriverInfo, CsiNodeState};
 use kactor_json::{Value, json};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_runtime::watch;
 
 use crate::api::{ApiCallError, get_object};
 use crate::volumes::VolumeContext;
 use crate::volumes::setup::unmount_all;
 
-/// Initial and maximum retry backoff.
-const RETRY_INITIAL: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(60);
+const TASK: TaskSpec =
+    TaskSpec::new("csi/node-info", Executor::Node, "publishes the node's CSI drivers and volumes")
+        .quiet();
 /// Resync interval, in case another client changed the published values.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 
 /// A JSON map from driver name to node ID. Attachers and drivers read it in addition to the CSINode.
 const NODE_ID_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
 
-/// Publishes every change for as long as the node runs.
-pub(crate) async fn run_publisher(ctx: VolumeContext, mut updates: watch::Receiver<CsiNodeState>) {
-    let mut backoff = RETRY_INITIAL;
-    loop {
-        let state = updates.borrow_and_update().clone();
-        let delay = match publish(&ctx, &state).await {
-            Ok(()) => {
-                backoff = RETRY_INITIAL;
-                RESYNC_INTERVAL
-            }
-            Err(error) => {
-                tracing::debug!(
-                    error = %ErrorChain(&error),
-                    "failed to publish the node's CSI information; will retry"
-                );
-                let delay = backoff;
-                backoff = (backoff * 2).min(RETRY_MAX);
-                delay
-            }
-        };
-        // React to changes even during backoff, because pods wait for `volumesInUse`.
-        tokio::select! {
-            biased;
-            changed = updates.changed() => if changed.is_err() { return },
-            () = ctx.env.sleep(delay) => {}
-        }
+pub(crate) fn start_publisher(ctx: VolumeContext, updates: watch::Receiver<CsiNodeState>) {
+    let env = ctx.env.clone();
+    env.start_task(TASK, move || CsiInfoPublisher { ctx: ctx.clone(), updates: updates.clone() });
+}
+
+struct CsiInfoPublisher {
+    ctx: VolumeContext,
+    updates: watch::Receiver<CsiNodeState>,
+}
+
+impl Task for CsiInfoPublisher {
+    async fn activate(&mut self) -> TaskResult {
+        let state = self.updates.borrow_and_update().clone();
+        let published = publish(&self.ctx, &state).await;
+        published.map_err(TaskError::context("failed to publish the node's CSI information"))?;
+        Ok(Next::After(RESYNC_INTERVAL))
+    }
+
+    async fn changed(&mut self) {
+        self.updates.next_change().await;
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::TaskSpec;
 use kactor_runtime::watch;
 use kactor_text::format::error_chain;
 use tokio::sync::{mpsc, oneshot};
@@ -18,6 +19,11 @@ use super::process::ChildProcess;
 use crate::protocol::ChildProblems;
 use crate::sandbox::root::SandboxRoot;
 
+const PUMP: TaskSpec = TaskSpec::new(
+    "dataplane-child",
+    Executor::Node,
+    "runs a sandboxed process and sends it changes",
+);
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before a restart doubles up to the maximum.
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(10);
@@ -105,11 +111,12 @@ impl ChildSupervisor {
         log: LogDestination,
         desired: Arc<dyn DesiredState>,
     ) -> Arc<Self> {
-        let (queries, received) = mpsc::channel(QUERIES_MAX);
+        let (queries, mut received) = mpsc::channel(QUERIES_MAX);
         let (instructions, status) = (watch::Sender::default(), watch::Sender::default());
         let supervisor =
             Arc::new(Self { env: env.clone(), args, log, desired, instructions, status, queries });
-        env.spawn(Executor::Node, supervisor.clone().run(received));
+        let running = supervisor.clone();
+        env.start_pump(PUMP, async move || running.run(&mut received).await);
         supervisor
     }
 
@@ -180,7 +187,7 @@ impl ChildSupervisor {
         }
     }
 
-    async fn run(self: Arc<Self>, mut queries: mpsc::Receiver<Query>) {
+    async fn run(&self, queries: &mut mpsc::Receiver<Query>) {
         let mut instructions = self.instructions.subscribe();
         let mut n_failures = 0_u32;
         loop {
@@ -196,7 +203,7 @@ impl ChildSupervisor {
                 continue;
             }
             let mut progress = Progress::Starting;
-            let result = self.run_process(&mut instructions, &mut queries, &mut progress).await;
+            let result = self.run_process(&mut instructions, queries, &mut progress).await;
             let Err(error) = result else { continue };
             let now = self.env.monotonic();
             let was_stable =

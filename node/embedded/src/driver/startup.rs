@@ -6,6 +6,7 @@ use std::time::Duration;
 use kactor_drivers::{DriverError, DriverEventPublisher, SandboxState, SandboxStatus, features};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, TaskSpec};
 use parking_lot::Mutex;
 
 use super::image_eviction::ImageUses;
@@ -16,6 +17,9 @@ use crate::protocol::{SHIM_REVISION, ShimConfig};
 use crate::runtime_handlers::RuntimeHandlers;
 use crate::sealed_executable::SealedExecutable;
 
+const TASK: TaskSpec =
+    TaskSpec::new("failed-pulls", Executor::Node, "frees the layers of failed image pulls")
+        .with_start_delay(FAILED_PULL_RETENTION);
 /// The content that a failed pull downloaded is kept for at least this long and at most twice as long. Pods retry
 /// within five minutes.
 const FAILED_PULL_RETENTION: Duration = Duration::from_secs(15 * 60);
@@ -76,15 +80,12 @@ impl EmbeddedDriver {
             driver.adopt(status);
         }
         let weak = Arc::downgrade(&driver.inner);
-        let env = driver.inner.env.clone();
-        driver.inner.env.spawn(Executor::Node, async move {
-            loop {
-                env.sleep(FAILED_PULL_RETENTION).await;
-                let Some(inner) = weak.upgrade() else { return };
-                if inner.images.expire_failed_pulls() {
-                    Self { inner }.prune_images().await;
-                }
+        driver.inner.env.start_task_fn(TASK, async move || {
+            let Some(inner) = weak.upgrade() else { return Ok(Next::Stop) };
+            if inner.images.expire_failed_pulls() {
+                Self { inner }.prune_images().await;
             }
+            Ok(Next::After(FAILED_PULL_RETENTION))
         });
         Ok(driver)
     }

@@ -9,36 +9,35 @@ use hickory_proto::rr::Name;
 use kactor_pod::pod_files::ResolvConf;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
 
+use super::NodeNetwork;
 use super::problems::NetworkComponent;
-use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::cidr::IpFamily;
 use crate::conntrack::kernel;
 use crate::dns::{self, DNS_PORT};
 use crate::host_resolver::{self, HostNameservers};
 
+const SERVER: TaskSpec =
+    TaskSpec::new("network/dns", Executor::Node, "serves cluster DNS").without_time_limit();
+const RESOLV_CONF: TaskSpec =
+    TaskSpec::new("network/resolv-conf", Executor::Blocking, "follows the host's resolv.conf");
 const RESOLV_CONF_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval while the file is only read to report its problems.
 const RESOLV_CONF_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl NodeNetwork {
-    pub(super) async fn run_dns_server(self: Arc<Self>) {
-        let mut retry_delay = RETRY_DELAY_MIN;
-        loop {
-            match dns::listen(self.dns_address, dns::LISTEN_PORT).await {
-                Ok(sockets) => {
-                    self.problems.set(NetworkComponent::Dns, None);
-                    return self.dns_server.serve(&sockets).await;
-                }
-                Err(error) => {
-                    let message = ErrorChain(&error).to_string();
-                    tracing::error!(error = %message, "failed to start cluster DNS; will retry");
-                    self.problems.set(NetworkComponent::Dns, Some(message));
-                }
-            }
-            self.env.sleep(retry_delay).await;
-            retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
-        }
+    pub(super) fn start_dns_server(self: &Arc<Self>) {
+        let network = self.clone();
+        self.env.start_task_fn(SERVER, async move || {
+            let sockets = dns::listen(network.dns_address, dns::LISTEN_PORT).await;
+            let problem = sockets.as_ref().err().map(|it| ErrorChain(it).to_string());
+            network.problems.set(NetworkComponent::Dns, problem);
+            let sockets = sockets.map_err(TaskError::context("failed to start cluster DNS"))?;
+            network.env.report_result(Ok(()));
+            network.dns_server.serve(&sockets).await;
+            Ok(Next::Stop)
+        });
     }
 
     /// Uses the host's `resolv.conf` instead of `NetworkConfig::resolvers` from now on, and polls it, since DHCP and
@@ -49,21 +48,19 @@ impl NodeNetwork {
             return;
         }
         let network = self.clone();
-        self.env.spawn(Executor::Blocking, async move {
-            let mut previous = None;
-            loop {
-                let nameservers = network.dns_server.use_resolv_conf(&network.resolv_conf_text());
-                if previous.as_ref() != Some(&nameservers) {
-                    log_unusable(&nameservers);
-                }
-                network.report_nameservers(&nameservers);
-                previous = Some(nameservers);
-                // `zone_feed` is set once another process serves DNS instead of `dns_server`.
-                let is_serving = network.zone_feed.get().is_none();
-                let interval =
-                    if is_serving { RESOLV_CONF_INTERVAL } else { RESOLV_CONF_CHECK_INTERVAL };
-                network.env.sleep(interval).await;
+        let mut previous = None;
+        self.env.start_task_fn(RESOLV_CONF, async move || {
+            let nameservers = network.dns_server.use_resolv_conf(&network.resolv_conf_text());
+            if previous.as_ref() != Some(&nameservers) {
+                log_unusable(&nameservers);
             }
+            network.report_nameservers(&nameservers);
+            previous = Some(nameservers);
+            // `zone_feed` is set once another process serves DNS instead of `dns_server`.
+            let is_serving = network.zone_feed.get().is_none();
+            let interval =
+                if is_serving { RESOLV_CONF_INTERVAL } else { RESOLV_CONF_CHECK_INTERVAL };
+            Ok(Next::After(interval))
         });
     }
 

@@ -24,6 +24,7 @@ use kactor_quic::packet_tunnel::{
     PublicKey, SecretKey,
 };
 use kactor_runtime::env::{Env, Executor, TaskHandle};
+use kactor_runtime::task::{TaskError, TaskSpec};
 use kactor_runtime::watch;
 use nix::sys::socket::{setsockopt, sockopt::RcvBufForce};
 use parking_lot::{Mutex, MutexGuard};
@@ -33,11 +34,15 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 
 use super::encryption_status::{EncryptionReporter, ProblemSource};
-use super::{RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::encryption::PORT;
 use crate::links::{LinkError, tun};
 use crate::routes::encrypted::{EncryptedPeer, EncryptedRoutes, PacketAction};
 
+const TASK: TaskSpec =
+    TaskSpec::new("network/tunnel", Executor::Node, "encrypts and sends pod traffic")
+        .without_time_limit();
+const PEER: TaskSpec =
+    TaskSpec::new("network/tunnel-peer", Executor::Node, "receives the pod traffic of one host");
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDSHAKES_MAX: usize = 64;
 /// The first redial delay is short, because the peer may learn this host's key slightly later than this host learns the
@@ -86,17 +91,15 @@ enum HandshakeError {
     Timeout,
 }
 
-/// Runs the tunnel forever, restarting it after failures.
-pub(super) async fn run(config: EncryptedTunnelConfig) {
-    let mut retry_delay = RETRY_DELAY_MIN;
-    loop {
+/// One activation lasts until the tunnel fails.
+pub(super) fn start(config: EncryptedTunnelConfig) {
+    let (env, config) = (config.env.clone(), Arc::new(config));
+    env.start_task_fn(TASK, async move || {
         let Err(error) = run_once(&config).await;
         let message = format!("pods on other nodes are unreachable: {}", ErrorChain(&error));
-        tracing::error!(error = %message, "encrypted pod tunnel failed; will retry");
-        config.reporter.set_problem(ProblemSource::Tunnel, Some(message));
-        config.env.sleep(retry_delay).await;
-        retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
-    }
+        config.reporter.set_problem(ProblemSource::Tunnel, Some(message.clone()));
+        Err(TaskError::new(format!("encrypted pod tunnel failed: {message}")))
+    });
 }
 
 async fn run_once(config: &EncryptedTunnelConfig) -> Result<Infallible, TunnelError> {
@@ -107,6 +110,7 @@ async fn run_once(config: &EncryptedTunnelConfig) -> Result<Infallible, TunnelEr
     let device = device.map_err(|it| device_error(it.into()))?;
     let endpoint = listen(config).map_err(TunnelError::Listen)?;
     config.reporter.set_problem(ProblemSource::Tunnel, None);
+    config.env.report_result(Ok(()));
     let context = Arc::new(TunnelContext {
         env: config.env.clone(),
         local_key: config.key.public(),
@@ -225,11 +229,9 @@ impl EncryptedTunnel {
                     incoming: Mutex::default(),
                     accepted: Notify::new(),
                 });
+                let (served, mtu) = (tunnel_peer.clone(), routes.mtu);
                 TunnelPeerTask {
-                    task: self
-                        .context
-                        .env
-                        .spawn(Executor::Node, tunnel_peer.clone().run(routes.mtu)),
+                    task: self.context.env.start_pump(PEER, async move || served.run(mtu).await),
                     peer: tunnel_peer,
                 }
             });
@@ -361,7 +363,7 @@ impl TunnelPeer {
     }
 
     /// Both loops are active only if two nodes publish this key. Then the one that holds it still gets through.
-    async fn run(self: Arc<Self>, mtu: u16) {
+    async fn run(&self, mtu: u16) {
         futures::future::join(self.dial_loop(mtu), self.serve_incoming()).await;
     }
 

@@ -12,15 +12,23 @@ use kactor_json::{Value, json};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_quic::packet_tunnel::PublicKey;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
+use super::NodeNetwork;
 use crate::cache::NodeNetworkInfo;
 use crate::encryption::KEY_ANNOTATION;
 use crate::nat::{NAT_ANNOTATION, Nat};
 use crate::routes::encrypted::mismatch_warnings;
 
+const TASK: TaskSpec = TaskSpec::new(
+    "network/encryption",
+    Executor::Node,
+    "publishes the node's key and reports unreachable peers",
+)
+.quiet();
 /// A problem is reported only if it lasts this long, because a joining node publishes its key shortly after its Node
 /// object is created.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
@@ -89,41 +97,14 @@ pub(super) enum AnnotateNodeError {
 }
 
 impl NodeNetwork {
-    pub(super) async fn run_encryption_reporter(self: Arc<Self>, api: NetworkNodeClient) {
-        let node = self.config.node_name.as_str();
-        let key = self.encryption.as_ref().map(|it| it.key.public());
-        let (mut schedule, mut retry_delay) = (ReportSchedule::default(), RETRY_DELAY_MIN);
-        loop {
-            let error = self.publish_key(&api, key).await.err();
-            let retry_at = error.is_some().then(|| self.env.monotonic() + retry_delay);
-            retry_delay = if retry_at.is_some() {
-                (retry_delay * 2).min(RETRY_DELAY_MAX)
-            } else {
-                RETRY_DELAY_MIN
-            };
-            let message = |error: AnnotateNodeError| {
-                let reason = ErrorChain(&error);
-                format!("failed to update annotation {KEY_ANNOTATION} of node {node}: {reason}")
-            };
-            self.encryption_reporter.set_problem(ProblemSource::Key, error.map(message));
-            let mut problems = BTreeSet::from_iter(mismatch_warnings(&self.cache(), node, key));
-            problems
-                .extend(self.encryption_reporter.problems().values().take(PROBLEMS_MAX).cloned());
-            for message in schedule.take_due(&problems, self.env.monotonic()) {
-                tracing::warn!(error = %message, "some pods on other nodes are unreachable from this host");
-                // Records a Warning Event with this reason.
-                (api.warn)("PodsNotReached", &message);
-            }
-            if let Some(retry_at) = retry_at {
-                self.env.clock.sleep_until(retry_at).await;
-                continue;
-            }
-            let next_due = schedule.0.values().min().copied();
-            tokio::select! { biased;
-                () = self.encryption_reporter.wake.notified() => {}
-                () = self.env.clock.sleep_until(next_due.unwrap_or_default()), if next_due.is_some() => {}
-            }
-        }
+    pub(super) fn start_encryption_reporter(self: &Arc<Self>, api: NetworkNodeClient) {
+        let api = Arc::new(api);
+        let network = self.clone();
+        self.env.start_task(TASK, move || EncryptionStatusSync {
+            network: network.clone(),
+            api: api.clone(),
+            schedule: ReportSchedule::default(),
+        });
     }
 
     async fn publish_key(
@@ -170,6 +151,46 @@ pub(super) async fn patch_annotations(
     let status = kactor_json::parse(&reply.body).unwrap_or_default();
     let message = status["message"].as_str().unwrap_or_default().to_owned();
     Err(AnnotateNodeError::Rejected { code: reply.code, message })
+}
+
+struct EncryptionStatusSync {
+    network: Arc<NodeNetwork>,
+    api: Arc<NetworkNodeClient>,
+    schedule: ReportSchedule,
+}
+
+impl Task for EncryptionStatusSync {
+    async fn activate(&mut self) -> TaskResult {
+        let Self { network, api, schedule } = self;
+        let node = network.config.node_name.as_str();
+        let key = network.encryption.as_ref().map(|it| it.key.public());
+        let error = network.publish_key(api, key).await.err().map(|error| {
+            let reason = ErrorChain(&error);
+            format!("failed to update annotation {KEY_ANNOTATION} of node {node}: {reason}")
+        });
+        network.encryption_reporter.set_problem(ProblemSource::Key, error.clone());
+        let mut problems = BTreeSet::from_iter(mismatch_warnings(&network.cache(), node, key));
+        problems
+            .extend(network.encryption_reporter.problems().values().take(PROBLEMS_MAX).cloned());
+        for message in schedule.take_due(&problems, network.env.monotonic()) {
+            tracing::warn!(error = %message, "some pods on other nodes are unreachable from this host");
+            // Records a Warning Event with this reason.
+            (api.warn)("PodsNotReached", &message);
+        }
+        if let Some(error) = error {
+            return Err(TaskError::new(error));
+        }
+        let now = network.env.monotonic();
+        Ok(schedule
+            .0
+            .values()
+            .min()
+            .map_or(Next::OnChange, |it| Next::After(it.saturating_sub(now))))
+    }
+
+    async fn changed(&mut self) {
+        self.network.encryption_reporter.wake.notified().await;
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::ErrorChain;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec, Value, json};
 
 use super::NodeNetwork;
 use super::leftover_monitor::LeftoverMonitor;
@@ -14,32 +16,26 @@ use crate::links::host_sysctls;
 use crate::nft::forwarding::FirewallRuleWriter;
 use crate::nft::{self, NftError, foreign};
 
+const TASK: TaskSpec = TaskSpec::new(
+    "network/firewall",
+    Executor::Blocking,
+    "keeps the host's firewall and sysctls open for pods",
+);
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Longer than `CHECK_INTERVAL`, because iptables-legacy has no generation counter, and reading its rules requires
 /// running a process.
 const LEGACY_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 impl NodeNetwork {
-    pub(super) async fn maintain_firewall(self: Arc<Self>, mut writer: FirewallRuleWriter) {
-        let mut seen_generation = None;
-        let mut legacy_due = Duration::ZERO;
-        let mut leftovers = LeftoverMonitor::default();
-        loop {
-            self.restore_sysctls();
-            let generation = nft::generation().ok();
-            leftovers.check(&self, generation != seen_generation).await;
-            if generation.is_none() || generation != seen_generation {
-                seen_generation = generation.filter(|_| self.add_firewall_rules(&mut writer));
-            }
-            if self.env.monotonic() >= legacy_due {
-                let problems = firewall::legacy_problems(&self.env, &self.pod_traffic()).await;
-                if problems.is_empty() {
-                    legacy_due = self.env.monotonic() + LEGACY_CHECK_INTERVAL;
-                }
-                self.report_firewall(NetworkComponent::LegacyFirewall, &problems);
-            }
-            self.env.sleep(CHECK_INTERVAL).await;
-        }
+    pub(super) fn start_firewall_sync(self: &Arc<Self>) {
+        let network = self.clone();
+        self.env.start_task(TASK, move || FirewallSync {
+            network: network.clone(),
+            writer: FirewallRuleWriter::default(),
+            seen_generation: None,
+            legacy_due: Duration::ZERO,
+            leftovers: LeftoverMonitor::default(),
+        });
     }
 
     /// Adds kactor's accept rules to the host's firewalls. Returns false if the call must be retried.
@@ -101,5 +97,39 @@ impl NodeNetwork {
             cidrs.extend([ipam.cidr()].into_iter().chain(ipam.cidr6()));
         }
         PodTraffic { cidrs, uses_cni_plugins: self.cni.is_some() }
+    }
+}
+
+struct FirewallSync {
+    network: Arc<NodeNetwork>,
+    writer: FirewallRuleWriter,
+    /// The generation of nftables that has kactor's rules.
+    seen_generation: Option<Vec<u8>>,
+    legacy_due: Duration,
+    leftovers: LeftoverMonitor,
+}
+
+impl Task for FirewallSync {
+    async fn activate(&mut self) -> TaskResult {
+        let network = &self.network;
+        network.restore_sysctls();
+        let generation = nft::generation().ok();
+        self.leftovers.check(network, generation != self.seen_generation).await;
+        if generation.is_none() || generation != self.seen_generation {
+            self.seen_generation =
+                generation.filter(|_| network.add_firewall_rules(&mut self.writer));
+        }
+        if network.env.monotonic() >= self.legacy_due {
+            let problems = firewall::legacy_problems(&network.env, &network.pod_traffic()).await;
+            if problems.is_empty() {
+                self.legacy_due = network.env.monotonic() + LEGACY_CHECK_INTERVAL;
+            }
+            network.report_firewall(NetworkComponent::LegacyFirewall, &problems);
+        }
+        Ok(Next::After(CHECK_INTERVAL))
+    }
+
+    fn state(&self) -> Value {
+        json!({ "hasRules": self.seen_generation.is_some() })
     }
 }

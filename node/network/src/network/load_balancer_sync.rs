@@ -10,6 +10,7 @@ use futures::stream::{self, StreamExt};
 use kactor_interfaces::ControlPlaneClient;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Executor, TaskHandle};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -18,10 +19,20 @@ use tokio::sync::Notify;
 use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::announcements::{self, ConfirmError};
 use crate::cidr::IpFamily;
+use crate::links::LinkError;
 use crate::links::announced::{self, AssignedAddress};
 use crate::load_balancers;
 use crate::proxy_health::{self, ProxyHealth};
 
+const ANNOUNCER: TaskSpec = TaskSpec::new(
+    "network/announcer",
+    Executor::Blocking,
+    "assigns and announces load balancer addresses",
+);
+const HEALTH_PORTS: TaskSpec =
+    TaskSpec::new("network/health-ports", Executor::Node, "opens and closes health check ports");
+const HEALTH_PORT: TaskSpec =
+    TaskSpec::new("network/health-port", Executor::Node, "answers health checks");
 /// How often addresses are resynced. Each resync renews the addresses, restores any that were lost when a link went
 /// down, and announces all: another node may have had one during an outage that this node did not notice.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -56,71 +67,14 @@ impl LoadBalancerSync {
 }
 
 impl NodeNetwork {
-    pub(super) async fn run_announcer(self: Arc<Self>) {
-        let mut assigned: Option<BTreeSet<IpAddr>> = None;
-        let mut announcing: Option<TaskHandle> = None;
-        let mut delay = RESYNC_INTERVAL;
-        let mut retry_delay = RETRY_DELAY_MIN;
-        let mut last_resync = self.env.monotonic();
-        self.renew_announced();
-        loop {
-            let is_idle = assigned.as_ref().is_some_and(BTreeSet::is_empty);
-            let until_resync = (last_resync + delay).saturating_sub(self.env.monotonic());
-            tokio::select! { biased;
-                () = self.load_balancer_sync.announce.notified() => {}
-                () = self.env.sleep(until_resync), if !is_idle => {}
-            }
-            // Check the elapsed time instead of the timer: in a large cluster, constant notifications would otherwise
-            // postpone the resync forever.
-            let is_due = !is_idle && self.env.monotonic().saturating_sub(last_resync) >= delay;
-            let desired = {
-                let cache = self.cache();
-                let is_synced = cache.is_synced() && cache.are_nodes_synced();
-                is_synced
-                    .then(|| load_balancers::announced_addresses(&cache, &self.config.node_name))
-            };
-            let Some(desired) = desired else {
-                // Keep the addresses of an earlier run, which may still be needed.
-                if is_due {
-                    last_resync = self.env.monotonic();
-                    self.renew_announced();
-                }
-                continue;
-            };
-            if !is_due && assigned.as_ref() == Some(&desired) {
-                continue;
-            }
-            last_resync = self.env.monotonic();
-            let added = announced::sync_addresses(&self.names, &desired);
-            match added.and_then(|added| Ok((added, announced::assigned(&self.names)?))) {
-                Ok((added, held)) => {
-                    let is_new =
-                        |it: &&IpAddr| assigned.as_ref().is_none_or(|old| !old.contains(it));
-                    for address in desired.iter().filter(is_new) {
-                        if held.iter().all(|it| it.1 != *address) {
-                            tracing::warn!(
-                                %address,
-                                "not announcing a load balancer address; it must be a free one in this host's subnet"
-                            );
-                        }
-                    }
-                    announcing.take().inspect(TaskHandle::abort);
-                    if !held.is_empty() {
-                        let task = self.clone().announce_if_confirmed(held);
-                        announcing = Some(self.env.spawn(Executor::Blocking, task));
-                    }
-                    delay = if added.is_empty() { RESYNC_INTERVAL } else { REANNOUNCE_DELAY };
-                    (assigned, retry_delay) = (Some(desired), RETRY_DELAY_MIN);
-                }
-                Err(error) => {
-                    tracing::warn!(error = %ErrorChain(&error), "failed to assign load balancer addresses; will retry");
-                    assigned = None;
-                    self.env.sleep(retry_delay).await;
-                    retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
-                    self.load_balancer_sync.announce.notify_one();
-                }
-            }
-        }
+    pub(super) fn start_announcer(self: &Arc<Self>) {
+        let network = self.clone();
+        self.env.start_task(ANNOUNCER, move || Announcer {
+            network: network.clone(),
+            assigned: None,
+            announcing: None,
+            resync_at: Duration::ZERO,
+        });
     }
 
     async fn announce_if_confirmed(self: Arc<Self>, addresses: Vec<AssignedAddress>) {
@@ -158,33 +112,15 @@ impl NodeNetwork {
         }
     }
 
-    pub(super) async fn run_health_check_servers(self: Arc<Self>) {
-        let mut servers: BTreeMap<(IpFamily, u16), TaskHandle> = BTreeMap::new();
-        loop {
-            self.load_balancer_sync.health.notified().await;
-            let mut ports: Vec<u16> =
-                load_balancers::health_ports(&self.cache()).into_keys().collect();
-            ports.push(proxy_health::PORT);
-            let ports_of_family =
-                |family: &IpFamily| ports.iter().map(|it| (*family, *it)).collect::<Vec<_>>();
-            let desired: BTreeSet<(IpFamily, u16)> =
-                self.families().iter().flat_map(ports_of_family).collect();
-            servers.retain(|port, task| {
-                let is_desired = desired.contains(port);
-                if !is_desired {
-                    task.abort();
-                }
-                is_desired
-            });
-            for port in desired {
-                servers.entry(port).or_insert_with(|| {
-                    self.env.spawn(Executor::Node, self.clone().serve_health(port))
-                });
-            }
-        }
+    pub(super) fn start_health_check_servers(self: &Arc<Self>) {
+        let network = self.clone();
+        self.env.start_task(HEALTH_PORTS, move || HealthPorts {
+            network: network.clone(),
+            servers: BTreeMap::new(),
+        });
     }
 
-    async fn serve_health(self: Arc<Self>, port: (IpFamily, u16)) {
+    async fn serve_health(self: &Arc<Self>, port: (IpFamily, u16)) {
         let mut retry_delay = RETRY_DELAY_MIN;
         let listener = loop {
             match listen(port) {
@@ -275,4 +211,126 @@ fn listen((family, port): (IpFamily, u16)) -> std::io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind((family.all_addresses().first_address(), port).into())?;
     socket.listen(BACKLOG)
+}
+
+struct Announcer {
+    network: Arc<NodeNetwork>,
+    /// `None` until the addresses have been written.
+    assigned: Option<BTreeSet<IpAddr>>,
+    announcing: Option<TaskHandle>,
+    /// A fixed time, because in a large cluster constant changes would postpone a timer forever.
+    resync_at: Duration,
+}
+
+impl Announcer {
+    fn is_idle(&self) -> bool {
+        self.assigned.as_ref().is_some_and(BTreeSet::is_empty)
+    }
+
+    /// Returns the time until the next resync.
+    fn assign(&mut self, desired: BTreeSet<IpAddr>) -> Result<Duration, LinkError> {
+        let (network, previous) = (&self.network, self.assigned.take().unwrap_or_default());
+        let added = announced::sync_addresses(&network.names, &desired)?;
+        let held = announced::assigned(&network.names)?;
+        for address in desired.difference(&previous) {
+            if held.iter().all(|it| it.1 != *address) {
+                tracing::warn!(
+                    %address,
+                    "not announcing a load balancer address; it must be a free one in this host's subnet"
+                );
+            }
+        }
+        self.announcing.take().inspect(TaskHandle::abort);
+        if !held.is_empty() {
+            let task = network.clone().announce_if_confirmed(held);
+            self.announcing = Some(network.env.spawn(Executor::Blocking, task));
+        }
+        self.assigned = Some(desired);
+        Ok(if added.is_empty() { RESYNC_INTERVAL } else { REANNOUNCE_DELAY })
+    }
+}
+
+impl Task for Announcer {
+    async fn activate(&mut self) -> TaskResult {
+        let now = self.network.env.monotonic();
+        let is_due = !self.is_idle() && now >= self.resync_at;
+        let desired = {
+            let (cache, node) = (self.network.cache(), &self.network.config.node_name);
+            let is_synced = cache.is_synced() && cache.are_nodes_synced();
+            is_synced.then(|| load_balancers::announced_addresses(&cache, node))
+        };
+        match desired {
+            // Keep the addresses of an earlier run, which may still be needed.
+            None if is_due => {
+                self.network.renew_announced();
+                self.resync_at = now + RESYNC_INTERVAL;
+            }
+            Some(desired) if is_due || self.assigned.as_ref() != Some(&desired) => {
+                let failed = TaskError::context("failed to assign load balancer addresses");
+                self.resync_at = now + self.assign(desired).map_err(failed)?;
+            }
+            _ => {}
+        }
+        Ok(if self.is_idle() {
+            Next::OnChange
+        } else {
+            Next::After(self.resync_at.saturating_sub(now))
+        })
+    }
+
+    async fn changed(&mut self) {
+        self.network.load_balancer_sync.announce.notified().await;
+    }
+
+    fn state(&self) -> Value {
+        json!({ "addresses": self.assigned.as_ref().map(BTreeSet::len) })
+    }
+}
+
+struct HealthPorts {
+    network: Arc<NodeNetwork>,
+    servers: BTreeMap<(IpFamily, u16), TaskHandle>,
+}
+
+impl Task for HealthPorts {
+    async fn activate(&mut self) -> TaskResult {
+        let Self { network, servers } = self;
+        let mut ports: Vec<u16> =
+            load_balancers::health_ports(&network.cache()).into_keys().collect();
+        ports.push(proxy_health::PORT);
+        let ports_of_family =
+            |family: &IpFamily| ports.iter().map(|it| (*family, *it)).collect::<Vec<_>>();
+        let desired: BTreeSet<(IpFamily, u16)> =
+            network.families().iter().flat_map(ports_of_family).collect();
+        servers.retain(|port, task| {
+            let is_desired = desired.contains(port);
+            if !is_desired {
+                task.abort();
+            }
+            is_desired
+        });
+        for port in desired {
+            servers.entry(port).or_insert_with(|| {
+                let (spec, server) =
+                    (HEALTH_PORT.instance(format_args!("{}/{}", port.0, port.1)), network.clone());
+                network.env.start_pump(spec, async move || server.serve_health(port).await)
+            });
+        }
+        Ok(Next::OnChange)
+    }
+
+    async fn changed(&mut self) {
+        self.network.load_balancer_sync.health.notified().await;
+    }
+
+    fn state(&self) -> Value {
+        json!({ "ports": self.servers.len() })
+    }
+}
+
+/// Frees the ports for the instance that follows a panic.
+impl Drop for HealthPorts {
+    fn drop(&mut self) {
+        self.servers.values().for_each(TaskHandle::abort);
+    }
 }

@@ -7,14 +7,23 @@ use std::sync::Arc;
 use kactor_interfaces::ControlPlaneClient;
 use kactor_model::well_known::DNS_ENDPOINT_ANNOTATION;
 use kactor_protocol::ErrorChain;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
+use kactor_runtime::watch;
 
+use super::NodeNetwork;
 use super::encryption_status::patch_annotations;
-use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::links::remote::{self, TunnelEndpoint};
 use crate::nft::{self, NftError};
 use crate::peering::{FlannelBackend, PeeringAnnotations, annotation_keys, annotation_patch};
 use crate::policies::dns::DnsAddresses;
 use crate::routes::PodRoutes;
+
+const TASK: TaskSpec = TaskSpec::new(
+    "network/peering",
+    Executor::Node,
+    "announces this host to nodes that are not kactor hosts",
+);
 
 impl NodeNetwork {
     /// If the device cannot be set up, this takes flannel out of `routes`, so that all other routes are still written.
@@ -56,34 +65,22 @@ impl NodeNetwork {
         Ok(())
     }
 
-    /// Keeps the annotations of this host's Node equal to what the kernel has been set up for.
-    pub(super) async fn run_peering_publisher(self: Arc<Self>, api: Arc<dyn ControlPlaneClient>) {
+    pub(super) fn start_peering_publisher(self: &Arc<Self>, api: Arc<dyn ControlPlaneClient>) {
         // With CNI plugins no routes are written, and flannel's annotations may be those of a real flannel.
-        let (mut changes, keys): (_, Vec<&'static str>) = match self.cni {
+        let (changes, keys): (_, Vec<&'static str>) = match self.cni {
             Some(_) => {
                 *self.peering_annotations.lock() = Some(PeeringAnnotations::new());
                 (self.policy_sync.applied.subscribe(), vec![DNS_ENDPOINT_ANNOTATION])
             }
             None => (self.routes_applied.subscribe(), annotation_keys().collect()),
         };
-        let (node, mut retry_delay) = (self.config.node_name.as_str(), RETRY_DELAY_MIN);
-        loop {
-            if let Some(patch) = self.plan_annotation_patch(&keys)
-                && let Err(error) = patch_annotations(&*api, node, patch).await
-            {
-                tracing::warn!(
-                    error = %ErrorChain(&error),
-                    "failed to announce this host to nodes that are not kactor hosts; will retry"
-                );
-                self.env.sleep(retry_delay).await;
-                retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
-                continue;
-            }
-            retry_delay = RETRY_DELAY_MIN;
-            if changes.changed().await.is_err() {
-                return;
-            }
-        }
+        let network = self.clone();
+        self.env.start_task(TASK, move || PeeringPublisher {
+            network: network.clone(),
+            api: api.clone(),
+            changes: changes.clone(),
+            keys: keys.clone(),
+        });
     }
 
     fn plan_annotation_patch(&self, keys: &[&'static str]) -> Option<kactor_json::Value> {
@@ -96,5 +93,29 @@ impl NodeNetwork {
             annotations[key] = kactor_json::json!(value);
         }
         Some(annotations)
+    }
+}
+
+/// Keeps the annotations of this host's Node equal to what the kernel has been set up for.
+struct PeeringPublisher {
+    network: Arc<NodeNetwork>,
+    api: Arc<dyn ControlPlaneClient>,
+    changes: watch::Receiver<u64>,
+    keys: Vec<&'static str>,
+}
+
+impl Task for PeeringPublisher {
+    async fn activate(&mut self) -> TaskResult {
+        if let Some(patch) = self.network.plan_annotation_patch(&self.keys) {
+            let result = patch_annotations(&*self.api, &self.network.config.node_name, patch).await;
+            result.map_err(TaskError::context(
+                "failed to announce this host to nodes that are not kactor hosts",
+            ))?;
+        }
+        Ok(Next::OnChange)
+    }
+
+    async fn changed(&mut self) {
+        self.changes.next_change().await;
     }
 }

@@ -9,17 +9,19 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use kactor_interfaces::{PolicyName, ProtectionGap, ProtectionGapKind, UnenforcedPolicies};
-use kactor_json::Value;
+use kactor_json::{Value, json};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::policies as wire;
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_runtime::watch;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use super::NodeNetwork;
 use super::error::NodeNetworkError;
 use super::problems::NetworkComponent;
 use super::table_monitor::TableMonitor;
-use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::cidr::IpFamily;
 use crate::cni::config::PolicyLimitation;
 use crate::ipam::IpLease;
@@ -31,6 +33,8 @@ use crate::nft::{self, TableId};
 use crate::policies::dns::{DnsAddresses, DnsFilter};
 use crate::policies::{self, PolicyCache, PolicyChunkError, PolicyRules};
 
+const TASK: TaskSpec =
+    TaskSpec::new("network/policies", Executor::Blocking, "writes the rules for NetworkPolicies");
 /// How long a pod waits for its policies before the attempt to connect it fails, and for its rules before it starts
 /// on a host that cannot enforce them.
 const POLICY_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -152,53 +156,14 @@ impl PolicySync {
 }
 
 impl NodeNetwork {
-    pub(super) async fn run_policy_sync(self: Arc<Self>) {
-        let mut applied_tables: BTreeMap<IpFamily, PolicyTable> = BTreeMap::new();
-        let mut written_sources = None;
-        let mut retry_delay = RETRY_DELAY_MIN;
-        let mut monitor = TableMonitor::new(&self.names.policy_table, "ingress");
-        loop {
-            if monitor.wait_for_change(&self.env, &self.policy_sync.wake).await {
-                applied_tables.clear();
-                written_sources = None;
-            }
-            let generation = self.routes_and_policies_generation.load(Ordering::SeqCst);
-            self.sync_source_filter(&mut written_sources, &mut monitor);
-            let limitation = self.policy_limitation();
-            let is_delegated = limitation.as_ref().is_some_and(PolicyLimitation::needs_no_rules);
-            let left_out = self.policy_sync.cache().problem().filter(|_| !is_delegated);
-            self.problems.set(NetworkComponent::PolicyLimits, left_out);
-            let mut first_error = None;
-            for &family in self.families() {
-                let rules = self.plan_policies(family, is_delegated);
-                let Some(rules) = rules.filter(|it| applied_tables.get(&family) != Some(it)) else {
-                    continue;
-                };
-                let table = TableId { family, name: &self.names.policy_table };
-                let (tunnel_filter, dns_filter) =
-                    (rules.tunnel_filter.as_ref(), rules.dns_filter.as_ref());
-                match nft::replace_policies_with(table, &rules.policies, tunnel_filter, dns_filter)
-                {
-                    Ok(()) => {
-                        monitor.record_write(&self.env, family);
-                        applied_tables.insert(family, rules);
-                    }
-                    Err(error) => {
-                        first_error = first_error.or(Some(ErrorChain(&error).to_string()))
-                    }
-                }
-            }
-            self.policy_sync.report_unenforced(first_error.clone(), limitation);
-            if let Some(message) = first_error {
-                tracing::error!(error = %message, "failed to apply NetworkPolicy rules, so they are not enforced on this host; will retry");
-                self.env.sleep(retry_delay).await;
-                retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
-                self.policy_sync.wake.notify_one();
-                continue;
-            }
-            retry_delay = RETRY_DELAY_MIN;
-            self.policy_sync.applied.send_replace(generation);
-        }
+    pub(super) fn start_policy_sync(self: &Arc<Self>) {
+        let network = self.clone();
+        self.env.start_task(TASK, move || PolicyWriter {
+            network: network.clone(),
+            applied_tables: BTreeMap::new(),
+            written_sources: None,
+            monitor: TableMonitor::new(&network.names.policy_table, "ingress"),
+        });
     }
 
     /// Updates the anti-spoofing rules. A failure blocks nothing else, since many kernels lack nftables bridge support.
@@ -369,6 +334,61 @@ impl NodeNetwork {
         let timeout = std::pin::pin!(self.env.sleep(POLICY_WAIT_TIMEOUT));
         let is_done = matches!(select(work, timeout).await, Either::Left(_));
         is_done
+    }
+}
+
+struct PolicyWriter {
+    network: Arc<NodeNetwork>,
+    applied_tables: BTreeMap<IpFamily, PolicyTable>,
+    written_sources: Option<AllowedSources>,
+    monitor: TableMonitor,
+}
+
+impl Task for PolicyWriter {
+    async fn activate(&mut self) -> TaskResult {
+        let Self { network, applied_tables, written_sources, monitor } = self;
+        let generation = network.routes_and_policies_generation.load(Ordering::SeqCst);
+        network.sync_source_filter(written_sources, monitor);
+        let limitation = network.policy_limitation();
+        let is_delegated = limitation.as_ref().is_some_and(PolicyLimitation::needs_no_rules);
+        let left_out = network.policy_sync.cache().problem().filter(|_| !is_delegated);
+        network.problems.set(NetworkComponent::PolicyLimits, left_out);
+        let mut first_error = None;
+        for &family in network.families() {
+            let rules = network.plan_policies(family, is_delegated);
+            let Some(rules) = rules.filter(|it| applied_tables.get(&family) != Some(it)) else {
+                continue;
+            };
+            let table = TableId { family, name: &network.names.policy_table };
+            let (tunnel_filter, dns_filter) =
+                (rules.tunnel_filter.as_ref(), rules.dns_filter.as_ref());
+            match nft::replace_policies_with(table, &rules.policies, tunnel_filter, dns_filter) {
+                Ok(()) => {
+                    monitor.record_write(&network.env, family);
+                    applied_tables.insert(family, rules);
+                }
+                Err(error) => first_error = first_error.or(Some(ErrorChain(&error).to_string())),
+            }
+        }
+        network.policy_sync.report_unenforced(first_error.clone(), limitation);
+        if let Some(message) = first_error {
+            return Err(TaskError::new(format!(
+                "failed to apply NetworkPolicy rules, so they are not enforced on this host: {message}"
+            )));
+        }
+        network.policy_sync.applied.send_replace(generation);
+        Ok(Next::OnChange)
+    }
+
+    async fn changed(&mut self) {
+        if self.monitor.wait_for_change(&self.network.env, &self.network.policy_sync.wake).await {
+            self.applied_tables.clear();
+            self.written_sources = None;
+        }
+    }
+
+    fn state(&self) -> Value {
+        json!({ "tables": self.applied_tables.len() })
     }
 }
 

@@ -11,13 +11,14 @@ use std::time::Duration;
 use kactor_protocol::ErrorChain;
 use kactor_quic::packet_tunnel::SecretKey;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use kactor_runtime::watch;
 use sha2::{Digest, Sha256};
 
 use super::encryption_status::ProblemSource;
 use super::error::NodeNetworkError;
 use super::problems::NetworkComponent;
-use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN, encrypted_tunnel};
+use super::{NodeNetwork, encrypted_tunnel};
 use crate::cidr::{Cidr, IpFamily};
 use crate::conntrack::{self, kernel};
 use crate::links::connected_routes::ConnectedRouteMonitor;
@@ -27,6 +28,13 @@ use crate::nft::TableId;
 use crate::routes::{self, LocalNetworks, PodRoutes, encrypted};
 use crate::{encryption, nft};
 
+const TASK: TaskSpec =
+    TaskSpec::new("network/routes", Executor::Blocking, "writes the routes to other nodes' pods")
+        .quiet();
+const INTERFACE_WATCH: TaskSpec =
+    TaskSpec::new("network/interfaces", Executor::Node, "watches for interfaces that come up");
+/// A write can fail for a moment while an interface changes.
+const FAILURE_GRACE: Duration = Duration::from_secs(30);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The state of a host that encrypts pod traffic.
@@ -62,6 +70,12 @@ impl PodEncryptionState {
 struct AppliedRoutes {
     routes: RoutePlan,
     are_nodes_synced: bool,
+}
+
+impl AppliedRoutes {
+    fn is_empty(&self) -> bool {
+        matches!(&self.routes, RoutePlan::Unencrypted(it) if it.is_empty())
+    }
 }
 
 #[derive(PartialEq, Eq)]
@@ -138,7 +152,7 @@ impl NodeNetwork {
         }
     }
 
-    pub(super) async fn watch_interfaces(self: Arc<Self>) {
+    async fn watch_interfaces(&self) {
         let Err(error) = self.notify_of_connected_routes().await;
         tracing::warn!(
             error = %ErrorChain(&error),
@@ -155,7 +169,7 @@ impl NodeNetwork {
         }
     }
 
-    pub(super) async fn run_route_sync(self: Arc<Self>) {
+    pub(super) fn start_route_sync(self: &Arc<Self>) {
         if let Some(encryption) = &self.encryption {
             let config = encrypted_tunnel::EncryptedTunnelConfig {
                 env: self.env.clone(),
@@ -164,63 +178,17 @@ impl NodeNetwork {
                 routes: encryption.routes.subscribe(),
                 reporter: self.encryption_reporter.clone(),
             };
-            self.env.spawn(Executor::Node, encrypted_tunnel::run(config));
+            encrypted_tunnel::start(config);
         }
-        let mut applied: Option<AppliedRoutes> = None;
-        let mut retry_delay = RETRY_DELAY_MIN;
-        let mut last_resync = self.env.monotonic();
-        loop {
-            let has_no_routes = applied
-                .as_ref()
-                .is_none_or(|it| matches!(&it.routes, RoutePlan::Unencrypted(it) if it.is_empty()));
-            let until_resync = (last_resync + RESYNC_INTERVAL).saturating_sub(self.env.monotonic());
-            tokio::select! { biased;
-                () = self.routes_lost.notified(), if applied.is_some() => applied = None,
-                () = self.wake_routes.notified() => {}
-                () = self.env.sleep(until_resync), if !has_no_routes => {}
-            }
-            // Check the elapsed time instead of the timer: in a large cluster, constant notifications would otherwise
-            // postpone the resync forever.
-            let now = self.env.monotonic();
-            let is_due = !has_no_routes && now.saturating_sub(last_resync) >= RESYNC_INTERVAL;
-            if is_due {
-                last_resync = now;
-            }
-            let generation = self.routes_and_policies_generation.load(Ordering::SeqCst);
-            match self.sync_routes(applied.as_ref().filter(|_| !is_due)) {
-                Ok(synced) => {
-                    let (RoutePlan::Unencrypted(PodRoutes { problems: route_problems, .. })
-                    | RoutePlan::Encrypted(encrypted::EncryptedRoutes {
-                        problems: route_problems,
-                        ..
-                    })) = &synced.routes;
-                    self.report_route_problem(
-                        (!route_problems.is_empty()).then(|| route_problems.join("; ")),
-                    );
-                    self.problems.set(NetworkComponent::Routes, None);
-                    applied = Some(synced);
-                    retry_delay = RETRY_DELAY_MIN;
-                    self.routes_applied.send_replace(generation);
-                }
-                Err(error) => {
-                    self.report_route_problem(Some(error.message()));
-                    // A write can fail for a moment while an interface changes.
-                    if retry_delay == RETRY_DELAY_MAX {
-                        let message = format!(
-                            "failed to write the routes to other nodes: {}",
-                            error.message()
-                        );
-                        self.problems.set(NetworkComponent::Routes, Some(message));
-                    }
-                    applied = None;
-                    retry_delay = tokio::select! { biased;
-                        () = self.routes_lost.notified() => retry_delay,
-                        () = self.env.sleep(retry_delay) => (retry_delay * 2).min(RETRY_DELAY_MAX),
-                    };
-                    self.wake_routes.notify_one();
-                }
-            }
-        }
+        let network = self.clone();
+        self.env.start_pump(INTERFACE_WATCH, async move || network.watch_interfaces().await);
+        let network = self.clone();
+        self.env.start_task(TASK, move || RouteSync {
+            network: network.clone(),
+            applied: None,
+            resync_at: Duration::ZERO,
+            failing_since: None,
+        });
     }
 
     /// Updates the kernel, unless the desired routes equal `applied`.
@@ -338,5 +306,53 @@ impl NodeNetwork {
             tracing::warn!(error = %text, "some pods on other nodes are unreachable from this host");
         }
         *current = problem;
+    }
+}
+
+struct RouteSync {
+    network: Arc<NodeNetwork>,
+    applied: Option<AppliedRoutes>,
+    /// A fixed time, because in a large cluster constant changes would postpone a timer forever.
+    resync_at: Duration,
+    failing_since: Option<Duration>,
+}
+
+impl Task for RouteSync {
+    async fn activate(&mut self) -> TaskResult {
+        let (network, now) = (&self.network, self.network.env.monotonic());
+        let mut applied = self.applied.take();
+        if now >= self.resync_at {
+            self.resync_at = now + RESYNC_INTERVAL;
+            applied = applied.filter(AppliedRoutes::is_empty);
+        }
+        let generation = network.routes_and_policies_generation.load(Ordering::SeqCst);
+        let synced = network.sync_routes(applied.as_ref()).map_err(|error| {
+            network.report_route_problem(Some(error.message()));
+            let message = format!("failed to write the routes to other nodes: {}", error.message());
+            if now >= *self.failing_since.get_or_insert(now) + FAILURE_GRACE {
+                network.problems.set(NetworkComponent::Routes, Some(message.clone()));
+            }
+            TaskError::new(message)
+        })?;
+        let (RoutePlan::Unencrypted(PodRoutes { problems, .. })
+        | RoutePlan::Encrypted(encrypted::EncryptedRoutes { problems, .. })) = &synced.routes;
+        network.report_route_problem((!problems.is_empty()).then(|| problems.join("; ")));
+        network.problems.set(NetworkComponent::Routes, None);
+        network.routes_applied.send_replace(generation);
+        let next =
+            if synced.is_empty() { Next::OnChange } else { Next::After(self.resync_at - now) };
+        (self.applied, self.failing_since) = (Some(synced), None);
+        Ok(next)
+    }
+
+    async fn changed(&mut self) {
+        tokio::select! { biased;
+            () = self.network.routes_lost.notified() => self.applied = None,
+            () = self.network.wake_routes.notified() => {}
+        }
+    }
+
+    fn state(&self) -> Value {
+        json!({ "nodesSynced": self.applied.as_ref().map(|it| it.are_nodes_synced) })
     }
 }

@@ -16,6 +16,8 @@ use kactor_json::{Value, json};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
+use kactor_runtime::watch;
 use serde::{Deserialize, Serialize};
 
 use super::NodeNetwork;
@@ -23,6 +25,8 @@ use super::error::NodeNetworkError;
 use crate::cache::NetworkCache;
 use crate::{atomic_file, nft};
 
+const TASK: TaskSpec =
+    TaskSpec::new("network/saved-routes", Executor::Blocking, "saves the routes for the next boot");
 const FORMAT: u32 = 1;
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Minimum time between two writes.
@@ -81,34 +85,14 @@ enum RestoreError {
 impl NodeNetwork {
     /// Starts a task that saves the Nodes to `path` whenever they change.
     pub fn save_routes(self: &Arc<Self>, path: PathBuf) {
-        self.env.spawn(Executor::Blocking, self.clone().run_route_saver(path));
-    }
-
-    async fn run_route_saver(self: Arc<Self>, path: PathBuf) {
-        let mut applied = self.routes_applied.subscribe();
-        let mut saved = self.read_saved_routes(&path).ok();
-        let mut has_failed = false;
-        while has_failed || applied.changed().await.is_ok() {
-            let current = {
-                let cache = self.cache();
-                cache.are_nodes_synced().then(|| SavedRoutes::from_cache(&cache))
-            };
-            let Some(current) = current.filter(|it| Some(it) != saved.as_ref()) else {
-                has_failed = false;
-                continue;
-            };
-            let text = serde_json::to_vec(&current).expect("all keys are strings");
-            let result = atomic_file::write(&*self.env.disk, &path, &text).await;
-            match &result {
-                Ok(()) => saved = Some(current),
-                Err(error) if !has_failed => {
-                    tracing::warn!(%error, "failed to save the routes to other nodes; will retry");
-                }
-                Err(_) => {}
-            }
-            has_failed = result.is_err();
-            self.env.sleep(SAVE_INTERVAL).await;
-        }
+        let network = self.clone();
+        self.env.start_task(TASK, move || RouteSaver {
+            applied: network.routes_applied.subscribe(),
+            saved: network.read_saved_routes(&path).ok(),
+            next_save_at: Duration::ZERO,
+            network: network.clone(),
+            path: path.clone(),
+        });
     }
 
     fn read_saved_routes(&self, path: &Path) -> Result<SavedRoutes, RestoreError> {
@@ -149,6 +133,36 @@ impl NodeNetwork {
         }
         tracing::warn!("no control host has responded; using the saved routes to other nodes");
         Ok(self.set_up_node(&local_node.pod_cidrs.join(","))?)
+    }
+}
+
+struct RouteSaver {
+    network: Arc<NodeNetwork>,
+    path: PathBuf,
+    applied: watch::Receiver<u64>,
+    saved: Option<SavedRoutes>,
+    next_save_at: Duration,
+}
+
+impl Task for RouteSaver {
+    async fn activate(&mut self) -> TaskResult {
+        let current = {
+            let cache = self.network.cache();
+            cache.are_nodes_synced().then(|| SavedRoutes::from_cache(&cache))
+        };
+        if let Some(current) = current.filter(|it| Some(it) != self.saved.as_ref()) {
+            let (env, text) = (&self.network.env, serde_json::to_vec(&current)?);
+            self.next_save_at = env.monotonic() + SAVE_INTERVAL;
+            let written = atomic_file::write(&*env.disk, &self.path, &text).await;
+            written.map_err(TaskError::context("failed to save the routes to other nodes"))?;
+            self.saved = Some(current);
+        }
+        Ok(Next::OnChange)
+    }
+
+    async fn changed(&mut self) {
+        self.network.env.clock.sleep_until(self.next_save_at).await;
+        self.applied.next_change().await;
     }
 }
 

@@ -6,16 +6,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use kactor_protocol::ErrorChain;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 
+use super::NodeNetwork;
 use super::conntrack_cleanup::ConntrackCleanup;
 use super::port_conflicts::PortConflicts;
 use super::problems::NetworkComponent;
 use super::table_monitor::TableMonitor;
-use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::cidr::IpFamily;
 use crate::ruleset::Ruleset;
 use crate::ruleset::planner::{RulePlanner, RulesetChange};
 use crate::{links, nft};
+
+const TASK: TaskSpec =
+    TaskSpec::new("network/services", Executor::Blocking, "writes the rules for Services");
 
 /// The sync state of one IP family's rules.
 #[derive(Default)]
@@ -30,54 +35,13 @@ struct ServiceSyncState {
 }
 
 impl NodeNetwork {
-    pub(super) async fn run_service_sync(self: Arc<Self>) {
-        let mut states: Vec<ServiceSyncState> =
-            self.families().iter().map(|_| ServiceSyncState::default()).collect();
-        let mut retry_delay = RETRY_DELAY_MIN;
-        let mut monitor = TableMonitor::new(&self.names.table, "prerouting");
-        loop {
-            if monitor.wait_for_change(&self.env, &self.wake_rules).await {
-                states.iter_mut().for_each(|it| it.is_in_sync = false);
-            }
-            let generation = self.rules_generation.load(Ordering::SeqCst);
-            let Some((changes, is_complete)) = self.plan_service_rules(&mut states) else {
-                continue;
-            };
-            let mut first_error = None;
-            for (state, change) in states.iter_mut().zip(changes) {
-                let family = change.after.family();
-                match self.apply_rules(state, change, &mut monitor) {
-                    // Clean up conntrack after writing the rules, or the stale entries would be recreated. Also wait
-                    // until all Services are synced, or the entries of endpoints that are not yet known would be
-                    // deleted.
-                    Ok(()) if is_complete => state.conntrack.clear(family, self.dns_address),
-                    Ok(()) => {}
-                    Err(error) => {
-                        first_error = first_error.or(Some(ErrorChain(&error).to_string()))
-                    }
-                }
-            }
-            let conflicts = states.iter().find_map(|it| it.port_conflicts.problem());
-            self.problems.set(NetworkComponent::NodePorts, conflicts);
-            let left_out = states.iter().find_map(|it| it.planner.problem());
-            self.problems.set(NetworkComponent::ServiceLimits, left_out);
-            if let Some(cause) = first_error {
-                tracing::error!(error = %cause, "failed to sync Service rules; will retry");
-                let message = format!("failed to write the rules for Services: {cause}");
-                self.problems.set(NetworkComponent::ServiceRules, Some(message));
-                self.load_balancer_sync.proxy_health.lock().record_failure(self.env.monotonic());
-                self.env.sleep(retry_delay).await;
-                retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
-                self.wake_rules.notify_one();
-                continue;
-            }
-            retry_delay = RETRY_DELAY_MIN;
-            self.problems.set(NetworkComponent::ServiceRules, None);
-            if is_complete {
-                self.load_balancer_sync.proxy_health.lock().record_write(self.env.wall());
-            }
-            self.rules_applied.send_replace(generation);
-        }
+    pub(super) fn start_service_sync(self: &Arc<Self>) {
+        let network = self.clone();
+        self.env.start_task(TASK, move || ServiceSync {
+            states: network.families().iter().map(|_| ServiceSyncState::default()).collect(),
+            monitor: TableMonitor::new(&network.names.table, "prerouting"),
+            network: network.clone(),
+        });
     }
 
     fn apply_rules(
@@ -157,4 +121,58 @@ fn try_update(change: &RulesetChange) -> bool {
         );
     }
     result.is_ok()
+}
+
+struct ServiceSync {
+    network: Arc<NodeNetwork>,
+    states: Vec<ServiceSyncState>,
+    monitor: TableMonitor,
+}
+
+impl Task for ServiceSync {
+    async fn activate(&mut self) -> TaskResult {
+        let Self { network, states, monitor } = self;
+        let generation = network.rules_generation.load(Ordering::SeqCst);
+        let Some((changes, is_complete)) = network.plan_service_rules(states) else {
+            return Ok(Next::OnChange);
+        };
+        let mut first_error = None;
+        for (state, change) in states.iter_mut().zip(changes) {
+            let family = change.after.family();
+            match network.apply_rules(state, change, monitor) {
+                // Clean up conntrack after writing the rules, or the stale entries would be recreated. Also wait
+                // until all Services are synced, or the entries of endpoints that are not yet known would be
+                // deleted.
+                Ok(()) if is_complete => state.conntrack.clear(family, network.dns_address),
+                Ok(()) => {}
+                Err(error) => first_error = first_error.or(Some(ErrorChain(&error).to_string())),
+            }
+        }
+        let conflicts = states.iter().find_map(|it| it.port_conflicts.problem());
+        network.problems.set(NetworkComponent::NodePorts, conflicts);
+        let left_out = states.iter().find_map(|it| it.planner.problem());
+        network.problems.set(NetworkComponent::ServiceLimits, left_out);
+        let problem = first_error.map(|it| format!("failed to write the rules for Services: {it}"));
+        network.problems.set(NetworkComponent::ServiceRules, problem.clone());
+        let proxy_health = &network.load_balancer_sync.proxy_health;
+        if let Some(problem) = problem {
+            proxy_health.lock().record_failure(network.env.monotonic());
+            return Err(TaskError::new(problem));
+        }
+        if is_complete {
+            proxy_health.lock().record_write(network.env.wall());
+        }
+        network.rules_applied.send_replace(generation);
+        Ok(Next::OnChange)
+    }
+
+    async fn changed(&mut self) {
+        if self.monitor.wait_for_change(&self.network.env, &self.network.wake_rules).await {
+            self.states.iter_mut().for_each(|it| it.is_in_sync = false);
+        }
+    }
+
+    fn state(&self) -> Value {
+        json!({ "inSync": self.states.iter().all(|it| it.is_in_sync) })
+    }
 }

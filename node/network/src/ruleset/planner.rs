@@ -41,7 +41,10 @@ impl RulePlanner {
         let locality =
             NodeLocality { node: &context.node_name, zone: cache.zone_of(&context.node_name) };
         let mut names: BTreeSet<ObjectName> = match dirty {
-            DirtyServices::Only(names) if locality.zone == self.zone => names,
+            // A new planner knows no Service, not even those that its predecessor has planned.
+            DirtyServices::Only(names) if self.base.is_some() && locality.zone == self.zone => {
+                names
+            }
             _ => {
                 let known = self.services.keys().chain(self.budget.left_out());
                 known.chain(cache.services().map(|it| it.0)).cloned().collect()
