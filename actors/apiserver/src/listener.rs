@@ -6,6 +6,7 @@
 //! (`activity`). Draining stops accepting, lets in-flight requests finish, and closes what remains after a grace
 //! period. Everything runs as an `Env` task, including hyper's own tasks ([`HyperExecutor`]).
 
+use std::cell::LazyCell;
 use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener, TcpStream as StdStream};
@@ -23,6 +24,7 @@ use hyper_util::server::conn::auto;
 use kactor_api::Status;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::TaskSpec;
 use kactor_runtime::watch;
 use rustls::{CipherSuite, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -43,6 +45,7 @@ use connection_limiter::{ConnectionLimiter, ConnectionSlot, CountedSocket};
 pub(crate) use tracked_body::SendPolicy;
 use tracked_body::TrackedBody;
 
+const PUMP: TaskSpec = TaskSpec::new("listener", Executor::Http(0), "accepts HTTPS connections");
 /// Maximum concurrent requests on one HTTP/2 connection. A node agent or a controller may hold hundreds of watches on
 /// one connection.
 const STREAMS_PER_CONNECTION_MAX: u32 = 2000;
@@ -183,7 +186,9 @@ impl Listener {
             n_unsent: Arc::default(),
             draining: drain_receiver,
         };
-        env.spawn(Executor::Http(0), accept.run(socket));
+        // The socket must be registered on the executor that polls it.
+        let socket = LazyCell::new(|| TcpListener::from_std(socket));
+        env.start_pump(PUMP.instance(local), async move || accept.run(&socket).await);
         Ok(Self {
             address: local,
             draining,
@@ -230,8 +235,8 @@ struct Acceptor {
 }
 
 impl Acceptor {
-    async fn run(self, socket: StdListener) {
-        let socket = match TcpListener::from_std(socket) {
+    async fn run(&self, socket: &io::Result<TcpListener>) {
+        let socket = match socket {
             Ok(socket) => socket,
             Err(error) => {
                 tracing::error!(%error, "failed to register the listening socket with the event loop");
@@ -244,7 +249,7 @@ impl Acceptor {
             let _ = draining.wait_for(|it| *it != DrainState::Serving).await;
         });
         loop {
-            let accepted = pin!(self.accept(&socket));
+            let accepted = pin!(self.accept(socket));
             let (stream, address, slot) = match select(drain_receiver.as_mut(), accepted).await {
                 Either::Left(_) => return,
                 Either::Right((Ok(accepted), _)) => accepted,

@@ -5,14 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_pki::{PkiError, TlsIdentity, validity};
-use kactor_protocol::ErrorChain;
 use kactor_protocol::certificates::renewal_time;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::{Env, Executor, TaskHandle};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use rustls::ServerConfig;
 
 use crate::tls::{self, ClientCertChecker, ServingCertificate, TlsError};
 
+const TASK: TaskSpec =
+    TaskSpec::new("serving-certificate", Executor::Control, "renews a serving certificate")
+        .with_start_delay(CHECK_INTERVAL_MIN)
+        .with_backoff(RETRY_INTERVAL, RETRY_INTERVAL);
 /// How often the wall clock is checked, because it may jump.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -75,31 +79,35 @@ pub fn spawn_renewal(
     first: &TlsIdentity,
     issue: IssueServingCertFn,
 ) -> TaskHandle {
-    let mut schedule = RenewalSchedule::from_pem(&first.cert_pem);
-    let task_env = env.clone();
-    env.spawn(Executor::Control, async move {
-        loop {
-            task_env.sleep(schedule.next_check_in(task_env.wall())).await;
-            if !schedule.is_due(task_env.wall()) {
-                continue;
-            }
-            let renewed = issue().map_err(ServingCertError::Issue).and_then(|identity| {
-                serving.set(&identity)?;
-                Ok(identity)
-            });
-            match renewed {
-                Ok(identity) => {
-                    schedule = RenewalSchedule::from_pem(&identity.cert_pem);
-                    let next = schedule.renew_at.rfc3339();
-                    tracing::info!(next, "renewed a serving certificate");
-                }
-                Err(error) => {
-                    tracing::warn!(error = %ErrorChain(&error), "failed to renew a serving certificate; will retry");
-                    task_env.sleep(RETRY_INTERVAL).await;
-                }
-            }
+    let schedule = RenewalSchedule::from_pem(&first.cert_pem);
+    let renewal = ServingRenewal { env: env.clone(), serving, issue, schedule };
+    env.start_task(TASK, move || renewal.clone()).into()
+}
+
+#[derive(Clone)]
+struct ServingRenewal {
+    env: Env,
+    serving: Arc<ServingCertificate>,
+    issue: IssueServingCertFn,
+    schedule: RenewalSchedule,
+}
+
+impl Task for ServingRenewal {
+    async fn activate(&mut self) -> TaskResult {
+        const FAILED: &str = "failed to renew a serving certificate";
+        if self.schedule.is_due(self.env.wall()) {
+            let identity = (self.issue)().map_err(TaskError::context(FAILED))?;
+            self.serving.set(&identity).map_err(TaskError::context(FAILED))?;
+            self.schedule = RenewalSchedule::from_pem(&identity.cert_pem);
+            let next = self.schedule.renew_at.rfc3339();
+            tracing::info!(next, "renewed a serving certificate");
         }
-    })
+        Ok(Next::After(self.schedule.next_check_in(self.env.wall())))
+    }
+
+    fn state(&self) -> Value {
+        json!({ "renewAt": self.schedule.renew_at.rfc3339() })
+    }
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use kactor_protocol::node::{
     Heartbeats, OpenSession, SilentHosts, StreamCredit, StreamData, StreamEnded,
 };
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::TaskSpec;
 use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec};
 use kactor_sessions::heartbeats::HeartbeatTracker;
 use kactor_sessions::heartbeats_actor::{self, HeartbeatsActor, LeaderHostFn};
@@ -34,6 +35,9 @@ use kactor_store::MembershipControl;
 use crate::endpoints::{ApiEndpoints, publish_endpoints};
 use crate::host_monitor_actor::{self, HostMonitorActor, HostMonitorContext, HostNetwork};
 use crate::what_if::ControlPlaneObserver;
+
+const EVICTION_METRICS: TaskSpec =
+    TaskSpec::new("eviction-metrics", Executor::Control, "counts evictions from nodes");
 
 /// Cluster-wide configuration of the control plane.
 #[derive(Clone)]
@@ -104,8 +108,10 @@ impl ControlPlane {
         start_streams_actor(system, &self.streams)?;
         let cache = kactor_controllers::start::start_cache(system, api);
         self.observer.attach(&cache, &self.settings.scheduler);
-        let metrics = self.observer.node_metrics.clone().count_evictions(cache.clone());
-        system.env().spawn(Executor::Control, metrics);
+        let (metrics, nodes) = (self.observer.node_metrics.clone(), cache.clone());
+        system.env().start_pump(EVICTION_METRICS, async move || {
+            metrics.clone().count_evictions(nodes.clone()).await;
+        });
         let config = ControllersConfig {
             pod_cidr: Some(self.settings.pod_cidr),
             pod_cidr6: self.settings.pod_cidr6,
@@ -130,7 +136,7 @@ impl ControlPlane {
             let _ = self.observer.scheduler_metrics.set(metrics); // The control plane starts only once.
         }
         let policies = PolicyPublisher::new(&cache);
-        system.env().spawn(Executor::Control, policies.clone().run(system.env().clone()));
+        policies.start(system.env());
         let context = self.start_sessions(&heartbeats, policies)?;
         if let Some(network) = failover.network {
             let context = HostMonitorContext {
@@ -145,8 +151,7 @@ impl ControlPlane {
             let monitor = system.start(child, move || HostMonitorActor::new(context.clone()))?;
             monitor.accept_remote_asks::<SilentHosts>().accept_remote_asks::<Heartbeats>();
         }
-        let publish_task = publish_endpoints(api.clone(), self.endpoints.clone());
-        system.env().spawn(Executor::Control, publish_task);
+        publish_endpoints(api.clone(), self.endpoints.clone());
         Ok(context)
     }
 

@@ -8,10 +8,20 @@ use kactor_api::{Api, Endpoint, Status};
 use kactor_cluster::host::HostRecord;
 use kactor_cluster::records::ClusterRecords;
 use kactor_protocol::store::Key;
-use kactor_protocol::{Deadline, HostId};
+use kactor_protocol::{Deadline, HostId, LeaderEpoch};
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use kactor_runtime::watch;
 use kactor_store::{Store, WriteState};
 
+const TASK: TaskSpec = TaskSpec::new(
+    "api-endpoints",
+    Executor::Control,
+    "publishes the endpoints of the API, on the leader",
+)
+.with_start_delay(PUBLISH_INTERVAL)
+.with_backoff(PUBLISH_INTERVAL, PUBLISH_INTERVAL)
+.quiet();
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 const BOOTSTRAP_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Each attempt writes about 300 objects, so repeated failures (such as on a full disk) back off.
@@ -111,36 +121,65 @@ fn has_default_objects(store: &Store) -> bool {
 
 /// While this host is the leader, keeps the `kubernetes` Service pointing at the serving control hosts. A new leader
 /// also writes the default objects that its version adds.
-pub async fn publish_endpoints(api: Api, endpoints: ApiEndpoints) {
-    let env = api.env().clone();
+pub fn publish_endpoints(api: Api, endpoints: ApiEndpoints) {
     let mut published = None;
-    let mut has_failed = false;
-    loop {
-        env.sleep(PUBLISH_INTERVAL).await;
-        let Some(epoch) = api.store().leadership().current().local_epoch else {
-            published = None;
-            continue;
-        };
-        let desired = (epoch, endpoints.endpoints());
-        if published.as_ref() == Some(&desired) {
-            continue;
-        }
-        let deadline = Deadline::after(env.monotonic(), BOOTSTRAP_TIMEOUT);
-        let result = match published
-            .as_ref()
-            .is_some_and(|(published_epoch, _)| *published_epoch == epoch)
-        {
-            true => api.publish_endpoints(&desired.1, deadline).await,
-            false => api.bootstrap_with_endpoints(&desired.1, deadline).await,
-        };
-        match &result {
-            Ok(()) => published = Some(desired),
-            Err(status) if has_failed => {
-                tracing::warn!(%status, "failed to update the endpoints of the `kubernetes` Service; will retry");
+    api.env().clone().start_task_fn(TASK, async move || {
+        let epoch = api.store().leadership().current().local_epoch;
+        let desired = epoch.map(|it| (it, endpoints.endpoints()));
+        let deadline = Deadline::after(api.env().monotonic(), BOOTSTRAP_TIMEOUT);
+        let result = match plan_write(published.as_ref(), desired.as_ref()) {
+            None => Ok(()),
+            Some(EndpointWrite::Endpoints(it)) => api.publish_endpoints(it, deadline).await,
+            Some(EndpointWrite::WithDefaultObjects(it)) => {
+                api.bootstrap_with_endpoints(it, deadline).await
             }
-            // A single failure is normal during a leader change or a shutdown.
-            Err(status) => tracing::debug!(%status, "failed to publish the API endpoints"),
+        };
+        result.map_err(TaskError::context(
+            "failed to update the endpoints of the `kubernetes` Service",
+        ))?;
+        published = desired;
+        Ok(Next::After(PUBLISH_INTERVAL))
+    });
+}
+
+type Publication = (LeaderEpoch, Vec<Endpoint>);
+
+#[derive(Debug, PartialEq)]
+enum EndpointWrite<'a> {
+    Endpoints(&'a [Endpoint]),
+    WithDefaultObjects(&'a [Endpoint]),
+}
+
+/// `desired` is `None` on a follower.
+fn plan_write<'a>(
+    published: Option<&Publication>,
+    desired: Option<&'a Publication>,
+) -> Option<EndpointWrite<'a>> {
+    let (epoch, endpoints) = desired.filter(|_| published != desired)?;
+    Some(match published.is_some_and(|it| it.0 == *epoch) {
+        true => EndpointWrite::Endpoints(endpoints),
+        false => EndpointWrite::WithDefaultObjects(endpoints),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_leader_writes_everything_and_then_only_changes() {
+        let at = |epoch, port| {
+            Some((LeaderEpoch(epoch), vec![Endpoint { address: [192, 0, 2, 1].into(), port }]))
+        };
+        let endpoints = at(2, 1).unwrap().1;
+        for (published, desired, expected) in [
+            (at(2, 1), None, None),
+            (at(2, 1), at(2, 1), None),
+            (at(2, 9), at(2, 1), Some(EndpointWrite::Endpoints(&endpoints))),
+            (at(1, 1), at(2, 1), Some(EndpointWrite::WithDefaultObjects(&endpoints))),
+            (None, at(2, 1), Some(EndpointWrite::WithDefaultObjects(&endpoints))),
+        ] {
+            assert_eq!(plan_write(published.as_ref(), desired.as_ref()), expected);
         }
-        has_failed = result.is_err();
     }
 }

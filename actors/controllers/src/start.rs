@@ -9,6 +9,7 @@ use kactor_cache::reflector::{DecodeFn, SharedCache};
 use kactor_model::well_known::{BOOTSTRAP_TOKEN_TYPE, SERVICE_ACCOUNT_TOKEN_TYPE};
 use kactor_protocol::TraceId;
 use kactor_runtime::env::{BoxFuture, Executor};
+use kactor_runtime::task::TaskSpec;
 use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec};
 use kactor_store::StoredObject;
 use serde_json::Value;
@@ -22,6 +23,11 @@ use crate::selection::ControllerSelection;
 pub use crate::table::ControllersConfig;
 use crate::{bootstrap_tokens, cached_fields, table, token_secrets};
 
+const VIEW: TaskSpec = TaskSpec::new(
+    "view",
+    Executor::Control,
+    "applies the store's changes to the controllers' cache",
+);
 /// The trace ID of the Event writer's requests.
 const UNTRACED: TraceId = TraceId::NONE;
 
@@ -32,10 +38,10 @@ const UNTRACED: TraceId = TraceId::NONE;
 /// an annotation with its expiration.
 pub fn start_cache(system: &ActorSystem, api: &Api) -> SharedCache {
     let cache = SharedCache::default();
-    system.env().spawn(
-        Executor::Control,
-        cache.clone().run_reflector(api.store().clone(), cache_decoder(api)),
-    );
+    let (view, store, decode) = (cache.clone(), api.store().clone(), cache_decoder(api));
+    system.env().start_pump(VIEW, async move || {
+        view.clone().run_reflector(store.clone(), decode.clone()).await;
+    });
     cache
 }
 

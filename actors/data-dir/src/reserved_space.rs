@@ -11,10 +11,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kactor_protocol::ErrorChain;
-use kactor_runtime::env::Env;
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, TaskSpec};
 use nix::fcntl::{FallocateFlags, fallocate};
 
 use crate::DataDir;
+
+const TASK: TaskSpec = TaskSpec::new(
+    "reserved-space",
+    Executor::Blocking,
+    "reserves the space for a start on a full disk",
+);
 
 pub const FILE_NAME: &str = "ballast";
 const RESERVED_BYTES: u64 = 16 << 20;
@@ -46,24 +53,20 @@ pub fn release_if_disk_is_full(env: &Env, dir: &DataDir) {
 }
 
 /// Grows the file to its full size as soon as the disk has enough free space.
-pub async fn reserve_when_possible(env: Env, dir: DataDir) {
-    let is_full_size = || path(&dir).metadata().is_ok_and(|it| it.len() >= RESERVED_BYTES);
-    while !is_full_size() {
-        if env.disk.free_bytes(dir.root()).is_ok_and(|it| it >= FREE_BYTES_MIN_TO_RESERVE) {
+pub fn reserve_when_possible(env: Env, dir: DataDir) {
+    env.clone().start_task_fn(TASK, async move || {
+    if path(&dir).metadata().is_ok_and(|it| it.len() >= RESERVED_BYTES) { return Ok(Next::Stop); }
+if env.disk.free_bytes(dir.root()).is_ok_and(|it| it >= FREE_BYTES_MIN_TO_RESERVE) {
             match allocate(&dir) {
-                Ok(()) => return,
+                Ok(()) => return Ok(Next::Stop),
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
                 Err(error) => {
                     tracing::info!(
                         error = %ErrorChain(&error),
                         "failed to reserve the disk space that lets kactor start when the disk is full"
                     );
-                    return;
-                }
-            }
-        }
-        env.sleep(RETRY_INTERVAL).await;
-    }
+                    return Ok(Next::Stop); } } }
+Ok(Next::After(RETRY_INTERVAL)) });
 }
 
 fn allocate(dir: &DataDir) -> io::Result<()> {

@@ -2,14 +2,15 @@
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kactor_api::{Api, Status};
 use kactor_json::Value;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::StoreValue;
-use kactor_runtime::env::Executor;
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_store::{DerivedData, StoredObject};
 use parking_lot::Mutex;
 
@@ -19,6 +20,8 @@ use crate::recorder::Recorder;
 use crate::search_queue::SearchQueue;
 use crate::segments::{Limits, SegmentEntry, SegmentReader};
 
+const TASK: TaskSpec =
+    TaskSpec::new("history", Executor::Blocking, "records the changes of objects");
 /// How long changes are collected before they are written together. Queries do not wait for it: they flush first.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// Shorter than the time for which the store keeps changes, so that a crash leaves no gap.
@@ -59,21 +62,11 @@ impl History {
             damaged_file: Mutex::default(),
         });
         let (env, feed, weak) = (api.env().clone(), history.feed.clone(), Arc::downgrade(&history));
-        api.env().spawn(Executor::Blocking, async move {
-            let mut checkpoint_at = env.monotonic();
-            loop {
-                tokio::select! {
-                    biased;
-                    () = feed.has_items.notified() => env.sleep(BATCH_DELAY).await,
-                    () = env.clock.sleep_until(checkpoint_at) => {}
-                }
-                let Some(history) = weak.upgrade() else { return };
-                let is_due = env.monotonic() >= checkpoint_at;
-                if is_due {
-                    checkpoint_at = env.monotonic() + CHECKPOINT_INTERVAL;
-                }
-                history.flush(is_due);
-            }
+        api.env().start_task(TASK, move || HistoryWriter {
+            env: env.clone(),
+            feed: feed.clone(),
+            history: weak.clone(),
+            checkpoint_at: Duration::ZERO,
         });
         history
     }
@@ -148,5 +141,35 @@ impl History {
 
     pub(crate) fn decode(&self, stored: &StoredObject) -> Option<Value> {
         serde_json::from_slice(&self.api.decrypt_stored(stored)?).ok()
+    }
+}
+
+struct HistoryWriter {
+    env: Env,
+    feed: Arc<ChangeFeed>,
+    history: Weak<History>,
+    checkpoint_at: Duration,
+}
+
+impl Task for HistoryWriter {
+    async fn activate(&mut self) -> TaskResult {
+        let Some(history) = self.history.upgrade() else { return Ok(Next::Stop) };
+        let now = self.env.monotonic();
+        history.flush(now >= self.checkpoint_at);
+        if let Some(cause) = history.recorder.lock().as_ref().and_then(Recorder::failure) {
+            self.checkpoint_at = now;
+            return Err(TaskError::new(format!(
+                "failed to record the history of objects: {cause}"
+            )));
+        }
+        if now >= self.checkpoint_at {
+            self.checkpoint_at = now + CHECKPOINT_INTERVAL;
+        }
+        Ok(Next::After(self.checkpoint_at - now))
+    }
+
+    async fn changed(&mut self) {
+        self.feed.has_items.notified().await;
+        self.env.sleep(BATCH_DELAY).await;
     }
 }

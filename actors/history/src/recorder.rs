@@ -35,7 +35,9 @@ pub(crate) struct Recorder {
     written: Position,
     /// Every change up to here has been processed.
     processed: Position,
-    is_failing: bool,
+    failure: Option<String>,
+    /// Still set after a panic, which has lost the changes that were taken from the feed.
+    is_flushing: bool,
 }
 
 impl Recorder {
@@ -44,13 +46,26 @@ impl Recorder {
         let log = SegmentLog::open(dir.clone(), cluster, limits);
         let written = log.last_position().unwrap_or(start);
         let frame = FrameBuilder::default();
-        Self { api, dir, log, frame, written, processed: written, is_failing: false }
+        Self {
+            api,
+            dir,
+            log,
+            frame,
+            written,
+            processed: written,
+            failure: None,
+            is_flushing: false,
+        }
     }
 
     /// Writes the changes in the feed.
     pub fn flush(&mut self, feed: &ChangeFeed) {
-        let (items, applied) = feed.take();
+        let (mut items, applied) = feed.take();
         let mut filter = ChangeFilter::default();
+        if std::mem::replace(&mut self.is_flushing, true) {
+            (self.frame, self.processed) = (FrameBuilder::default(), self.written);
+            items = vec![FeedItem::Missed(applied.revision)];
+        }
         for item in items {
             match item {
                 FeedItem::Change { change, time, author } => {
@@ -67,13 +82,17 @@ impl Recorder {
         if !self.frame.changes.is_empty() || n_unwritten >= UNWRITTEN_REVISIONS_MAX {
             self.write_frame();
         }
+        self.is_flushing = false;
     }
 
     /// Persists the last processed position, and deletes history that exceeds the age limit.
     pub fn checkpoint(&mut self) {
         let now = self.api.env().wall();
         self.log.prune(0, now);
-        if self.processed != self.written || self.log.needs_new_segment(now) {
+        if self.processed != self.written
+            || self.failure.is_some()
+            || self.log.needs_new_segment(now)
+        {
             self.write_frame();
         }
     }
@@ -160,16 +179,18 @@ impl Recorder {
             return self.report_failure(&"the disk has less than 256 MiB free");
         }
         match self.log.append(&frame, env.wall()) {
-            Ok(()) => self.is_failing = false,
+            Ok(()) => self.failure = None,
             Err(error) => self.report_failure(&error),
         }
     }
 
-    fn report_failure(&mut self, error: &dyn std::fmt::Display) {
-        if !std::mem::replace(&mut self.is_failing, true) {
-            let dir = self.dir.display();
-            tracing::warn!(%dir, %error, "failed to record the history of objects; it will have a gap");
-        }
+    /// Why the last frame was not written.
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
+    }
+
+    fn report_failure(&mut self, cause: &dyn std::fmt::Display) {
+        self.failure = Some(cause.to_string());
     }
 }
 

@@ -4,6 +4,7 @@
 //! It limits connections, header size, and the time that it waits for a client. Draining stops accepting, lets
 //! in-flight requests finish, and closes the remaining connections after a grace period.
 
+use std::cell::LazyCell;
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener, TcpStream as StdStream};
 use std::pin::pin;
@@ -21,6 +22,7 @@ use hyper_util::server::conn::auto;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::http::HyperExecutor;
+use kactor_runtime::task::TaskSpec;
 use kactor_runtime::watch;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -37,6 +39,7 @@ use crate::sockets;
 mod client_stream;
 mod handshake;
 
+const PUMP: TaskSpec = TaskSpec::new("ingress/listener", Executor::Http(0), "accepts connections");
 const STREAMS_PER_CONNECTION_MAX: u32 = 250;
 /// How much of a response is queued for an HTTP/2 client that does not read.
 const STREAM_BUFFER_BYTES_MAX: usize = 64 * 1024;
@@ -112,7 +115,9 @@ impl ProxyListener {
             draining: drained,
             is_closing: is_closing.clone(),
         };
-        env.spawn(Executor::Http(0), Arc::new(accept).run(socket));
+        // The socket must be registered on the executor that polls it.
+        let (accept, socket) = (Arc::new(accept), LazyCell::new(|| TcpListener::from_std(socket)));
+        env.start_pump(PUMP.instance(address), async move || accept.clone().run(&socket).await);
         Ok(Self { env: env.clone(), address, draining, is_closing, connections })
     }
 
@@ -155,8 +160,8 @@ struct AcceptLoop {
 }
 
 impl AcceptLoop {
-    async fn run(self: Arc<Self>, socket: StdListener) {
-        let socket = match TcpListener::from_std(socket) {
+    async fn run(self: Arc<Self>, socket: &io::Result<TcpListener>) {
+        let socket = match socket {
             Ok(socket) => socket,
             Err(error) => {
                 tracing::error!(%error, "failed to register the ingress listener with the event loop");
@@ -166,7 +171,7 @@ impl AcceptLoop {
         let mut next_executor = 0;
         let mut drained = pin!(self.wait_for(DrainState::Lingering));
         loop {
-            let accepted = pin!(self.accept(&socket));
+            let accepted = pin!(self.accept(socket));
             let (stream, address, permit) = match select(drained.as_mut(), accepted).await {
                 Either::Left(_) => return,
                 Either::Right((Ok(accepted), _)) => accepted,

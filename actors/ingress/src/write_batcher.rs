@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::TaskSpec;
 use nix::sys::socket::{Shutdown, shutdown};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -33,7 +34,8 @@ impl WriteBatcher {
     pub fn start(env: &Env, executor: Executor) -> Self {
         let (sender, mut receiver) = mpsc::channel::<Arc<SocketWriter>>(BATCH_WRITES_MAX);
         let spawner = env.clone();
-        env.spawn(executor, async move {
+        let spec = TaskSpec::new("ingress/writes", executor, "writes to sockets in batches");
+        env.start_pump(spec, async move || {
             let mut batch = Vec::new();
             while receiver.recv_many(&mut batch, BATCH_WRITES_MAX).await > 0 {
                 for writer in batch.drain(..) {

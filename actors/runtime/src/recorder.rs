@@ -10,8 +10,14 @@ use kactor_protocol::inspection::{DeadLetterRow, TraceEventRow};
 use kactor_protocol::{EnvelopeId, Timestamp, TraceId};
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::env::Executor;
 use crate::message::truncate_utf8;
 use crate::system::ActorSystem;
+use crate::task::{Next, TaskSpec};
+
+const TASK: TaskSpec =
+    TaskSpec::new("repack", Executor::Blocking, "compacts the records of inspection after a burst")
+        .with_start_delay(REPACK_INTERVAL);
 
 /// Number of trace events retained per object, and in total.
 pub const TRACE_EVENTS_PER_KEY_MAX: usize = 32;
@@ -275,18 +281,18 @@ impl DeadLetters {
 
 impl ActorSystem {
     /// Copies the records after each burst. They were allocated one by one among short-lived data, where they would
-    /// keep almost empty pages resident. The copies are allocated together. Never returns.
-    pub async fn repack_records_periodically(self) {
+    /// keep almost empty pages resident. The copies are allocated together.
+    pub fn start_repacking(self) {
         let mut n_repacked = 0;
-        loop {
-            self.env().sleep(REPACK_INTERVAL).await;
+        self.env().clone().start_task_fn(TASK, async move || {
             let n_written = self.trace_events().n_written();
             if n_written - n_repacked >= REPACK_EVENTS_MIN {
                 n_repacked = n_written;
                 self.trace_events().repack();
                 self.dead_letters().repack();
             }
-        }
+            Ok(Next::After(REPACK_INTERVAL))
+        });
     }
 }
 

@@ -9,19 +9,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kactor_api::Api;
-use kactor_cache::reflector::{ChangeBatch, SharedCache};
+use kactor_cache::reflector::{CacheSubscription, ChangeBatch, SharedCache};
 use kactor_protocol::Revision;
 use kactor_protocol::ids::Uid;
 use kactor_protocol::node::{
     BatchKind, CHANGES_PER_BATCH_MAX, NodeWatchChange, NodeWatchKind, ObjectsChanged, WatchPosition,
 };
 use kactor_runtime::RequestSender;
-use kactor_runtime::env::Env;
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
 use kactor_runtime::watch;
 
 use crate::node_watch::{deliver, restore_epoch};
 use crate::policies::{EncodedChunks, PolicyResolver, PolicySnapshot, affects_policies};
 
+const TASK: TaskSpec =
+    TaskSpec::new("policy-resolver", Executor::Control, "resolves NetworkPolicies for the nodes");
 /// Changes within this window are batched.
 const BATCH_WINDOW: Duration = Duration::from_millis(200);
 /// How often a node is sent its watch position even without changes. A node restarts a watch that is idle for too long.
@@ -43,36 +46,15 @@ impl PolicyPublisher {
     }
 
     /// Keeps the snapshot up to date for as long as the host runs.
-    pub async fn run(self, env: Env) {
-        let changes = self.cache.subscribe();
-        let mut resolver = PolicyResolver::default();
-        loop {
-            let batch = changes.next().await;
-            if let ChangeBatch::Changes(changed_objects) = &batch
-                && !changed_objects.iter().any(affects_policies)
-            {
-                continue;
-            }
-            let cache = self.cache.snapshot();
-            if cache.revision() == Revision::ZERO {
-                continue; // The cache has not synced yet and would report no policies.
-            }
-            match batch {
-                ChangeBatch::Resync => resolver = PolicyResolver::from_cache(&cache),
-                ChangeBatch::Changes(changed_objects) => {
-                    resolver.apply_changes(&changed_objects, &cache)
-                }
-            }
-            drop(cache);
-            self.snapshot.send_if_modified(|it| {
-                let has_changed = it.as_deref() != Some(resolver.snapshot());
-                if has_changed {
-                    *it = Some(Arc::new(resolver.snapshot().clone()));
-                }
-                has_changed
-            });
-            env.sleep(BATCH_WINDOW).await;
-        }
+    pub fn start(&self, env: &Env) {
+        let (publisher, clock) = (self.clone(), env.clone());
+        env.start_task(TASK, move || PolicyResolution {
+            env: clock.clone(),
+            changes: publisher.cache.subscribe(),
+            publisher: publisher.clone(),
+            resolver: PolicyResolver::default(),
+            batch: None,
+        });
     }
 
     /// Sends updates to one node until it stops accepting them. `position` is the watch position that the node reached
@@ -183,6 +165,46 @@ fn split_into_batches(changes: impl Iterator<Item = NodeWatchChange>) -> Vec<Vec
     }
     parts.push(part);
     parts
+}
+
+struct PolicyResolution {
+    env: Env,
+    publisher: PolicyPublisher,
+    changes: CacheSubscription,
+    resolver: PolicyResolver,
+    /// The changes that caused the next activation.
+    batch: Option<ChangeBatch>,
+}
+
+impl Task for PolicyResolution {
+    async fn activate(&mut self) -> TaskResult {
+        let (cache, resolver) = (self.publisher.cache.snapshot(), &mut self.resolver);
+        // A cache that has not synced yet would report no policies.
+        match self.batch.take().filter(|_| cache.revision() != Revision::ZERO) {
+            None => return Ok(Next::OnChange),
+            Some(ChangeBatch::Resync) => *resolver = PolicyResolver::from_cache(&cache),
+            Some(ChangeBatch::Changes(changes)) => resolver.apply_changes(&changes, &cache),
+        }
+        drop(cache);
+        self.publisher.snapshot.send_if_modified(|it| {
+            let has_changed = it.as_deref() != Some(resolver.snapshot());
+            if has_changed {
+                *it = Some(Arc::new(resolver.snapshot().clone()));
+            }
+            has_changed
+        });
+        self.env.sleep(BATCH_WINDOW).await;
+        Ok(Next::OnChange)
+    }
+
+    async fn changed(&mut self) {
+        while self.batch.is_none() {
+            self.batch = Some(self.changes.next().await).filter(|batch| match batch {
+                ChangeBatch::Resync => true,
+                ChangeBatch::Changes(changes) => changes.iter().any(affects_policies),
+            });
+        }
+    }
 }
 
 #[cfg(test)]

@@ -19,16 +19,22 @@ use kactor_quic::{
     ConnectionSetupError, Credentials, CredentialsError, PeerConnectionStatus, PeerHandler,
     PeerSendError,
 };
-use kactor_runtime::env::{self, BoxFuture, Env, TaskHandle};
+use kactor_runtime::env::{self, BoxFuture, Env};
+use kactor_runtime::task::{Next, Task, TaskRef, TaskResult, TaskSpec};
 use kactor_runtime::watch;
 use kactor_runtime::{ActorSystem, Transport};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::directory::{DirectoryHost, HostDirectory};
+use crate::directory::{DirectoryChanges, DirectoryHost, HostDirectory};
 use crate::peer_discovery::PeerAddresses;
 use crate::quic_env::QuicEnv;
 
+const TASK: TaskSpec = TaskSpec::new(
+    "links/directory",
+    env::Executor::Links,
+    "tells the transport which hosts to dial and admit",
+);
 /// How long to wait for peers to receive the connection close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -96,7 +102,7 @@ pub struct HostTransport {
     dispatcher: Arc<FrameDispatcher>,
     env: Env,
     address: SocketAddr,
-    directory_task: TaskHandle,
+    directory_task: TaskRef,
     /// The certificate's validity period.
     validity: Mutex<Validity>,
 }
@@ -147,10 +153,13 @@ impl HostTransport {
         let address = connections
             .local_addr()
             .map_err(|it| TransportStartError::Setup(ConnectionSetupError::Socket(it)))?;
-        let directory_task = env.spawn(
-            env::Executor::Links,
-            sync_with_directory(connections.clone(), dispatcher.clone()),
-        );
+        let (manager, synced) = (connections.clone(), dispatcher.clone());
+        let directory_task = env.start_task(TASK, move || DirectorySync {
+            changes: synced.directory.subscribe(),
+            address_overrides: synced.address_overrides.subscribe(),
+            connections: manager.clone(),
+            dispatcher: synced.clone(),
+        });
         Ok(Arc::new(Self {
             host,
             connections,
@@ -268,24 +277,29 @@ fn parse_credentials(
     }
 }
 
-/// Keeps the connections in sync with the directory: dials its hosts and disconnects removed ones.
-async fn sync_with_directory(connections: ConnectionManager, dispatcher: Arc<FrameDispatcher>) {
-    let (mut changes, mut address_overrides) =
-        (dispatcher.directory.subscribe(), dispatcher.address_overrides.subscribe());
-    loop {
-        let mut dialed = dispatcher.dialed_hosts();
-        for (host, address) in address_overrides.borrow_and_update().iter() {
+struct DirectorySync {
+    connections: ConnectionManager,
+    dispatcher: Arc<FrameDispatcher>,
+    changes: DirectoryChanges,
+    address_overrides: watch::Receiver<PeerAddresses>,
+}
+
+impl Task for DirectorySync {
+    async fn activate(&mut self) -> TaskResult {
+        let mut dialed = self.dispatcher.dialed_hosts();
+        for (host, address) in self.address_overrides.borrow_and_update().iter() {
             dialed.entry(host.clone()).and_modify(|it| *it = *address);
         }
-        connections.set_peers(&dialed);
-        connections.recheck_admission();
-        let is_open = tokio::select! {
+        self.connections.set_peers(&dialed);
+        self.connections.recheck_admission();
+        Ok(Next::OnChange)
+    }
+
+    async fn changed(&mut self) {
+        tokio::select! {
             biased;
-            it = changes.next() => it,
-            it = address_overrides.changed() => it.is_ok(),
-        };
-        if !is_open {
-            return;
+            true = self.changes.next() => {}
+            () = self.address_overrides.next_change() => {}
         }
     }
 }

@@ -14,7 +14,9 @@ use kactor_api::Api;
 use kactor_api::internal_client::InternalClient;
 use kactor_model::volume_transfer::VolumeTransfer;
 use kactor_model::well_known::TRANSFER_ANNOTATION;
-use kactor_store::{MirrorEvent, MirrorWatch, StoredObject, WatchItem};
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
+use kactor_store::{Leadership, MirrorEvent, MirrorWatch, StoredObject, WatchItem};
 use kactor_streams::NodeStreams;
 use tokio::sync::Semaphore;
 
@@ -25,6 +27,13 @@ mod host_client;
 mod phases;
 mod pods;
 mod state;
+
+const TASK: TaskSpec = TaskSpec::new(
+    "volumes/transfers",
+    Executor::Control,
+    "moves and clones volumes, on the leader",
+)
+.without_time_limit();
 #[cfg(test)]
 mod tests;
 
@@ -40,22 +49,41 @@ struct Coordinator {
     clone_slots: Semaphore,
 }
 
-pub async fn run(api: Api, nodes: Arc<dyn NodeStreams>) {
-    let mut leadership = api.store().leadership();
-    let hosts = Box::new(KubeletConnector { env: api.env().clone(), nodes });
-    let coordinator = Coordinator::new(api, hosts);
-    loop {
-        let epoch = leadership.current().local_epoch;
+pub fn start(api: Api, nodes: Arc<dyn NodeStreams>) {
+    api.env().clone().start_task(TASK, move || {
+        let hosts = Box::new(KubeletConnector { env: api.env().clone(), nodes: nodes.clone() });
+        TransferTask {
+            leadership: api.store().leadership(),
+            coordinator: Coordinator::new(api.clone(), hosts),
+        }
+    });
+}
+
+/// On the leader, one activation lasts for the epoch. The PVs hold all progress, so the next one resumes the work.
+struct TransferTask {
+    leadership: Leadership,
+    coordinator: Coordinator,
+}
+
+impl Task for TransferTask {
+    async fn activate(&mut self) -> TaskResult {
+        let Self { leadership, coordinator } = self;
+        let Some(epoch) = leadership.current().local_epoch else { return Ok(Next::OnChange) };
+        coordinator.client.api.env().report_result(Ok(()));
         let epoch_end = async {
-            while leadership.changed().await?.local_epoch == epoch {}
-            Some(())
+            while leadership.changed().await?.local_epoch == Some(epoch) {}
+            Some(Next::After(Duration::ZERO))
         };
         tokio::select! {
             biased;
-            end = epoch_end => if end.is_none() { return },
-            () = coordinator.supervise(), if epoch.is_some() => {
-                coordinator.client.api.env().sleep(RELIST_INTERVAL).await;
-            }
+            next = epoch_end => Ok(next.unwrap_or(Next::Stop)),
+            () = coordinator.supervise() => Ok(Next::After(RELIST_INTERVAL)),
+        }
+    }
+
+    async fn changed(&mut self) {
+        if self.leadership.changed().await.is_none() {
+            std::future::pending().await
         }
     }
 }

@@ -18,11 +18,20 @@ use kactor_data_dir::ca_file::CaFile;
 use kactor_json::json;
 use kactor_protocol::HostId;
 use kactor_protocol::certificates::{CaSyncStatus, RenewedCertificate};
-use kactor_runtime::env::Env;
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_runtime::watch;
 use kactor_transport::HostTransport;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+
+const TASK: TaskSpec = TaskSpec::new(
+    "cluster-ca/fetch",
+    Executor::Control,
+    "fetches the cluster's CAs from control hosts",
+)
+.with_backoff(Duration::ZERO, RETRY_INTERVAL)
+.quiet();
 
 pub(crate) const FETCH_PATH: &str = "/kactor/v1/ca-set";
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -119,47 +128,17 @@ impl CaSync {
         wanted > self.local.saved().0
     }
 
-    pub async fn run(self: Arc<Self>, env: Env) {
-        let (mut wanted, mut connected_hosts) =
-            (self.wanted_version.subscribe(), self.connections.connected_hosts());
-        let (mut polled_hosts, mut has_warned) = (Arc::<BTreeSet<HostId>>::default(), false);
-        let mut next_full_poll_at = env.monotonic() + CONNECTED_INTERVAL;
-        loop {
-            let connected = connected_hosts.borrow_and_update().clone();
-            if self.is_behind() || env.monotonic() >= next_full_poll_at {
-                (polled_hosts, next_full_poll_at) =
-                    (Arc::default(), env.monotonic() + CONNECTED_INTERVAL);
-            }
-            let mut sources = self.control_hosts();
-            sources.retain(|(host, ..)| !(polled_hosts.contains(host) && connected.contains(host)));
-            let fetches: Vec<_> = sources.iter().map(|it| self.fetch(it.1, it.2)).collect();
-            let mut errors = Vec::new();
-            for ((host, ..), result) in sources.iter().zip(join_all(fetches).await) {
-                let Err(error) = result else { continue };
-                if error.is::<CertificateRevoked>() && !std::mem::replace(&mut has_warned, true) {
-                    tracing::error!(%host, "failed to fetch the cluster's CAs: {error}");
-                }
-                errors.push(format!("{host}: {error:#}"));
-            }
-            *self.last_error.lock() = Some(errors.join("; ")).filter(|it| !it.is_empty());
-            polled_hosts = connected;
-            // Connections may change many times a second in a large cluster.
-            let pause = async {
-                env.sleep(RETRY_INTERVAL).await;
-                if !self.is_behind() {
-                    tokio::select! {
-                        biased;
-                        _ = connected_hosts.changed() => {}
-                        () = env.sleep(DISCONNECTED_INTERVAL) => {}
-                    }
-                }
-            };
-            tokio::select! {
-                biased;
-                _ = wanted.changed() => {}
-                () = pause => {}
-            }
-        }
+    pub fn start(self: &Arc<Self>, env: &Env) {
+        let (sync, clock) = (self.clone(), env.clone());
+        env.start_task(TASK, move || CaFetcher {
+            wanted: sync.wanted_version.subscribe(),
+            connected_hosts: sync.connections.connected_hosts(),
+            polled_hosts: Arc::default(),
+            full_poll_at: Duration::ZERO,
+            has_warned: false,
+            sync: sync.clone(),
+            env: clock.clone(),
+        });
     }
 
     /// Returns the name, address and key hash of each other control host.
@@ -187,5 +166,62 @@ impl CaSync {
         let update: Option<CaUpdate> =
             kactor_json::from_value(response.json()?).context("invalid response")?;
         update.map_or(Ok(()), |it| self.local.install(it))
+    }
+}
+
+struct CaFetcher {
+    env: Env,
+    sync: Arc<CaSync>,
+    wanted: watch::Receiver<u64>,
+    connected_hosts: watch::Receiver<Arc<BTreeSet<HostId>>>,
+    /// These hosts are not asked again before `full_poll_at`, if they stay connected.
+    polled_hosts: Arc<BTreeSet<HostId>>,
+    full_poll_at: Duration,
+    has_warned: bool,
+}
+
+impl Task for CaFetcher {
+    async fn activate(&mut self) -> TaskResult {
+        let (sync, now) = (&self.sync, self.env.monotonic());
+        let connected = self.connected_hosts.borrow_and_update().clone();
+        if sync.is_behind() || now >= self.full_poll_at {
+            (self.polled_hosts, self.full_poll_at) = (Arc::default(), now + CONNECTED_INTERVAL);
+        }
+        let mut sources = sync.control_hosts();
+        sources
+            .retain(|(host, ..)| !(self.polled_hosts.contains(host) && connected.contains(host)));
+        let fetches: Vec<_> = sources.iter().map(|it| sync.fetch(it.1, it.2)).collect();
+        let mut errors = Vec::new();
+        for ((host, ..), result) in sources.iter().zip(join_all(fetches).await) {
+            let Err(error) = result else { continue };
+            if error.is::<CertificateRevoked>() && !std::mem::replace(&mut self.has_warned, true) {
+                tracing::error!(%host, "failed to fetch the cluster's CAs: {error}");
+            }
+            errors.push(format!("{host}: {error:#}"));
+        }
+        let errors = Some(errors.join("; ")).filter(|it| !it.is_empty());
+        sync.last_error.lock().clone_from(&errors);
+        self.polled_hosts = connected;
+        // A control host that is down is no failure while this host has the newest CAs.
+        if !sync.is_behind() {
+            return Ok(Next::After(RETRY_INTERVAL + DISCONNECTED_INTERVAL));
+        }
+        let cause = errors.as_deref().unwrap_or("no control host has the new version");
+        Err(TaskError::new(format!("failed to fetch the cluster's CAs: {cause}"))
+            .retry_after(RETRY_INTERVAL))
+    }
+
+    async fn changed(&mut self) {
+        let Self { env, wanted, connected_hosts, .. } = self;
+        // Connections may change many times a second in a large cluster.
+        let reconnected = async {
+            env.sleep(RETRY_INTERVAL).await;
+            connected_hosts.next_change().await;
+        };
+        tokio::select! {
+            biased;
+            () = wanted.next_change() => {}
+            () = reconnected => {}
+        }
     }
 }

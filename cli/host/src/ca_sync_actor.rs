@@ -19,7 +19,7 @@ impl CaSyncActor {
     /// Starts the actor and the task that fetches the CAs.
     pub fn start(system: &ActorSystem, sync: &Arc<CaSync>) -> Result<(), ActorStartError> {
         let (env, sync) = (system.env(), sync.clone());
-        env.spawn(Executor::Control, sync.clone().run(env.clone()));
+        sync.start(env);
         let spec = ChildSpec::new(CLUSTER_CA, Executor::Control);
         system.start(spec, move || Self(sync.clone()))?.accept_remote_asks::<SyncCa>();
         Ok(())

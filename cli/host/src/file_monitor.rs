@@ -10,9 +10,18 @@ use kactor_data_dir::copies::ProtectedFile;
 use kactor_data_dir::integrity::{self, CheckReport};
 use kactor_runtime::damage::REPAIR_REPORT_DURATION;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use kactor_text::format::error_chain;
 use parking_lot::Mutex;
 
+pub(crate) const FILE_MONITOR: &str = "file-monitor";
+const TASK: TaskSpec = TaskSpec::new(
+    FILE_MONITOR,
+    Executor::Blocking,
+    "checks and repairs the host's keys and identity",
+)
+.with_start_delay(CHECK_INTERVAL)
+.quiet();
 /// A check reads about twenty small files, usually from the page cache.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -37,11 +46,13 @@ impl FileMonitor {
         let monitor = Self { env: env.clone(), dir: dir.clone(), findings: Arc::default() };
         monitor.check();
         let periodic = monitor.clone();
-        env.spawn(Executor::Blocking, async move {
-            loop {
-                periodic.env.sleep(CHECK_INTERVAL).await;
-                periodic.check();
+        env.start_task_fn(TASK, async move || {
+            periodic.check();
+            let problems = periodic.findings.lock().problems.clone();
+            if problems.is_empty() {
+                return Ok(Next::After(CHECK_INTERVAL));
             }
+            Err(TaskError::several(problems).retry_after(CHECK_INTERVAL))
         });
         monitor
     }

@@ -19,7 +19,7 @@ use kactor_replica::{
 };
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::durable::{self, FileAccess};
-use kactor_runtime::env::{Env, Executor, TaskHandle};
+use kactor_runtime::env::{Env, TaskHandle};
 use kactor_store::{MembershipControl, MembershipError, Store};
 use kactor_text::format::error_chain;
 
@@ -175,9 +175,7 @@ impl RunningStore {
             tracing::warn!(%error, "failed to write the store's identity or its copy");
         }
         running.start_actors(system)?;
-        let replica = running.replica();
-        let check = async move { replica.check_storage_periodically().await };
-        running.storage_check = Some(env.spawn(Executor::Control, check));
+        running.storage_check = Some(running.replica().start_storage_checks());
         Ok(running)
     }
 

@@ -59,6 +59,7 @@ use crate::peers::directory_entries;
 use crate::{host_facts, release};
 
 mod admin;
+mod api_backends;
 mod ca_files;
 mod ingress;
 mod refusals;
@@ -216,15 +217,18 @@ impl WorkerHost {
         membership.offline.get_or_init(|| started.offline.clone());
         let ingress_listen = ingress_addresses::ingress_listen(config);
         let ingress_problems = kactor_ingress::IngressProblems::default();
-        let poller = IngressPoller::new(
-            env,
-            session.clone(),
-            session.current(),
-            dataplane.proxy(),
-            ingress_listen,
-            ingress_problems.clone(),
-        );
-        env.spawn(Executor::Node, poller.run());
+        let (clock, client, proxy, problems) =
+            (env.clone(), session.clone(), dataplane.proxy(), ingress_problems.clone());
+        env.start_task(ingress::TASK, move || {
+            IngressPoller::new(
+                &clock,
+                client.clone(),
+                client.current(),
+                proxy.clone(),
+                ingress_listen.clone(),
+                problems.clone(),
+            )
+        });
         let for_metrics = dataplane.clone();
         started.kubelet.set_host_metrics(Box::new(move || {
             let dataplane = for_metrics.clone();
@@ -232,10 +236,7 @@ impl WorkerHost {
         }));
 
         let (targets_sender, targets) = watch::channel(Vec::new());
-        env.spawn(
-            Executor::Node,
-            sync_proxy_backends(local_host.connections.clone(), targets_sender),
-        );
+        api_backends::start(env, local_host.connections.clone(), targets_sender);
         let connections_max = u32::try_from(open_files::connections_max()).unwrap_or(u32::MAX) / 2;
         let limits = ProxyLimits { connections_max: connections_max.max(1), ..Default::default() };
         let proxy = ApiProxy::start(env, socket, targets, limits)
@@ -558,32 +559,6 @@ fn kubelet_renewal(
         save: Arc::new(save),
         is_stale: Arc::new(is_stale),
     })
-}
-
-/// Keeps the API proxy's backends in sync with the connected control hosts.
-async fn sync_proxy_backends(
-    connections: Arc<HostTransport>,
-    sender: watch::Sender<Vec<SocketAddr>>,
-) {
-    let (mut live, mut changes) =
-        (connections.connected_hosts(), connections.directory().subscribe());
-    loop {
-        let current =
-            proxy_backends(&connections.directory().snapshot(), &live.borrow_and_update());
-        sender.send_if_modified(|it| {
-            let changed = *it != current;
-            *it = current;
-            changed
-        });
-        let is_open = tokio::select! {
-            biased;
-            it = live.changed() => it.is_ok(),
-            it = changes.next() => it,
-        };
-        if !is_open {
-            return;
-        }
-    }
 }
 
 /// Returns the addresses of the connected control hosts, or of all of them if none is connected, because a dial may

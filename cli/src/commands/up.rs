@@ -18,7 +18,7 @@ use kactor_host::network::pod_network::needs_network;
 use kactor_host::network::{free_port, nat};
 use kactor_host::upgrade::installer::UpgradeRestart;
 use kactor_host::{rejoin, replica};
-use kactor_runtime::env::{Env, Executor, HostRuntime};
+use kactor_runtime::env::{Env, HostRuntime};
 use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
@@ -112,7 +112,7 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     }
     let runtime = HostRuntime::start();
     let env = runtime.env().clone();
-    env.spawn(Executor::Blocking, reserved_space::reserve_when_possible(env.clone(), dir.clone()));
+    reserved_space::reserve_when_possible(env.clone(), dir.clone());
     if let Some(endpoint) = args.monitoring.otlp_endpoint.clone() {
         otlp::start(&env, endpoint, args.monitoring.trace_sample_ratio, &options.node)?;
     }

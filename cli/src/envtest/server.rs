@@ -25,10 +25,10 @@ use kactor_host::access::audit_log::AuditLog;
 use kactor_host::host_facts;
 use kactor_pki::{ClientCas, Pki, PrivateKey, TlsIdentity, TokenPublicKey};
 use kactor_protocol::{HostId, Incarnation};
-use kactor_runtime::env::{Env, Executor, open_files};
+use kactor_runtime::env::{Env, open_files};
 use kactor_runtime::{ActorSystem, LocalDelivery};
 use kactor_sessions::streams::SessionStreams;
-use kactor_store::{CompactionPolicy, run_maintenance_loop};
+use kactor_store::{CompactionPolicy, start_maintenance};
 
 use self::admin::NoHost;
 use self::saved_store::SavedStore;
@@ -165,8 +165,7 @@ impl EnvtestServer {
         bootstrapped.map_err(|it| anyhow!("failed to create the default objects: {it}"))?;
         let (cache, selection) = (start_cache(&system, &api), ControllerSelection::api_only());
         start_selected(&system, &api, &cache, &ControllersConfig::default(), &selection)?;
-        let maintenance = run_maintenance_loop(api.store().clone(), CompactionPolicy::default());
-        env.spawn(Executor::Control, maintenance);
+        start_maintenance(api.store().clone(), CompactionPolicy::default());
         store.mark_unsaved()?;
         let listener =
             Listener::serve_on(env, socket, tls, api_server.clone(), open_files::connections_max());

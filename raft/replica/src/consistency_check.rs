@@ -17,12 +17,17 @@ use kactor_protocol::raft::{
     ObjectChecksumEntry, RangeChecksumEntry, ReplicaChecksums, StateChecksums, StateComparison,
 };
 use kactor_protocol::time::Deadline;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskRef, TaskSpec};
 use kactor_state::{ObjectChecksum, first_mismatch};
 use kactor_store::MembershipControl;
 
 use crate::raft_log::RaftLog;
 use crate::transport::RaftPeer;
 
+const TASK: TaskSpec =
+    TaskSpec::new("raft/consistency", Executor::Raft, "compares the replicas, on the leader")
+        .with_start_delay(CHECK_INTERVAL);
 /// Interval between the leader's automatic checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// How long replicas may take to reach the index.
@@ -54,15 +59,15 @@ impl From<ConsistencyReport> for StateComparison {
 }
 
 /// Runs the check periodically while this replica is the leader and has peers.
-pub(crate) async fn check_consistency_periodically(log: Arc<RaftLog>) {
-    loop {
-        log.env.sleep(CHECK_INTERVAL).await;
+pub(crate) fn start_consistency_checks(log: Arc<RaftLog>) -> TaskRef {
+    log.env.clone().start_task_fn(TASK, async move || {
         if log.shared_state.leadership().current().local_epoch.is_some()
             && log.peers().next().is_some()
         {
             let _ = log.check_consistency().await; // Mismatches are reported through the log's status.
         }
-    }
+        Ok(Next::After(CHECK_INTERVAL))
+    })
 }
 
 /// The local and peer checksums at one log index.

@@ -10,6 +10,8 @@ use async_trait::async_trait;
 use futures::future::{Either, select};
 use kactor_protocol::HostId;
 use kactor_protocol::ids::ReplicaId;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskRef, TaskSpec};
 use kactor_store::{
     MemberProgress, MembershipControl, MembershipError, MembershipState, WriteState,
 };
@@ -21,6 +23,9 @@ use openraft::{ChangeMembers, Instant as _, ServerState};
 use crate::raft_log::RaftLog;
 use crate::raft_types::TypeConfig;
 
+const TASK: TaskSpec =
+    TaskSpec::new("raft/disk", Executor::Raft, "hands leadership over if the disk is unhealthy")
+        .with_start_delay(DISK_CHECK_INTERVAL);
 /// Timeout for a membership change. It may still commit later, which the membership state then shows.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the target of a leadership transfer may take to win: a few election timeouts.
@@ -37,16 +42,14 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Transfers leadership away if this leader's disk is slow, which would slow down every write; almost full, which
 /// would reject writes that other replicas could accept; or damaged, which can make every snapshot that it sends fail.
-pub(crate) async fn step_down_on_unhealthy_disk(log: Arc<RaftLog>) {
-    loop {
-        log.env.sleep(DISK_CHECK_INTERVAL).await;
-        log.sample_last_index(log.is_leader().then(|| log.state().last_index));
+pub(crate) fn start_disk_checks(log: Arc<RaftLog>) -> TaskRef {
+    log.env.clone().start_task_fn(TASK, async move || {
+log.sample_last_index(log.is_leader().then(|| log.state().last_index));
         let sync_time = log.writer.stats.sync_time(log.env.monotonic());
         let is_full = matches!(log.write_state(), WriteState::Full { .. });
         let is_damaged = log.progress.damage.blocks_rewrite();
         let is_healthy = sync_time < SLOW_SYNC_THRESHOLD && !is_full && !is_damaged;
-        if is_healthy || !log.is_leader() || log.transfer_candidates().is_empty() {
-            continue;
+        if is_healthy || !log.is_leader() || log.transfer_candidates().is_empty() { return Ok(Next::After(DISK_CHECK_INTERVAL));
         }
         tracing::warn!(
             ?sync_time,
@@ -57,8 +60,7 @@ pub(crate) async fn step_down_on_unhealthy_disk(log: Arc<RaftLog>) {
         if let Err(error) = log.step_down().await {
             tracing::warn!(error = %kactor_protocol::ErrorChain(&error), "failed to transfer leadership");
         }
-        log.env.sleep(TRANSFER_COOLDOWN).await;
-    }
+        Ok(Next::After(TRANSFER_COOLDOWN + DISK_CHECK_INTERVAL)) })
 }
 
 impl RaftLog {

@@ -18,6 +18,7 @@ use kactor_protocol::raft::StateComparison;
 use kactor_protocol::store::{CommitResult, Propose, ProposeError};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{Env, Executor, TaskHandle};
+use kactor_runtime::task::TaskSpec;
 use kactor_state::{ClusterState, Command, CompactionPolicy, FEATURE_LEVEL_MAX};
 use kactor_store::{ApplyObserver, MembershipControl, MembershipError, SharedState, Store};
 use openraft::async_runtime::WatchReceiver;
@@ -27,7 +28,7 @@ use tokio::sync::oneshot;
 
 use crate::burst_compaction::compact_during_bursts;
 use crate::commit_delay::ForwardingHosts;
-use crate::consistency_check::{CompareError, ConsistencyReport, check_consistency_periodically};
+use crate::consistency_check::{CompareError, ConsistencyReport, start_consistency_checks};
 use crate::core_exit::watch_for_core_exit;
 use crate::data_dir::{self, DataDirError, ReplicaIdentity};
 use crate::disk_failure::DiskFailure;
@@ -40,7 +41,7 @@ use crate::journal::{JournalError, RecoveredLog, SEGMENT_BYTES};
 use crate::journal_writer::JournalWriter;
 use crate::leader_lease;
 use crate::log_store::{LogStore, READ_LEN_MAX};
-use crate::membership::step_down_on_unhealthy_disk;
+use crate::membership::start_disk_checks;
 use crate::network::{AckTracker, PeerClientFactory};
 use crate::open::{self, OpenedStorage};
 use crate::peer_problems::PeerProblems;
@@ -269,13 +270,18 @@ impl Replica {
         let tasks = vec![
             env.spawn(Executor::Raft, forward_batches(log.clone(), forward_queue)),
             env.spawn(Executor::Raft, confirm_with_voters(log.clone())),
-            env.spawn(Executor::Raft, watch_leadership(log.clone())),
-            env.spawn(Executor::Raft, checkpoint_when_due(log.clone())),
-            env.spawn(Executor::Raft, purge_when_large(log.clone())),
-            env.spawn(Executor::Raft, purge_after_checkpoints(log.clone())),
-            env.spawn(Executor::Raft, check_consistency_periodically(log.clone())),
-            env.spawn(Executor::Raft, step_down_on_unhealthy_disk(log.clone())),
-            env.spawn(Executor::Raft, pause_ticks_while_alone(log.clone())),
+            follow(&log, "raft/leadership", "starts and publishes leader epochs", watch_leadership),
+            follow(&log, "raft/checkpoints", "requests checkpoints", checkpoint_when_due),
+            follow(&log, "raft/journal-size", "purges a large journal", purge_when_large),
+            follow(&log, "raft/retention", "purges checkpointed entries", purge_after_checkpoints),
+            start_consistency_checks(log.clone()).into(),
+            start_disk_checks(log.clone()).into(),
+            follow(
+                &log,
+                "raft/ticks",
+                "pauses the timer of a sole member",
+                pause_ticks_while_alone,
+            ),
         ];
         let exit_watcher = env.spawn(Executor::Raft, watch_for_core_exit(log.clone()));
         Ok(Self { log, store, rpc_handler, tasks, exit_watcher })
@@ -411,6 +417,17 @@ impl Drop for Replica {
         self.exit_watcher.abort();
         self.tasks.iter().for_each(TaskHandle::abort);
     }
+}
+
+/// Supervises a loop that follows one of openraft's streams of metrics or progress.
+fn follow<F: Future<Output = ()> + 'static>(
+    log: &Arc<RaftLog>,
+    name: &'static str,
+    description: &'static str,
+    run: fn(Arc<RaftLog>) -> F,
+) -> TaskHandle {
+    let (spec, followed) = (TaskSpec::new(name, Executor::Raft, description), log.clone());
+    log.env.start_pump(spec, async move || run(followed.clone()).await)
 }
 
 /// Asks the other voters to check that this replica did not start from a rolled-back disk.

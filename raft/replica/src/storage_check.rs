@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_runtime::damage::REPAIR_REPORT_DURATION;
+use kactor_runtime::env::{Executor, TaskHandle};
+use kactor_runtime::task::{Next, TaskSpec};
 
 use crate::data_dir::{ReplicaIdentity, repair_identity};
 use crate::journal::SegmentExtent;
@@ -13,6 +15,14 @@ use crate::raft_log::RaftLog;
 use crate::replica::Replica;
 use crate::state_db::StateDbError;
 
+const VERIFY: TaskSpec =
+    TaskSpec::new("raft/verify", Executor::Control, "reads the store's files back")
+        .with_start_delay(FIRST_PASS_DELAY)
+        .without_time_limit();
+const REPAIR: TaskSpec =
+    TaskSpec::new("raft/repair", Executor::Control, "repairs a damaged database")
+        .with_start_delay(REPAIR_INTERVAL)
+        .without_time_limit();
 /// A start has just verified everything that it loaded.
 const FIRST_PASS_DELAY: Duration = Duration::from_secs(30);
 /// A step delays checkpoints, so it is short.
@@ -25,36 +35,31 @@ const PAUSE_MIN: Duration = Duration::from_secs(120);
 const REPAIR_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Replica {
-    /// Verifies the stored data again and again, and repairs the database. Runs until it is dropped.
-    pub async fn check_storage_periodically(&self) {
-        let log = self.log();
-        let verify = async {
-            log.env.sleep(FIRST_PASS_DELAY).await;
-            loop {
-                let start = log.env.monotonic();
-                log.verify_identity().await;
-                log.verify_storage(STEP_INTERVAL).await;
-                let elapsed = log.env.monotonic().saturating_sub(start);
-                log.env.sleep(PAUSE_MIN + elapsed * PAUSE_FACTOR).await;
+    /// Verifies the stored data again and again, and repairs the database. Runs until it is aborted.
+    pub fn start_storage_checks(&self) -> TaskHandle {
+        let (env, log) = (&self.log().env, self.log().clone());
+        let verify = env.start_task_fn(VERIFY, async move || {
+            let start = log.env.monotonic();
+            log.verify_identity().await;
+            log.verify_storage(STEP_INTERVAL).await;
+            let elapsed = log.env.monotonic().saturating_sub(start);
+            Ok(Next::After(PAUSE_MIN + elapsed * PAUSE_FACTOR))
+        });
+        let (log, mut reported_for) = (self.log().clone(), Duration::ZERO);
+        let repair = env.start_task_fn(REPAIR, async move || {
+            log.repair_if_possible().await;
+            let damage = &log.progress.damage;
+            reported_for =
+                if damage.has_repaired() { reported_for + REPAIR_INTERVAL } else { Duration::ZERO };
+            if reported_for >= REPAIR_REPORT_DURATION {
+                damage.forget_repaired();
             }
-        };
-        let repair = async {
-            let mut reported_for = Duration::ZERO;
-            loop {
-                log.env.sleep(REPAIR_INTERVAL).await;
-                log.repair_if_possible().await;
-                let damage = &log.progress.damage;
-                reported_for = if damage.has_repaired() {
-                    reported_for + REPAIR_INTERVAL
-                } else {
-                    Duration::ZERO
-                };
-                if reported_for >= REPAIR_REPORT_DURATION {
-                    damage.forget_repaired();
-                }
-            }
-        };
-        futures::future::join(verify, repair).await;
+            Ok(Next::After(REPAIR_INTERVAL))
+        });
+        TaskHandle::new(move || {
+            verify.abort();
+            repair.abort();
+        })
     }
 
     /// Verifies the stored data once, without pauses. Damage is reported in the store's status.

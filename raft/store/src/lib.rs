@@ -33,7 +33,7 @@ pub use log::{
     ApplyFailure, CheckpointStatus, Log, LogStatus, ReadError, SnapshotTransfer, SyncLatency,
     TransferDirection, WriteState,
 };
-pub use maintenance::run_maintenance_loop;
+pub use maintenance::{run_maintenance_loop, start_maintenance};
 pub use membership::{MemberProgress, MembershipControl, MembershipError, MembershipState};
 pub use mirror::{MirrorEvent, MirrorWatch};
 pub use shared_state::{ApplyObserver, SharedState};

@@ -4,10 +4,17 @@
 use std::time::Duration;
 
 use kactor_protocol::time::Deadline;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskSpec};
 use kactor_state::{Command, CompactionPolicy, EXPIRY_BATCH_LEN_MAX};
 
 use crate::store::Store;
 
+const TASK: TaskSpec = TaskSpec::new(
+    "store-maintenance",
+    Executor::Control,
+    "deletes expired objects and compacts the store",
+);
 /// Interval between maintenance runs, unless an object expires sooner.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 const EXPIRY_DELAY_MIN: Duration = Duration::from_millis(500);
@@ -16,22 +23,27 @@ const EXPIRY_DELAY_MIN: Duration = Duration::from_millis(500);
 const BACKLOG_DELAY: Duration = Duration::from_millis(50);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs the maintenance loop until the task is aborted.
+/// Maintains a store that has no actor of its own.
+pub fn start_maintenance(store: Store, policy: CompactionPolicy) {
+    let (env, spec) = (store.env().clone(), TASK.with_start_delay(time_until_next_run(&store)));
+    env.start_task_fn(spec, async move || Ok(Next::After(maintain(&store, &policy).await)));
+}
+
+/// Maintains the store as part of its actor, until the future is dropped.
 pub async fn run_maintenance_loop(store: Store, policy: CompactionPolicy) {
-    let mut n_deleted = 0;
+    let mut delay = time_until_next_run(&store);
     loop {
-        let delay = match n_deleted {
-            EXPIRY_BATCH_LEN_MAX => BACKLOG_DELAY,
-            _ => time_until_next_run(&store),
-        };
         store.env().sleep(delay).await;
-        // `local_epoch` is set only while this replica is the leader.
-        let is_leader = store.leadership().current().local_epoch.is_some();
-        n_deleted = match is_leader {
-            true => run_maintenance(&store, &policy).await,
-            false => 0,
-        };
+        delay = maintain(&store, &policy).await;
     }
+}
+
+/// Returns the time until the next run.
+async fn maintain(store: &Store, policy: &CompactionPolicy) -> Duration {
+    // `local_epoch` is set only while this replica is the leader.
+    let is_leader = store.leadership().current().local_epoch.is_some();
+    let has_backlog = is_leader && run_maintenance(store, policy).await == EXPIRY_BATCH_LEN_MAX;
+    if has_backlog { BACKLOG_DELAY } else { time_until_next_run(store) }
 }
 
 fn time_until_next_run(store: &Store) -> Duration {

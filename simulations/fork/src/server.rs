@@ -13,8 +13,8 @@ use kactor_data_dir::saved_settings::DEFAULT_CLUSTER_DOMAIN;
 use kactor_json::Value;
 use kactor_pki::{CertificateSubject, ServingNames};
 use kactor_runtime::ActorSystem;
-use kactor_runtime::env::{Env, Executor};
-use kactor_store::{CompactionPolicy, run_maintenance_loop};
+use kactor_runtime::env::Env;
+use kactor_store::{CompactionPolicy, start_maintenance};
 
 use crate::admin::ForkAdmin;
 use crate::cluster_copy::{ClusterCopy, HOST_NAME};
@@ -55,8 +55,7 @@ impl Fork {
         let copy = ClusterCopy::start(env, source, None).await?;
         let (system, api, pki) = (copy.system.clone(), copy.api.clone(), copy.pki.clone());
         let env = system.env();
-        let maintenance = run_maintenance_loop(api.store().clone(), CompactionPolicy::default());
-        env.spawn(Executor::Control, maintenance);
+        start_maintenance(api.store().clone(), CompactionPolicy::default());
         let node_streams = copy.streams.clone();
         let admin = Arc::new(ForkAdmin { copy, address });
         let api_server = ApiServer::new(ApiServerConfig {

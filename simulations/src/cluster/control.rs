@@ -39,7 +39,7 @@ use kactor_runtime::env::{Disk, Env, Executor};
 use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec, LocalDelivery};
 use kactor_sessions::streams::SessionStreams;
 use kactor_state::ClusterState;
-use kactor_store::{CompactionPolicy, MembershipControl, Store, run_maintenance_loop};
+use kactor_store::{CompactionPolicy, MembershipControl, Store, start_maintenance};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -409,8 +409,7 @@ impl SimControlHost {
         let member = (self.location().replica, &self.id);
         let replica = model.start(member, system.env(), Some(observer));
         let store = replica.store();
-        let work = run_maintenance_loop(store.clone(), CompactionPolicy::default());
-        system.env().spawn(Executor::Control, work);
+        start_maintenance(store.clone(), CompactionPolicy::default());
         StartedLog { store, members: Arc::new(replica), replica: None }
     }
 

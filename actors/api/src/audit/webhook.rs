@@ -14,12 +14,15 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{Either, Shared, select};
 use kactor_runtime::env::{BoxFuture, Env, Executor};
+use kactor_runtime::task::TaskSpec;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::egress::{Egress, SendError};
 use crate::webhook_client::{PostError, WebhookEndpoint, post};
 
+const PUMP: TaskSpec =
+    TaskSpec::new("audit-webhook", Executor::Control, "sends audit events to the webhook");
 const BUFFER_BYTES_MAX: usize = 64 << 20;
 /// A batch is sent once it reaches this size, regardless of its event count.
 const BATCH_BYTES_MAX: usize = 4 << 20;
@@ -77,7 +80,7 @@ impl AuditWebhook {
         let ((shutdown_trigger, shutdown), (finished_trigger, sender_finished)) =
             (oneshot::channel(), oneshot::channel::<()>());
         let counters = Arc::new(BufferCounters::default());
-        let sender = BatchSender {
+        let mut sender = BatchSender {
             env: env.clone(),
             egress,
             endpoint: Arc::new(endpoint),
@@ -87,9 +90,10 @@ impl AuditWebhook {
             counters: counters.clone(),
             n_reported_lost: 0,
         };
-        env.spawn(Executor::Control, async move {
+        let mut finished_trigger = Some(finished_trigger);
+        env.start_pump(PUMP, async move || {
             sender.run().await;
-            drop(finished_trigger);
+            drop(finished_trigger.take());
         });
         Self {
             events,
@@ -147,7 +151,7 @@ struct BatchSender {
 }
 
 impl BatchSender {
-    async fn run(mut self) {
+    async fn run(&mut self) {
         loop {
             let events = self.next_batch().await;
             if events.is_empty() {
@@ -198,12 +202,16 @@ impl BatchSender {
         loop {
             let client = (&self.env, &*self.egress);
             let Err(error) = post(client, &self.endpoint, list.clone(), POST_TIMEOUT).await else {
+                self.env.report_result(Ok(()));
                 return true;
             };
             if !matches!(error, PostError::Send(SendError::Unreachable(_))) {
                 n_failed += 1;
             }
-            tracing::error!(url = self.endpoint.url, %error, "failed to send a batch to the audit webhook");
+            let url = &self.endpoint.url;
+            self.env.report_result(Err(format!(
+                "failed to send a batch to the audit webhook {url}: {error}"
+            )));
             if n_failed == ATTEMPTS_MAX || self.shutdown.clone().now_or_never().is_some() {
                 return false;
             }

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kactor_runtime::env::{BoxFuture, Env, Executor};
+use kactor_runtime::task::TaskSpec;
 use tokio::sync::mpsc;
 
 use super::{EventCorrelator, EventSeverity, EventWrite, InvolvedObject, ObjectEvent};
 use crate::reflector::SharedCache;
 
+const PUMP: TaskSpec = TaskSpec::new("event-writer", Executor::Api, "writes queued Events");
 const QUEUE_LEN_MAX: usize = 1024;
 /// The correlator forgets deleted objects each time it has seen this many events.
 const EVENTS_PER_SWEEP: u64 = 256;
@@ -48,8 +50,11 @@ pub struct EventWriter {
 impl EventWriter {
     /// Spawns the writer task, which exits when the last clone is dropped.
     pub fn start(env: &Env, cache: SharedCache, write: EventWriteFn) -> Self {
-        let (queue, receiver) = mpsc::channel(QUEUE_LEN_MAX);
-        env.spawn(Executor::Api, write_events(env.clone(), cache.clone(), receiver, write));
+        let (queue, mut receiver) = mpsc::channel(QUEUE_LEN_MAX);
+        let (clock, objects) = (env.clone(), cache.clone());
+        env.start_pump(PUMP, async move || {
+            write_events(&clock, &objects, &mut receiver, &write).await
+        });
         Self { cache, queue, n_dropped: Arc::default() }
     }
 
@@ -88,10 +93,10 @@ impl EventWriter {
 }
 
 async fn write_events(
-    env: Env,
-    cache: SharedCache,
-    mut receiver: mpsc::Receiver<QueuedEvent>,
-    write: EventWriteFn,
+    env: &Env,
+    cache: &SharedCache,
+    receiver: &mut mpsc::Receiver<QueuedEvent>,
+    write: &EventWriteFn,
 ) {
     let (mut correlator, mut n_seen) = (EventCorrelator::default(), 0_u64);
     while let Some(QueuedEvent { reporter, event, regarding, is_unique }) = receiver.recv().await {

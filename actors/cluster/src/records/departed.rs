@@ -12,13 +12,17 @@ use std::time::Duration;
 
 use kactor_protocol::store::{Guard, Key, KeyError, Precondition, Write};
 use kactor_protocol::time::Deadline;
-use kactor_protocol::{ErrorChain, HostId};
-use kactor_store::WatchItem;
+use kactor_protocol::{ErrorChain, HostId, Revision};
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec, Value, json};
+use kactor_store::{Watch, WatchItem};
 
 use super::{ClusterRecords, RecordError};
 use crate::host::{HostRecord, Hosts, KeyHash};
 use crate::join_policy::JoiningHost;
 
+const TASK: TaskSpec =
+    TaskSpec::new("departed-workers", Executor::Control, "removes workers whose Node was deleted");
 /// How long a worker without a Node has to show that it runs.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// How long a join waits for a dead worker's connection to time out. The joining host waits ten seconds for a response.
@@ -91,46 +95,13 @@ impl DepartedWorkers {
     }
 
     /// Watches for deleted Nodes. It runs on every control host, so that a change of leader loses no deletion.
-    pub async fn run(self) {
-        let (store, prefix) = (self.records.store(), Key::resource_prefix("", "nodes"));
-        let env = store.env();
-        let mut suspects: BTreeMap<HostId, Suspect> = BTreeMap::new();
-        let (mut position, mut next_check) = (store.revision(), Duration::ZERO);
-        loop {
-            let Ok(mut watch) = store.watch(&prefix, position) else {
-                // A deletion that is lost here takes effect when a join needs the name or address.
-                position = store.revision();
-                env.sleep(CHECK_INTERVAL).await;
-                continue;
-            };
-            loop {
-                let item = tokio::select! {
-                    biased;
-                    () = env.clock.sleep_until(next_check), if !suspects.is_empty() => None,
-                    item = watch.next() => Some(item),
-                };
-                match item {
-                    None => {
-                        self.check(&mut suspects).await;
-                        next_check = env.monotonic() + CHECK_INTERVAL;
-                    }
-                    Some(Ok(WatchItem::Change(change))) => {
-                        position = change.revision;
-                        if change.current.is_none()
-                            && let Ok(host) = HostId::new(change.key.name())
-                            && let Some(record) = self.records.host(&host)
-                        {
-                            let (key_hash, last_seen) = (record.key_hash, env.monotonic());
-                            suspects.insert(host, Suspect { key_hash, last_seen });
-                        }
-                    }
-                    Some(Ok(WatchItem::Progress(revision))) => position = revision,
-                    Some(Err(_)) => break,
-                }
-            }
-            position = position.min(store.revision());
-            env.sleep(CHECK_INTERVAL).await;
-        }
+    pub fn start(self) {
+        self.records.store().env().clone().start_task(TASK, move || DepartureWatch {
+            position: self.records.store().revision(),
+            workers: self.clone(),
+            watch: None,
+            suspects: BTreeMap::new(),
+        });
     }
 
     /// Drops the suspects that are back or removed. On the leader, removes those whose grace period is over.
@@ -236,6 +207,58 @@ impl DepartedWorkers {
         let guards = vec![Guard::Absent { key: node_key(host)? }];
         let writes = vec![Write::Delete { key, precondition }];
         Ok(records.try_commit(guards, writes, deadline).await?.is_some())
+    }
+}
+
+struct DepartureWatch {
+    workers: DepartedWorkers,
+    watch: Option<Watch>,
+    position: Revision,
+    suspects: BTreeMap<HostId, Suspect>,
+}
+
+impl Task for DepartureWatch {
+    async fn activate(&mut self) -> TaskResult {
+        let store = self.workers.records.store();
+        if self.watch.is_none() {
+            let position = self.position.min(store.revision());
+            self.watch = store.watch(&Key::resource_prefix("", "nodes"), position).ok();
+            // A deletion that is lost here takes effect when a join needs the name or address.
+            self.position = if self.watch.is_some() { position } else { store.revision() };
+        }
+        self.workers.check(&mut self.suspects).await;
+        let is_idle = self.watch.is_some() && self.suspects.is_empty();
+        Ok(if is_idle { Next::OnChange } else { Next::After(CHECK_INTERVAL) })
+    }
+
+    async fn changed(&mut self) {
+        let records = &self.workers.records;
+        let env = records.store().env();
+        while let Some(watch) = &mut self.watch {
+            match watch.next().await {
+                Ok(WatchItem::Change(change)) => {
+                    self.position = change.revision;
+                    if change.current.is_none()
+                        && let Ok(host) = HostId::new(change.key.name())
+                        && let Some(record) = records.host(&host)
+                    {
+                        let (key_hash, last_seen) = (record.key_hash, env.monotonic());
+                        self.suspects.insert(host, Suspect { key_hash, last_seen });
+                        // With earlier suspects, the timer is already running.
+                        if self.suspects.len() == 1 {
+                            return;
+                        }
+                    }
+                }
+                Ok(WatchItem::Progress(revision)) => self.position = revision,
+                Err(_) => self.watch = None,
+            }
+        }
+        env.sleep(CHECK_INTERVAL).await;
+    }
+
+    fn state(&self) -> Value {
+        json!({ "suspects": self.suspects.len() })
     }
 }
 

@@ -3,6 +3,7 @@
 //! Each client address and port has a session with its own socket to one endpoint, so that replies find their way back.
 //! A datagram that cannot be sent at once is dropped.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, UdpSocket as StdSocket};
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::TaskSpec;
 use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
 use nix::sys::socket::{
     self, AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType,
@@ -54,22 +56,25 @@ impl UdpRelay {
         }
         let stopped = Arc::new(Notify::new());
         let (task_env, proxy, task_stopped) = (env.clone(), proxy.clone(), stopped.clone());
-        env.spawn(EXECUTOR, async move {
-            let socket = match UdpSocket::from_std(socket) {
-                Ok(socket) => socket,
-                Err(error) => {
-                    tracing::error!(%address, %error, "failed to register a UDP listener with the event loop");
-                    return;
-                }
-            };
-            let relay = Arc::new(Relay {
+        // The socket must be registered on the executor that polls it.
+        let relay = LazyCell::new(move || {
+            let socket = UdpSocket::from_std(socket)?;
+            io::Result::Ok(Arc::new(Relay {
                 env: task_env,
                 proxy,
                 socket,
                 port: TransportPort::Udp(address.port()),
                 sessions: Mutex::default(),
                 buffer: Mutex::new(vec![0; DATAGRAM_BYTES_MAX]),
-            });
+            }))
+        });
+        let spec = TaskSpec::new("ingress/udp", EXECUTOR, "relays datagrams").instance(address);
+        env.start_pump(spec, async move || {
+let relay = match &*relay { Ok(relay) => relay,
+Err(error) => {
+tracing::error!(%address, %error, "failed to register a UDP listener with the event loop");
+return;
+}};
             tokio::select! {
                 biased;
                 () = task_stopped.notified() => {}

@@ -1,22 +1,23 @@
 //! The cluster's copy of the key of volume backups, in a Secret.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::Context;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use kactor_api::Resource;
 use kactor_api::internal_client::InternalClient;
+use kactor_api::{Api, Resource};
 use kactor_json::json;
 use kactor_model::json;
-use kactor_text::format::error_chain;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
 
 use super::core;
 use crate::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
 use crate::settings::read_key;
 
+const TASK: TaskSpec =
+    TaskSpec::new("volumes/backup-key", Executor::Control, "stores the key of volume backups");
 const KEY_FIELD: &str = "password";
-const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 fn secrets() -> Resource {
     core("secrets").in_namespace(KEY_SECRET_NAMESPACE)
@@ -31,11 +32,12 @@ pub(super) async fn read(client: &InternalClient) -> anyhow::Result<Option<Strin
 }
 
 /// Stores the file's key unless the cluster has one. It never replaces a key, which existing backups need.
-pub(super) async fn store(client: InternalClient, file: PathBuf) {
-    while let Err(error) = try_store(&client, &file).await {
-        tracing::warn!(error = %error_chain(&error), "failed to store the key of volume backups; will retry");
-        client.api.env().sleep(RETRY_DELAY).await;
-    }
+pub(super) fn store(api: Api, file: PathBuf) {
+    api.env().clone().start_task_fn(TASK, async move || {
+        let stored = try_store(&super::client(&api), &file).await;
+        stored.context("failed to store the key of volume backups").map_err(TaskError::new)?;
+        Ok(Next::Stop)
+    });
 }
 
 async fn try_store(client: &InternalClient, file: &std::path::Path) -> anyhow::Result<()> {

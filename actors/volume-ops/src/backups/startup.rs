@@ -8,7 +8,6 @@ use kactor_json::{Value, json};
 use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, RESTORE_ANNOTATION};
 use kactor_model::{json, meta};
 use kactor_protocol::node_calls::ClaimSelection;
-use kactor_runtime::env::Executor;
 use kactor_text::format::error_chain;
 
 use super::{claimed_volumes, client, core, host_of, key};
@@ -26,7 +25,7 @@ pub struct BackupStartup<'a> {
 
 pub async fn prepare(api: &Api, config: &BackupStartup<'_>) {
     if let Some(file) = config.key_file.clone() {
-        api.env().spawn(Executor::Control, key::store(client(api), file));
+        key::store(api.clone(), file);
     }
     // The pods of a lost volume wait in any case, so the rest of the cluster may start.
     if let Err(error) = order_restores(api, config).await {

@@ -13,11 +13,16 @@ use kactor_api::{
     AdmissionControlConfig, Api, ManifestPlugin, StaticManifests, StaticManifestsBuilder,
 };
 use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskResult, TaskSpec};
 use kactor_text::text_file;
 use kactor_text::yaml_source::YamlSource;
 use parking_lot::Mutex;
 use ring::digest;
 
+pub(crate) const ADMISSION_FILES: &str = "admission-files";
+const TASK: TaskSpec =
+    TaskSpec::new(ADMISSION_FILES, Executor::Blocking, "reloads the static admission manifests")
+        .with_start_delay(CHECK_INTERVAL);
 const FLAG: &str = "--admission-control-config-file";
 const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
 const ENTRIES_MAX: usize = 2000;
@@ -64,37 +69,33 @@ impl AdmissionFiles {
             directories.push(directory);
         }
         if !directories.is_empty() {
-            api.env().spawn(Executor::Blocking, shared.clone().reload(api.clone(), directories));
+            // Shared across restarts, because it says which manifests are in force.
+            let directories = Arc::new(Mutex::new(directories));
+            let (env, files, api) = (api.env(), shared.clone(), api.clone());
+            env.start_task_fn(TASK, async move || files.reload(&api, &mut directories.lock()));
         }
         Ok(shared)
     }
 
-    async fn reload(self, api: Api, mut directories: Vec<ManifestDirectory>) {
-        loop {
-            api.env().sleep(CHECK_INTERVAL).await;
-            for directory in &mut directories {
-                let files = read_files(&directory.path);
-                let Some(result) = directory.check(files) else { continue };
-                match result {
-                    Ok(manifests) => {
-                        api.set_static_manifests(manifests);
-                        let (plugin, hash) =
-                            (directory.plugin.name(), directory.status.hash.as_str());
-                        tracing::info!(plugin, hash, "reloaded the static admission manifests");
-                    }
-                    Err(problem) => tracing::error!("{problem}"),
-                }
+    fn reload(&self, api: &Api, directories: &mut [ManifestDirectory]) -> TaskResult {
+        for directory in directories.iter_mut() {
+            if let Some(Ok(manifests)) = directory.check(read_files(&directory.path)) {
+                api.set_static_manifests(manifests);
+                let (plugin, hash) = (directory.plugin.name(), directory.status.hash.as_str());
+                tracing::info!(plugin, hash, "reloaded the static admission manifests");
                 self.record(directory);
             }
         }
+        let problems: Vec<_> =
+            directories.iter().filter_map(|it| it.status.problem.clone()).collect();
+        if problems.is_empty() {
+            return Ok(Next::After(CHECK_INTERVAL));
+        }
+        Err(TaskError::several(problems).retry_after(CHECK_INTERVAL))
     }
 
     fn record(&self, directory: &ManifestDirectory) {
         self.0.lock().insert(directory.plugin, directory.status.clone());
-    }
-
-    pub fn problems(&self) -> Vec<String> {
-        self.0.lock().values().filter_map(|it| it.problem.clone()).collect()
     }
 
     /// Identifies the manifests that are in force, for comparison with other hosts. `None` without a directory.

@@ -19,6 +19,7 @@ use kactor_api::{AuditRecord, AuditSink, WebhookEndpoint};
 use kactor_apiserver::EgressClient;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor, durable};
+use kactor_runtime::task::TaskSpec;
 use kactor_text::text_file;
 use kactor_text::yaml_source::YamlSource;
 use tokio::fs::File;
@@ -27,6 +28,7 @@ use tokio::sync::mpsc;
 
 use super::authentication;
 
+const PUMP: TaskSpec = TaskSpec::new("audit-log", Executor::Control, "writes the audit log");
 const STANDARD_OUTPUT: &str = "-";
 /// The file is rotated before it exceeds this size; `OLD_FILES_MAX` rotated files are retained.
 const FILE_BYTES_MAX: u64 = 100 << 20;
@@ -130,10 +132,13 @@ impl LogWriter {
             true => LogOutput::stdout(),
             false => LogOutput::file(log, FILE_BYTES_MAX),
         };
-        let output = opened.with_context(|| format!("--audit-log {}", log.display()))?;
-        let (sender, receiver) = mpsc::channel(QUEUED_LINES_MAX);
+        let mut output = opened.with_context(|| format!("--audit-log {}", log.display()))?;
+        let (sender, mut receiver) = mpsc::channel(QUEUED_LINES_MAX);
         let queue = Arc::new(QueueStats::default());
-        env.spawn(Executor::Control, write_lines(output, receiver, queue.clone()));
+        let (reporter, stats) = (env.clone(), queue.clone());
+        env.start_pump(PUMP, async move || {
+            write_lines(&reporter, &mut output, &mut receiver, &stats).await;
+        });
         Ok(Self { sender, queue })
     }
 
@@ -156,11 +161,11 @@ impl LogWriter {
 }
 
 async fn write_lines(
-    mut output: LogOutput,
-    mut lines: mpsc::Receiver<Vec<u8>>,
-    queue: Arc<QueueStats>,
+    env: &Env,
+    output: &mut LogOutput,
+    lines: &mut mpsc::Receiver<Vec<u8>>,
+    queue: &QueueStats,
 ) {
-    let mut is_failing = false;
     while let Some(mut batch) = lines.recv().await {
         while batch.len() < BATCH_BYTES
             && let Ok(line) = lines.try_recv()
@@ -170,14 +175,14 @@ async fn write_lines(
         let written = output.append(&batch).await;
         queue.bytes.fetch_sub(batch.len(), Ordering::Relaxed);
         match written {
-            Ok(()) => is_failing = false,
+            Ok(()) => env.report_result(Ok(())),
             Err(error) => {
                 let n_lines = batch.iter().filter(|it| **it == b'\n').count();
                 queue.dropped.fetch_add(n_lines as u64, Ordering::Relaxed);
-                if !is_failing {
-                    tracing::error!(error = %ErrorChain(&error), "failed to write the audit log; events are being dropped");
-                }
-                is_failing = true;
+                let cause = ErrorChain(&error);
+                env.report_result(Err(format!(
+                    "failed to write the audit log; events are being dropped: {cause}"
+                )));
                 continue;
             }
         }

@@ -17,11 +17,20 @@ use kactor_objects::json;
 use kactor_protocol::ids::LeaderEpoch;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, TraceId};
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskResult, TaskSpec};
 use kactor_store::Store;
 
 use super::ipv6_listener::Ipv6Listener;
 use super::serving::ApiServingCert;
 
+const TASK: TaskSpec = TaskSpec::new(
+    "api-address",
+    Executor::Control,
+    "serves the API at the address of the Service kactor-api",
+)
+.with_backoff(SYNC_INTERVAL, SYNC_INTERVAL)
+.quiet();
 const NAMESPACE: &str = "kube-system";
 const SERVICE: &str = "kactor-api";
 const SLICES: (&str, &str) = ("discovery.k8s.io", "endpointslices");
@@ -39,29 +48,37 @@ pub(super) struct ApiAddress {
 }
 
 impl ApiAddress {
-    pub async fn run(self) {
-        let store = self.api.store();
-        loop {
-            let service = read(store, ("", "services"), NAMESPACE, SERVICE).filter(is_usable);
-            let addresses = service.as_ref().map(addresses).unwrap_or_default();
-            let has_ipv6 = addresses.iter().any(IpAddr::is_ipv6);
-            self.serving_cert.set_load_balancer_addresses(addresses);
-            let own_ipv6 = if has_ipv6 { node_ipv6(store, &self.node_name) } else { None };
-            self.ipv6_listener.set_address(own_ipv6);
-            // `local_epoch` is set only on the leader. It fences the writes, because a deposed leader's state is stale.
-            if let Some((service, epoch)) = service.zip(store.leadership().current().local_epoch) {
-                self.copy_endpoints(&service, has_ipv6, epoch).await;
-            }
-            self.api.env().sleep(SYNC_INTERVAL).await;
-        }
+    pub fn start(self) {
+        let (env, this) = (self.api.env().clone(), Arc::new(self));
+        env.start_task_fn(TASK, async move || this.sync().await);
     }
 
-    async fn copy_endpoints(&self, service: &Value, has_ipv6: bool, epoch: LeaderEpoch) {
+    async fn sync(&self) -> TaskResult {
         let store = self.api.store();
-        let Some(mut source) = read(store, SLICES, "default", "kubernetes") else { return };
-        write_slice(&self.api, service, SERVICE, &source, epoch).await;
+        let service = read(store, ("", "services"), NAMESPACE, SERVICE).filter(is_usable);
+        let addresses = service.as_ref().map(addresses).unwrap_or_default();
+        let has_ipv6 = addresses.iter().any(IpAddr::is_ipv6);
+        self.serving_cert.set_load_balancer_addresses(addresses);
+        let own_ipv6 = if has_ipv6 { node_ipv6(store, &self.node_name) } else { None };
+        self.ipv6_listener.set_address(own_ipv6);
+        // `local_epoch` is set only on the leader. It fences the writes, because a deposed leader's state is stale.
+        if let Some((service, epoch)) = service.zip(store.leadership().current().local_epoch) {
+            self.copy_endpoints(&service, has_ipv6, epoch).await?;
+        }
+        Ok(Next::After(SYNC_INTERVAL))
+    }
+
+    async fn copy_endpoints(
+        &self,
+        service: &Value,
+        has_ipv6: bool,
+        epoch: LeaderEpoch,
+    ) -> Result<(), TaskError> {
+        let store = self.api.store();
+        let Some(mut source) = read(store, SLICES, "default", "kubernetes") else { return Ok(()) };
+        let ipv4_result = write_slice(&self.api, service, SERVICE, &source, epoch).await;
         if !has_ipv6 {
-            return;
+            return ipv4_result;
         }
         let hosts = self.records.hosts();
         let to_ipv6 = |endpoint: &Value| {
@@ -74,7 +91,9 @@ impl ApiAddress {
         };
         source["endpoints"] = json::list(&source, "endpoints").iter().filter_map(to_ipv6).collect();
         source["addressType"] = json!("IPv6");
-        write_slice(&self.api, service, &format!("{SERVICE}-ipv6"), &source, epoch).await;
+        write_slice(&self.api, service, &format!("{SERVICE}-ipv6"), &source, epoch)
+            .await
+            .and(ipv4_result)
     }
 }
 
@@ -107,7 +126,13 @@ fn addresses(service: &Value) -> BTreeSet<IpAddr> {
 }
 
 /// Gives the slice `name` the endpoints and ports of `source`.
-async fn write_slice(api: &Api, service: &Value, name: &str, source: &Value, epoch: LeaderEpoch) {
+async fn write_slice(
+    api: &Api,
+    service: &Value,
+    name: &str,
+    source: &Value,
+    epoch: LeaderEpoch,
+) -> Result<(), TaskError> {
     let slices = Resource::new(SLICES.0, "v1", SLICES.1).in_namespace(NAMESPACE);
     let (operation, resource) = match read(api.store(), SLICES, NAMESPACE, name) {
         Some(it)
@@ -115,7 +140,7 @@ async fn write_slice(api: &Api, service: &Value, name: &str, source: &Value, epo
                 .iter()
                 .all(|field| json::list(&it, field) == json::list(source, field)) =>
         {
-            return;
+            return Ok(());
         }
         Some(_) => (Operation::Patch(PatchType::Merge), slices.named(name)),
         None => (Operation::Create, slices),
@@ -140,7 +165,7 @@ async fn write_slice(api: &Api, service: &Value, name: &str, source: &Value, epo
         body: Some(Body::Json(slice)),
         deadline: Deadline::after(api.env().monotonic(), WRITE_TIMEOUT),
     };
-    if let Err(status) = api.handle(request).await {
-        tracing::debug!(name, %status, "failed to write an EndpointSlice of {SERVICE}; will retry");
-    }
+    let failed =
+        |status| TaskError::new(format!("failed to write the EndpointSlice {name}: {status}"));
+    api.handle(request).await.map(drop).map_err(failed)
 }

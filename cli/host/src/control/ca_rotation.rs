@@ -21,6 +21,7 @@ use kactor_protocol::time::Deadline;
 use kactor_protocol::{ActorAddress, ActorName, ErrorChain, HostId, Incarnation};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use kactor_store::{MembershipControl, Store};
 use kactor_transport::HostTransport;
 
@@ -34,6 +35,10 @@ pub(super) mod local;
 mod publish;
 mod record;
 
+const TASK: TaskSpec =
+    TaskSpec::new("cluster-ca/record", Executor::Control, "follows the stored record of the CAs")
+        .with_backoff(CHECK_INTERVAL, CHECK_INTERVAL)
+        .quiet();
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_ASKS_MAX: usize = 32;
@@ -53,13 +58,11 @@ impl CaRotation {
     pub fn start(self: Arc<Self>) -> anyhow::Result<()> {
         CaSyncActor::start(&self.system, &self.sync)?;
         let env = self.system.env().clone();
-        env.clone().spawn(Executor::Control, async move {
-            loop {
-                if let Err(status) = self.follow_record().await {
-                    tracing::debug!(%status, "failed to sync this host with the cluster's current CAs; will retry");
-                }
-                env.sleep(CHECK_INTERVAL).await;
-            }
+        env.start_task_fn(TASK, async move || {
+            let failed =
+                TaskError::context("failed to sync this host with the cluster's current CAs");
+            self.follow_record().await.map_err(failed)?;
+            Ok(Next::After(CHECK_INTERVAL))
         });
         Ok(())
     }

@@ -22,10 +22,17 @@ use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ErrorChain, HostId};
 use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskSpec};
+use kactor_runtime::watch;
 use kactor_store::StoredObject;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+const TASK: TaskSpec = TaskSpec::new(
+    "key-proof",
+    Executor::Control,
+    "compares the host's keys with the cluster's, and keeps their copies",
+);
 /// The format of the record, stored in `storage_version`.
 const FORMAT: u16 = 1;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -142,17 +149,25 @@ impl KeyProof {
         Ok(())
     }
 
-    /// Waits until the cluster has agreed on its keys, and then keeps their copies intact. Returns only if they are not
-    /// this host's.
-    pub async fn maintain(self: &Arc<Self>) -> anyhow::Result<()> {
-        while self.step().await? != ProofState::Verified {
-            self.api.env().sleep(RETRY_INTERVAL).await;
-        }
-        // The check of the files leaves these copies alone, because it cannot tell a wrong key.
-        loop {
-            self.api.env().sleep(COPY_CHECK_INTERVAL).await;
-            self.save_copies().await;
-        }
+    /// Waits until the cluster has agreed on its keys, and then keeps their copies intact. If they are not this host's,
+    /// `fatal_error` gets the reason.
+    pub fn maintain(self: Arc<Self>, fatal_error: watch::Sender<Option<String>>) {
+        let mut is_verified = false;
+        self.api.env().clone().start_task_fn(TASK, async move || {
+            if is_verified {
+                // The check of the files leaves these copies alone, because it cannot tell a wrong key.
+                self.save_copies().await;
+                return Ok(Next::After(COPY_CHECK_INTERVAL));
+            }
+            match self.step().await {
+                Ok(state) => is_verified = state == ProofState::Verified,
+                Err(error) => {
+                    fatal_error.send_replace(Some(format!("{error:#}")));
+                    return Ok(Next::Stop);
+                }
+            }
+            Ok(Next::After(if is_verified { COPY_CHECK_INTERVAL } else { RETRY_INTERVAL }))
+        });
     }
 
     pub fn problem(&self) -> Option<String> {

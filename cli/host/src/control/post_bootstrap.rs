@@ -113,9 +113,7 @@ impl PostBootstrap {
         let _ = sessions.internal_calls.set(calls); // The control plane starts only once.
         let quorum = self.quorum.clone();
         let _ = sessions.has_quorum.set(Box::new(move || quorum.failure().is_none()));
-        let transfers =
-            kactor_volume_ops::transfers::run(self.api.clone(), Arc::new(self.streams.clone()));
-        self.system.env().spawn(Executor::Control, transfers);
+        kactor_volume_ops::transfers::start(self.api.clone(), Arc::new(self.streams.clone()));
         let Some((node_dependencies, kubelet_server)) = self.node.take() else { return Ok(()) };
         let early_node = self.early_node.take();
         let node = self.node_context(&kubelet_server);

@@ -4,23 +4,28 @@
 //! balancers to another controller: the Services would otherwise keep kactor's addresses and finalizer. Their
 //! `managedFields` tell who wrote those.
 
-use std::time::Duration;
-
 use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Resource, Status};
 use kactor_controllers::load_balancer::{FIELD_MANAGER, OWNER_ANNOTATION, owner_record};
 use kactor_json::{Value, json};
 use kactor_model::well_known::LOAD_BALANCER_FINALIZER;
 use kactor_objects::{json, meta};
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
 
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const TASK: TaskSpec = TaskSpec::new(
+    "load-balancer-owners",
+    Executor::Control,
+    "records which load balancers are kactor's",
+);
 
-pub(super) async fn record_ownership(api: Api) {
-    let client = InternalClient { api, name: "kactor-up" };
-    while let Err(status) = annotate_services(&client).await {
-        tracing::warn!(%status, "failed to record which load balancers are kactor's; will retry");
-        client.api.env().sleep(RETRY_INTERVAL).await;
-    }
+pub(super) fn record_ownership(api: Api) {
+    api.env().clone().start_task_fn(TASK, async move || {
+        let client = InternalClient { api: api.clone(), name: "kactor-up" };
+        let failed = TaskError::context("failed to record which load balancers are kactor's");
+        annotate_services(&client).await.map_err(failed)?;
+        Ok(Next::Stop)
+    });
 }
 
 async fn annotate_services(client: &InternalClient) -> Result<(), Status> {

@@ -4,6 +4,7 @@
 //! compare them without contacting the others. A cluster with one control host, or with defaults only, writes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::internal_client::InternalClient;
@@ -14,11 +15,19 @@ use kactor_json::{Map, SmolStr, Value, json};
 use kactor_objects::meta;
 use kactor_protocol::HostId;
 use kactor_protocol::store::Key;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
 use crate::access::admission_files::AdmissionFiles;
 
+const TASK: TaskSpec = TaskSpec::new(
+    "shared-settings",
+    Executor::Control,
+    "publishes the settings that all control hosts must share",
+)
+.with_start_delay(CHECK_INTERVAL);
 /// The annotation's key is this prefix followed by the host's name.
 const ANNOTATION_PREFIX: &str = "settings.kactor.dev/";
 /// The fingerprint of the static admission manifests is published like a setting with this name.
@@ -64,14 +73,14 @@ fn read_published(records: &ClusterRecords) -> SettingsByHost {
 }
 
 /// Keeps this host's annotation up to date, and removes those of hosts that have left.
-pub(super) async fn publish(
+pub(super) fn publish(
     api: Api,
     records: ClusterRecords,
     host: HostId,
     settings: Vec<Setting>,
     admission_files: AdmissionFiles,
 ) {
-    let client = InternalClient { api, name: "kactor-up" };
+    let client = Arc::new(InternalClient { api, name: "kactor-up" });
     let admission = client.api.admission_settings().describe();
     let is_customized = admission.is_some()
         || settings
@@ -83,19 +92,17 @@ pub(super) async fn publish(
         ADMISSION_PLUGINS.to_owned(),
         admission.map_or_else(|| "the defaults".to_owned(), abbreviate),
     );
-    let mut has_warned = false;
-    loop {
-        client.api.env().sleep(CHECK_INTERVAL).await;
+    client.api.env().clone().start_task_fn(TASK, async move || {
         let hosts = control_hosts(&records);
         let Some(&started_at) = hosts.get(host.as_str()).filter(|_| hosts.len() > 1) else {
-            continue;
+            return Ok(Next::After(CHECK_INTERVAL));
         };
         let published = read_published(&records);
         let mut own = PublishedSettings { format: FORMAT, started_at, values: values.clone() };
         own.values
             .extend(admission_files.fingerprint().map(|it| (ADMISSION_MANIFESTS.to_owned(), it)));
         if published.get(host.as_str()) == Some(&own) || (published.is_empty() && !is_customized) {
-            continue;
+            return Ok(Next::After(CHECK_INTERVAL));
         }
         let departed = published.keys().filter(|it| !hosts.contains_key(*it));
         let mut annotations: Map =
@@ -103,12 +110,10 @@ pub(super) async fn publish(
         annotations.insert(format!("{ANNOTATION_PREFIX}{host}"), json!(own).to_string().into());
         let patch = json!({ "metadata": { "annotations": annotations } });
         let namespace = Resource::new("", "v1", "namespaces").named("kube-system");
-        if let Err(status) = client.merge_patch(namespace, patch).await
-            && !std::mem::replace(&mut has_warned, true)
-        {
-            tracing::warn!(%status, "failed to publish this host's settings; will retry");
-        }
-    }
+        let failed = TaskError::context("failed to publish this host's settings");
+        client.merge_patch(namespace, patch).await.map_err(failed)?;
+        Ok(Next::After(CHECK_INTERVAL))
+    });
 }
 
 fn abbreviate(text: String) -> String {

@@ -474,9 +474,9 @@ impl<'a> OpenHost<'a> {
             serving_cert: serving_cert.clone(),
             ipv6_listener: ipv6_listener.clone(),
         };
-        env.spawn(Executor::Control, api_address.run());
-        env.spawn(Executor::Control, self.departed_workers().run());
-        env.spawn(Executor::Blocking, local_host.system.clone().repack_records_periodically());
+        api_address.start();
+        self.departed_workers().start();
+        local_host.system.clone().start_repacking();
         let rejoin =
             local_host.start_actors(config, records, replica, (pki, &issuer, serving_cert))?;
         Ok((listener, ipv6_listener, rejoin))
@@ -501,17 +501,16 @@ fn spawn_bootstrap(
             if startup.config.load_balancer_pool.as_deref() == Some(EXTERNAL_CONTROLLER)
                 || startup.config.disabled.contains(BuiltInComponent::LoadBalancer)
             {
-                let record = super::released_load_balancers::record_ownership(startup.api.clone());
-                startup.api.env().spawn(Executor::Control, record);
+                super::released_load_balancers::record_ownership(startup.api.clone());
             }
             if let Some(pool) = startup.config.load_balancer_pool.clone() {
-                let update = load_balancer_pool::store_in_cluster(startup.api.clone(), pool);
-                startup.api.env().spawn(Executor::Control, update);
+                load_balancer_pool::store_in_cluster(startup.api.clone(), pool);
             }
             kactor_volume_ops::backups::prepare(&startup.api, &startup.config.backup_startup())
                 .await;
             startup.start()?;
-            key_proof.maintain().await
+            key_proof.maintain(startup_error_sender.clone());
+            anyhow::Ok(())
         };
         if let Err(error) = run.await {
             startup_error_sender.send_replace(Some(format!("{error:#}")));

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use kactor_apiserver::{system_roots_pem, tls_client_config};
-use kactor_json::{Map, Value};
+use kactor_json::{Map, Value, json};
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 pub use reqwest::Url;
@@ -27,6 +28,9 @@ use super::otlp_messages::{
     SPAN_KIND_INTERNAL, SPAN_KIND_SERVER, STATUS_CODE_ERROR, ScopeSpans, Span, SpanStatus,
 };
 
+const TASK: TaskSpec =
+    TaskSpec::new("trace-export", Executor::Node, "sends spans to the OTLP collector")
+        .with_start_delay(EXPORT_INTERVAL);
 const ROOT_SPAN: &str = "http_request";
 const EXPORTED_SPANS: [&str; 3] = [ROOT_SPAN, "api_request", "reconcile"];
 const QUEUE_LEN_MAX: usize = 4096;
@@ -34,8 +38,6 @@ const BATCH_LEN_MAX: usize = 512;
 const ATTRIBUTE_CHARS_MAX: usize = 256;
 const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Lost spans are logged at most this often.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 static RECORDER: OnceLock<SpanRecorder> = OnceLock::new();
 
@@ -82,7 +84,15 @@ pub fn start(env: &Env, endpoint: Url, sample_ratio: f64, node: &str) -> anyhow:
         sample_ratio,
         queue: Mutex::default(),
     });
-    env.spawn(Executor::Node, recorder.export_forever(client, endpoint, resource(node)));
+    let exporter = SpanExporter {
+        recorder,
+        client,
+        endpoint,
+        resource: resource(node),
+        n_lost: 0,
+        failure: None,
+    };
+    env.start_task(TASK, move || exporter.clone());
     Ok(())
 }
 
@@ -110,39 +120,6 @@ fn nanoseconds(time: Duration) -> u64 {
 impl SpanRecorder {
     fn lock(&self) -> MutexGuard<'_, SpanQueue> {
         self.queue.lock()
-    }
-
-    async fn export_forever(&self, client: reqwest::Client, endpoint: Url, resource: OtlpResource) {
-        let (mut n_lost, mut next_warning) = (0, Duration::ZERO);
-        loop {
-            self.env.sleep(EXPORT_INTERVAL).await;
-            let SpanQueue { mut spans, n_dropped } = std::mem::take(&mut *self.lock());
-            let epoch =
-                Duration::from_millis(self.env.wall().0).saturating_sub(self.env.monotonic());
-            for span in &mut spans {
-                span.start_time_unix_nano += nanoseconds(epoch);
-                span.end_time_unix_nano += nanoseconds(epoch);
-            }
-            let mut cause = (n_dropped > 0).then(|| "the queue is full".to_owned());
-            n_lost += n_dropped;
-            for batch in spans.chunks(BATCH_LEN_MAX) {
-                let request = client.post(endpoint.clone()).body(encode(&resource, batch.to_vec()));
-                let response =
-                    request.header("content-type", "application/x-protobuf").send().await;
-                if let Err(error) = response.and_then(reqwest::Response::error_for_status) {
-                    cause = Some(kactor_protocol::ErrorChain(&error).to_string());
-                    n_lost += batch.len();
-                }
-            }
-            if let Some(cause) = cause.filter(|_| self.env.monotonic() >= next_warning) {
-                tracing::warn!(
-                    cause,
-                    spans = n_lost,
-                    "failed to export traces; check --otlp-endpoint, or lower --trace-sample-ratio"
-                );
-                (n_lost, next_warning) = (0, self.env.monotonic() + WARNING_INTERVAL);
-            }
-        }
     }
 }
 
@@ -235,6 +212,51 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for SpanLayer {
             true => queue.spans.push(message),
             false => queue.n_dropped += 1,
         }
+    }
+}
+
+#[derive(Clone)]
+struct SpanExporter {
+    recorder: &'static SpanRecorder,
+    client: reqwest::Client,
+    endpoint: Url,
+    resource: OtlpResource,
+    n_lost: usize,
+    /// Why the last export lost spans. A round without spans proves nothing, and leaves it.
+    failure: Option<String>,
+}
+
+impl Task for SpanExporter {
+    async fn activate(&mut self) -> TaskResult {
+        let Self { recorder, client, endpoint, resource, n_lost, failure } = self;
+        let SpanQueue { mut spans, n_dropped } = std::mem::take(&mut *recorder.lock());
+        let epoch =
+            Duration::from_millis(recorder.env.wall().0).saturating_sub(recorder.env.monotonic());
+        for span in &mut spans {
+            span.start_time_unix_nano += nanoseconds(epoch);
+            span.end_time_unix_nano += nanoseconds(epoch);
+        }
+        let mut cause = (n_dropped > 0).then(|| "the queue is full".to_owned());
+        *n_lost += n_dropped;
+        for batch in spans.chunks(BATCH_LEN_MAX) {
+            let request = client.post(endpoint.clone()).body(encode(resource, batch.to_vec()));
+            let response = request.header("content-type", "application/x-protobuf").send().await;
+            if let Err(error) = response.and_then(reqwest::Response::error_for_status) {
+                cause = Some(kactor_protocol::ErrorChain(&error).to_string());
+                *n_lost += batch.len();
+            }
+        }
+        if !spans.is_empty() {
+            *failure = cause;
+        }
+        let Some(cause) = failure else { return Ok(Next::After(EXPORT_INTERVAL)) };
+        let advice = "check --otlp-endpoint, or lower --trace-sample-ratio";
+        Err(TaskError::new(format!("failed to export traces: {cause}; {advice}"))
+            .retry_after(EXPORT_INTERVAL))
+    }
+
+    fn state(&self) -> kactor_json::Value {
+        kactor_json::json!({ "lostSpans": self.n_lost })
     }
 }
 

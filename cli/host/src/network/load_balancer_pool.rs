@@ -10,11 +10,17 @@ use kactor_controllers::load_balancer::{EXTERNAL_CONTROLLER, POOL_ANNOTATION};
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_json::json;
 use kactor_protocol::{Deadline, TraceId};
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
 
+const TASK: TaskSpec = TaskSpec::new(
+    "load-balancer-pool",
+    Executor::Control,
+    "stores the pool of load balancer addresses",
+);
 /// The flag value that removes the pool.
 const NO_POOL: &str = "none";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns `None` for the values that stand for no addresses.
 pub fn parse(text: &str) -> anyhow::Result<Option<AddressPool>> {
@@ -46,10 +52,10 @@ pub fn validate(text: &str, pods: &str, services: &str) -> anyhow::Result<()> {
 }
 
 /// Stores the pool where the load balancer controller reads it, retrying until it succeeds.
-pub async fn store_in_cluster(api: Api, pool: String) {
+pub fn store_in_cluster(api: Api, pool: String) {
     let value = (pool != NO_POOL).then_some(pool);
     let patch = json!({"metadata": {"annotations": {POOL_ANNOTATION: value}}});
-    loop {
+    api.env().clone().start_task_fn(TASK, async move || {
         let request = Request {
             caller: Caller::internal(User::api_server(), "kactor-up", TraceId::NONE),
             resource: Resource::new("", "v1", "namespaces").named("kube-system"),
@@ -58,10 +64,11 @@ pub async fn store_in_cluster(api: Api, pool: String) {
             body: Some(Body::Json(patch.clone())),
             deadline: Deadline::after(api.env().monotonic(), WRITE_TIMEOUT),
         };
-        let Err(status) = api.handle(request).await else { return };
-        tracing::warn!(%status, "failed to store the load balancer pool; will retry");
-        api.env().sleep(RETRY_INTERVAL).await;
-    }
+        api.handle(request)
+            .await
+            .map_err(TaskError::context("failed to store the load balancer pool"))?;
+        Ok(Next::Stop)
+    });
 }
 
 #[cfg(test)]

@@ -14,11 +14,15 @@ use kactor_ingress::{
     UpdateReceiver, WORKER_CONFIG_ERROR, WORKER_LAG_MAX, WORKER_POLL_TIMEOUT, WorkerPoll,
     WorkerReply, WorkerReport,
 };
+use kactor_json::{Value, json};
 use kactor_protocol::node_calls::{NodeCallError, PollIngress};
-use kactor_runtime::env::Env;
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
 use kactor_runtime::watch;
 use serde_json::value::RawValue;
 
+pub(super) const TASK: TaskSpec =
+    TaskSpec::new("ingress-poller", Executor::Node, "fetches this worker's ingress configuration");
 /// Detects a control host that has stopped. It must exceed the time for which a control host holds a long poll.
 const REPLY_TIMEOUT: Duration = WORKER_POLL_TIMEOUT.saturating_mul(3);
 const POLL_DELAY: Duration = Duration::from_millis(100);
@@ -86,29 +90,6 @@ impl IngressPoller {
             updates: UpdateReceiver::default(),
             answered_at: env.monotonic(),
             problems,
-        }
-    }
-
-    pub async fn run(mut self) {
-        loop {
-            let call = self.sync_proxy_and_build_poll().await;
-            self.current_session.mark_unchanged();
-            // With its own receiver, a change that ends the poll also ends the delay.
-            let mut session_for_poll = self.current_session.clone();
-            let reply = tokio::select! {
-                biased;
-                Ok(()) = session_for_poll.changed() => None,
-                reply = self.session.poll(call) => Some(reply),
-                () = self.env.sleep(REPLY_TIMEOUT) => None,
-            };
-            let delay = reply.map_or(RETRY_DELAY, |it| self.handle_reply(&it));
-            self.sync_proxy().await;
-            self.problems.set("worker", self.problem());
-            tokio::select! {
-                biased;
-                Ok(()) = self.current_session.changed() => {}
-                () = self.env.sleep(delay) => {}
-            }
         }
     }
 
@@ -206,6 +187,34 @@ impl IngressPoller {
     }
 }
 
+impl Task for IngressPoller {
+    async fn activate(&mut self) -> TaskResult {
+        let call = self.sync_proxy_and_build_poll().await;
+        self.current_session.mark_unchanged();
+        // With its own receiver, a change that ends the poll also ends the delay.
+        let mut session_for_poll = self.current_session.clone();
+        let reply = tokio::select! {
+            biased;
+            Ok(()) = session_for_poll.changed() => None,
+            reply = self.session.poll(call) => Some(reply),
+            () = self.env.sleep(REPLY_TIMEOUT) => None,
+        };
+        let delay = reply.map_or(RETRY_DELAY, |it| self.handle_reply(&it));
+        self.sync_proxy().await;
+        self.problems.set("worker", self.problem());
+        // The leader reports a worker that lags, so a failed poll is not reported again.
+        Ok(Next::After(delay))
+    }
+
+    async fn changed(&mut self) {
+        self.current_session.next_change().await;
+    }
+
+    fn state(&self) -> Value {
+        json!({ "version": self.applied.as_ref().map(|it| it.version) })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
@@ -244,10 +253,14 @@ mod tests {
         let (runtime, host) = (HostRuntime::start(), Arc::new(DeadHost::default()));
         let (sessions, current) = watch::channel(None);
         let (proxy, problems) = (Arc::new(ClosedProxy), IngressProblems::default());
-        let poller =
+        let mut poller =
             IngressPoller::new(runtime.env(), host.clone(), current, proxy, None, problems);
         let check = async {
-            let mut run = Box::pin(poller.run());
+            let mut run = Box::pin(async {
+                while poller.activate().await.is_ok() {
+                    poller.changed().await;
+                }
+            });
             for n_polls in 1..=2 {
                 assert!(run.as_mut().now_or_never().is_none());
                 assert_eq!(host.0.load(Ordering::Relaxed), n_polls);

@@ -8,11 +8,18 @@ use std::time::Duration;
 use kactor_apiserver::rotation::{self, IssueServingCertFn, ServingCertError};
 use kactor_apiserver::tls::ServingCertificate;
 use kactor_data_dir::shared_pki::SharedPki;
-use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
+use parking_lot::Mutex;
 
 use crate::host_facts;
 
+const TASK: TaskSpec = TaskSpec::new(
+    "kubelet-certificate",
+    Executor::Control,
+    "reissues the kubelet's certificate for a new address",
+)
+.with_start_delay(ADDRESS_CHECK_INTERVAL);
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Issues the certificate, and reissues it when it is due or the node's address or the CA changes. It always includes
@@ -33,27 +40,21 @@ pub fn issue_and_renew(
             &Vec::from_iter(BTreeSet::from_iter(addresses)),
         )
     });
-    let mut current_sans = host_facts::current_addresses(listen);
+    let first_sans = host_facts::current_addresses(listen);
     let first = issue()?;
     let serving = Arc::new(ServingCertificate::new(&first)?);
     rotation::spawn_renewal(env, serving.clone(), &first, issue.clone());
     let (reissue, cert) = (issue.clone(), serving.clone());
     pki.on_change(move |_| Ok(cert.set(&reissue()?)?));
-    let (sleep_env, cert) = (env.clone(), serving.clone());
-    env.spawn(Executor::Control, async move {
-        loop {
-            sleep_env.sleep(ADDRESS_CHECK_INTERVAL).await;
-            let current = host_facts::current_addresses(listen);
-            if current.is_empty() || current == current_sans {
-                continue;
-            }
-            match issue().map_err(ServingCertError::from).and_then(|it| Ok(cert.set(&it)?)) {
-                Ok(()) => current_sans = current,
-                Err(error) => {
-                    tracing::warn!(error = %ErrorChain(&error), "failed to reissue the kubelet's certificate; will retry");
-                }
-            }
+    let (cert, sans) = (serving.clone(), Arc::new(Mutex::new(first_sans)));
+    env.start_task_fn(TASK, async move || {
+        let current = host_facts::current_addresses(listen);
+        if !current.is_empty() && current != *sans.lock() {
+            let result = issue().map_err(ServingCertError::from).and_then(|it| Ok(cert.set(&it)?));
+            result.map_err(TaskError::context("failed to reissue the kubelet's certificate"))?;
+            *sans.lock() = current;
         }
+        Ok(Next::After(ADDRESS_CHECK_INTERVAL))
     });
     Ok(serving)
 }
