@@ -11,13 +11,15 @@ pub mod age;
 pub mod config;
 mod digest;
 pub mod encode;
+pub mod host_storage;
 pub mod last_success;
 pub mod listing;
 mod names;
 pub mod s3;
 pub mod schedule;
 pub mod scheduler;
+pub mod storage;
 #[cfg(debug_assertions)]
 mod test_hooks;
-mod uploads;
+pub mod uploads;
 pub mod writer;

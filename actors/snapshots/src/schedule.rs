@@ -7,6 +7,8 @@ use anyhow::{anyhow, ensure};
 use kactor_objects::cron::{self, LocalTime, Schedule};
 use kactor_protocol::Timestamp;
 
+/// The longest sleep. Timers are monotonic, but the schedule follows the wall clock, which may jump.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest wait before the first snapshot after a start, and between attempts after a failure.
 const DELAY_MAX: Duration = Duration::from_secs(5 * 60);
 /// How long a snapshot may be late. It allows for the delay after a start and for a slow upload.
@@ -53,6 +55,12 @@ impl SnapshotSchedule {
         self.due_at(last, now).is_some_and(|it| it <= now)
     }
 
+    /// Returns how long to wait before checking again, or `None` if a snapshot is due.
+    pub fn wait(self, last: Timestamp, now: Timestamp) -> Option<Duration> {
+        let wait = self.due_at(last, now).map_or(CLOCK_CHECK_INTERVAL, |it| it.since(now));
+        (!wait.is_zero()).then(|| wait.min(CLOCK_CHECK_INTERVAL))
+    }
+
     /// A host that has just started is not overdue, because it has not had the time to catch up.
     pub(super) fn is_overdue(self, last: Timestamp, now: Timestamp, uptime: Duration) -> bool {
         uptime > overdue_after()
@@ -74,6 +82,21 @@ mod tests {
 
     fn at(time: &str) -> Timestamp {
         format!("2026-01-{time}:00Z").parse().unwrap()
+    }
+
+    #[test]
+    fn waits_until_due_but_keeps_checking_the_clock() {
+        let schedule: SnapshotSchedule = "0 * * * *".parse().unwrap();
+        for (last, now, expected) in [
+            (0, 1, Some(60)),
+            (0, 3590, Some(10)),
+            (0, 3600, None),
+            (0, 9999, None),
+            (50, 10, None),
+        ] {
+            let wait = schedule.wait(Timestamp::from_seconds(last), Timestamp::from_seconds(now));
+            assert_eq!(wait, expected.map(Duration::from_secs), "{last} {now}");
+        }
     }
 
     #[test]

@@ -4,56 +4,60 @@
 //! only after a new one has been read back from the same directory or S3 bucket.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use kactor_client::admin_api::status::{HostSummary, SnapshotStatus};
+use anyhow::Context;
+use kactor_client::admin_api::status::SnapshotStatus;
 use kactor_cluster::host::KeyHash;
-use kactor_data_dir::copies::remove_durably;
-use kactor_data_dir::store_swap::create_private_dir;
-use kactor_data_dir::{DataDir, integrity};
 use kactor_metrics::{MetricType, MetricsPage};
 use kactor_protocol::Timestamp;
 use kactor_protocol::time::Deadline;
-use kactor_runtime::env::{Env, Executor, durable};
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use kactor_store::Store;
-use kactor_text::format::{error_chain, format_bytes, format_duration};
+use kactor_text::format::{error_chain, format_duration};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::config::SnapshotConfig;
-use crate::digest::hash_from_disk;
-use crate::encode::{encode_snapshot, host_flags};
 use crate::last_success::LastSnapshot;
-use crate::listing::{FileEntry, list_dir};
 use crate::names::SnapshotSeries;
-use crate::s3::{S3Client, S3Config};
+use crate::storage::{SnapshotBucket, SnapshotStorage};
 use crate::uploads::UploadRecord;
-use crate::writer::{SnapshotFileWriter, TEMP_SUFFIX};
+use crate::writer::TEMP_SUFFIX;
 
+pub const SNAPSHOTS: &str = "snapshots";
+const TASK: TaskSpec =
+    TaskSpec::new(SNAPSHOTS, Executor::Blocking, "saves and uploads scheduled snapshots")
+        .without_time_limit();
 /// How long to wait for the leader to confirm that the store is current.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest sleep. Timers are monotonic, but the schedule follows the wall clock, which may jump.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the last snapshot is read again, to find damage before a restore needs the file.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
-/// The store rejects writes when less than 128 MiB is free. A snapshot must not cause that.
-const FREE_BYTES_MIN: u64 = 256 << 20;
 
-/// Fails if this host's keys are unfit for a snapshot. Such snapshots would displace those that can be restored.
-pub type KeyCheck = Box<dyn Fn() -> anyhow::Result<()> + Send + Sync>;
+/// The inputs of [`SnapshotScheduler::start`].
+pub struct SchedulerSetup {
+    pub store: Store,
+    pub storage: Box<dyn SnapshotStorage>,
+    pub cluster: String,
+    pub node: String,
+    pub config: SnapshotConfig,
+    pub dir: PathBuf,
+    pub created_at: Timestamp,
+    pub last_success: Option<LastSnapshot>,
+    pub uploads: UploadRecord,
+}
 
 pub struct SnapshotScheduler {
     env: Env,
     store: Store,
-    data_dir: DataDir,
+    storage: Box<dyn SnapshotStorage>,
     cluster: String,
-    host: HostSummary,
+    node: String,
     config: SnapshotConfig,
     dir: PathBuf,
     series: SnapshotSeries,
-    check_keys: KeyCheck,
     /// When this host got the cluster's keys. The first snapshot is due at the next scheduled time after that.
     created_at: Timestamp,
     history: Mutex<SnapshotHistory>,
@@ -71,54 +75,40 @@ struct SnapshotHistory {
 }
 
 impl SnapshotScheduler {
-    pub fn start(
-        store: &Store,
-        data_dir: &DataDir,
-        cluster: &str,
-        host: HostSummary,
-        config: &SnapshotConfig,
-        check_keys: KeyCheck,
-    ) -> Arc<Self> {
-        let env = store.env();
-        let last_success = LastSnapshot::read(data_dir).unwrap_or_else(|error| {
-            tracing::warn!(
-                error = %error_chain(&error),
-                "failed to read the record of the last snapshot; ignoring the record"
-            );
-            None
-        });
-        if config.s3.is_some() && config.recipients.is_empty() {
-            tracing::warn!(
-                "snapshots are uploaded unencrypted, so anyone who can read the bucket controls the \
-                 cluster; set --snapshot-age-recipient"
-            );
-        }
+    pub fn start(setup: SchedulerSetup) -> Arc<Self> {
+        let SchedulerSetup {
+            store,
+            storage,
+            cluster,
+            node,
+            config,
+            dir,
+            created_at,
+            last_success,
+            uploads,
+        } = setup;
+        let (env, series) = (store.env().clone(), SnapshotSeries::new(&node, &cluster));
         // An earlier version's snapshot was not read back, so a new one is due.
         let last_success = last_success.filter(|it| it.cluster == cluster && it.sha256.is_some());
-        let created_at = modified_at(&data_dir.cluster_name_file()).unwrap_or(env.wall());
-        let series = SnapshotSeries::new(&host.node, cluster);
-        let uploads = UploadRecord::read(data_dir, &series).unwrap_or_else(|error| {
-            tracing::warn!(
-                error = %error_chain(&error),
-                "failed to read the record of uploads; earlier uploads do not count toward retention"
-            );
-            UploadRecord::default()
-        });
+        let spec = TASK.with_start_delay(config.schedule.delay(env.wall()));
         let scheduler = Arc::new(Self {
-            env: env.clone(),
-            store: store.clone(),
-            data_dir: data_dir.clone(),
-            cluster: cluster.to_owned(),
+            env,
+            store,
+            storage,
+            cluster,
             series,
-            host,
-            config: config.clone(),
-            dir: config.dir.clone().unwrap_or_else(|| data_dir.scheduled_snapshots()),
-            check_keys,
+            node,
+            config,
+            dir,
             created_at,
             history: Mutex::new(SnapshotHistory { last_success, ..Default::default() }),
             uploads: Mutex::new(uploads),
         });
-        env.spawn(Executor::Blocking, scheduler.clone().run());
+        let shared = scheduler.clone();
+        scheduler.env.start_task(spec, move || SnapshotTask {
+            scheduler: shared.clone(),
+            recheck_at: Duration::ZERO,
+        });
         scheduler
     }
 
@@ -131,67 +121,32 @@ impl SnapshotScheduler {
         self.history().last_success.as_ref().map_or(self.created_at, |it| it.saved_at)
     }
 
-    async fn run(self: Arc<Self>) {
-        let (env, schedule) = (&self.env, self.config.schedule);
-        env.sleep(schedule.delay(env.wall())).await;
-        let mut recheck_at = env.monotonic();
-        loop {
-            if env.monotonic() >= recheck_at {
-                recheck_at = env.monotonic() + RECHECK_INTERVAL;
-                self.recheck_last_snapshot().await;
-            }
-            let now = env.wall();
-            let due_at = schedule.due_at(self.schedule_start(), now);
-            if due_at.is_none_or(|it| it > now) {
-                let wait = due_at.map_or(CLOCK_CHECK_INTERVAL, |it| it.since(now));
-                env.sleep(wait.min(CLOCK_CHECK_INTERVAL)).await;
-                continue;
-            }
-            match self.take_snapshot().await {
-                Ok(snapshot) => {
-                    tracing::info!(file = %snapshot.file.display(), "saved a scheduled snapshot");
-                    let mut history = self.history();
-                    (history.last_success, history.last_error) = (Some(snapshot), None);
-                }
-                Err(error) => {
-                    self.record_failure(error_chain(&error));
-                    env.sleep(schedule.delay(env.wall())).await;
-                }
-            }
-        }
-    }
-
     /// Makes a new snapshot due if the last one is damaged. A missing file is not an error: users move snapshots away.
     async fn recheck_last_snapshot(&self) {
         let Some(last) = self.history().last_success.clone() else { return };
-        let is_intact = match hash_from_disk(&last.file).await {
+        let is_intact = match self.storage.hash(&last.file).await {
             Ok(hash) => Some(hash) == last.sha256,
             Err(error) => error.kind() == std::io::ErrorKind::NotFound,
         };
         if !is_intact {
+            tracing::warn!(file = %last.file.display(), "the last scheduled snapshot is damaged");
             self.record_failure(format!("{} is damaged; check the disk", last.file.display()));
             self.history().last_success = None;
         }
     }
 
     fn record_failure(&self, error: String) {
-        tracing::warn!(%error, "scheduled snapshot failed; will retry");
         let mut history = self.history();
         history.n_failures += 1;
         history.last_error = Some(error);
     }
 
     async fn take_snapshot(&self) -> anyhow::Result<LastSnapshot> {
-        if !self.dir.is_dir() {
-            let created = self.dir.parent().map_or(Ok(()), durable::create_dir_all);
-            created.with_context(|| format!("failed to create {}", self.dir.display()))?;
-            create_private_dir(&std::path::absolute(&self.dir)?)?;
-        }
-        let mut files = list_dir(&self.dir)?;
+        let mut files = self.storage.list(&self.dir)?;
         for file in &files {
-            let target = file.name.strip_suffix(TEMP_SUFFIX);
+            let target = file.strip_suffix(TEMP_SUFFIX);
             if target.is_some_and(|it| self.series.time_of(it).is_some()) {
-                self.remove(&file.name)?; // Left by a crash.
+                self.remove(file)?; // Left by a crash.
             }
         }
         let superseded = self.find_current(&files);
@@ -199,7 +154,7 @@ impl SnapshotScheduler {
             Some(file) => file,
             None => {
                 // Prune before saving, so that lowering the retention frees space even if the disk is full.
-                let names = files.iter().map(|it| it.name.as_str());
+                let names = files.iter().map(String::as_str);
                 let excess =
                     self.series.expired(names, "", self.config.retention.saturating_add(1));
                 for name in &excess {
@@ -210,22 +165,22 @@ impl SnapshotScheduler {
                 if let Some(time) = superseded.filter(|it| *it != saved.0) {
                     self.remove(&self.name(time))?;
                 }
-                files = list_dir(&self.dir)?;
+                files = self.storage.list(&self.dir)?;
                 saved
             }
         };
         let name = self.name(saved_at);
-        let names = files.iter().map(|it| it.name.as_str());
+        let names = files.iter().map(String::as_str);
         for expired in self.series.expired(names, &name, self.config.retention) {
             self.remove(expired)?;
         }
-        let unverified = match &self.config.s3 {
-            Some(s3) => self.upload(s3, &name, sha256).await?,
+        let unverified = match self.storage.bucket()? {
+            Some(bucket) => self.upload(&*bucket, &name, sha256).await?,
             None => None,
         };
         let (cluster, file) = (self.cluster.clone(), self.dir.join(name));
         let snapshot = LastSnapshot { cluster, file, saved_at, sha256: Some(sha256), unverified };
-        snapshot.write(&self.data_dir)?;
+        self.storage.record_success(&snapshot)?;
         Ok(snapshot)
     }
 
@@ -237,61 +192,42 @@ impl SnapshotScheduler {
     async fn reusable_file(&self, time: Option<Timestamp>) -> Option<(Timestamp, KeyHash)> {
         let last_file = self.history().last_file;
         let (time, sha256) = last_file.filter(|it| Some(it.0) == time)?;
-        let stored = hash_from_disk(&self.dir.join(self.name(time))).await.ok()?;
+        let stored = self.storage.hash(&self.dir.join(self.name(time))).await.ok()?;
         (stored == sha256).then_some((time, sha256))
     }
 
     /// Finds the snapshot that an earlier attempt saved for the current scheduled time. It is reused or replaced:
     /// keeping one for each retry of an upload would displace all local snapshots within minutes.
-    fn find_current(&self, files: &[FileEntry]) -> Option<Timestamp> {
+    fn find_current(&self, files: &[String]) -> Option<Timestamp> {
         let now = self.env.wall();
         files.iter().find_map(|file| {
-            let time = self.series.time_of(&file.name)?;
+            let time = self.series.time_of(file)?;
             let is_current = !self.config.schedule.is_due(time, now);
-            (is_current && file.name == self.name(time)).then_some(time)
+            (is_current && *file == self.name(time)).then_some(time)
         })
     }
 
     /// Saves a snapshot in the directory and returns its time and hash.
     async fn save(&self) -> anyhow::Result<(Timestamp, KeyHash)> {
-        integrity::ensure_intact(&self.env, &self.data_dir)?;
         let deadline = Deadline::after(self.env.monotonic(), READ_INDEX_TIMEOUT);
         let confirmed = self.store.read_index(deadline).await;
         confirmed.context("no leader confirmed that this host's store is current")?;
-        (self.check_keys)()?;
         let saved_at = Timestamp::from_seconds(self.env.wall().seconds());
-        let mut writer = SnapshotFileWriter::create(&self.dir.join(self.name(saved_at)))?;
-        if !self.config.recipients.is_empty() {
-            writer.encrypt_to(&self.config.recipients)?;
-        }
-        let flags = host_flags(&self.host);
-        for chunk in encode_snapshot(&self.store, &self.cluster, &self.data_dir, flags, true)? {
-            let free_bytes = self.env.disk.free_bytes(&self.dir).unwrap_or(u64::MAX);
-            ensure!(
-                free_bytes >= FREE_BYTES_MIN,
-                "the snapshot would leave less than {} free in {}; free some space, or set --snapshot-dir",
-                format_bytes(FREE_BYTES_MIN),
-                self.dir.display()
-            );
-            writer.write(&chunk)?;
-            tokio::task::yield_now().await; // The node agent mounts volumes on this thread too.
-        }
-        Ok((saved_at, writer.finish().await?.file_sha256))
+        Ok((saved_at, self.storage.save(&self.dir.join(self.name(saved_at))).await?))
     }
 
     fn remove(&self, name: &str) -> anyhow::Result<()> {
         let path = self.dir.join(name);
-        remove_durably(&path)
+        self.storage.remove(&path)
     }
 
     /// Returns why the upload could not be read back, if the credentials do not allow that.
     async fn upload(
         &self,
-        config: &S3Config,
+        client: &dyn SnapshotBucket,
         name: &str,
         sha256: KeyHash,
     ) -> anyhow::Result<Option<String>> {
-        let client = S3Client::new(&self.env, config)?;
         self.update_uploads(|it| it.record_unverified(name, sha256));
         let unverified = client.upload(name, &self.dir.join(name), sha256).await?;
         if unverified.is_some() {
@@ -299,17 +235,17 @@ impl SnapshotScheduler {
         }
         self.update_uploads(|it| it.record_verified(name, self.config.s3_retention));
         // Write-only credentials are a sensible protection for backups, so this is not a failure.
-        if let Err(error) = self.prune_bucket(&client, name).await {
+        if let Err(error) = self.prune_bucket(client, name).await {
             tracing::warn!(error = %error_chain(&error), "failed to delete old snapshots from S3");
         }
         Ok(None)
     }
 
     /// Reads the unverified uploads again, and deletes those that retention no longer keeps.
-    async fn prune_bucket(&self, client: &S3Client, latest: &str) -> anyhow::Result<()> {
+    async fn prune_bucket(&self, client: &dyn SnapshotBucket, latest: &str) -> anyhow::Result<()> {
         let retention = self.config.s3_retention;
         let objects = client.list(self.series.prefix()).await?;
-        let listed: Vec<&str> = objects.iter().map(|it| it.name.as_str()).collect();
+        let listed: Vec<&str> = objects.iter().map(String::as_str).collect();
         let existing: BTreeSet<&str> = listed.iter().copied().chain([latest]).collect();
         self.update_uploads(|record| record.retain(|it| existing.contains(it)));
         let unverified = self.uploads.lock().unverified();
@@ -331,7 +267,7 @@ impl SnapshotScheduler {
     fn update_uploads(&self, change: impl FnOnce(&mut UploadRecord)) {
         let mut uploads = self.uploads.lock();
         change(&mut uploads);
-        if let Err(error) = uploads.write(&self.data_dir) {
+        if let Err(error) = self.storage.record_uploads(&uploads) {
             tracing::warn!(error = %error_chain(&error), "failed to save the record of uploads");
         }
     }
@@ -352,7 +288,7 @@ impl SnapshotScheduler {
     }
 
     pub fn problem(&self) -> Option<String> {
-        describe_problem(&self.host.node, &self.status())
+        describe_problem(&self.node, &self.status())
     }
 
     pub fn metrics(&self) -> String {
@@ -376,9 +312,37 @@ impl SnapshotScheduler {
     }
 }
 
-fn modified_at(path: &Path) -> Option<Timestamp> {
-    let modified = path.metadata().ok()?.modified().ok()?;
-    Some(Timestamp::from_seconds(modified.duration_since(UNIX_EPOCH).ok()?.as_secs()))
+struct SnapshotTask {
+    scheduler: Arc<SnapshotScheduler>,
+    recheck_at: Duration,
+}
+
+impl Task for SnapshotTask {
+    async fn activate(&mut self) -> TaskResult {
+        let scheduler = &self.scheduler;
+        let (env, schedule) = (&scheduler.env, scheduler.config.schedule);
+        if env.monotonic() >= self.recheck_at {
+            self.recheck_at = env.monotonic() + RECHECK_INTERVAL;
+            scheduler.recheck_last_snapshot().await;
+        }
+        if let Some(wait) = schedule.wait(scheduler.schedule_start(), env.wall()) {
+            return Ok(Next::After(wait));
+        }
+        let snapshot = scheduler.take_snapshot().await.map_err(|error| {
+            let cause = error_chain(&error);
+            scheduler.record_failure(cause.clone());
+            TaskError::new(format!("scheduled snapshot failed: {cause}"))
+                .retry_after(schedule.delay(env.wall()))
+        })?;
+        tracing::info!(file = %snapshot.file.display(), "saved a scheduled snapshot");
+        let mut history = scheduler.history();
+        (history.last_success, history.last_error) = (Some(snapshot), None);
+        Ok(Next::After(Duration::ZERO))
+    }
+
+    fn state(&self) -> Value {
+        json!(self.scheduler.status())
+    }
 }
 
 fn describe_problem(node: &str, status: &SnapshotStatus) -> Option<String> {

@@ -17,7 +17,7 @@ const UNVERIFIED_MAX: usize = 32;
 const EXPIRED_MAX: usize = 32;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct UploadRecord {
+pub struct UploadRecord {
     verified: BTreeSet<String>,
     /// The names and hashes of the uploads that have not been read back.
     unverified: BTreeMap<String, KeyHash>,
@@ -25,22 +25,22 @@ pub(super) struct UploadRecord {
 
 impl UploadRecord {
     /// Reads the entries of `series`. Those from before a restore belong to another one.
-    pub fn read(dir: &DataDir, series: &SnapshotSeries) -> anyhow::Result<Self> {
+    pub(crate) fn read(dir: &DataDir, series: &SnapshotSeries) -> anyhow::Result<Self> {
         let stored = stored_file::read::<Self>(&dir.uploads_file(), "the next upload replaces it")?;
         let mut record = stored.unwrap_or_default();
         record.retain(|it| series.time_of(it).is_some());
         Ok(record)
     }
 
-    pub fn write(&self, dir: &DataDir) -> anyhow::Result<()> {
+    pub(crate) fn write(&self, dir: &DataDir) -> anyhow::Result<()> {
         stored_file::write(&dir.uploads_file(), self)
     }
 
-    pub fn unverified(&self) -> BTreeMap<String, KeyHash> {
+    pub(crate) fn unverified(&self) -> BTreeMap<String, KeyHash> {
         self.unverified.clone()
     }
 
-    pub fn record_unverified(&mut self, name: &str, sha256: KeyHash) {
+    pub(crate) fn record_unverified(&mut self, name: &str, sha256: KeyHash) {
         self.verified.remove(name);
         self.unverified.insert(name.to_owned(), sha256);
         if self.unverified.len() > UNVERIFIED_MAX {
@@ -48,7 +48,7 @@ impl UploadRecord {
         }
     }
 
-    pub fn record_verified(&mut self, name: &str, retention: usize) {
+    pub(crate) fn record_verified(&mut self, name: &str, retention: usize) {
         self.unverified.remove(name);
         self.verified.insert(name.to_owned());
         while self.verified.len() > retention.saturating_add(EXPIRED_MAX) {
@@ -56,14 +56,14 @@ impl UploadRecord {
         }
     }
 
-    pub fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
         self.verified.retain(|it| is_kept(it));
         self.unverified.retain(|it, _| is_kept(it));
     }
 
     /// Returns the objects to delete so that `retention` verified ones remain, including `latest`. An object that is
     /// not in the record is deleted once it is older than all of those.
-    pub fn expired<'a>(
+    pub(crate) fn expired<'a>(
         &self,
         series: &SnapshotSeries,
         listed: &[&'a str],

@@ -36,26 +36,20 @@ mod disabled_components;
 mod host_metrics;
 mod host_network;
 mod hosts_status;
-mod identity_lease;
 mod ingress_polls;
 mod ipv6_listener;
 mod join_handler;
 mod key_proof;
 mod key_rotation;
 mod kubelet_names;
-mod manifest_sync;
 mod membership;
 mod old_cluster;
 mod post_bootstrap;
-mod quorum;
 mod released_load_balancers;
-mod role_label;
 pub mod scheduler_config;
 mod serving;
 mod shared_settings;
 mod start;
-
-pub use manifest_sync::directory as manifest_directory;
 
 /// The running components of a control host.
 pub struct ControlHost {

@@ -9,6 +9,7 @@ use kactor_apiserver::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
 use kactor_client::admin_api::problems::ProblemKind;
 use kactor_client::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
 use kactor_cluster::records::ClusterRecords;
+use kactor_control::QuorumProbe;
 use kactor_control::what_if::{ControlPlaneObserver, WhatIfQuery};
 use kactor_data_dir::shared_pki::SharedPki;
 use kactor_data_dir::{DataDir, integrity};
@@ -37,10 +38,7 @@ use parking_lot::Mutex;
 use super::host_metrics;
 use super::hosts_status::HostsSnapshot;
 use super::key_proof::KeyProof;
-use super::manifest_sync::ManifestProblems;
-use super::quorum::QuorumProbe;
 use super::serving::store_unready_reason;
-use crate::access::admission_files::AdmissionFiles;
 use crate::file_monitor::FileMonitor;
 use crate::images::requests::run_image_command;
 use crate::peers::certificate_expiry;
@@ -60,9 +58,7 @@ pub(super) struct ControlAdminBackend {
     /// `None` if scheduled snapshots are disabled.
     pub snapshots: Option<Arc<SnapshotScheduler>>,
     pub config: HostSummary,
-    pub manifest_problems: ManifestProblems,
     pub ingress_problems: kactor_ingress::IngressProblems,
-    pub admission_files: AdmissionFiles,
     pub pki: SharedPki,
     pub ready: Arc<AtomicBool>,
     /// The container runtime, if this host has a node.

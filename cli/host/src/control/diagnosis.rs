@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kactor_client::admin_api::problems::{NodeCondition, ProblemKind, Problems};
 use kactor_cluster::host::{FIRST_REPLICA, HostRecord, Hosts};
+use kactor_control::manifest_sync::MANIFESTS;
 use kactor_data_dir::quarantine;
 use kactor_json::Value;
 use kactor_objects::meta;
@@ -16,6 +17,7 @@ use kactor_transport::HostTransport;
 use super::admin_backend::ControlAdminBackend;
 use super::hosts_status::HostsSnapshot;
 use super::{old_cluster, shared_settings};
+use crate::access::admission_files::ADMISSION_FILES;
 use crate::peers::describe_disconnected;
 use crate::replica::rebuild;
 
@@ -69,8 +71,8 @@ impl ControlAdminBackend {
         problems
             .push(ProblemKind::Hosts, old_cluster::problems(&self.records, &self.connections, now));
         problems.push(ProblemKind::Settings, shared_settings::problems(&self.records));
-        problems.push(ProblemKind::Manifests, self.manifest_problems.get());
-        problems.push(ProblemKind::Admission, self.admission_files.problems());
+        problems.push(ProblemKind::Manifests, self.system.current_errors(MANIFESTS));
+        problems.push(ProblemKind::Admission, self.system.current_errors(ADMISSION_FILES));
         if !is_bootstrapped {
             let disconnected = describe_disconnected(&self.connections);
             let message = format!("the default objects are still being written{disconnected}");

@@ -8,7 +8,9 @@ use kactor_agent::start::NodeBackends;
 use kactor_agent::start_limiter::PodStartLimiter;
 use kactor_api::{Api, ServiceRange};
 use kactor_control::what_if::ControlPlaneObserver;
-use kactor_control::{ApiEndpoints, ControlPlane, ControlPlaneSettings, Failover, HostNetwork};
+use kactor_control::{
+    ApiEndpoints, ControlPlane, ControlPlaneSettings, Failover, HostNetwork, HostTasks, QuorumProbe,
+};
 use kactor_controllers::certificate_requests::SignFn;
 use kactor_controllers::cluster_dns::ClusterDnsController;
 use kactor_controllers::cronjob::HostTimeZone;
@@ -19,15 +21,12 @@ use kactor_ingress::IngressWorkers;
 use kactor_kubelet::Kubelet;
 use kactor_local_session::{LocalControlPlane, UnconnectedNode};
 use kactor_runtime::ActorSystem;
-use kactor_runtime::env::Executor;
 use kactor_sessions::internal_calls::InternalCalls;
 use kactor_sessions::streams::SessionStreams;
 use kactor_store::MembershipControl;
 
 use super::certificates::host_membership;
-use super::manifest_sync::{ManifestProblems, ManifestSync};
-use super::quorum::QuorumProbe;
-use super::{identity_lease, ingress_polls, role_label, scheduler_config, shared_settings};
+use super::{ingress_polls, scheduler_config, shared_settings};
 use crate::access::admission_files::AdmissionFiles;
 use crate::config::HostConfig;
 use crate::host_facts::advertised_address;
@@ -42,7 +41,6 @@ pub(super) struct PostBootstrap {
     pub system: ActorSystem,
     pub api: Api,
     pub config: HostConfig,
-    pub manifest_problems: ManifestProblems,
     pub ingress_problems: kactor_ingress::IngressProblems,
     pub admission_files: AdmissionFiles,
     pub addresses: Vec<IpAddr>,
@@ -96,7 +94,7 @@ impl PostBootstrap {
             settings: self.settings()?,
             observer: self.observer.clone(),
         };
-        self.start_configuration_tasks();
+        self.start_configuration_tasks(&control_plane);
         let failover = Failover {
             grace_period: self.config.node_grace_period,
             network: Some(self.network.clone()),
@@ -144,28 +142,12 @@ impl PostBootstrap {
     }
 
     /// Starts the tasks that write this host's role, identity Lease, settings and manifests to the cluster.
-    fn start_configuration_tasks(&self) {
-        let (env, api, config) = (self.system.env(), &self.api, &self.config);
-        let (records, host) = (&self.endpoints.records, &self.endpoints.host);
-        if self.node.is_some() {
-            env.spawn(Executor::Control, role_label::keep_labeled(api.clone(), host.to_string()));
-        }
-        env.spawn(Executor::Control, identity_lease::maintain(api.clone(), host.to_string()));
-        let (settings, admission) = (config.settings.clone(), self.admission_files.clone());
-        env.spawn(
-            Executor::Control,
-            shared_settings::publish(
-                api.clone(),
-                records.clone(),
-                host.clone(),
-                settings,
-                admission,
-            ),
-        );
-        if let Some(dir) = config.manifests_dir.clone() {
-            let sync = ManifestSync::new(api.clone(), records.clone(), host.to_string(), dir);
-            env.spawn(Executor::Control, sync.run(self.manifest_problems.clone()));
-        }
+    fn start_configuration_tasks(&self, control_plane: &ControlPlane) {
+        let manifests = self.config.manifests_dir.clone().map(|it| Arc::new(it) as _);
+        HostTasks { has_node: self.node.is_some(), manifests }.start(control_plane);
+        let ApiEndpoints { records, host, .. } = self.endpoints.clone();
+        let (settings, admission) = (self.config.settings.clone(), self.admission_files.clone());
+        shared_settings::publish(self.api.clone(), records, host, settings, admission);
     }
 
     /// Returns `None` if the ingress controller is disabled.

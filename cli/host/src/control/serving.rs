@@ -14,6 +14,7 @@ use kactor_apiserver::tls::{self, ServingCertificate};
 use kactor_apiserver::{ApiServer, CheckScope, HealthCheck, HealthError, Listener};
 use kactor_cluster::host::Hosts;
 use kactor_cluster::records::ClusterRecords;
+use kactor_control::QuorumProbe;
 use kactor_data_dir::copies::ProtectedFile;
 use kactor_data_dir::integrity::{CLUSTER_KEY_REMEDY, SECRETS_KEY_BYTES};
 use kactor_data_dir::shared_pki::SharedPki;
@@ -28,7 +29,6 @@ use parking_lot::Mutex;
 
 use super::ca_rotation::fetch_handler::CaFetchHandler;
 use super::ipv6_listener::ApiTls;
-use super::quorum::QuorumProbe;
 use crate::config::HostConfig;
 use crate::host_facts;
 

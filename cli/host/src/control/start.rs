@@ -15,7 +15,7 @@ use kactor_client::admin_api::settings::public_flags;
 use kactor_cluster::records::ClusterRecords;
 use kactor_cluster::records::departed::DepartedWorkers;
 use kactor_control::what_if::ControlPlaneObserver;
-use kactor_control::{ApiEndpoints, bootstrap, cidrs};
+use kactor_control::{ApiEndpoints, QuorumProbe, bootstrap, cidrs};
 use kactor_controllers::load_balancer::EXTERNAL_CONTROLLER;
 use kactor_controllers::root_ca::RootCaBundle;
 use kactor_data_dir::runtime_kind::RuntimeKind;
@@ -28,7 +28,7 @@ use kactor_pki::CERTIFICATE_LIFETIME;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
 use kactor_sessions::streams::SessionStreams;
-use kactor_snapshots::scheduler::SnapshotScheduler;
+use kactor_snapshots::host_storage;
 
 use super::admin_backend::ControlAdminBackend;
 use super::ca_rotation::CaRotation;
@@ -37,10 +37,8 @@ use super::ca_rotation::local::ControlCas;
 use super::ipv6_listener::Ipv6Listener;
 use super::join_handler::JoinHandler;
 use super::key_proof::{KeyProof, LoadedKeys};
-use super::manifest_sync::ManifestProblems;
 use super::membership::LocalControlHost;
 use super::post_bootstrap::PostBootstrap;
-use super::quorum::QuorumProbe;
 use super::serving::{AdminKubeconfigIssuer, listen, load_encryption_key, readiness_checks};
 use super::{ControlHost, api_address, certificates, component_status};
 use crate::access::admission_files::AdmissionFiles;
@@ -100,7 +98,6 @@ impl ControlHost {
             system: system.clone(),
             api: api.clone(),
             config: config.clone(),
-            manifest_problems: services.manifest_problems,
             ingress_problems: services.ingress_problems,
             admission_files: services.admission_files,
             addresses,
@@ -182,7 +179,6 @@ struct Services {
     history: Option<Arc<History>>,
     dataplane: Dataplane,
     node: Option<NodeBackends>,
-    manifest_problems: ManifestProblems,
     ingress_problems: kactor_ingress::IngressProblems,
     admission_files: AdmissionFiles,
     ready: Arc<AtomicBool>,
@@ -294,7 +290,6 @@ impl<'a> OpenHost<'a> {
             history,
             dataplane,
             node,
-            manifest_problems: ManifestProblems::default(),
             ingress_problems: kactor_ingress::IngressProblems::default(),
             admission_files,
             ready: Arc::new(AtomicBool::new(false)),
@@ -409,7 +404,14 @@ impl<'a> OpenHost<'a> {
             let host = config_summary(config);
             let key_proof = services.key_proof.clone();
             let check_keys = Box::new(move || key_proof.ensure_restorable());
-            SnapshotScheduler::start(store, &config.dir, replica.cluster(), host, it, check_keys)
+            host_storage::start_scheduler(
+                store,
+                &config.dir,
+                replica.cluster(),
+                host,
+                it,
+                check_keys,
+            )
         });
         ControlAdminBackend {
             system: local_host.system.clone(),
@@ -417,9 +419,7 @@ impl<'a> OpenHost<'a> {
             dir: config.dir.clone(),
             snapshots,
             config: config_summary(config),
-            manifest_problems: services.manifest_problems.clone(),
             ingress_problems: services.ingress_problems.clone(),
-            admission_files: services.admission_files.clone(),
             pki: pki.clone(),
             ready: services.ready.clone(),
             container_runtime: services.container_runtime(),

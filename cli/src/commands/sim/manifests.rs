@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
-use kactor_host::control::manifest_directory::{self, EntryState};
+use kactor_control::manifest_sync::directory::{self, EntryState};
 use kactor_simulations::scenario::{Scenario, is_manifest_text};
 use kactor_text::terminal::escape;
 use kactor_text::text_file;
@@ -16,7 +16,7 @@ pub fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<(String, String)>> {
             files.push(read_file(path)?);
             continue;
         }
-        for (name, state) in manifest_directory::list(path)? {
+        for (name, state) in directory::list(path)? {
             match state {
                 EntryState::Present(_) => files.push(read_file(&path.join(name))?),
                 EntryState::Unreadable(cause) => bail!("failed to read {cause}"),

@@ -39,7 +39,7 @@ const LOG_MODULES: &[(&str, KeptText)] = &[
     ("kactor_host::rejoin", KeptText::All),
     ("kactor_host::replica", KeptText::All),
     ("kactor_host::upgrade", KeptText::All),
-    ("kactor_host::control::manifest", KeptText::Nothing),
+    ("kactor_host::control::manifest", KeptText::Nothing), // On hosts of 0.2.
     ("kactor_host::worker::ingress", KeptText::Nothing),
     ("kactor_host::", KeptText::Message),
     ("kactor_agent", KeptText::Message),
@@ -58,6 +58,9 @@ const LOG_MODULES: &[(&str, KeptText)] = &[
     ("kactor_sessions", KeptText::Message),
     ("kactor_volume_ops", KeptText::Message),
 ];
+
+/// The runtime logs the errors of background actors. These actors belong to modules whose text is kept.
+const ACTORS_WITHOUT_SECRETS: [&str; 4] = ["network/", "raft/", "cluster-ca/fetch", "snapshots"];
 
 /// The log fields that say when, where and about what a line was written.
 const NAME_FIELDS: &[&str] = &[
@@ -82,6 +85,12 @@ const NAME_FIELDS: &[&str] = &[
 pub(super) fn reduce_log(state: &mut Value) {
     for line in items_mut(state, "lines") {
         let module = line["module"].as_str().unwrap_or_default();
+        let actor = line["actor"].as_str().unwrap_or_default();
+        if module == "kactor_runtime::health"
+            && ACTORS_WITHOUT_SECRETS.iter().any(|it| actor.starts_with(it))
+        {
+            continue;
+        }
         let rule = LOG_MODULES.iter().find(|it| module.starts_with(it.0));
         let kept = rule.map_or(KeptText::Nothing, |it| it.1);
         let Some(fields) = line.as_object_mut().filter(|_| kept != KeptText::All) else {
@@ -165,6 +174,12 @@ mod tests {
             line("kactor_host::control::manifest_sync", "canary", ""),
             "manifest_sync",
         );
+        for (actor, error, expected) in
+            [("manifests", "canary", "manifests"), ("snapshots", "kept", "kept")]
+        {
+            let line = json!({"module": "kactor_runtime::health", "actor": actor, "error": error});
+            check(reduce_log, json!({"lines": [line]}), expected);
+        }
         check(reduce_log, line("new_crate", "canary", "canary"), "new_crate");
         check(reduce_actors, json!({"actors": [{"kind": "kept", "last_error": "canary"}]}), "kept");
         check(reduce_status, problem("NoQuorum", "kept"), r#""wrong":"kept""#);

@@ -10,41 +10,34 @@ use kactor_api::{Api, Resource, Status};
 use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
 use kactor_protocol::Timestamp;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use ring::digest;
 
+const TASK: TaskSpec =
+    TaskSpec::new("identity-lease", Executor::Control, "renews this API server's Lease").quiet();
 const IDENTITY_LABEL: &str = "apiserver.kubernetes.io/identity";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 const LABEL_VALUE_BYTES_MAX: usize = 63;
 const COMPONENT: &str = "kube-apiserver";
 const LEASE_SECONDS: u64 = 3600;
 const RENEW_INTERVAL: Duration = Duration::from_secs(LEASE_SECONDS / 4);
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(64);
 
 /// `host` stands for the machine's host name, which several hosts may share.
-pub(super) async fn maintain(api: Api, host: String) {
+pub(super) fn start(api: Api, host: String) {
     let env = api.env().clone();
-    let client = InternalClient { api, name: "apiserver" };
     let name = lease_name(&host);
     let holder = format!("{name}_{}", env.random_uuid());
-    let (mut retry_delay, mut has_warned) = (RETRY_DELAY_MIN, false);
-    loop {
-        let lease = build_lease(&name, &holder, &host, env.wall());
-        if let Err(status) = client.apply(leases().named(&name), lease).await {
-            // A few failures are normal while there is no leader.
-            if retry_delay == RETRY_DELAY_MAX && !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!(%status, "failed to renew the API server's identity Lease; will retry");
-            }
-            env.sleep(retry_delay).await;
-            retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
-            continue;
-        }
-        (retry_delay, has_warned) = (RETRY_DELAY_MIN, false);
+    env.start_task_fn(TASK, async move || {
+        let client = InternalClient { api: api.clone(), name: "apiserver" };
+        let lease = build_lease(&name, &holder, &host, api.env().wall());
+        let failed = TaskError::context("failed to renew the API server's identity Lease");
+        client.apply(leases().named(&name), lease).await.map_err(failed)?;
         if let Err(status) = delete_expired(&client).await {
             tracing::debug!(%status, "failed to delete expired identity Leases; will retry");
         }
-        env.sleep(RENEW_INTERVAL).await;
-    }
+        Ok(Next::After(RENEW_INTERVAL))
+    });
 }
 
 fn leases() -> Resource {

@@ -17,48 +17,71 @@ use anyhow::{Context, anyhow, ensure};
 use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Status};
 use kactor_cluster::records::ClusterRecords;
-use kactor_json::Value;
+use kactor_json::{Value, json};
 use kactor_objects::{Registry, meta};
-use parking_lot::Mutex;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 
 use self::directory::{EntryState, FileFingerprint, Listing, ManifestFile};
 use self::inventory::{Inventory, ManifestObjectId, ObjectsByFile};
+use self::progress::SyncProgress;
 
 pub mod directory;
 mod inventory;
+mod progress;
 
+pub const MANIFESTS: &str = "manifests";
+const TASK: TaskSpec =
+    TaskSpec::new(MANIFESTS, Executor::Control, "applies and prunes the objects of --manifests");
 /// Marks the objects that a manifest created. Objects that existed before are updated but never pruned.
 const PRUNE_ANNOTATION: &str = "kactor.dev/prune";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
-const MESSAGE_CHARS_MAX: usize = 1000;
 
-/// The errors of the latest sync, for `kactor status`.
-#[derive(Clone, Default)]
-pub(super) struct ManifestProblems(Arc<Mutex<Vec<String>>>);
+/// A directory of manifests: a real one, or the simulator's model. All methods may block.
+pub trait ManifestSource: Send + Sync {
+    /// The path that errors name.
+    fn root(&self) -> &Path;
+    /// Fails if the listing would be incomplete.
+    fn list(&self) -> anyhow::Result<Listing>;
+    fn read(&self, listing: &Listing) -> Vec<ManifestFile>;
+}
 
-impl ManifestProblems {
-    pub fn get(&self) -> Vec<String> {
-        self.0.lock().clone()
+impl ManifestSource for PathBuf {
+    fn root(&self) -> &Path {
+        self
     }
 
-    /// Replaces the messages and logs the new ones.
-    fn set(&self, messages: &[String]) {
-        let truncate = |it: &String| it.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
-        let messages: Vec<String> = messages.iter().map(truncate).collect();
-        let mut current = self.0.lock();
-        for message in messages.iter().filter(|it| !current.contains(it)) {
-            tracing::warn!("{message}");
-        }
-        *current = messages;
+    fn list(&self) -> anyhow::Result<Listing> {
+        directory::list(self)
+    }
+
+    fn read(&self, listing: &Listing) -> Vec<ManifestFile> {
+        directory::read(self, listing)
     }
 }
 
-pub(super) struct ManifestSync {
+pub(crate) fn start(
+    api: Api,
+    records: ClusterRecords,
+    host: String,
+    source: Arc<dyn ManifestSource>,
+) {
+    api.env().clone().start_task(TASK, move || ManifestSync {
+        client: InternalClient { api: api.clone(), name: "kactor-manifests" },
+        records: records.clone(),
+        host: host.clone(),
+        source: source.clone(),
+        progress: SyncProgress::default(),
+        applied: BTreeMap::new(),
+    });
+}
+
+struct ManifestSync {
     client: InternalClient,
     records: ClusterRecords,
     host: String,
-    dir: PathBuf,
+    source: Arc<dyn ManifestSource>,
+    progress: SyncProgress,
     /// The files that were applied completely since this start.
     applied: BTreeMap<String, FileFingerprint>,
 }
@@ -91,47 +114,34 @@ impl SyncPlan {
     }
 }
 
-impl ManifestSync {
-    pub fn new(api: Api, records: ClusterRecords, host: String, dir: PathBuf) -> Self {
-        let client = InternalClient { api, name: "kactor-manifests" };
-        Self { client, records, host, dir, applied: BTreeMap::new() }
-    }
-
-    pub async fn run(mut self, problems: ManifestProblems) {
-        let env = self.client.api.env().clone();
-        let (mut previous, mut synced) = (None, None);
-        let (mut retry_at, mut retry_interval) = (None, POLL_INTERVAL);
-        loop {
-            match self.list().await {
-                Err(error) => {
-                    problems.set(&[format!("failed to sync --manifests: {error:#}")]);
-                    (previous, synced) = (None, None);
+impl Task for ManifestSync {
+    async fn activate(&mut self) -> TaskResult {
+        let describe =
+            |error: anyhow::Error| vec![format!("failed to sync --manifests: {error:#}")];
+        match self.list().await {
+            Err(error) => self.progress = SyncProgress::unlisted(describe(error)),
+            Ok(listing) => {
+                if self.progress.observe(&listing, self.client.api.env().monotonic()) {
+                    let errors = self.sync(&listing).await.unwrap_or_else(describe);
+                    self.progress.record_sync(errors, self.client.api.env().monotonic());
                 }
-                // The listing changed, so files may still be being written. A sync now could prune objects that are
-                // only temporarily missing.
-                Ok(listing) if previous.as_ref() != Some(&listing) => {
-                    (previous, retry_interval) = (Some(listing), POLL_INTERVAL);
-                }
-                Ok(listing)
-                    if synced != previous || retry_at.is_some_and(|it| it <= env.monotonic()) =>
-                {
-                    let result = self.sync(&listing).await;
-                    let messages = result
-                        .unwrap_or_else(|it| vec![format!("failed to sync --manifests: {it:#}")]);
-                    problems.set(&messages);
-                    retry_at = (!messages.is_empty()).then(|| env.monotonic() + retry_interval);
-                    retry_interval = (retry_interval * 2).min(RETRY_INTERVAL_MAX);
-                    synced = Some(listing);
-                }
-                Ok(_) => {}
             }
-            env.sleep(POLL_INTERVAL).await;
+        }
+        match self.progress.errors() {
+            [] => Ok(Next::After(POLL_INTERVAL)),
+            errors => Err(TaskError::several(errors.to_vec()).retry_after(POLL_INTERVAL)),
         }
     }
 
+    fn state(&self) -> Value {
+        json!({ "appliedFiles": self.applied.len() })
+    }
+}
+
+impl ManifestSync {
     async fn list(&self) -> anyhow::Result<Listing> {
-        let dir = self.dir.clone();
-        let listing = self.client.api.env().blocking(async move { directory::list(&dir) }).await;
+        let dir = self.source.clone();
+        let listing = self.client.api.env().blocking(async move { dir.list() }).await;
         listing.context("kactor is stopping")?
     }
 
@@ -139,9 +149,8 @@ impl ManifestSync {
     async fn sync(&mut self, listing: &Listing) -> anyhow::Result<Vec<String>> {
         // This read comes first because it also brings the served kinds up to date.
         let mut inventory = Inventory::load(&self.client, &self.host).await?;
-        let (dir, expected) = (self.dir.clone(), listing.clone());
-        let files =
-            self.client.api.env().blocking(async move { directory::read(&dir, &expected) }).await;
+        let (dir, expected) = (self.source.clone(), listing.clone());
+        let files = self.client.api.env().blocking(async move { dir.read(&expected) }).await;
         let files = files.context("kactor is stopping")?;
         ensure!(
             self.list().await? == *listing,
@@ -153,7 +162,11 @@ impl ManifestSync {
         inventory.update(inventory.with_added(&plan.defined), &self.client, &self.host).await?;
         for PendingObject { file, line, id, version, body } in std::mem::take(&mut plan.changes) {
             if let Err(status) = self.apply(&id, version, body).await {
-                plan.add_error(&self.dir, &file, &format!("{line}{id}: {}", status.message));
+                plan.add_error(
+                    self.source.root(),
+                    &file,
+                    &format!("{line}{id}: {}", status.message),
+                );
             }
         }
         self.applied =
@@ -192,7 +205,7 @@ impl ManifestSync {
                 let (id, version) = match identify(&kinds, &body) {
                     Ok(it) => it,
                     Err(error) => {
-                        plan.add_error(&self.dir, &file, &format!("{line}{error}"));
+                        plan.add_error(self.source.root(), &file, &format!("{line}{error}"));
                         plan.is_incomplete = true;
                         continue;
                     }
@@ -200,7 +213,7 @@ impl ManifestSync {
                 plan.defined.entry(file.clone()).or_default().insert(id.clone());
                 if let Some(other) = first_file.get(&id) {
                     plan.add_error(
-                        &self.dir,
+                        self.source.root(),
                         &file,
                         &format!("{line}{id} is already defined in {other}"),
                     );

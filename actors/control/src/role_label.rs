@@ -10,36 +10,35 @@ use kactor_json::{Value, json};
 use kactor_model::well_known::CONTROL_PLANE_LABEL;
 use kactor_objects::meta;
 use kactor_protocol::store::Key;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
 
+const TASK: TaskSpec =
+    TaskSpec::new("role-label", Executor::Control, "gives this host's Node the role control-plane");
 /// The poll interval starts short, because the Node registers soon after startup, and then grows exponentially.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// Labels the Node once per start, and again if it is recreated.
-pub(super) async fn keep_labeled(api: Api, node: String) {
+pub(super) fn start(api: Api, node: String) {
     let Ok(key) = Key::new("", "nodes", "", &node) else { return };
-    let client = InternalClient { api, name: "kactor-up" };
     let (mut labeled_creation_revision, mut interval) = (None, INTERVAL_MIN);
-    loop {
-        let stored = client.api.store().get(&key);
+    api.env().clone().start_task_fn(TASK, async move || {
+        let stored = api.store().get(&key);
         if let Some(stored) = stored.filter(|it| Some(it.created) != labeled_creation_revision) {
             let object: Value = serde_json::from_slice(&stored.value.body).unwrap_or_default();
             // The value is "true", as in k3s. Selectors usually test only whether the label exists.
             let patch = json!({ "metadata": { "labels": { CONTROL_PLANE_LABEL: "true" } } });
             let resource = Resource::new("", "v1", "nodes").named(&node);
-            let result = match meta::label(&object, CONTROL_PLANE_LABEL) {
-                Some(_) => Ok(()),
-                None => client.merge_patch(resource, patch).await,
-            };
-            match result {
-                Ok(()) => labeled_creation_revision = Some(stored.created),
-                Err(status) => {
-                    tracing::warn!(%status, "failed to set the Node's role label; will retry")
-                }
+            if meta::label(&object, CONTROL_PLANE_LABEL).is_none() {
+                let client = InternalClient { api: api.clone(), name: "kactor-up" };
+                let failed = TaskError::context("failed to set the Node's role label");
+                client.merge_patch(resource, patch).await.map_err(failed)?;
             }
+            labeled_creation_revision = Some(stored.created);
             interval = interval.max(Duration::from_secs(1));
         }
-        client.api.env().sleep(interval).await;
         interval = interval.mul_f32(1.25).min(INTERVAL_MAX);
-    }
+        Ok(Next::After(interval))
+    });
 }

@@ -8,9 +8,13 @@ use std::time::Duration;
 
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskResult, TaskSpec};
 use kactor_store::{MembershipControl, Store};
 use parking_lot::Mutex;
 
+const TASK: TaskSpec =
+    TaskSpec::new("quorum-probe", Executor::Control, "checks that this host reaches a quorum")
+        .quiet();
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Longer than an election, so that a change of leader does not make a host unready.
@@ -18,12 +22,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The result of the latest probe. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct QuorumProbe(Arc<Mutex<Option<String>>>);
+pub struct QuorumProbe(Arc<Mutex<Option<String>>>);
 
 impl QuorumProbe {
     pub fn start(store: &Store, members: Arc<dyn MembershipControl>) -> Self {
         let probe = Self::default();
-        store.env().spawn(Executor::Control, probe.clone().run(store.clone(), members));
+        let (shared, probed) = (probe.clone(), store.clone());
+        store.env().start_task_fn(TASK, async move || shared.probe(&probed, &*members).await);
         probe
     }
 
@@ -32,18 +37,17 @@ impl QuorumProbe {
         self.0.lock().clone()
     }
 
-    async fn run(self, store: Store, members: Arc<dyn MembershipControl>) {
-        let env = store.env().clone();
-        loop {
-            let is_single_host = members.state().hosts.len() < 2;
-            let deadline = Deadline::after(env.monotonic(), PROBE_TIMEOUT);
-            let failure = match is_single_host {
-                true => None,
-                false => store.read_index(deadline).await.err().map(|it| it.to_string()),
-            };
-            let delay = if failure.is_some() { RETRY_INTERVAL } else { PROBE_INTERVAL };
-            *self.0.lock() = failure;
-            env.sleep(delay).await;
-        }
+    async fn probe(&self, store: &Store, members: &dyn MembershipControl) -> TaskResult {
+        let env = store.env();
+        let is_single_host = members.state().hosts.len() < 2;
+        let deadline = Deadline::after(env.monotonic(), PROBE_TIMEOUT);
+        let failure = match is_single_host {
+            true => None,
+            false => store.read_index(deadline).await.err().map(|it| it.to_string()),
+        };
+        self.0.lock().clone_from(&failure);
+        let Some(cause) = failure else { return Ok(Next::After(PROBE_INTERVAL)) };
+        Err(TaskError::new(format!("failed to reach a quorum: {cause}"))
+            .retry_after(RETRY_INTERVAL))
     }
 }

@@ -28,6 +28,13 @@ pub struct FileFingerprint {
     changed_at: (i64, i64),
 }
 
+impl FileFingerprint {
+    /// For a source that numbers the versions of its files.
+    pub fn of_version(version: u64) -> Self {
+        Self { inode: version, len: 0, changed_at: (0, 0) }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EntryState {
     Present(FileFingerprint),

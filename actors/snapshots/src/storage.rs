@@ -1,0 +1,39 @@
+//! What the scheduler needs of a host's disk and of S3. `host_storage.rs` has the real ones, and the simulator models.
+
+use std::io;
+use std::path::Path;
+
+use async_trait::async_trait;
+use kactor_cluster::host::KeyHash;
+
+use crate::last_success::LastSnapshot;
+use crate::uploads::UploadRecord;
+
+/// The directory of snapshots, and the scheduler's records. All methods may block.
+#[async_trait(?Send)]
+pub trait SnapshotStorage: Send + Sync {
+    /// Returns the names of the files. Creates the directory if it is missing.
+    fn list(&self, dir: &Path) -> anyhow::Result<Vec<String>>;
+    /// Writes the store's current state, reads it back, and returns its hash.
+    async fn save(&self, path: &Path) -> anyhow::Result<KeyHash>;
+    async fn hash(&self, path: &Path) -> io::Result<KeyHash>;
+    fn remove(&self, path: &Path) -> anyhow::Result<()>;
+    fn record_success(&self, snapshot: &LastSnapshot) -> anyhow::Result<()>;
+    fn record_uploads(&self, uploads: &UploadRecord) -> anyhow::Result<()>;
+    /// Returns `None` if snapshots are not uploaded.
+    fn bucket(&self) -> anyhow::Result<Option<Box<dyn SnapshotBucket>>>;
+}
+
+#[async_trait(?Send)]
+pub trait SnapshotBucket {
+    /// Uploads a file and reads it back. Returns why it was not read back, if the credentials do not allow that.
+    async fn upload(
+        &self,
+        name: &str,
+        path: &Path,
+        sha256: KeyHash,
+    ) -> anyhow::Result<Option<String>>;
+    async fn has_content(&self, name: &str, sha256: KeyHash) -> bool;
+    async fn list(&self, prefix: &str) -> anyhow::Result<Vec<String>>;
+    async fn delete(&self, name: &str) -> anyhow::Result<()>;
+}
