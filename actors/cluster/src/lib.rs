@@ -6,6 +6,8 @@
 #![forbid(unsafe_code)]
 
 pub mod announce_actor;
+mod failure_reports;
+pub mod failure_reports_actor;
 pub mod host;
 pub mod hosts_actor;
 pub mod join;

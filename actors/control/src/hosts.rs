@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kactor_cluster::failure_reports_actor;
 use kactor_cluster::hosts_actor::{HOSTS, HostsActor, LocalHost};
 use kactor_cluster::membership_actor::{MEMBERSHIP, MembershipActor};
 use kactor_cluster::records::ClusterRecords;
@@ -25,6 +26,10 @@ pub struct HostActorsConfig {
 /// chooses the voters while this host is the leader.
 pub fn start_hosts(system: &ActorSystem, setup: HostActorsConfig) -> Result<(), ActorStartError> {
     let HostActorsConfig { records, local_host, members, replica_id } = setup;
+    failure_reports_actor::start_receiver(system)?;
+    let peers = members.clone();
+    let control_hosts = Arc::new(move || peers.state().hosts.into_values().collect());
+    failure_reports_actor::start_reporter(system, control_hosts);
     let actor = {
         let records = records.clone();
         let child = ChildSpec::new(HOSTS, Executor::Control);

@@ -1,9 +1,9 @@
 //! The results of an actor's work, and the rule for when it *keeps failing*, which `kactor status` reports.
 
-use std::fmt;
 use std::time::Duration;
 
 use kactor_json::{Value, json};
+use kactor_protocol::health::{FailingActor, Failure};
 use kactor_protocol::{ActorName, Timestamp};
 
 use crate::cell::ActorCell;
@@ -18,41 +18,6 @@ const PANICS_MIN: u32 = 3;
 const PANIC_WINDOW: Duration = Duration::from_secs(120);
 const ERROR_BYTES_MAX: usize = 1000;
 const ERRORS_MAX: usize = 2000;
-
-/// An actor that keeps failing.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FailingActor {
-    pub actor: ActorName,
-    pub failure: Failure,
-    pub since: Timestamp,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failure {
-    Errors {
-        last: String,
-    },
-    Panics {
-        last: String,
-    },
-    /// An activation has not finished.
-    Stuck,
-}
-
-impl fmt::Display for FailingActor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (actor, since) = (&self.actor, self.since.rfc3339());
-        match &self.failure {
-            Failure::Errors { last } => {
-                write!(f, "actor {actor} has been failing since {since}: {last}")
-            }
-            Failure::Panics { last } => {
-                write!(f, "actor {actor} has been panicking since {since}: {last}")
-            }
-            Failure::Stuck => write!(f, "actor {actor} has been stuck since {since}"),
-        }
-    }
-}
 
 /// Decisions use the monotonic time, and people read the wall-clock time.
 #[derive(Debug, Clone, Copy)]

@@ -29,8 +29,8 @@ mod yielding;
 pub use actix::fut::ActorFuture;
 pub use actor_ref::{ActorRef, Recipient, RequestSender, TELL_WAIT_MAX, UndeliveredMessage};
 pub use cell::Inspect;
-pub use health::{FailingActor, Failure};
 pub use kactor_protocol::ErrorChain;
+pub use kactor_protocol::health::{FailingActor, Failure};
 pub use local_task_set::LocalTaskSet;
 pub use message::{
     ActorMessage, Ask, MessageCodec, MessageOrigin, ReplySender, Tell, TraceContext, annotate,

@@ -21,7 +21,7 @@ pub use certificates_actor::{
     CERTIFICATES, CertificatesActor, HostCertificateIssuer, IssuedCertificate,
 };
 pub use connections_actor::{CONNECTIONS, ConnectionsActor};
-pub use directory::{HostDirectory, HostEntry};
+pub use directory::{DirectoryChanges, HostDirectory, HostEntry};
 pub use host_transport::{
     HostTransport, HostTransportConfig, PemCredentials, RejectedHost, TransportStartError,
 };

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+mod actor_problems;
 mod ca_sync;
 mod ca_sync_actor;
 pub mod config;

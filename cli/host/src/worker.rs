@@ -19,6 +19,7 @@ use kactor_agent::streams_actor::StreamRoutes;
 use kactor_api_proxy::{ApiProxy, ProxyLimits};
 use kactor_apiserver::tls::ServingCertificate;
 use kactor_cluster::announce_actor::{ANNOUNCE, AnnounceActor, WorkerCallbacks};
+use kactor_cluster::failure_reports_actor;
 use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_cluster::hosts_actor::HostInfo;
 use kactor_data_dir::copies::ProtectedFile;
@@ -496,6 +497,7 @@ impl LocalWorkerHost {
                 drop(for_rejection.rejection.send_replace(Some(reason)))
             }),
         };
+        failure_reports_actor::start_reporter(&self.system, hooks.control_hosts.clone());
         let (system, spec) = (self.system.clone(), ChildSpec::new(ANNOUNCE, Executor::Control));
         let unconfirmed = membership.unconfirmed_reason.clone();
         self.system.start(spec, move || {

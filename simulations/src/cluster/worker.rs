@@ -12,6 +12,7 @@ use kactor_agent::ports::{Duplex, KubeletConnector};
 use kactor_agent::start::{NodeBackends, NodeSetup, start_node, start_session_client};
 use kactor_agent::streams_actor::StreamRoutes;
 use kactor_cluster::announce_actor::{ANNOUNCE, AnnounceActor, WorkerCallbacks};
+use kactor_cluster::failure_reports_actor;
 use kactor_cluster::hosts_actor::HostInfo;
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::{HostId, Incarnation};
@@ -169,6 +170,7 @@ impl SimWorkerHost {
             on_membership: Arc::new(|_| {}),
             on_rejected: Arc::new(|_| {}),
         };
+        failure_reports_actor::start_reporter(system, hooks.control_hosts.clone());
         let (actor_system, child) = (system.clone(), ChildSpec::new(ANNOUNCE, Executor::Control));
         system.start(child, move || AnnounceActor::new(actor_system.clone(), hooks.clone()))?;
         Ok(())

@@ -14,6 +14,7 @@ mod error_chain;
 pub mod fnv;
 pub mod frame;
 pub mod fuzz;
+pub mod health;
 pub mod ids;
 pub mod inspection;
 pub mod message;

@@ -1,6 +1,7 @@
 //! The problems that `kactor status` reports.
 //!
-//! To report a new one, add a [`ProblemKind`] and push it in `control/diagnosis.rs` (control hosts) or
+//! Background work needs no code here: it returns its errors, and they become problems of the kind `Actor`.
+//! To report anything else, add a [`ProblemKind`] and push it in `control/diagnosis.rs` (control hosts) or
 //! `worker/admin.rs` (workers). The overall health status, the JSON fields `problems` (the list) and `wrong` (its
 //! one-line summary), and the exit code of `--strict` are all derived from the list.
 
@@ -61,6 +62,8 @@ pub enum ProblemKind {
     DamagedFile,
     /// A stored object cannot be decrypted.
     UnreadableObject,
+    /// An actor on any host keeps failing, keeps panicking or is stuck.
+    Actor,
     /// A kind that only a newer kactor knows.
     #[serde(untagged)]
     Other(String),
@@ -87,6 +90,10 @@ impl Problems {
         if n_more > 0 {
             self.0.push(Problem { kind, message: format!("{n_more} more of this kind") });
         }
+    }
+
+    pub fn contains(&self, kind: &ProblemKind) -> bool {
+        self.0.iter().any(|it| it.kind == *kind)
     }
 
     pub fn into_vec(self) -> Vec<Problem> {

@@ -254,6 +254,7 @@ impl AdminBackend for ControlAdminBackend {
             let mut problems = self.problems(&snapshot, is_bootstrapped);
             problems.push(ProblemKind::DamagedFile, self.files.problems());
             self.dataplane.report_problems(&mut problems);
+            crate::actor_problems::report(&self.system, &mut problems).await;
             let control = ControlStatus {
                 cluster: self.records.cluster().to_owned(),
                 leader: leader.map(ToString::to_string),

@@ -153,6 +153,7 @@ impl WorkerAdminHandler {
         }
         problems.push(ProblemKind::DamagedFile, self.files.problems());
         self.dataplane.report_problems(&mut problems);
+        crate::actor_problems::report(&self.system, &mut problems).await;
         problems.push(ProblemKind::Ingress, self.ingress_problems.list());
         let counts = self.api_proxy.stats();
         let worker = WorkerStatus {
