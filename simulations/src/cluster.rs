@@ -37,6 +37,8 @@ mod hooks;
 mod host_network;
 mod inspection;
 mod leadership;
+mod manifest_dir;
+mod snapshot_storage;
 mod state_db;
 mod worker;
 
@@ -44,6 +46,8 @@ pub use client::{SimApiClient, SimApiResponse, SimClientError, SimUser};
 pub(crate) use control::ROOT_CA;
 pub use control::{JoinMode, SimControlHost};
 pub use hooks::{NoHooks, SimHooks};
+pub use manifest_dir::SimManifestDir;
+pub use snapshot_storage::{BucketFault, SimBucket};
 pub use worker::SimWorkerHost;
 
 /// Maximum simulated time to wait for a condition.
@@ -100,12 +104,22 @@ pub struct SimInstruments {
     pub hooks: Rc<dyn SimHooks>,
     /// Mock external services that the API server can call, such as admission webhooks.
     pub egress: MockEgress,
+    /// Where scheduled snapshots go.
+    pub bucket: Arc<Mutex<SimBucket>>,
+    /// The `--manifests` of every control host.
+    pub manifests: Option<Arc<SimManifestDir>>,
 }
 
 impl Default for SimInstruments {
     fn default() -> Self {
         let egress = MockEgress::default();
-        Self { oracles: OracleRunner::default(), hooks: Rc::new(NoHooks), egress }
+        Self {
+            oracles: OracleRunner::default(),
+            hooks: Rc::new(NoHooks),
+            egress,
+            bucket: Arc::default(),
+            manifests: None,
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! All tests that run in a simulated cluster or world, in one binary.
 
 mod actors;
+mod background_work;
 mod costs;
 mod determinism;
 mod failover;

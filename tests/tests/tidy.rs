@@ -199,7 +199,7 @@ fn fault_injection_is_absent_from_release_builds() {
             }
         }
     }
-    assert_eq!(uses, 8, "expected three `test_hooks` modules and their five call sites");
+    assert_eq!(uses, 10, "expected three `test_hooks` modules and their seven call sites");
     let manifest = std::fs::read_to_string(tidy::root().join("Cargo.toml")).unwrap();
     for section in manifest.split("\n[").filter(|it| it.contains("debug-assertions")) {
         let is_dev = section.starts_with("profile.dev.package");

@@ -1,4 +1,4 @@
-//! Test hooks, compiled only with debug assertions: panicking reconciles, simulating an older kactor, and certificates
+//! Test hooks, compiled only with debug assertions: injected panics, simulating an older kactor, and certificates
 //! that last only seconds.
 //!
 //! This file is not part of a release build (`tests/tests/tidy.rs` enforces that), so users cannot trigger these hooks.
@@ -10,12 +10,18 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use kactor_controllers::start::ReconcileHook;
+use kactor_protocol::ActorName;
 use kactor_protocol::store::Key;
+use kactor_runtime::ActorSystem;
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskSpec};
 
 /// `CONTROLLER KEY TIMES`, such as `deployment-controller /apps/deployments/default/web 1`. If TIMES is `abort`, the
 /// reconcile aborts the process.
 pub const PANIC_VARIABLE: &str = "KACTOR_TEST_PANIC";
 
+/// A file that a test fills with names of actors, one per line. Each of them panics, and the file is removed.
+const ACTOR_PANICS_VARIABLE: &str = "KACTOR_TEST_ACTOR_PANICS";
 /// Overrides the highest feature level that this host supports, to simulate an older kactor. The feature level is a
 /// cluster-wide version that gates new behavior, like etcd's cluster version.
 const LEVEL_VARIABLE: &str = "KACTOR_TEST_LEVEL_MAX";
@@ -68,6 +74,21 @@ fn parse(text: &str) -> anyhow::Result<ReconcileHook> {
             panic!("reconcile panic injected by a test");
         }
     }))
+}
+
+pub fn start_actor_panics(system: &ActorSystem) {
+    let Ok(file) = std::env::var(ACTOR_PANICS_VARIABLE) else { return };
+    let spec = TaskSpec::new("test-panics", Executor::Control, "makes actors panic for a test");
+    let (env, system) = (system.env(), system.clone());
+    env.start_task_fn(spec, async move || {
+        if let Ok(names) = std::fs::read_to_string(&file) {
+            std::fs::remove_file(&file)?;
+            for name in names.lines() {
+                system.inject_panic(&ActorName::new(name)?);
+            }
+        }
+        Ok(Next::After(Duration::from_millis(50)))
+    });
 }
 
 #[cfg(test)]

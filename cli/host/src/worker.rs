@@ -455,6 +455,8 @@ impl LocalWorkerHost {
         RenewalActor::start(&self.system, self.renewal.clone())?;
         ConnectionsActor::start(&self.system, &self.connections)?;
         RecentLogActor::start(&self.system)?;
+        #[cfg(debug_assertions)]
+        crate::test_hooks::start_actor_panics(&self.system);
         PeerDiscoveryActor::start(&self.system, &self.connections, config.peers())?;
         let (listen, started_at, for_host_info) =
             (config.preferred_address(), self.incarnation.0, membership.clone());

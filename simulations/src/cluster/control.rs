@@ -45,6 +45,7 @@ use tokio::sync::Notify;
 
 use super::inspection::{NoJoinHandler, SimInspection};
 use super::leadership::report_leadership;
+use super::snapshot_storage::SimSnapshotDir;
 use super::state_db::SimStateDb;
 use super::{SharedNetwork, SimCluster, SimInstruments};
 use crate::disk::CrashKind;
@@ -52,6 +53,8 @@ use crate::events::SimEvent;
 use crate::model_log::ModelLog;
 use crate::observer::HostObserver;
 use crate::world::SimHost;
+
+mod startup;
 
 /// The cluster ID, until a restore changes it. A simulation has only one cluster.
 pub(super) const CLUSTER_ID: &str = "simulated";
@@ -101,6 +104,7 @@ pub struct SimControlHost {
     observer: HostObserver,
     instruments: SimInstruments,
     has_fast_failover: bool,
+    snapshot_dir: Arc<Mutex<SimSnapshotDir>>,
     location: RefCell<Rc<ReplicaLocation>>,
     /// The ID of the current cluster.
     current_cluster_id: Rc<RefCell<String>>,
@@ -178,6 +182,7 @@ impl SimControlHost {
             })),
             current_cluster_id: cluster.current_cluster_id.clone(),
             model_log: cluster.model_log.clone(),
+            snapshot_dir: Arc::default(),
             n_starts: Cell::new(0),
             process: RefCell::default(),
             is_held_down: Cell::default(),
@@ -312,13 +317,7 @@ impl SimControlHost {
             ),
             observer: ControlPlaneObserver::default(),
         };
-        let is_ready = ready.clone();
-        let failover = self.network.failover(&system, self.has_fast_failover);
-        system.env().spawn(Executor::Control, async move {
-            bootstrap(&control_plane.api, &control_plane.endpoints).await;
-            control_plane.start_with(failover).expect("a host's actors are started only once");
-            is_ready.store(true, Ordering::Release);
-        });
+        self.start_control_plane(control_plane, ready.clone());
         Ok(RunningProcess {
             store,
             hooked_store,

@@ -203,6 +203,8 @@ impl LocalControlHost {
         RenewalActor::start(&self.system, self.renewal.clone())?;
         ConnectionsActor::start(&self.system, &self.connections)?;
         RecentLogActor::start(&self.system)?;
+        #[cfg(debug_assertions)]
+        crate::test_hooks::start_actor_panics(&self.system);
         PeerDiscoveryActor::start(&self.system, &self.connections, config.peers())?;
         let setup = HostActorsConfig {
             records: records.clone(),

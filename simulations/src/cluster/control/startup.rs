@@ -1,0 +1,46 @@
+//! Starts a simulated control host's background tasks and its control plane, in the order of `kactor up`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kactor_cluster::records::departed::DepartedWorkers;
+use kactor_control::{ControlPlane, HostTasks, QuorumProbe, bootstrap};
+use kactor_protocol::HostId;
+use kactor_runtime::env::Executor;
+
+use super::SimControlHost;
+use crate::cluster::snapshot_storage::SimSnapshotStorage;
+
+impl SimControlHost {
+    pub(super) fn start_control_plane(
+        &self,
+        control_plane: ControlPlane,
+        is_ready: Arc<AtomicBool>,
+    ) {
+        let (system, records) = (control_plane.system.clone(), &control_plane.endpoints.records);
+        let quorum = QuorumProbe::start(records.store(), control_plane.members.clone());
+        let storage = SimSnapshotStorage {
+            store: records.store().clone(),
+            dir: self.snapshot_dir.clone(),
+            bucket: self.instruments.bucket.clone(),
+        };
+        storage.start_scheduler(self.id.as_str(), records.cluster());
+        let connected = control_plane.endpoints.connected_hosts.clone();
+        let is_connected = move |host: &HostId| connected.borrow().contains(host);
+        DepartedWorkers::new(records.clone(), Arc::new(is_connected)).start();
+        let manifests = self.instruments.manifests.clone().map(|it| it as _);
+        let failover = self.network.failover(&system, self.has_fast_failover);
+        system.env().spawn(Executor::Control, async move {
+            bootstrap(&control_plane.api, &control_plane.endpoints).await;
+            HostTasks { has_node: false, manifests }.start(&control_plane);
+            let sessions =
+                control_plane.start_with(failover).expect("a host's actors are started only once");
+            let _ = sessions.has_quorum.set(Box::new(move || quorum.failure().is_none()));
+            kactor_volume_ops::transfers::start(
+                control_plane.api.clone(),
+                Arc::new(control_plane.streams.clone()),
+            );
+            is_ready.store(true, Ordering::Release);
+        });
+    }
+}

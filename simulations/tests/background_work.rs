@@ -1,0 +1,94 @@
+//! A cluster's work goes on after any actor panics, and background work that keeps failing is reported.
+
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kactor_cluster::failure_reports_actor::remote_failures;
+use kactor_protocol::ActorName;
+use kactor_protocol::inspection::{ActorReport, InspectionQuery, InspectionReply, ROWS_MAX};
+use kactor_runtime::ActorSystem;
+use kactor_simulations::cluster::{BucketFault, Consensus, SimInstruments, SimManifestDir};
+use kactor_simulations::{SimCluster, SimClusterSpec, SimWorld};
+
+use crate::full_cluster::{deployment, n_available};
+
+async fn inspect(system: &ActorSystem, actor: &ActorName) -> ActorReport {
+    match system.query(InspectionQuery::Inspect { actor: actor.clone() }).await {
+        InspectionReply::Inspect { report } => *report,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Takes the actors from the registry, so that a new one cannot be left out.
+async fn panic_each_actor(world: &SimWorld, system: &ActorSystem) {
+    let query = InspectionQuery::Actors { prefix: String::new(), limit: ROWS_MAX };
+    let InspectionReply::Actors { mut actors } = system.query(query).await else { panic!() };
+    actors.sort_by_key(|it| it.parent.is_none()); // A parent's panic replaces its children.
+    for name in actors.iter().map(|it| &it.address.name) {
+        let before = inspect(system, name).await.row;
+        system.inject_panic(name);
+        world.sleep(Duration::from_millis(300)).await;
+        let after = inspect(system, name).await;
+        assert!(after.row.restarts == 1 && after.state.is_some(), "{after:?}");
+        assert!(
+            before.kind != "Task" || after.row.handled > before.handled,
+            "{name} was not activated"
+        );
+    }
+}
+
+#[test]
+fn work_goes_on_after_each_actor_has_panicked() {
+    SimWorld::run(1, |world| async move {
+        let manifests = Arc::new(SimManifestDir::default());
+        manifests.write("web.yaml", deployment(1));
+        let instruments =
+            SimInstruments { manifests: Some(manifests.clone()), ..Default::default() };
+        let (bucket, spec) = (instruments.bucket.clone(), SimClusterSpec::new(1, 1));
+        let cluster = SimCluster::start_with(world.clone(), &spec, instruments).await.unwrap();
+        cluster.wait_until("the manifest is applied", || n_available(&cluster) == 1).await.unwrap();
+        let leader = cluster.leader().unwrap();
+        let systems = [cluster.worker_hosts()[0].system().unwrap(), leader.system().unwrap()];
+        for system in &systems {
+            panic_each_actor(&world, system).await;
+        }
+
+        bucket.lock().objects.clear();
+        manifests.write("web.yaml", deployment(3));
+        cluster
+            .wait_until("the change is rolled out", || n_available(&cluster) == 3)
+            .await
+            .unwrap();
+        manifests.remove("web.yaml");
+        cluster
+            .wait_until("the pods are gone", || leader.objects("", "pods").is_empty())
+            .await
+            .unwrap();
+        world.sleep(Duration::from_secs(70)).await;
+        assert!(!bucket.lock().objects.is_empty());
+        assert_eq!(systems.map(|it| it.failing_actors()), [[], []]);
+    });
+}
+
+#[test]
+fn failing_bucket_is_reported_to_other_hosts_and_loses_no_snapshot() {
+    SimWorld::run(2, |world| async move {
+        let instruments = SimInstruments::default();
+        let bucket = instruments.bucket.clone();
+        let spec = SimClusterSpec { consensus: Consensus::Model, ..SimClusterSpec::new(3, 0) };
+        let cluster = SimCluster::start_with(world.clone(), &spec, instruments).await.unwrap();
+        let system = cluster.control_host("c1").unwrap().system().unwrap();
+        for fault in [None, Some(BucketFault::DamagesUploads), Some(BucketFault::Unreachable), None]
+        {
+            bucket.lock().fault = fault;
+            world.sleep(Duration::from_secs(140)).await;
+            let reports = remote_failures(&system).await;
+            assert_eq!(reports.len(), fault.map_or(0, |_| 2), "{reports:?}");
+            assert!(reports.iter().all(|it| it.contains("actor snapshots has been failing")));
+            let n_intact = bucket.lock().objects.values().flatten().count();
+            assert_eq!(n_intact, 3 * 2, "{fault:?}");
+        }
+    });
+}
