@@ -18,6 +18,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::TrySendError;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, TaskSpec};
 use parking_lot::Mutex;
 
 pub(crate) use self::connect::{Stream, UpstreamEndpoint, connect};
@@ -205,23 +206,22 @@ impl Upstreams {
             return;
         }
         let pool = self.clone();
-        self.env.spawn(self.executor, async move {
-            loop {
-                pool.env.sleep(IDLE_TIMEOUT).await;
-                let now = pool.env.monotonic();
-                let mut state = pool.state.lock();
-                state.idle.values_mut().for_each(|idle| idle.retain(|it| now < it.0));
-                state.idle.retain(|_, it| !it.is_empty());
-                state
-                    .http2
-                    .values_mut()
-                    .for_each(|idle| idle.retain(|it| now < it.0 && !it.1.is_closed()));
-                state.http2.retain(|_, it| !it.is_empty());
-                if state.idle.is_empty() && state.http2.is_empty() {
-                    state.has_sweeper = false;
-                    return;
-                }
+        let spec = TaskSpec::new("ingress/pool", self.executor, "closes idle connections");
+        self.env.start_task_fn(spec.with_start_delay(IDLE_TIMEOUT), async move || {
+            let now = pool.env.monotonic();
+            let mut state = pool.state.lock();
+            state.idle.values_mut().for_each(|idle| idle.retain(|it| now < it.0));
+            state.idle.retain(|_, it| !it.is_empty());
+            state
+                .http2
+                .values_mut()
+                .for_each(|idle| idle.retain(|it| now < it.0 && !it.1.is_closed()));
+            state.http2.retain(|_, it| !it.is_empty());
+            if state.idle.is_empty() && state.http2.is_empty() {
+                state.has_sweeper = false;
+                return Ok(Next::Stop);
             }
+            Ok(Next::After(IDLE_TIMEOUT))
         });
     }
 }

@@ -18,7 +18,7 @@ pub enum LogDestination {
 }
 
 /// Returns when the child has exited.
-pub async fn relay(mut pipe: ChildStderr, destination: LogDestination) {
+pub async fn relay(pipe: &mut ChildStderr, destination: LogDestination) {
     let (mut chunk, mut partial_line) = (vec![0; LINE_BYTES_MAX], Vec::new());
     while let Ok(len @ 1..) = pipe.read(&mut chunk).await {
         write(&complete_lines(&mut partial_line, &chunk[..len]), destination);

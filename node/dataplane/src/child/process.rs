@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::TaskSpec;
 use kactor_text::format::error_chain;
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -19,6 +20,8 @@ use super::messages::{
 use crate::handover;
 use crate::protocol::{ControlConnection, OWN_EXECUTABLE};
 
+const LOG_RELAY: TaskSpec =
+    TaskSpec::new("dataplane-child/log", Executor::Node, "copies a sandboxed process's log");
 /// A child that takes longer to answer a ping is hung. A thread that is merely busy answers in between its tasks.
 const PING_TIMEOUT_SECONDS: u32 = 10;
 /// For starting, and for loading a configuration.
@@ -70,8 +73,8 @@ impl ChildProcess {
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        if let Some(pipe) = child.stderr.take() {
-            env.spawn(Executor::Node, log::relay(pipe, log));
+        if let Some(mut pipe) = child.stderr.take() {
+            env.start_pump(LOG_RELAY, async move || log::relay(&mut pipe, log).await);
         }
         let ping_timeout_seconds = PING_TIMEOUT_SECONDS;
         #[cfg(debug_assertions)]
