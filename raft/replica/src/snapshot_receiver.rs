@@ -13,11 +13,17 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use kactor_protocol::raft::{InstallSnapshot, SnapshotEnd, SnapshotReply};
 use kactor_runtime::env::{DiskFile, Env, Executor, OpenMode};
+use kactor_runtime::task::{Next, TaskSpec};
 use kactor_state::{ClusterState, SnapshotError, SnapshotReader};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use crate::transfers::{INCOMING_PREFIX, remove_files};
 
+const PUMP: TaskSpec = TaskSpec::new(
+    "raft/snapshot-receiver",
+    Executor::Blocking,
+    "writes the leader's snapshot to a file",
+);
 /// Maximum snapshot size. The decoded state is held in memory.
 const SNAPSHOT_BYTES_MAX: u64 = 8 << 30;
 /// How long to wait for the next chunk before removing a partial file.
@@ -89,9 +95,12 @@ pub(crate) enum ReceiveError {
 
 impl SnapshotReceiver {
     pub fn new(env: &Env, dir: PathBuf) -> Self {
-        let (requests, queue) = mpsc::channel(QUEUE_LEN);
-        let worker = ReceiverWorker { env: env.clone(), dir, current: None };
-        env.spawn(Executor::Blocking, worker.run(queue));
+        let ((requests, mut queue), worker_env) = (mpsc::channel(QUEUE_LEN), env.clone());
+        env.start_pump(PUMP, async move || {
+            let worker =
+                ReceiverWorker { env: worker_env.clone(), dir: dir.clone(), current: None };
+            worker.run(&mut queue).await;
+        });
         Self { requests, last_install: Mutex::default() }
     }
 
@@ -124,7 +133,7 @@ struct IncomingSnapshot {
 }
 
 impl ReceiverWorker {
-    async fn run(mut self, mut queue: mpsc::Receiver<ReceiverRequest>) {
+    async fn run(mut self, queue: &mut mpsc::Receiver<ReceiverRequest>) {
         // A transfer started before a restart may be resumed too.
         let mut has_files = !self.env.disk.list(&self.dir).unwrap_or_default().is_empty();
         loop {

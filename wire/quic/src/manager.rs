@@ -10,10 +10,12 @@ mod incoming;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use kactor_protocol::HostId;
 use kactor_protocol::frame::Frame;
@@ -133,7 +135,7 @@ impl ConnectionManager {
         };
         let manager = Self(Arc::new(inner));
         let accepting = manager.clone();
-        manager.spawn(async move { accepting.accept().await });
+        manager.spawn_restarting(move || accepting.clone().accept());
         Ok(manager)
     }
 
@@ -176,7 +178,15 @@ impl ConnectionManager {
         }
         drop(peers);
         for (host, priority, dial_state) in new_dialers {
-            self.spawn(dial::maintain_connection(self.clone(), host, priority, dial_state));
+            let manager = self.clone();
+            self.spawn_restarting(move || {
+                dial::maintain_connection(
+                    manager.clone(),
+                    host.clone(),
+                    priority,
+                    dial_state.clone(),
+                )
+            });
         }
     }
 
@@ -608,6 +618,20 @@ impl ConnectionManager {
 
     fn peers(&self) -> MutexGuard<'_, BTreeMap<HostId, PeerState>> {
         self.0.peers.lock()
+    }
+
+    /// Runs a loop again after a panic. This crate is below the actor runtime, and cannot use its supervision.
+    fn spawn_restarting<F: Future<Output = ()> + Send>(
+        &self,
+        run: impl Fn() -> F + Send + 'static,
+    ) {
+        const RESTART_DELAY: Duration = Duration::from_secs(1);
+        let runtime = self.0.runtime.clone();
+        self.spawn(async move {
+            while AssertUnwindSafe(run()).catch_unwind().await.is_err() {
+                dial::sleep(&runtime, RESTART_DELAY).await;
+            }
+        });
     }
 
     fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
