@@ -18,6 +18,7 @@ mod message_history;
 pub mod quarantine;
 mod recorder;
 mod remote;
+pub mod retry;
 mod supervise;
 mod system;
 pub mod task;

@@ -4,13 +4,16 @@ use std::io;
 use std::time::Duration;
 
 use kactor_drivers::DriverError;
+use kactor_runtime::retry::{Retries, RetryPolicy};
 
 use crate::digest::Digest;
 use crate::pull_failure::PullFailure;
 
-/// Limits on immediate retries of a rate-limited pull. Beyond them, the pod's own backoff takes over.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
-const RETRIES_MAX: u32 = 4;
+/// The retries within one pull. After their timeout, the pod's own backoff takes over.
+pub const PULL_RETRIES: Retries = Retries::new(RetryPolicy::from_secs(1, 30));
+/// The pod's status shows no error in the meantime, so a pull waits long only if the registry asks for that.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_AFTER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
@@ -56,9 +59,14 @@ pub enum ImageError {
     DiskFull { free_bytes: u64, reserved_bytes: u64 },
     #[error("{reference}: {}", .cause.describe(.detail))]
     Pull { reference: String, cause: PullFailure, detail: String },
-    /// The registry's rate limit was exceeded. `retry_after_s` is the delay that it requested, if any.
-    #[error("{reference}: {}", PullFailure::RateLimited.describe(.detail))]
-    RateLimited { reference: String, detail: String, retry_after_s: Option<u64> },
+    /// The registry is overloaded or failing. `retry_after` is the delay that it requested, if any.
+    #[error("{reference}: {}", .cause.describe(.detail))]
+    Temporary {
+        reference: String,
+        cause: PullFailure,
+        detail: String,
+        retry_after: Option<Duration>,
+    },
     /// `earlier` describes the failures of the mirrors that were tried before the last endpoint.
     #[error("{last}; tried before: {earlier}")]
     AllEndpointsFailed { last: Box<ImageError>, earlier: String },
@@ -79,18 +87,16 @@ impl ImageError {
         }
     }
 
-    /// Returns how long to wait before retrying a rate-limited pull, after `n_retries` retries. `None` leaves retrying
-    /// to the caller.
-    pub fn retry_delay(&self, n_retries: u32) -> Option<Duration> {
-        if let ImageError::AllEndpointsFailed { last, .. } = self {
-            return last.retry_delay(n_retries);
+    /// Returns how long to wait before the pull is repeated. `None` leaves retrying to the pod.
+    pub fn retry_delay(&self, retries: &mut Retries, now: Duration) -> Option<Duration> {
+        match self {
+            ImageError::AllEndpointsFailed { last, .. } => last.retry_delay(retries, now),
+            ImageError::Temporary { retry_after, .. } => {
+                let timeout = retry_after.map_or(RETRY_TIMEOUT, |_| RETRY_AFTER_TIMEOUT);
+                retries.next_delay(now, *retry_after, timeout)
+            }
+            _ => None,
         }
-        let ImageError::RateLimited { retry_after_s, .. } = self else {
-            return None;
-        };
-        let retry_delay =
-            Duration::from_secs(retry_after_s.unwrap_or(1 << n_retries.min(6)).max(1));
-        (n_retries < RETRIES_MAX && retry_delay <= RETRY_DELAY_MAX).then_some(retry_delay)
     }
 
     pub fn malformed(name: impl Into<String>, reason: impl ToString) -> Self {
@@ -115,11 +121,10 @@ pub fn driver_error(reference: &str, error: ImageError) -> DriverError {
             reason: cause.describe(&detail),
             retry: cause.retry_policy(),
         },
-        ImageError::RateLimited { detail, retry_after_s, .. } => {
-            let retry_hint = retry_after_s.map(|it| format!("; retry after {it} s"));
-            let reason =
-                PullFailure::RateLimited.describe(&detail) + &retry_hint.unwrap_or_default();
-            DriverError::Pull { reference, reason, retry: PullFailure::RateLimited.retry_policy() }
+        ImageError::Temporary { cause, detail, retry_after, .. } => {
+            let retry_hint = retry_after.map(|it| format!("; retry after {} s", it.as_secs()));
+            let reason = cause.describe(&detail) + &retry_hint.unwrap_or_default();
+            DriverError::Pull { reference, reason, retry: cause.retry_policy() }
         }
         ImageError::AllEndpointsFailed { last, earlier } => {
             let mut error = driver_error(&reference, *last);
@@ -156,29 +161,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rate_limited_pull_honors_retry_after() {
-        let delay_seconds = |retry_after_s, n_retries| {
-            let (reference, detail) = ("x".to_owned(), String::new());
-            ImageError::RateLimited { reference, detail, retry_after_s }
-                .retry_delay(n_retries)
-                .map(|it| it.as_secs())
+    fn only_temporary_errors_are_retried() {
+        let temporary = |seconds: Option<u64>| ImageError::Temporary {
+            reference: "x".to_owned(),
+            cause: PullFailure::RateLimited,
+            detail: String::new(),
+            retry_after: seconds.map(Duration::from_secs),
         };
-        let cases = [
-            (Some(7), 0, Some(7)),
-            (Some(0), 0, Some(1)),
-            (Some(60), 3, Some(60)),
-            (Some(61), 0, None),
-            (Some(7), 4, None),
-            (None, 0, Some(1)),
-            (None, 3, Some(8)),
-        ];
-        for (retry_after, n_retries, expected) in cases {
-            assert_eq!(
-                delay_seconds(retry_after, n_retries),
-                expected,
-                "{retry_after:?} after {n_retries}"
-            );
+        for (error, expected) in [
+            (temporary(None), &[1, 2, 4, 8][..]),
+            (temporary(Some(25)), &[25, 25]),
+            (temporary(Some(60)), &[60]),
+            (temporary(Some(61)), &[]),
+            (ImageError::NotFound { reference: "x".to_owned() }, &[]),
+        ] {
+            let (mut retries, mut now, mut delays) = (PULL_RETRIES, Duration::ZERO, Vec::new());
+            while let Some(delay) = error.retry_delay(&mut retries, now) {
+                now += delay;
+                delays.push(delay.as_secs());
+            }
+            assert_eq!(delays, expected, "{error:?}");
         }
-        assert_eq!(ImageError::NotFound { reference: "x".to_owned() }.retry_delay(0), None);
     }
 }

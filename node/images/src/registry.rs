@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kactor_drivers::{Image, RegistryAuth};
 use kactor_protocol::ErrorChain;
+use kactor_runtime::retry::is_temporary_status;
 
 use crate::digest::Digest;
 use crate::error::ImageError;
@@ -295,13 +296,13 @@ impl<'a> ImagePuller<'a> {
     }
 
     fn pull_error(&self, error: RegistryRequestError) -> ImageError {
-        let RegistryRequestError { status, detail, retry_after_s } = error;
+        let RegistryRequestError { status, detail, retry_after } = error;
         let (reference, cause) =
             (self.display_name.clone(), PullFailure::classify(status, &detail));
+        if cause == PullFailure::RateLimited || status.is_some_and(is_temporary_status) {
+            return ImageError::Temporary { reference, cause, detail, retry_after };
+        }
         let detail = match cause {
-            PullFailure::RateLimited => {
-                return ImageError::RateLimited { reference, detail, retry_after_s };
-            }
             PullFailure::Timeout => {
                 let (idle, connect) = (self.idle_timeout.as_secs(), CONNECT_TIMEOUT.as_secs());
                 format!(

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kactor_drivers::{DriverError, Image, RegistryAuth};
-use kactor_images::error::driver_error;
+use kactor_images::error::{PULL_RETRIES, driver_error};
 use kactor_images::{Digest, ImageReference, archive, registry};
 use kactor_protocol::ErrorChain;
 
@@ -19,14 +19,14 @@ impl EmbeddedDriver {
         let pull_error = |it| driver_error(reference, it);
         let parsed: ImageReference = reference.parse().map_err(pull_error)?;
         let gc_guard = self.blocking(|inner| Ok(inner.images.block_gc())).await?;
-        let mut n_retries = 0;
+        let mut retries = PULL_RETRIES;
         let pulled = loop {
             let pulled =
                 registry::pull(&self.inner.images, &self.inner.registries, &parsed, auth).await;
-            let Some(delay) = pulled.as_ref().err().and_then(|it| it.retry_delay(n_retries)) else {
+            let (error, now) = (pulled.as_ref().err(), self.inner.env.monotonic());
+            let Some(delay) = error.and_then(|it| it.retry_delay(&mut retries, now)) else {
                 break pulled;
             };
-            n_retries += 1;
             self.inner.env.sleep(delay).await; // The GC guard protects what was downloaded so far.
         };
         let pulled = pulled.inspect(|it| self.inner.record_image_use(&it.id, ImageUse::Reserved));

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use kactor_drivers::RegistryAuth;
 use kactor_protocol::ErrorChain;
+use kactor_runtime::retry;
 use parking_lot::Mutex;
-use reqwest::header::{ACCEPT, RANGE, RETRY_AFTER, WWW_AUTHENTICATE};
+use reqwest::header::{ACCEPT, RANGE, WWW_AUTHENTICATE};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
@@ -82,12 +83,12 @@ pub(super) struct RegistryRequestError {
     /// The HTTP status, if there was a response.
     pub status: Option<u16>,
     pub detail: String,
-    pub retry_after_s: Option<u64>,
+    pub retry_after: Option<Duration>,
 }
 
 impl RegistryRequestError {
     fn without_status(detail: String) -> Self {
-        Self { status: None, detail, retry_after_s: None }
+        Self { status: None, detail, retry_after: None }
     }
 
     /// Names the host whose response was unusable.
@@ -99,8 +100,7 @@ impl RegistryRequestError {
     async fn from_response(response: Response) -> Self {
         let url = response.url().clone();
         let mut status = response.status().as_u16();
-        let retry_after = response.headers().get(RETRY_AFTER).and_then(|it| it.to_str().ok());
-        let retry_after_s = retry_after.and_then(|it| it.trim().parse().ok());
+        let retry_after = retry::retry_after(response.headers(), None);
         let body = read_body(response, RESPONSE_BYTES_MAX).await.unwrap_or_default();
         let detail = match go_json::from_slice::<ErrorResponse>(&body) {
             Ok(envelope) => {
@@ -118,7 +118,7 @@ impl RegistryRequestError {
             Err(_) if body.is_empty() => format!("status {status}"),
             Err(_) => format!("status {status}: {}", String::from_utf8_lossy(&body).trim()),
         };
-        Self { status: Some(status), retry_after_s, ..Self::from_host(&url, detail) }
+        Self { status: Some(status), retry_after, ..Self::from_host(&url, detail) }
     }
 }
 

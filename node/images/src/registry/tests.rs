@@ -322,7 +322,7 @@ async fn reports_retry_after_of_rate_limited_registry() {
     let (_dir, store) = empty_store();
     let result = pull_from(Arc::new(registry), &store, "app:1", &RegistryAuth::Anonymous).await;
     assert!(
-        matches!(result, Err(ImageError::RateLimited { retry_after_s: Some(7), .. })),
+        matches!(result, Err(ImageError::Temporary { retry_after: Some(it), .. }) if it.as_secs() == 7),
         "{result:?}"
     );
 }
