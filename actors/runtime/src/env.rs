@@ -18,6 +18,7 @@ use kactor_protocol::time::Timestamp;
 
 use crate::quarantine::{self, Quarantine};
 
+pub mod dial;
 mod disk;
 pub mod durable;
 mod host;

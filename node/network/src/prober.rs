@@ -21,8 +21,7 @@ use kactor_interfaces::{HttpHookError, Prober};
 use kactor_pod::probes::ProbeOutcome;
 use kactor_pod::spec::{Container, HttpGetAction, PortRef, Probe};
 use kactor_protocol::ErrorChain;
-use kactor_runtime::env::Env;
-use tokio::net::TcpStream;
+use kactor_runtime::env::{Env, dial};
 
 use self::grpc::GrpcProbeError;
 use self::http_get::HttpGetError;
@@ -83,7 +82,7 @@ impl HostProber {
         if let Some(tcp) = &probe.tcp_socket {
             let port = port_number(container, &tcp.port)?;
             let host = target_host(&tcp.host, address)?;
-            let connected = TcpStream::connect((host.as_str(), port)).await;
+            let connected = dial::connect((host.as_str(), port)).await;
             connected.map_err(|source| ProbeError::Connect { host, port, source })?;
             return Ok(ProbeOutcome::Success);
         }

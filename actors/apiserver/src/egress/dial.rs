@@ -1,8 +1,9 @@
 //! Opens TCP connections to servers outside the pod network.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
+use kactor_runtime::env::dial::{connect, connect_any};
 use tokio::net::{TcpStream, lookup_host};
 
 /// A failed connection attempt, in the wording of Go's dialer.
@@ -15,13 +16,21 @@ pub(crate) struct DialError {
 }
 
 pub(crate) async fn dial(host: &str, port: u16) -> Result<TcpStream, DialError> {
-    let dialed = TcpStream::connect((host, port)).await;
+    let dialed = connect((host, port)).await;
     dialed.map_err(|source| DialError { host: host.to_owned(), port, source })
 }
 
-/// Returns the addresses of `host`, for a caller that must check them before it dials one.
-pub(crate) async fn resolve(host: &str, port: u16) -> Result<Vec<IpAddr>, DialError> {
-    let resolved = lookup_host((host, port)).await;
-    let resolved = resolved.map_err(|source| DialError { host: host.to_owned(), port, source })?;
-    Ok(resolved.map(|it| it.ip()).collect())
+/// Like [`dial`], but only to the addresses of `host` that are allowed. Returns `None` if there are none.
+pub(crate) async fn dial_allowed(
+    host: &str,
+    port: u16,
+    is_allowed: fn(IpAddr) -> bool,
+) -> Result<Option<TcpStream>, DialError> {
+    let failed = |source| DialError { host: host.to_owned(), port, source };
+    let mut addresses: Vec<SocketAddr> = lookup_host((host, port)).await.map_err(failed)?.collect();
+    addresses.retain(|it| is_allowed(it.ip()));
+    if addresses.is_empty() {
+        return Ok(None);
+    }
+    connect_any(addresses).await.map(Some).map_err(failed)
 }

@@ -32,7 +32,7 @@ use kactor_streams::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{relay, session};
-use crate::egress::dial::{dial, resolve};
+use crate::egress::dial::{dial, dial_allowed};
 use crate::proxy::aggregated::Duplex;
 use crate::tls_outgoing;
 
@@ -246,16 +246,10 @@ impl KubeletClient {
         kubelet: &KubeletEndpoint,
     ) -> Result<Box<dyn Duplex>, StreamError> {
         let KubeletEndpoint { node, host, port } = kubelet;
-        let resolved = resolve(host, *port).await;
-        let resolved = resolved.map_err(|it| kubelet.unreachable(it.to_string()))?;
-        let mut dialed = Err(format!("a kubelet cannot have the address {host}"));
-        for ip in resolved.into_iter().filter(|it| may_be_kubelet(*it)) {
-            dialed = dial(&ip.to_string(), *port).await.map_err(|it| it.to_string());
-            if dialed.is_ok() {
-                break;
-            }
-        }
-        let stream = dialed.map_err(|it| kubelet.unreachable(it))?;
+        let dialed = dial_allowed(host, *port, may_be_kubelet).await;
+        let Some(stream) = dialed.map_err(|it| kubelet.unreachable(it.to_string()))? else {
+            return Err(kubelet.unreachable(format!("a kubelet cannot have the address {host}")));
+        };
         let _ = stream.set_nodelay(true); // Only latency depends on it.
         let subject = CertificateSubject {
             user: format!("{KUBELET_CLIENT_PREFIX}{node}"),

@@ -333,7 +333,8 @@ async fn look_up(host: &str, port: u16) -> AuthAddresses {
     match endpoints.iter().any(|it| local.contains(&it.ip())) {
         true => AuthAddresses::ThisHost,
         false if endpoints.is_empty() => AuthAddresses::None,
-        false => AuthAddresses::Remote(endpoints),
+        // After a failed connection the next endpoint is tried, which should be of the other family.
+        false => AuthAddresses::Remote(kactor_runtime::env::dial::interleave(endpoints)),
     }
 }
 

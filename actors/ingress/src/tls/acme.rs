@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use kactor_runtime::env::dial;
 use rustls::crypto::ring;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
@@ -35,7 +36,7 @@ impl AcmeConnector {
 
     pub async fn connect(&self, host: &str, port: u16) -> io::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let stream = TcpStream::connect((host, port)).await?;
+        let stream = dial::connect((host, port)).await?;
         stream.set_nodelay(true)?;
         self.0.connect(name, stream).await
     }

@@ -8,9 +8,8 @@ use std::error::Error;
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, Method, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::{Env, Executor, dial};
 use kactor_runtime::http::connect_http2;
-use tokio::net::TcpStream;
 
 /// Maximum response size. A valid response is only a few bytes.
 const RESPONSE_BYTES_MAX: usize = 4 << 10;
@@ -48,7 +47,7 @@ pub(super) async fn check(
     let address =
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     let connect_failed = |source| GrpcProbeError::Connect { address: address.clone(), source };
-    let stream = TcpStream::connect((host, port)).await.map_err(|it| connect_failed(it.into()))?;
+    let stream = dial::connect((host, port)).await.map_err(|it| connect_failed(it.into()))?;
     let (mut sender, connection) =
         connect_http2(env, Executor::Node, stream).await.map_err(|it| connect_failed(it.into()))?;
     let request = http::Request::builder()

@@ -14,8 +14,8 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kactor_pod::spec::{HttpGetAction, Scheme};
+use kactor_runtime::env::dial;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use url::{Host, Url};
 
 use super::insecure_tls;
@@ -140,7 +140,7 @@ async fn request(
         Host::Ipv4(ip) => ip.to_string(),
         Host::Ipv6(ip) => ip.to_string(),
     };
-    let stream = TcpStream::connect((host.as_str(), port)).await;
+    let stream = dial::connect((host.as_str(), port)).await;
     let stream =
         stream.map_err(|source| ProbeRequestError::Connect { host: host.clone(), port, source })?;
     if url.scheme() == "https" {
