@@ -40,7 +40,6 @@ use crate::routes::{
     WATCHED, key_of,
 };
 use crate::shared_address::{self, ObjectWrite, ServingNodes};
-use crate::sockets;
 use crate::status::{is_applied, round_robin};
 use crate::workers::{IngressWorkers, is_ingress_host};
 use crate::writes::{SendWrites, StatusPatch, WritesFinished};
@@ -313,7 +312,7 @@ impl IngressController {
         // What a proxy serves must not depend on whether it was listening a moment ago.
         let all_open: BTreeSet<Entrypoint> = Entrypoint::ALL.into();
         // Every pod adds a link-local address, which is never a backend.
-        let mut local_addresses = sockets::local_addresses();
+        let mut local_addresses = self.config.proxy.local_addresses();
         local_addresses.retain(|it| !matches!(it, IpAddr::V6(it) if it.is_unicast_link_local()));
         self.read_data().await;
         for _ in 0..ITERATIONS_MAX {

@@ -19,7 +19,7 @@ use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 
-use crate::acme::{IssuerConfig, IssuerHandle};
+use crate::acme::{AcmeNetwork, IssuerConfig, IssuerHandle};
 use crate::acme_requests::worker_addresses;
 use crate::controller::{IngressConfig, IngressController, RESYNC_INTERVAL};
 use crate::requests;
@@ -41,11 +41,22 @@ const SUPERVISION: SupervisionPolicy =
 /// # Errors
 /// Fails if the actor cannot be started, for example because it is already running.
 pub fn start(config: IngressConfig) -> Result<IngressWorkers, ActorStartError> {
+    start_with(config, None)
+}
+
+/// Like [`start`], but a simulation can replace the network that ACME uses.
+///
+/// # Errors
+/// As for [`start`].
+pub fn start_with(
+    config: IngressConfig,
+    acme_network: Option<Arc<dyn AcmeNetwork>>,
+) -> Result<IngressWorkers, ActorStartError> {
     let (system, api) = (config.system.clone(), config.api.clone());
     let workers = IngressWorkers::new(system.env(), &config.cache);
     let events = EventWriter::start(system.env(), config.cache.clone(), requests::event_sink(&api));
     let (config, actor_workers) = (Arc::new(config), workers.clone());
-    let issuer = start_issuer(&config, &events);
+    let issuer = start_issuer(&config, &events, acme_network).transpose()?;
     let child = ChildSpec::new(requests::NAME, Executor::Control).restart(SUPERVISION);
     system.start(child, move || {
         IngressActor::new(&config, &actor_workers, &events, issuer.clone())
@@ -55,7 +66,11 @@ pub fn start(config: IngressConfig) -> Result<IngressWorkers, ActorStartError> {
 }
 
 /// Returns `None` without `--acme-email`.
-fn start_issuer(config: &Arc<IngressConfig>, events: &EventWriter) -> Option<IssuerHandle> {
+fn start_issuer(
+    config: &Arc<IngressConfig>,
+    events: &EventWriter,
+    network: Option<Arc<dyn AcmeNetwork>>,
+) -> Option<Result<IssuerHandle, ActorStartError>> {
     let (settings, hosts) = (config.acme.clone()?, config.clone());
     let serving_hosts = move || {
         let mut addresses = worker_addresses(&hosts.cache.snapshot());
@@ -64,7 +79,9 @@ fn start_issuer(config: &Arc<IngressConfig>, events: &EventWriter) -> Option<Iss
         addresses
     };
     Some(IssuerHandle::start(IssuerConfig {
+        system: config.system.clone(),
         settings,
+        network,
         api: config.api.clone(),
         cache: config.cache.clone(),
         events: events.clone(),

@@ -52,10 +52,10 @@ mod workers;
 mod write_batcher;
 mod writes;
 
-pub use acme::{AcmeSettings, AcmeSettingsError};
+pub use acme::{AcmeNetwork, AcmeSettings, AcmeSettingsError, ExternalAccount};
 pub use config::{ConfigSnapshot, ConfigUpdate, ProxyConfig, ProxySettings, UpdateMismatch};
 pub use controller::IngressConfig;
-pub use controller_actor::start;
+pub use controller_actor::{start, start_with};
 pub use failure_log::RouteFailure;
 pub use listener::ProxyListener;
 pub use listeners::{

@@ -109,6 +109,11 @@ pub trait ProxyHandle: Send + Sync {
 
     /// The status as far as it is known, even before the first `sync`.
     fn last_status(&self) -> ListenerStatus;
+
+    /// The addresses of the proxy's host.
+    fn local_addresses(&self) -> BTreeSet<IpAddr> {
+        crate::sockets::local_addresses()
+    }
 }
 
 /// A shared handle to the proxy and its listeners.

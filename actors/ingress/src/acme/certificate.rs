@@ -4,6 +4,7 @@
 //! wrote is never replaced, even if they kept the annotations.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::time::Duration;
 
 use base64::Engine;
@@ -29,7 +30,7 @@ const CHAIN_BYTES_MAX: usize = 32 << 10;
 /// How far the CA's clock may be ahead.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Validity {
     pub not_before: Timestamp,
     pub not_after: Timestamp,
@@ -47,6 +48,12 @@ impl Validity {
 pub(super) struct CertificateId {
     pub authority_key: String,
     pub serial: String,
+}
+
+impl fmt::Display for CertificateId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.authority_key, self.serial)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

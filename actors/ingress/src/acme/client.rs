@@ -1,323 +1,363 @@
-//! The requests to the CA. Each function takes one step of an order and never waits for the CA to finish its work, so
-//! that one task can serve many orders and another leader can take the next step.
+//! The requests to the CA (RFC 8555). No function waits for the CA to finish its work, and calls may overlap.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use instant_acme::{
-    Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error,
-    Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem,
-};
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, LOCATION, USER_AGENT};
+use http::{Method, Request, Response, Uri};
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::Env;
+use kactor_runtime::retry;
+use parking_lot::Mutex;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use super::certificate::CertificateId;
-use super::certificate_requests::CertificateRequest;
+use super::error::{FailureKind, IssueError, MESSAGE_BYTES_MAX, Problem};
+use super::jws::Signer;
+use super::network::AcmeNetwork;
 use super::schedule::RenewalAdvice;
 use super::settings::AcmeSettings;
-use super::state::{AccountRecord, PendingOrder};
-use super::transport::{ResponseHead, Transport};
-use crate::config::challenges::AcmeChallenges;
-use crate::tls::AcmeConnector;
+use super::state::PendingOrder;
 
-const ERROR_PREFIX: &str = "urn:ietf:params:acme:error:";
-const TOKEN_BYTES_MAX: usize = 128;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A CA may validate or sign before it responds. step-ca waits 30 s for a name that does not answer.
+const WORK_TIMEOUT: Duration = Duration::from_secs(90);
+const NONCE_HEADER: &str = "replay-nonce";
+const NONCE_ATTEMPTS_MAX: u32 = 5;
+/// An older nonce would probably be rejected.
+const NONCE_LIFETIME: Duration = Duration::from_secs(60);
 const URL_BYTES_MAX: usize = 1024;
 /// The bounds on the CA's interval for renewal information, and the interval if it gives none.
 const ADVICE_INTERVALS: (Duration, Duration) =
     (Duration::from_secs(60), Duration::from_secs(24 * 3600));
-const ADVICE_RETRY_DELAY: Duration = Duration::from_secs(6 * 3600);
+const ADVICE_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
-/// What a failure affects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FailureScope {
-    Order,
-    AllOrders,
-    /// The CA no longer knows the account.
-    Account,
+#[derive(Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Directory {
+    new_nonce: String,
+    new_account: String,
+    new_order: String,
+    renewal_info: Option<String>,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("{message}")]
-pub(super) struct IssueError {
-    pub scope: FailureScope,
-    pub message: String,
-    pub retry_after: Option<Timestamp>,
+/// The status of an order, an authorization or a challenge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum AcmeStatus {
+    Pending,
+    Ready,
+    Processing,
+    Valid,
+    /// Also expired, revoked and deactivated.
+    #[serde(other)]
+    Invalid,
 }
 
-fn describe(problem: &Problem) -> String {
-    let kind = problem.r#type.as_deref().unwrap_or("error").trim_start_matches(ERROR_PREFIX);
-    let details = problem.subproblems.iter().map(|it| &it.detail);
-    let details = std::iter::once(&problem.detail).chain(details).flatten();
-    let details: Vec<&str> = details.map(String::as_str).collect();
-    format!("the CA reports {kind}: {}", details.join("; "))
+#[derive(Deserialize)]
+pub(super) struct OrderResource {
+    pub status: AcmeStatus,
+    pub authorizations: Option<Vec<String>>,
+    pub finalize: Option<String>,
+    pub certificate: Option<String>,
+    pub error: Option<Problem>,
+    #[serde(skip)]
+    pub retry_after: Option<Duration>,
 }
 
-impl IssueError {
-    pub fn of_order(message: String) -> Self {
-        Self { scope: FailureScope::Order, message, retry_after: None }
-    }
+#[derive(Deserialize)]
+pub(super) struct Authorization {
+    pub identifier: Identifier,
+    pub status: AcmeStatus,
+    #[serde(default)]
+    pub challenges: Vec<Challenge>,
+}
 
-    /// Only what a tenant cannot cause with its names affects all orders.
-    pub fn classify(error: &Error, response: ResponseHead) -> Self {
-        let ResponseHead { code, retry_after } = response;
-        let (scope, message) = match error {
-            Error::Api(problem) => {
-                let detail = problem.detail.as_deref().unwrap_or_default();
-                let kind = problem.r#type.as_deref().unwrap_or_default();
-                let scope = match kind.trim_start_matches(ERROR_PREFIX) {
-                    "accountDoesNotExist" => FailureScope::Account,
-                    "badNonce" | "userActionRequired" => FailureScope::AllOrders,
-                    "rateLimited" if detail.contains("too many new orders") => {
-                        FailureScope::AllOrders
-                    }
-                    _ if code == 503 => FailureScope::AllOrders,
-                    _ => FailureScope::Order,
-                };
-                (scope, describe(problem))
-            }
-            _ if code == 0 => (FailureScope::AllOrders, error.to_string()),
-            _ if code == 429 || code >= 500 => {
-                (FailureScope::AllOrders, format!("the CA responds with the status {code}"))
-            }
-            _ => (
-                FailureScope::Order,
-                format!("unexpected response from the CA (status {code}): {error}"),
-            ),
-        };
-        Self { scope, message, retry_after }
+#[derive(Deserialize)]
+pub(super) struct Identifier {
+    pub value: String,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Challenge {
+    pub r#type: String,
+    pub url: String,
+    #[serde(default)]
+    pub token: String,
+    pub status: AcmeStatus,
+    pub error: Option<Problem>,
+}
+
+impl Challenge {
+    /// Why the validation has ended without success. step-ca leaves such a challenge pending. One that is processing is
+    /// being tried again.
+    pub fn failure(&self) -> Option<IssueError> {
+        let has_ended = matches!(self.status, AcmeStatus::Pending | AcmeStatus::Invalid);
+        self.error.as_ref().filter(|_| has_ended).map(|it| IssueError::fatal(&it.describe()))
     }
 }
 
 pub(super) struct AcmeClient {
-    account: Account,
-    transport: Transport,
+    env: Env,
+    settings: AcmeSettings,
+    network: Arc<dyn AcmeNetwork>,
+    directory: Mutex<Option<Directory>>,
+    /// The nonce of the last response, and when it came.
+    nonce: Mutex<Option<(String, Duration)>>,
 }
 
-fn identifier(id: &CertificateId) -> CertificateIdentifier<'static> {
-    CertificateIdentifier {
-        authority_key_identifier: id.authority_key.clone().into(),
-        serial: id.serial.clone().into(),
-    }
+fn parse<T: DeserializeOwned>(response: &Response<Bytes>) -> Result<T, IssueError> {
+    let parsed = serde_json::from_slice(response.body());
+    parsed.map_err(|it| {
+        IssueError::new(FailureKind::NoResponse, &format!("the CA's response is invalid: {it}"))
+    })
 }
 
-fn signing_request(order: &PendingOrder) -> Result<Vec<u8>, rcgen::Error> {
+fn header(response: &Response<Bytes>, name: &str) -> Option<String> {
+    let text = response.headers().get(name)?.to_str().ok()?;
+    (text.len() <= URL_BYTES_MAX).then(|| text.to_owned())
+}
+
+fn location(response: &Response<Bytes>) -> Result<String, IssueError> {
+    header(response, LOCATION.as_str())
+        .ok_or_else(|| IssueError::fatal("the CA's response has no usable Location"))
+}
+
+fn signing_request(order: &PendingOrder) -> Result<String, rcgen::Error> {
     let mut params = CertificateParams::new(order.names.iter().cloned().collect::<Vec<String>>())?;
     params.distinguished_name = DistinguishedName::new();
-    Ok(params.serialize_request(&KeyPair::from_pem(&order.key)?)?.der().to_vec())
-}
-
-fn is_valid_token(token: &str) -> bool {
-    (1..=TOKEN_BYTES_MAX).contains(&token.len())
-        && token.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-' || it == b'_')
-}
-
-async fn open_account(
-    transport: &Transport,
-    settings: &AcmeSettings,
-    stored: Option<AccountRecord>,
-) -> Result<(Account, AccountRecord), Error> {
-    let builder = Account::builder_with_http(Box::new(transport.clone()));
-    let (directory, email) = (settings.directory.clone(), settings.email.clone());
-    let mailto = format!("mailto:{email}");
-    let contact = [mailto.as_str()];
-    let Some(stored) = stored else {
-        let new = NewAccount {
-            contact: &contact,
-            terms_of_service_agreed: true,
-            only_return_existing: false,
-        };
-        let (account, credentials) = builder.create(&new, directory, None).await?;
-        let key = STANDARD.encode(credentials.private_key().secret_pkcs8_der());
-        let url = account.id().to_owned();
-        if url.len() > URL_BYTES_MAX {
-            return Err(Error::Other("the account's URL is too long".into()));
-        }
-        return Ok((account, AccountRecord { url, key, email }));
-    };
-    let key = STANDARD.decode(&stored.key).map_err(|_| Error::KeyRejected)?;
-    let account = builder.from_parts(stored.url.clone(), key.into(), directory).await?;
-    if stored.email != email
-        && let Err(error) = account.update_contacts(&contact).await
-    {
-        // The account still works, so this must not stop renewals.
-        tracing::warn!(error = ?error.to_string(), "failed to update the ACME account's contact address");
-        return Ok((account, stored));
-    }
-    Ok((account, AccountRecord { email, ..stored }))
-}
-
-/// Returns the key authorization for each name that has to be validated.
-async fn read_challenges(
-    order: &mut Order,
-    names: &BTreeSet<String>,
-) -> Result<BTreeMap<String, String>, Error> {
-    let mut challenges = BTreeMap::new();
-    if order.state().authorizations.len() > names.len() || order.url().len() > URL_BYTES_MAX {
-        return Err(Error::Other("the order is too large".into()));
-    }
-    let mut authorizations = order.authorizations();
-    while let Some(authorization) = authorizations.next().await {
-        let mut authorization = authorization?;
-        if authorization.status != AuthorizationStatus::Pending {
-            continue;
-        }
-        let name = authorization.identifier().to_string();
-        let Some(challenge) = authorization.challenge(ChallengeType::Http01) else {
-            return Err(Error::Unsupported("the HTTP-01 challenge"));
-        };
-        // The answer is served for this name, so it must be one that the namespace owns.
-        if !names.contains(&name) || !is_valid_token(&challenge.token) {
-            return Err(Error::Other("a challenge has an invalid name or token".into()));
-        }
-        challenges.insert(name, challenge.key_authorization().as_str().to_owned());
-    }
-    Ok(challenges)
-}
-
-async fn mark_ready(account: &Account, url: String) -> Result<(), Error> {
-    let mut order = account.order(url).await?;
-    let mut authorizations = order.authorizations();
-    while let Some(authorization) = authorizations.next().await {
-        let mut authorization = authorization?;
-        if authorization.status != AuthorizationStatus::Pending {
-            continue;
-        }
-        let Some(mut challenge) = authorization.challenge(ChallengeType::Http01) else { continue };
-        if challenge.status == ChallengeStatus::Pending {
-            challenge.set_ready().await?;
-        }
-    }
-    Ok(())
-}
-
-/// The explanation of an invalid order is usually in one of its challenges.
-async fn find_problem(order: &mut Order) -> Error {
-    let general = order.state().error.clone();
-    let mut authorizations = order.authorizations();
-    while let Some(Ok(authorization)) = authorizations.next().await {
-        if let Some(problem) = authorization.challenges.iter().find_map(|it| it.error.clone()) {
-            return Error::Api(problem);
-        }
-    }
-    general.map_or_else(|| Error::Other("the order is invalid or has expired".into()), Error::Api)
-}
-
-async fn fetch_chain(account: &Account, pending: &PendingOrder) -> Result<Option<String>, Error> {
-    let mut order = account.order(pending.url.clone()).await?;
-    if order.state().status == OrderStatus::Ready {
-        let request = signing_request(pending).map_err(|_| Error::Crypto)?;
-        order.finalize_csr(&request).await?;
-    }
-    let status = order.state().status;
-    match status {
-        OrderStatus::Valid => order.certificate().await,
-        OrderStatus::Invalid => Err(find_problem(&mut order).await),
-        OrderStatus::Pending | OrderStatus::Ready | OrderStatus::Processing => Ok(None),
-    }
+    Ok(URL_SAFE_NO_PAD.encode(params.serialize_request(&KeyPair::from_pem(&order.key)?)?.der()))
 }
 
 impl AcmeClient {
-    /// Uses the stored account or registers one. Also returns the record to store.
-    pub async fn connect(
-        env: &Env,
-        settings: &AcmeSettings,
-        stored: Option<AccountRecord>,
-    ) -> Result<(Self, AccountRecord), IssueError> {
-        let scope = FailureScope::AllOrders;
-        let connector = AcmeConnector::new(settings.ca_bundle.as_deref());
-        let connector =
-            connector.map_err(|it| IssueError { scope, ..IssueError::of_order(it.to_string()) })?;
-        let transport = Transport::new(env, connector);
-        let opened = open_account(&transport, settings, stored).await;
-        match opened {
-            Ok((account, record)) => Ok((Self { account, transport }, record)),
-            Err(error) => Err(IssueError::classify(&error, transport.last_response())),
+    pub fn new(env: &Env, settings: &AcmeSettings, network: Arc<dyn AcmeNetwork>) -> Self {
+        let (env, settings) = (env.clone(), settings.clone());
+        Self { env, settings, network, directory: Mutex::default(), nonce: Mutex::default() }
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        url: &str,
+        body: Option<Value>,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, IssueError> {
+        let url = url.parse::<Uri>().ok().filter(|it| it.scheme_str() == Some("https"));
+        let url = url.ok_or_else(|| IssueError::fatal("the CA names a URL that is not https"))?;
+        let mut request = Request::builder().method(method).uri(url);
+        request = request.header(USER_AGENT, concat!("kactor/", env!("CARGO_PKG_VERSION")));
+        if body.is_some() {
+            request = request.header(CONTENT_TYPE, "application/jose+json");
+        }
+        let body = body.map(|it| Bytes::from(it.to_string())).unwrap_or_default();
+        let request = request.body(body).expect("the URL is parsed, and the headers are constants");
+        let response = tokio::select! {
+            biased;
+            response = self.network.send(request) => response.map_err(|it| format!("the CA cannot be reached: {it}")),
+            () = self.env.sleep(timeout) => Err(format!("the CA did not respond within {timeout:?}")),
+        };
+        // The next step then starts with requests that name no host, which tells an outage from one order's trouble.
+        if !response.as_ref().is_ok_and(|it| it.status().is_success() || it.status() == 400) {
+            (*self.directory.lock(), *self.nonce.lock()) = (None, None);
+        }
+        response.map_err(|it| IssueError::new(FailureKind::NoResponse, &it))
+    }
+
+    fn retry_after(&self, response: &Response<Bytes>) -> Option<Duration> {
+        retry::retry_after(response.headers(), Some(self.env.wall()))
+    }
+
+    fn check(&self, response: Response<Bytes>) -> Result<Response<Bytes>, IssueError> {
+        if response.status().is_success() {
+            return Ok(response);
+        }
+        let (status, problem) = (response.status().as_u16(), Problem::parse(response.body()));
+        // Let's Encrypt explains a paused name with a link that is too long for an Event.
+        let text = problem.describe();
+        if text.len() > MESSAGE_BYTES_MAX {
+            tracing::warn!(error = ?format!("{text:.4096}"), "the CA refused a request");
+        }
+        Err(IssueError::of_response(status, &problem, self.retry_after(&response)))
+    }
+
+    async fn send_unsigned(
+        &self,
+        method: Method,
+        url: &str,
+    ) -> Result<Response<Bytes>, IssueError> {
+        self.check(self.send(method, url, None, REQUEST_TIMEOUT).await?)
+    }
+
+    async fn directory(&self) -> Result<Directory, IssueError> {
+        if let Some(directory) = self.directory.lock().clone() {
+            return Ok(directory);
+        }
+        let response = self.send_unsigned(Method::GET, &self.settings.directory).await;
+        let directory = response.and_then(|it| parse(&it)).map_err(IssueError::into_outage)?;
+        Ok(self.directory.lock().insert(directory).clone())
+    }
+
+    async fn take_nonce(&self) -> Result<String, IssueError> {
+        let last = self.nonce.lock().take();
+        if let Some((nonce, _)) = last.filter(|it| self.env.monotonic() < it.1 + NONCE_LIFETIME) {
+            return Ok(nonce);
+        }
+        let response = self.send_unsigned(Method::HEAD, &self.directory().await?.new_nonce).await;
+        let nonce = header(&response.map_err(IssueError::into_outage)?, NONCE_HEADER);
+        nonce.ok_or_else(|| IssueError::new(FailureKind::Outage, "the CA provides no nonce"))
+    }
+
+    async fn post(
+        &self,
+        signer: &Signer,
+        url: &str,
+        payload: Option<&Value>,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, IssueError> {
+        let mut n_attempts = 0;
+        loop {
+            n_attempts += 1;
+            let body = signer.sign(url, &self.take_nonce().await?, payload);
+            let response = self.send(Method::POST, url, Some(body), timeout).await?;
+            let is_bad_nonce = response.status() == 400
+                && Problem::parse(response.body()).kind() == Some("badNonce");
+            if response.status().is_success() || is_bad_nonce {
+                *self.nonce.lock() =
+                    header(&response, NONCE_HEADER).map(|it| (it, self.env.monotonic()));
+            }
+            if !is_bad_nonce || n_attempts == NONCE_ATTEMPTS_MAX {
+                return self.check(response);
+            }
         }
     }
 
-    fn classify(&self, error: &Error) -> IssueError {
-        IssueError::classify(error, self.transport.last_response())
+    fn contact(&self) -> Value {
+        json!({"contact": [format!("mailto:{}", self.settings.email)]})
     }
 
-    /// The Retry-After of the last response.
-    pub fn retry_after(&self) -> Option<Timestamp> {
-        self.transport.last_response().retry_after
+    /// Returns the URL of the key's account, which may exist already.
+    pub async fn register(&self, key: &str) -> Result<String, IssueError> {
+        let (signer, url) = (Signer::new(key, None)?, self.directory().await?.new_account);
+        let (mut payload, external) = (self.contact(), self.settings.external_account.as_ref());
+        payload["termsOfServiceAgreed"] = true.into();
+        if let Some(external) = external {
+            payload["externalAccountBinding"] = signer.bind(external, &url);
+        }
+        let response = match self.post(&signer, &url, Some(&payload), REQUEST_TIMEOUT).await {
+            // A binding may work only once, and an attempt whose response was lost may have used it.
+            Err(error) if error.kind == FailureKind::Refused && external.is_some() => {
+                let lookup = json!({"onlyReturnExisting": true});
+                let found = self.post(&signer, &url, Some(&lookup), REQUEST_TIMEOUT).await;
+                let advice = "check --acme-eab-key-id and --acme-eab-key-file";
+                found.map_err(|_| IssueError::new(error.kind, &format!("{error}; {advice}")))
+            }
+            response => response,
+        };
+        location(&response?)
     }
 
-    /// An order that `replaces` a certificate is exempt from the rate limits of Let's Encrypt.
+    pub async fn update_contact(&self, key: &str, url: &str) -> Result<(), IssueError> {
+        let signer = Signer::new(key, Some(url))?;
+        self.post(&signer, url, Some(&self.contact()), REQUEST_TIMEOUT).await.map(drop)
+    }
+
+    fn parse_order(&self, response: &Response<Bytes>) -> Result<OrderResource, IssueError> {
+        Ok(OrderResource { retry_after: self.retry_after(response), ..parse(response)? })
+    }
+
+    /// Returns the order's URL too. An order that `replaces` a certificate is exempt from Let's Encrypt's rate limits.
     pub async fn create_order(
         &self,
-        (namespace, request): (&str, &CertificateRequest),
-        is_renewal: bool,
+        signer: &Signer,
+        names: &BTreeSet<String>,
         replaces: Option<&CertificateId>,
-    ) -> Result<PendingOrder, IssueError> {
-        let names = &request.names;
-        let key = KeyPair::generate().map_err(|_| self.classify(&Error::Crypto))?.serialize_pem();
-        let identifiers: Vec<Identifier> = names.iter().cloned().map(Identifier::Dns).collect();
-        let mut order = None;
-        if let Some(id) = replaces {
-            let new = NewOrder::new(&identifiers).replaces(identifier(id));
-            match self.account.new_order(&new).await {
-                Ok(created) => order = Some(created),
-                Err(error) if matches!(self.transport.last_response().code, 0 | 429 | 503) => {
-                    return Err(self.classify(&error));
-                }
+    ) -> Result<(String, OrderResource), IssueError> {
+        let directory = self.directory().await?;
+        let mut replaces = replaces.filter(|_| directory.renewal_info.is_some());
+        let identifiers: Vec<Value> =
+            names.iter().map(|it| json!({"type": "dns", "value": it})).collect();
+        loop {
+            let mut payload = json!({"identifiers": identifiers});
+            if let Some(id) = replaces {
+                payload["replaces"] = id.to_string().into();
+            }
+            match self.post(signer, &directory.new_order, Some(&payload), REQUEST_TIMEOUT).await {
+                Ok(response) => return Ok((location(&response)?, self.parse_order(&response)?)),
                 // The certificate may be of another account, or an abandoned order may have replaced it.
-                Err(_) => {}
+                Err(error) if error.kind == FailureKind::Refused && replaces.is_some() => {
+                    replaces = None
+                }
+                Err(error) => return Err(error),
             }
         }
-        let mut order = match order {
-            Some(order) => order,
-            None => {
-                let new = NewOrder::new(&identifiers);
-                self.account.new_order(&new).await.map_err(|it| self.classify(&it))?
-            }
-        };
-        let answers = read_challenges(&mut order, names).await.map_err(|it| self.classify(&it))?;
-        let challenges = AcmeChallenges {
-            namespace: namespace.to_owned(),
-            answers,
-            private_hosts: request.private_names.clone(),
-        };
-        Ok(PendingOrder {
-            url: order.url().to_owned(),
-            key,
-            names: names.clone(),
-            challenges,
-            is_renewal,
-        })
     }
 
-    /// Tells the CA that the challenges are being answered.
-    pub async fn start_validation(&self, order: &PendingOrder) -> Result<(), IssueError> {
-        mark_ready(&self.account, order.url.clone()).await.map_err(|it| self.classify(&it))
+    pub async fn read_order(
+        &self,
+        signer: &Signer,
+        url: &str,
+    ) -> Result<OrderResource, IssueError> {
+        self.parse_order(&self.post(signer, url, None, REQUEST_TIMEOUT).await?)
     }
 
-    /// Finalizes the order once it is validated. Returns the chain once it is issued.
-    pub async fn poll(&self, order: &PendingOrder) -> Result<Option<String>, IssueError> {
-        fetch_chain(&self.account, order).await.map_err(|it| self.classify(&it))
+    pub async fn read_authorization(
+        &self,
+        signer: &Signer,
+        url: &str,
+    ) -> Result<Authorization, IssueError> {
+        parse(&self.post(signer, url, None, REQUEST_TIMEOUT).await?)
     }
 
-    /// Asks when to renew. A CA without renewal information gets no request.
-    pub async fn renewal_advice(&self, env: &Env, id: &CertificateId) -> RenewalAdvice {
-        let id = identifier(id);
-        let result = self.account.renewal_info(&id).await;
-        let now = env.wall();
-        let Ok((info, interval)) = result else {
-            return RenewalAdvice { renew_at: None, refresh_at: now.plus(ADVICE_RETRY_DELAY) };
-        };
-        let window = info.suggested_window;
-        let [start, end] =
-            [window.start, window.end].map(|it| u64::try_from(it.unix_timestamp()).unwrap_or(0));
+    /// Tells the CA that the challenge is being answered.
+    pub async fn start_validation(&self, signer: &Signer, url: &str) -> Result<(), IssueError> {
+        let challenge: Challenge =
+            parse(&self.post(signer, url, Some(&json!({})), WORK_TIMEOUT).await?)?;
+        challenge.failure().map_or(Ok(()), Err)
+    }
+
+    pub async fn finalize(
+        &self,
+        signer: &Signer,
+        url: &str,
+        order: &PendingOrder,
+    ) -> Result<OrderResource, IssueError> {
+        let request =
+            signing_request(order).map_err(|_| IssueError::fatal("the order's key is damaged"))?;
+        self.parse_order(
+            &self.post(signer, url, Some(&json!({"csr": request})), WORK_TIMEOUT).await?,
+        )
+    }
+
+    pub async fn download(&self, signer: &Signer, url: &str) -> Result<String, IssueError> {
+        let response = self.post(signer, url, None, REQUEST_TIMEOUT).await?;
+        Ok(String::from_utf8_lossy(response.body()).into_owned())
+    }
+
+    async fn read_advice(&self, id: &CertificateId) -> Option<Response<Bytes>> {
+        let base = self.directory().await.ok()?.renewal_info?;
+        let url = format!("{}/{id}", base.trim_end_matches('/'));
+        self.send(Method::GET, &url, None, REQUEST_TIMEOUT).await.ok()
+    }
+
+    /// Asks when to renew (RFC 9773). A failure only means that there is no advice.
+    pub async fn renewal_advice(&self, id: &CertificateId) -> RenewalAdvice {
+        let response = self.read_advice(id).await.unwrap_or_default();
+        let body: Value = parse(&response).unwrap_or_default();
+        let read = |name: &str| body["suggestedWindow"][name].as_str()?.parse::<Timestamp>().ok();
         // A random time in the window spreads the CA's load.
-        let offset = env.random_u64().checked_rem(end.saturating_sub(start));
-        RenewalAdvice {
-            renew_at: offset.map(|it| Timestamp::from_seconds(start + it)),
-            refresh_at: now.plus(interval.clamp(ADVICE_INTERVALS.0, ADVICE_INTERVALS.1)),
-        }
+        let renew_at = read("start").zip(read("end")).and_then(|(start, end)| {
+            let offset = self.env.random_u64().checked_rem(end.since(start).as_secs())?;
+            Some(start.plus(Duration::from_secs(offset)))
+        });
+        let interval = self.retry_after(&response).unwrap_or(ADVICE_INTERVAL);
+        let interval = interval.clamp(ADVICE_INTERVALS.0, ADVICE_INTERVALS.1);
+        RenewalAdvice { renew_at, refresh_at: self.env.wall().plus(interval) }
     }
 }

@@ -49,6 +49,12 @@ impl Budgets {
         self.0.insert(bucket.to_owned(), self.full_at(bucket).max(now).plus(rate.interval));
     }
 
+    fn return_token(&mut self, bucket: &str, rate: Rate) {
+        if let Some(full_at) = self.0.get_mut(bucket) {
+            *full_at = full_at.minus(rate.interval);
+        }
+    }
+
     /// Returns the earliest time for an order, and the limit that determines it.
     pub fn next_order(
         &self,
@@ -76,6 +82,12 @@ impl Budgets {
         self.take_token(namespace, NAMESPACE_ORDERS, now);
     }
 
+    /// Undoes `record_order` for an order that the CA has not created.
+    pub fn refund_order(&mut self, namespace: &str) {
+        self.return_token(ACCOUNT_BUCKET, ACCOUNT_ORDERS);
+        self.return_token(namespace, NAMESPACE_ORDERS);
+    }
+
     pub fn forget_after(&mut self, horizon: Timestamp) {
         self.0.retain(|_, full_at| *full_at < horizon);
     }
@@ -83,9 +95,7 @@ impl Budgets {
     /// Undoes `record_certificate` for an order that has failed.
     pub fn refund_certificate(&mut self, namespace: &str, names: &BTreeSet<String>) {
         for bucket in domain_buckets(namespace, names) {
-            if let Some(full_at) = self.0.get_mut(&bucket) {
-                *full_at = full_at.minus(DOMAIN_CERTIFICATES.interval);
-            }
+            self.return_token(&bucket, DOMAIN_CERTIFICATES);
         }
     }
 

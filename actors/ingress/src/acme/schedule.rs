@@ -9,9 +9,12 @@ use kactor_protocol::store::Key;
 use super::certificate::{CertificateId, IssuedCertificate, SecretContent};
 use super::state::{AcmeState, SHARED_ACCOUNT};
 
-const ORDERS_MAX: usize = 16;
-const ORDERS_PER_NAMESPACE_MAX: usize = 2;
-const READ_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// The slots keep the stored orders within the size of a Secret.
+const SLOTS_MAX: usize = 64;
+const SLOTS_PER_NAMESPACE_MAX: usize = 8;
+const SMALL_ORDER_NAMES_MAX: usize = 4;
+const LARGE_ORDER_SLOTS: usize = 4;
+pub(super) const READ_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The CA's advice on a certificate (ARI, RFC 9773).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,8 +27,6 @@ pub(super) struct RenewalAdvice {
 pub(super) enum Decision {
     /// The certificate is good until this time of renewal.
     Keep(Timestamp),
-    /// An order is in progress, or waits for a free slot.
-    Wait,
     Order {
         is_renewal: bool,
     },
@@ -35,6 +36,29 @@ pub(super) enum Decision {
         reason: &'static str,
         message: String,
     },
+}
+
+impl Decision {
+    pub fn blocked(secret: &Key, until: Timestamp, reason: &'static str, cause: &str) -> Self {
+        let message =
+            format!("secret {:?} gets no new certificate before {until}: {cause}", secret.name());
+        Self::Blocked { until: Some(until), reason, message }
+    }
+}
+
+/// Whether the namespace may start an order, given the namespace and the number of names of each one in progress. The
+/// new order's size does not count, or small orders could keep a large one waiting forever.
+pub(super) fn has_slot<'a>(
+    orders: impl Iterator<Item = (&'a str, usize)>,
+    namespace: &str,
+) -> bool {
+    let (mut n_all, mut n_own) = (0, 0);
+    for (owner, n_names) in orders {
+        let n_slots = if n_names <= SMALL_ORDER_NAMES_MAX { 1 } else { LARGE_ORDER_SLOTS };
+        n_all += n_slots;
+        n_own += if owner == namespace { n_slots } else { 0 };
+    }
+    n_all + LARGE_ORDER_SLOTS <= SLOTS_MAX && n_own < SLOTS_PER_NAMESPACE_MAX
 }
 
 pub(super) struct Schedule<'a> {
@@ -51,6 +75,7 @@ impl Schedule<'_> {
         advice.map_or(validity.last_part(3), |it| it.min(validity.last_part(4)))
     }
 
+    /// Decides about a Secret that has no order in progress.
     pub fn decide(
         &self,
         secret: &Key,
@@ -73,7 +98,7 @@ impl Schedule<'_> {
             }
             SecretContent::Certificate(it) if it.names == *names => {
                 let renew_at = self.renew_at(it);
-                if self.now < renew_at && !state.orders.contains_key(secret) {
+                if self.now < renew_at {
                     return Decision::Keep(renew_at);
                 }
                 // Renewals go first and skip a limit, so a forged certificate must not count.
@@ -83,25 +108,13 @@ impl Schedule<'_> {
             }
             SecretContent::Certificate(_) | SecretContent::Empty => false,
         };
-        let blocked = |until: Timestamp, reason: &'static str, cause: &str| Decision::Blocked {
-            until: Some(until),
-            reason,
-            message: format!("secret {name:?} gets no new certificate before {until}: {cause}"),
-        };
         let backoff = state.backoff(secret, names).filter(|it| self.now < it.retry_at);
         if let Some(it) = backoff.or(state.active_pause(self.now)) {
-            return blocked(it.retry_at, "CertificateFailed", &it.message);
-        }
-        if state.orders.contains_key(secret) {
-            return Decision::Wait;
+            return Decision::blocked(secret, it.retry_at, "CertificateFailed", &it.message);
         }
         let (next_order, limit) = state.budgets.next_order(secret.namespace(), names, is_renewal);
         if self.now < next_order {
-            return blocked(next_order, "CertificateDelayed", limit);
-        }
-        let n_own = state.orders.keys().filter(|it| it.namespace() == secret.namespace()).count();
-        if state.orders.len() >= ORDERS_MAX || n_own >= ORDERS_PER_NAMESPACE_MAX {
-            return Decision::Wait;
+            return Decision::blocked(secret, next_order, "CertificateDelayed", limit);
         }
         Decision::Order { is_renewal }
     }
@@ -109,8 +122,15 @@ impl Schedule<'_> {
     /// Picks from Secrets with `is_renewal`: renewals first, then the namespace that has ordered least.
     pub fn pick(&self, candidates: Vec<(Key, bool)>) -> Option<(Key, bool)> {
         candidates.into_iter().min_by_key(|(secret, is_renewal)| {
-            let has_failed = self.state.failures.contains_key(secret);
-            (!is_renewal, self.state.budgets.full_at(secret.namespace()), has_failed)
+            let failure = self.state.failures.get(secret);
+            // Such attempts are refunded, so the budget would not move them back.
+            let is_retry = failure.is_some_and(|it| it.n_temporary > 0);
+            (
+                is_retry,
+                !is_renewal,
+                self.state.budgets.full_at(secret.namespace()),
+                failure.is_some(),
+            )
         })
     }
 }

@@ -7,21 +7,13 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::join_all;
-use http::Request;
-use http::header::HOST;
-use http_body_util::Empty;
-use kactor_runtime::env::{Env, Executor};
-use kactor_runtime::http::connect_http1;
-use tokio::net::TcpStream;
+use kactor_runtime::env::Env;
 
-use super::transport::read_body;
+use super::network::AcmeNetwork;
 use crate::config::challenges::SELF_CHECK_HOST;
-use crate::route_table::ACME_PATH;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_BYTES_MAX: usize = 512;
 /// A host that is down or behind a firewall must not block all certificates. One that is up needs about a second.
 const UNREACHABLE_WAIT: Duration = Duration::from_secs(10);
 /// On a host that the object's status does not list, another program may be using the port.
@@ -69,40 +61,26 @@ pub(super) fn judge(
     }
 }
 
-async fn fetch(env: &Env, address: SocketAddr, answer: &str) -> Option<bool> {
-    let token = answer.split('.').next()?;
-    let request = Request::get(format!("{ACME_PATH}{token}")).header(HOST, SELF_CHECK_HOST);
-    let request = request.body(Empty::<Bytes>::new()).ok()?;
-    let stream = TcpStream::connect(address).await.ok()?;
-    let mut connection = connect_http1(env, Executor::Control, stream, drop).await.ok()?;
-    let response = connection.send_request(request).await.ok()?;
-    let body = read_body(response.into_body(), ANSWER_BYTES_MAX).await;
-    Some(body.is_ok_and(|it| it == answer.as_bytes()))
-}
-
-async fn probe(env: &Env, address: SocketAddr, answer: &str) -> (SocketAddr, ProbeResult) {
-    let is_correct = tokio::select! {
-        biased;
-        is_correct = fetch(env, address, answer) => is_correct,
-        () = env.sleep(PROBE_TIMEOUT) => None,
-    };
-    let result = match is_correct {
-        Some(true) => ProbeResult::Correct,
-        Some(false) => ProbeResult::Wrong,
-        None => ProbeResult::Unreachable,
-    };
-    (address, result)
-}
-
 /// Requests one challenge from all hosts at once.
 pub(super) async fn probe_all(
     env: &Env,
+    network: &dyn AcmeNetwork,
     addresses: BTreeSet<SocketAddr>,
     answer: &str,
 ) -> Vec<(SocketAddr, ProbeResult)> {
-    let mut probes = Vec::new();
-    for address in addresses {
-        probes.push(probe(env, address, answer));
-    }
-    join_all(probes).await
+    let token = answer.split('.').next().unwrap_or_default();
+    let probe = |address| async move {
+        let body = tokio::select! {
+            biased;
+            body = network.fetch_answer(address, SELF_CHECK_HOST, token) => body,
+            () = env.sleep(PROBE_TIMEOUT) => None,
+        };
+        let result = match body {
+            Some(it) if it == answer.as_bytes() => ProbeResult::Correct,
+            Some(_) => ProbeResult::Wrong,
+            None => ProbeResult::Unreachable,
+        };
+        (address, result)
+    };
+    join_all(addresses.into_iter().map(probe)).await
 }

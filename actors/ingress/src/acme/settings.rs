@@ -1,10 +1,14 @@
 //! The values of the `--acme-*` flags.
 
+use std::fmt;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::Uri;
 
 use crate::tls;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AcmeSettings {
     /// The contact address of the account.
     pub email: String,
@@ -12,6 +16,37 @@ pub struct AcmeSettings {
     pub directory: String,
     /// The PEM certificates that verify the CA's server. `None` trusts the system's.
     pub ca_bundle: Option<String>,
+    pub external_account: Option<ExternalAccount>,
+}
+
+/// The credentials with which a CA ties a new ACME account to its customer: external account binding (EAB).
+#[derive(Clone, PartialEq, Eq)]
+pub struct ExternalAccount {
+    pub(super) key_id: String,
+    pub(super) key: Vec<u8>,
+}
+
+impl ExternalAccount {
+    /// CAs hand out `key` in either alphabet of base64, with or without padding.
+    ///
+    /// # Errors
+    /// Returns the invalid setting, without its value.
+    pub fn new(key_id: &str, key: &str) -> Result<Self, AcmeSettingsError> {
+        if key_id.is_empty() || key_id.contains(char::is_control) {
+            return Err(AcmeSettingsError::ExternalKeyId);
+        }
+        let key: String = key.trim().lines().collect();
+        let key =
+            URL_SAFE_NO_PAD.decode(key.trim_end_matches('=').replace('+', "-").replace('/', "_"));
+        let key = key.ok().filter(|it| !it.is_empty()).ok_or(AcmeSettingsError::ExternalKey)?;
+        Ok(Self { key_id: key_id.to_owned(), key })
+    }
+}
+
+impl fmt::Debug for ExternalAccount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ExternalAccount").field("key_id", &self.key_id).finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,6 +57,10 @@ pub enum AcmeSettingsError {
     Directory(String),
     #[error("the file of --acme-ca has no usable certificates in PEM")]
     CaBundle,
+    #[error("invalid --acme-eab-key-id: expected the key ID that the CA has given you")]
+    ExternalKeyId,
+    #[error("the file of --acme-eab-key-file must hold only the CA's HMAC key, in base64")]
+    ExternalKey,
 }
 
 impl AcmeSettings {

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
+use kactor_runtime::retry::RetryPolicy;
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 use super::certificate_requests::CertificateRequests;
+use super::error::{FailureKind, IssueError};
 use super::limits::Budgets;
 use crate::config::challenges::AcmeChallenges;
 
@@ -19,16 +21,12 @@ pub(super) const STATE_ENTRY: &str = "state.json";
 /// The part of the state that every control host reads: the result of `AcmeState::challenges`.
 pub(crate) const CHALLENGES_ENTRY: &str = "challenges.json";
 const FORMAT: u32 = 1;
-/// These two limits keep the state within the size of a Secret.
+/// Keeps the state within the size of a Secret.
 const FAILURES_MAX: usize = 300;
-const MESSAGE_BYTES_MAX: usize = 600;
-/// The first and the longest delay after a failed order. Let's Encrypt allows five failures per name and hour.
-const ORDER_BACKOFF: (Duration, Duration) =
-    (Duration::from_secs(5 * 60), Duration::from_secs(8 * 3600));
-/// The same for a failure that affects all orders.
-const PAUSE_BACKOFF: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(15 * 60));
-/// The longest period of the rate limits of Let's Encrypt.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The delays after a failed order. Let's Encrypt allows five failures per name and hour.
+const ORDER_RETRY: RetryPolicy = RetryPolicy::from_secs(5 * 60, 8 * 3600);
+/// The delays after failures that the CA does not count.
+pub(super) const OUTAGE_RETRY: RetryPolicy = RetryPolicy::from_secs(5, 15 * 60);
 /// No delay or budget reaches this far, so a later time was stored while the clock was wrong.
 const HORIZON: Duration = Duration::from_secs(8 * 24 * 3600);
 /// The CA limits registrations, so unused accounts are dropped only beyond this number.
@@ -53,6 +51,9 @@ pub(super) struct AcmeState {
     directory: String,
     /// Keyed by `account_name`.
     pub accounts: BTreeMap<String, AccountRecord>,
+    /// The keys of the accounts whose registration has not been confirmed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unregistered_keys: BTreeMap<String, String>,
     /// Keyed by Secret.
     pub orders: BTreeMap<Key, PendingOrder>,
     /// Keyed by Secret.
@@ -98,7 +99,14 @@ pub(super) struct OrderFailure {
     names_hash: String,
     /// The CA's Retry-After. Until then, the failure is kept even if nothing asks for the certificate.
     blocked_until: Timestamp,
-    backoff: Backoff,
+    pub backoff: Backoff,
+    /// The attempts to create the next order that failed for a passing reason. They do not count in `backoff`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub n_temporary: u32,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -118,10 +126,6 @@ fn hash_names(names: &BTreeSet<String>) -> String {
     hex::encode(&digest(&SHA256, join_names(names).as_bytes()).as_ref()[..8])
 }
 
-fn limit_retry_after(retry_after: Option<Timestamp>, now: Timestamp) -> Timestamp {
-    retry_after.unwrap_or(Timestamp::EPOCH).min(now.plus(RETRY_AFTER_MAX))
-}
-
 impl PendingOrder {
     pub fn account(&self) -> &str {
         account_name(&self.challenges.namespace, &self.challenges.private_hosts)
@@ -129,18 +133,11 @@ impl PendingOrder {
 }
 
 impl Backoff {
-    fn next(
-        previous: Option<&Self>,
-        (first, longest): (Duration, Duration),
-        message: &str,
-        (now, not_before): (Timestamp, Timestamp),
-    ) -> Self {
-        let attempts = previous.map_or(0, |it| it.attempts);
-        let delay = (first * 2u32.pow(attempts.min(16))).min(longest);
-        let mut message = message.replace(char::is_control, " ");
-        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        let retry_at = now.plus(delay).max(not_before);
-        Self { attempts: attempts.saturating_add(1), retry_at, message }
+    /// Returns the backoff after one more failure than `attempts`.
+    pub fn next(policy: RetryPolicy, attempts: u32, error: &IssueError, now: Timestamp) -> Self {
+        let attempts = attempts.saturating_add(1);
+        let retry_at = now.plus(policy.delay(attempts, error.retry_after));
+        Self { attempts, retry_at, message: error.message.clone() }
     }
 }
 
@@ -180,11 +177,12 @@ impl AcmeState {
         self.failures.retain(|_, it| it.backoff.retry_at < horizon);
         self.pause.take_if(|it| it.retry_at >= horizon);
         self.budgets.forget_after(horizon);
-        if self.accounts.len() > ACCOUNTS_KEPT {
+        if self.accounts.len() + self.unregistered_keys.len() > ACCOUNTS_KEPT {
             let used =
                 requests.iter().map(|(key, it)| account_name(key.namespace(), &it.private_names));
             let used: BTreeSet<&str> = used.chain([SHARED_ACCOUNT]).collect();
             self.accounts.retain(|name, _| used.contains(name.as_str()));
+            self.unregistered_keys.retain(|name, _| used.contains(name.as_str()));
         }
     }
 
@@ -200,23 +198,45 @@ impl AcmeState {
         (failure.names_hash == hash_names(names)).then_some(&failure.backoff)
     }
 
-    /// Abandons the Secret's order, and delays the next one.
+    pub fn remove_account(&mut self, name: &str) {
+        self.accounts.remove(name);
+        self.unregistered_keys.remove(name);
+        self.orders.retain(|_, it| it.account() != name);
+    }
+
+    pub fn record_order(&mut self, secret: &Key, order: PendingOrder) {
+        assert!(self.orders.insert(secret.clone(), order).is_none(), "a Secret has one order");
+        self.failures.entry(secret.clone()).and_modify(|it| it.n_temporary = 0);
+    }
+
+    /// Delays the Secret's next order.
     pub fn record_failure(
         &mut self,
         (secret, names): (&Key, &BTreeSet<String>),
-        message: &str,
-        retry_after: Option<Timestamp>,
+        error: &IssueError,
         now: Timestamp,
     ) {
-        let blocked_until = limit_retry_after(retry_after, now);
-        let previous = self.backoff(secret, names);
-        let backoff = Backoff::next(previous, ORDER_BACKOFF, message, (now, blocked_until));
-        self.orders.remove(secret);
-        self.failures.remove(secret);
+        let names_hash = hash_names(names);
+        let previous = self.failures.remove(secret).filter(|it| it.names_hash == names_hash);
+        let (attempts, n_temporary) =
+            previous.map_or((0, 0), |it| (it.backoff.attempts, it.n_temporary));
+        let is_temporary = match error.kind {
+            FailureKind::RateLimited => {
+                error.retry_after.is_some_and(|it| it < ORDER_RETRY.first_delay)
+            }
+            kind => matches!(kind, FailureKind::Temporary | FailureKind::NoResponse),
+        };
+        let (n_temporary, backoff) = if is_temporary {
+            let next = Backoff::next(OUTAGE_RETRY, n_temporary, error, now);
+            (next.attempts, Backoff { attempts, ..next })
+        } else {
+            (0, Backoff::next(ORDER_RETRY, attempts, error, now))
+        };
+        let blocked_until = error.retry_after.map_or(Timestamp::EPOCH, |it| now.plus(it));
         if self.failures.len() >= FAILURES_MAX {
             self.evict_failure();
         }
-        let failure = OrderFailure { names_hash: hash_names(names), blocked_until, backoff };
+        let failure = OrderFailure { names_hash, blocked_until, backoff, n_temporary };
         self.failures.insert(secret.clone(), failure);
     }
 
@@ -235,10 +255,16 @@ impl AcmeState {
         }
     }
 
-    /// Delays all requests to the CA.
-    pub fn record_pause(&mut self, message: &str, retry_after: Option<Timestamp>, now: Timestamp) {
-        let times = (now, limit_retry_after(retry_after, now));
-        self.pause = Some(Backoff::next(self.pause.as_ref(), PAUSE_BACKOFF, message, times));
+    /// Delays all new orders. Requests that fail together count as one failure.
+    pub fn record_pause(&mut self, error: &IssueError, now: Timestamp) {
+        let asked_until = now.plus(error.retry_after.unwrap_or_default());
+        match &mut self.pause {
+            Some(it) if now < it.retry_at => it.retry_at = it.retry_at.max(asked_until),
+            pause => {
+                let attempts = pause.as_ref().map_or(0, |it| it.attempts);
+                *pause = Some(Backoff::next(OUTAGE_RETRY, attempts, error, now));
+            }
+        }
     }
 
     pub fn active_pause(&self, now: Timestamp) -> Option<&Backoff> {

@@ -1,4 +1,5 @@
-//! Tests of the decisions. `tests/tests/acme.rs` runs the issuer against a real CA.
+//! Tests of the decisions. `tests/tests/acme.rs` runs the issuer against a real CA, and
+//! `simulations/tests/acme.rs` against a faulty one.
 
 use std::collections::BTreeSet;
 

@@ -21,7 +21,7 @@ pub struct AcmeChallenges {
 
 impl AcmeChallenges {
     /// `gateway` is `NAMESPACE/NAME` if the request came to a Gateway's own address.
-    pub(crate) fn answer(&self, host: &str, token: &str, gateway: Option<&str>) -> Option<&str> {
+    pub fn answer(&self, host: &str, token: &str, gateway: Option<&str>) -> Option<&str> {
         let has_token = |it: &&str| it.split_once('.').is_some_and(|it| it.0 == token);
         if host == SELF_CHECK_HOST {
             return self.answers.values().map(String::as_str).find(has_token);

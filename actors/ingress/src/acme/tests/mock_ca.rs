@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::Env;
 use rustls::ServerConfig;
@@ -15,8 +15,9 @@ use serde_json::{Value, json};
 use super::names;
 use crate::acme::AcmeSettings;
 use crate::acme::certificate::CertificateId;
-use crate::acme::certificate_requests::CertificateRequest;
 use crate::acme::client::AcmeClient;
+use crate::acme::jws::Signer;
+use crate::acme::network::SocketNetwork;
 use crate::tests::backend::{Message, MockBackend};
 use crate::tests::harness::run;
 
@@ -52,7 +53,7 @@ fn respond(request: &Message) -> Option<String> {
             let order = json!({"status": "ready", "authorizations": [], "finalize": url("f"), "replaces": replaced});
             (201, 0, order)
         }
-        _ => (404, 0, json!({"type": "urn:ietf:params:acme:error:malformed"})),
+        _ => (404, 3600, json!({"type": "urn:ietf:params:acme:error:malformed"})),
     };
     let body = if body.is_null() { String::new() } else { body.to_string() };
     Some(format!(
@@ -63,7 +64,7 @@ fn respond(request: &Message) -> Option<String> {
     ))
 }
 
-async fn start(env: &Env, directory: &str) -> (MockBackend, AcmeSettings) {
+async fn start(env: &Env, directory: &str) -> (MockBackend, AcmeClient, String) {
     let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into());
     let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
@@ -77,8 +78,14 @@ async fn start(env: &Env, directory: &str) -> (MockBackend, AcmeSettings) {
         email: "admin@example.com".to_owned(),
         directory: format!("https://127.0.0.1:{}/{directory}", ca.port),
         ca_bundle: Some(generated.cert.pem()),
+        external_account: None,
     };
-    (ca, settings)
+    let network = Arc::new(SocketNetwork::new(env, settings.ca_bundle.clone()));
+    (
+        ca,
+        AcmeClient::new(env, &settings, network),
+        STANDARD.encode(generated.signing_key.serialize_der()),
+    )
 }
 
 fn id(serial: &str) -> CertificateId {
@@ -88,26 +95,24 @@ fn id(serial: &str) -> CertificateId {
 #[test]
 fn renewal_follows_the_advice_and_names_the_replaced_certificate() {
     run(|env| async move {
-        let (ca, settings) = start(&env, "dir").await;
-        let (client, _) = AcmeClient::connect(&env, &settings, None).await.unwrap();
+        let (ca, client, key) = start(&env, "dir").await;
+        let signer = Signer::new(&key, Some(&client.register(&key).await.unwrap())).unwrap();
         let [first, last] = WINDOW.map(|it| it.parse::<Timestamp>().unwrap());
         for (serial, in_window, minutes) in [
             ("good", Some(true), 120),
             ("inverted", None, 1),
-            ("huge", None, 360),
-            ("unknown", None, 360),
+            ("huge", Some(true), 1440),
+            ("unknown", None, 60),
         ] {
-            let advice = client.renewal_advice(&env, &id(serial)).await;
+            let advice = client.renewal_advice(&id(serial)).await;
             assert_eq!(advice.renew_at.map(|it| first <= it && it < last), in_window, "{serial}");
             let (delay, expected) =
                 (advice.refresh_at.since(env.wall()), Duration::from_secs(minutes * 60));
             assert!(expected / 2 < delay && delay <= expected, "{serial}: {delay:?}");
         }
-        let request =
-            CertificateRequest { names: names("a.test"), ..CertificateRequest::default() };
         for (serial, expected) in [("good", vec!["ca.good"]), ("replaced", vec!["ca.replaced", ""])]
         {
-            client.create_order(("shop", &request), true, Some(&id(serial))).await.unwrap();
+            client.create_order(&signer, &names("a.test"), Some(&id(serial))).await.unwrap();
             let requests = ca.take_requests();
             let orders = requests.iter().filter(|it| it.first_line.starts_with("POST /order"));
             let sent: Vec<String> = orders.map(|it| replaces(it).unwrap_or_default()).collect();
@@ -119,8 +124,8 @@ fn renewal_follows_the_advice_and_names_the_replaced_certificate() {
 #[test]
 fn broken_directory_is_an_error() {
     run(|env| async move {
-        let (_, settings) = start(&env, "broken").await;
-        let error = AcmeClient::connect(&env, &settings, None).await.err().unwrap();
+        let (_, client, key) = start(&env, "broken").await;
+        let error = client.register(&key).await.unwrap_err();
         assert!(error.message.contains("not https"), "{error}");
     });
 }

@@ -4,16 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use instant_acme::{Error, Problem};
 use kactor_protocol::Timestamp;
 
 use super::{names, secret};
+use crate::acme::ExternalAccount;
 use crate::acme::certificate::{CertificateId, IssuedCertificate, SecretContent, Validity};
-use crate::acme::client::{FailureScope, IssueError};
-use crate::acme::schedule::{Decision, RenewalAdvice, Schedule};
+use crate::acme::error::{FailureKind, IssueError, Problem};
+use crate::acme::schedule::{Decision, RenewalAdvice, Schedule, has_slot};
 use crate::acme::self_check::{CheckVerdict, ProbeResult, judge};
 use crate::acme::state::{AcmeState, SHARED_ACCOUNT, account_name};
-use crate::acme::transport::{ResponseHead, parse_retry_after};
 
 const DIRECTORY: &str = "https://ca.test/dir";
 const GOLDEN: &str = include_str!("../state.1.json");
@@ -30,6 +29,11 @@ fn decide(state: &AcmeState, namespace: &str, hosts: &str, now: u64) -> Decision
     schedule.decide(&secret(namespace, "tls"), &names(hosts), &SecretContent::Empty)
 }
 
+fn refusal(retry_after_minutes: Option<u64>) -> IssueError {
+    let retry_after = retry_after_minutes.map(|it| Duration::from_secs(it * 60));
+    IssueError { retry_after, ..IssueError::fatal("refused") }
+}
+
 fn blocked_until(decision: &Decision) -> Option<Timestamp> {
     if let Decision::Blocked { until, .. } = decision { *until } else { None }
 }
@@ -42,6 +46,10 @@ fn state_keeps_its_format() {
     assert!(AcmeState::parse(GOLDEN, "https://other.test").unwrap().accounts.is_empty());
     assert!(AcmeState::parse("{\"format\":2}", DIRECTORY).is_err());
     assert!(AcmeState::parse("", DIRECTORY).is_err());
+
+    let golden = include_str!("../state.1.optional.json");
+    let state = AcmeState::parse(golden, DIRECTORY).unwrap();
+    assert_eq!(serde_json::to_string(&state).unwrap(), golden.trim());
 }
 
 #[test]
@@ -93,13 +101,8 @@ fn gateway_with_its_own_address_cannot_reuse_the_validations_of_others() {
 #[test]
 fn delays_from_a_wrong_clock_are_forgotten() {
     let (mut state, next_year) = (AcmeState::new(DIRECTORY), minute(365 * 24 * 60));
-    state.record_failure(
-        (&secret("shop", "tls"), &names("a.test")),
-        "failed",
-        Some(next_year),
-        next_year,
-    );
-    state.record_pause("the CA's certificate has expired", None, next_year);
+    state.record_failure((&secret("shop", "tls"), &names("a.test")), &refusal(Some(1)), next_year);
+    state.record_pause(&refusal(None), next_year);
     state.budgets.record_order("shop", next_year);
     state.prune(&BTreeMap::new(), minute(0));
     assert_eq!(decide(&state, "shop", "a.test", 0), FIRST_ORDER);
@@ -111,31 +114,30 @@ fn failures_back_off_and_obey_retry_after() {
         (AcmeState::new(DIRECTORY), secret("shop", "tls"), names("a.test"));
     for (now, next) in [(0, 5), (5, 15), (15, 35), (35, 75)] {
         assert_eq!(decide(&state, "shop", "a.test", now), FIRST_ORDER);
-        state.record_failure((&key, &hosts), "no such host", None, minute(now));
+        state.record_failure((&key, &hosts), &refusal(None), minute(now));
         assert_eq!(blocked_until(&decide(&state, "shop", "a.test", now)), Some(minute(next)));
     }
     assert_eq!(decide(&state, "shop", "b.test", 36), FIRST_ORDER, "other names are tried at once");
     state.prune(&BTreeMap::new(), minute(36));
     assert_eq!(decide(&state, "shop", "a.test", 36), FIRST_ORDER, "asking again retries");
 
-    state.record_failure((&key, &hosts), "rate limit", Some(minute(900)), minute(40));
+    state.record_failure((&key, &hosts), &refusal(Some(860)), minute(40));
     state.prune(&BTreeMap::new(), minute(41));
     assert_eq!(blocked_until(&decide(&state, "shop", "a.test", 899)), Some(minute(900)));
     assert_eq!(decide(&state, "bank", "c.test", 41), FIRST_ORDER);
 
-    state.record_pause("maintenance", Some(minute(60)), minute(41));
+    state.record_pause(&refusal(Some(19)), minute(41));
     assert_eq!(blocked_until(&decide(&state, "bank", "c.test", 59)), Some(minute(60)));
 }
 
 #[test]
 fn one_namespace_cannot_use_up_the_budgets_or_the_queue() {
     let mut state = AcmeState::new(DIRECTORY);
-    state.record_failure((&secret("bank", "old"), &names("c.test")), "failed", None, minute(0));
+    state.record_failure((&secret("bank", "old"), &names("c.test")), &refusal(None), minute(0));
     for index in 0..1000 {
         state.record_failure(
             (&secret("shop", &format!("s{index}")), &names("a.test")),
-            "failed",
-            None,
+            &refusal(None),
             minute(1),
         );
     }
@@ -165,43 +167,51 @@ fn one_namespace_cannot_use_up_the_budgets_or_the_queue() {
     state.budgets.refund_certificate("bank", &names("h0.example.com"));
     assert_eq!(decide(&state, "bank", "example.com", 0), FIRST_ORDER);
 
-    let mut state = AcmeState::parse(GOLDEN, DIRECTORY).unwrap();
-    let order = state.orders[&secret("shop", "web")].clone();
-    state.orders.insert(secret("shop", "second"), order);
-    assert_eq!(decide(&state, "shop", "a.test", 0), Decision::Wait);
-    assert_eq!(decide(&state, "bank", "a.test", 0), FIRST_ORDER);
+    for (n_orders, n_names, expected) in
+        [(7, 4, true), (8, 1, false), (1, 100, true), (2, 5, false)]
+    {
+        let orders = std::iter::repeat_n(("shop", n_names), n_orders);
+        assert_eq!(has_slot(orders.clone(), "shop"), expected, "{n_orders} of {n_names}");
+        assert!(has_slot(orders, "bank"));
+    }
+    assert!(!has_slot(std::iter::repeat_n(("shop", 100), 16), "bank"));
 }
 
 #[test]
 fn only_failures_of_the_ca_or_the_account_stop_all_orders() {
-    for (kind, detail, code, expected) in [
-        ("dns", "NXDOMAIN", 200, FailureScope::Order),
-        ("unauthorized", "got: too many new orders", 200, FailureScope::Order),
-        ("rateLimited", "too many certificates", 429, FailureScope::Order),
-        (
-            "rateLimited",
-            "too many new orders (300) from this account",
-            429,
-            FailureScope::AllOrders,
-        ),
-        ("serverInternal", "maintenance", 503, FailureScope::AllOrders),
-        ("accountDoesNotExist", "unknown", 400, FailureScope::Account),
+    for (kind, detail, status, expected) in [
+        ("rejectedIdentifier", "forbidden by policy", 400, FailureKind::Refused),
+        ("unauthorized", "got: too many new orders", 403, FailureKind::Refused),
+        ("unauthorized", "for deactivated.test", 403, FailureKind::Refused),
+        ("unauthorized", "has status \"deactivated\"", 403, FailureKind::DeactivatedAccount),
+        ("rateLimited", "too many certificates", 429, FailureKind::RateLimited),
+        ("rateLimited", "too many new orders (300)", 429, FailureKind::Outage),
+        ("rateLimited", "Service busy; retry later.", 503, FailureKind::Temporary),
+        ("serverInternal", "maintenance", 503, FailureKind::Temporary),
+        ("malformed", "no such order", 404, FailureKind::Temporary),
+        ("orderNotReady", "it is processing", 403, FailureKind::Temporary),
+        ("accountDoesNotExist", "unknown", 400, FailureKind::UnknownAccount),
     ] {
-        let problem = Problem {
-            r#type: Some(format!("urn:ietf:params:acme:error:{kind}")),
-            detail: Some(detail.to_owned()),
-            status: None,
-            subproblems: Vec::new(),
-        };
-        let response = ResponseHead { code, retry_after: Some(minute(1)) };
-        let error = IssueError::classify(&Error::Api(problem), response);
-        assert_eq!((error.scope, error.retry_after), (expected, Some(minute(1))), "{kind}");
+        let body = serde_json::json!({"type": format!("urn:ietf:params:acme:error:{kind}"), "detail": detail});
+        let error =
+            IssueError::of_response(status, &Problem::parse(body.to_string().as_bytes()), None);
+        assert_eq!(error.kind, expected, "{error}");
         assert_eq!(error.message, format!("the CA reports {kind}: {detail}"));
     }
-    assert_eq!(parse_retry_after("120", minute(0)), Some(minute(2)));
-    let date = parse_retry_after("Tue, 01 Jan 2030 00:00:00 GMT", minute(0));
-    assert_eq!(date.unwrap().rfc3339(), "2030-01-01T00:00:00Z");
-    assert_eq!(parse_retry_after("soon", minute(0)), None);
+    let of_proxy = IssueError::of_response(403, &Problem::parse(b"<html>"), None);
+    assert_eq!(of_proxy.kind, FailureKind::Temporary);
+}
+
+#[test]
+fn external_key_is_read_in_any_base64_and_never_printed() {
+    for text in ["-_-_AQ", "+/+/AQ==\n", " -_-_\r\nAQ=="] {
+        let account = ExternalAccount::new("id", text).unwrap();
+        assert_eq!(account.key, [0xfb, 0xff, 0xbf, 1]);
+        assert_eq!(format!("{account:?}"), "ExternalAccount { key_id: \"id\", .. }");
+    }
+    for (id, text) in [("id", "\n"), ("id", "key: AAAA"), ("", "AAAA")] {
+        assert!(!ExternalAccount::new(id, text).unwrap_err().to_string().contains("AAAA"));
+    }
 }
 
 #[test]
