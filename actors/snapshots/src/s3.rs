@@ -6,6 +6,8 @@
 use std::fs::File;
 use std::io::Seek;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -13,6 +15,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use kactor_apiserver::{system_roots_pem, tls_client_config};
 use kactor_cluster::host::KeyHash;
 use kactor_runtime::env::Env;
+use kactor_runtime::retry::retry_after;
 use kactor_text::format::error_chain;
 use kactor_text::text_file;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -111,6 +114,7 @@ pub struct S3Client {
     config: S3Config,
     credentials: S3Credentials,
     http: reqwest::Client,
+    has_contact: Arc<AtomicBool>,
 }
 
 impl S3Client {
@@ -126,8 +130,14 @@ impl S3Client {
             env: env.clone(),
             config: config.clone(),
             credentials: config.credentials.load()?,
+            has_contact: Arc::default(),
             http: builder.build().context("failed to set up the S3 client")?,
         })
+    }
+
+    /// Returns a client that continues this one's work, with the credentials and the CA read again.
+    pub fn reload(&self) -> anyhow::Result<Self> {
+        Ok(Self { has_contact: self.has_contact.clone(), ..Self::new(&self.env, &self.config)? })
     }
 
     /// Uploads a file with this SHA-256, and reads it back. If the credentials allow only the upload, returns why the
@@ -195,7 +205,7 @@ impl S3Client {
                 .request(Method::Put, &attempts, &[], &[("content-md5", &checksum)])?
                 .header(http::header::CONTENT_LENGTH, len)
                 .body(reqwest::Body::wrap_stream(futures::stream::iter(chunks)));
-            match send(request).await {
+            match self.send(request).await {
                 Ok(response) => return Ok(response.headers().contains_key(http::header::ETAG)),
                 Err(error) => attempts.prepare_next(error).await?,
             }
@@ -217,7 +227,7 @@ impl S3Client {
             if n_delivered > 0 {
                 request = request.header(http::header::RANGE, format!("bytes={n_delivered}-"));
             }
-            let error = match send(request).await {
+            let error = match self.send(request).await {
                 Err(error) => error,
                 Ok(mut response) => {
                     // A server may ignore the range and send the whole object.
@@ -281,6 +291,21 @@ impl S3Client {
         list.await.with_context(|| format!("failed to list {}", self.config.location("")))
     }
 
+    async fn send(&self, request: RequestBuilder) -> anyhow::Result<Response> {
+        let response = request.send().await.map_err(redact)?;
+        let status = response.status();
+        if status.is_success() {
+            self.has_contact.store(true, Ordering::Relaxed);
+            return Ok(response);
+        }
+        let location =
+            response.headers().get(http::header::LOCATION).and_then(|it| it.to_str().ok());
+        let location = location.and_then(|it| response.url().join(it).ok());
+        let retry_after = retry_after(response.headers(), Some(self.env.wall()));
+        let detail = responses::parse_error(&read_xml(response).await.unwrap_or_default());
+        Err(ErrorResponse { status, detail, location, retry_after }.into())
+    }
+
     /// Starts the attempts of a request for an object, or for the bucket if `name` is `None`.
     fn attempts(&self, name: Option<&str>) -> anyhow::Result<Attempts> {
         let key = name.map(|it| format!("{}{it}", self.config.folder)).unwrap_or_default();
@@ -290,7 +315,7 @@ impl S3Client {
         );
         let mut url = self.config.bucket_url.clone();
         url.set_path(&format!("{}{}", self.config.bucket_url.path(), encode_path(&key)));
-        Ok(Attempts::new(&self.env, url, self.config.timeout))
+        Ok(Attempts::new(&self.env, url, self.config.timeout, self.has_contact.clone()))
     }
 
     /// Sends a request without a body.
@@ -300,7 +325,7 @@ impl S3Client {
         attempts: &Attempts,
         query: &[(&str, &str)],
     ) -> anyhow::Result<Response> {
-        send(self.request(method, attempts, query, &[])?).await
+        self.send(self.request(method, attempts, query, &[])?).await
     }
 
     /// Builds the signed request of the next attempt. `headers` must be sorted.
@@ -373,18 +398,6 @@ fn read_certificates(file: &Path) -> anyhow::Result<String> {
         file.display()
     );
     Ok(pem)
-}
-
-async fn send(request: RequestBuilder) -> anyhow::Result<Response> {
-    let response = request.send().await.map_err(redact)?;
-    let status = response.status();
-    if status.is_success() {
-        return Ok(response);
-    }
-    let location = response.headers().get(http::header::LOCATION).and_then(|it| it.to_str().ok());
-    let location = location.and_then(|it| response.url().join(it).ok());
-    let detail = responses::parse_error(&read_xml(response).await.unwrap_or_default());
-    Err(ErrorResponse { status, detail, location }.into())
 }
 
 async fn read_xml(mut response: Response) -> anyhow::Result<String> {

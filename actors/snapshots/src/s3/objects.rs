@@ -9,7 +9,7 @@ use reqwest::StatusCode;
 use rusty_s3::Method;
 
 use super::retry::{ErrorResponse, status_of};
-use super::{NOT_STORED, S3Client, read_xml, redact, responses, send};
+use super::{NOT_STORED, S3Client, read_xml, redact, responses};
 use crate::listing::FileEntry;
 
 /// With 1000 objects of at least 8 MiB on a page, this allows for a repository of 15 TiB.
@@ -31,7 +31,7 @@ impl S3Client {
                 request = request.header(http::header::RANGE, format!("bytes={start}-{last}"));
             }
             let get = async {
-                let (mut response, mut body) = (send(request).await?, Vec::new());
+                let (mut response, mut body) = (self.send(request).await?, Vec::new());
                 while let Some(chunk) = response.chunk().await.map_err(redact)? {
                     body.extend_from_slice(&chunk);
                     ensure!(body.len() <= OBJECT_BYTES_MAX, "the object is larger than 512 MiB");
@@ -64,7 +64,7 @@ impl S3Client {
             let headers = [("content-md5", checksum.as_str()), ("if-none-match", "*")];
             let headers = &headers[..if is_new { 2 } else { 1 }];
             let request = self.request(Method::Put, &attempts, &[], headers)?.body(body.clone());
-            match send(request).await {
+            match self.send(request).await {
                 Ok(response) => {
                     // Every S3 server answers an upload with an ETag, and a web server usually does not.
                     ensure!(response.headers().contains_key(http::header::ETAG), NOT_STORED);

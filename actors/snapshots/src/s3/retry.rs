@@ -1,16 +1,19 @@
 //! Decides whether a failed S3 request is repeated, when, and at which URL.
 //!
-//! Amazon documents 500 and 503 as temporary, and other services use 503 in normal operation. The number of attempts
-//! and the delays are those of minio-go, which k3s uses.
+//! Amazon documents 500 and 503 as temporary, and other services use 503 in normal operation.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kactor_runtime::env::Env;
+use kactor_runtime::retry::{Retries, RetryPolicy, is_temporary_status};
 use reqwest::{StatusCode, Url};
 
-const ATTEMPTS_MAX: u32 = 10;
-const FIRST_DELAY: Duration = Duration::from_millis(200);
-const DELAY_MAX: Duration = Duration::from_secs(1);
+const RETRY: RetryPolicy =
+    RetryPolicy { first_delay: Duration::from_millis(200), delay_max: Duration::from_secs(10) };
+/// Until a request has succeeded, no work is at stake, and the likely cause is a wrong setting.
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A response that is not a success.
 #[derive(Debug)]
@@ -19,6 +22,7 @@ pub(super) struct ErrorResponse {
     /// S3's error code and message.
     pub detail: Option<String>,
     pub location: Option<Url>,
+    pub retry_after: Option<Duration>,
 }
 
 impl std::fmt::Display for ErrorResponse {
@@ -45,7 +49,7 @@ impl ErrorResponse {
                 target.set_query(None); // The request is signed again.
                 Some(target)
             }
-            408 | 429 | 500 | 502 | 503 | 504 => Some(url.clone()),
+            status if is_temporary_status(status) => Some(url.clone()),
             _ => is_timeout.then(|| url.clone()),
         }
     }
@@ -84,29 +88,43 @@ pub(super) struct Attempts {
     env: Env,
     /// The URL of the next attempt, without a query.
     pub url: Url,
-    n_failed: u32,
-    /// No attempt starts after this time.
-    give_up_at: Duration,
+    retries: Retries,
+    timeout: Duration,
+    /// Whether a request of the client has succeeded since it last gave up.
+    has_contact: Arc<AtomicBool>,
 }
 
 impl Attempts {
-    pub fn new(env: &Env, url: Url, timeout: Duration) -> Self {
-        let give_up_at = env.monotonic().saturating_add(timeout);
-        Self { env: env.clone(), url, n_failed: 0, give_up_at }
+    pub fn new(env: &Env, url: Url, timeout: Duration, has_contact: Arc<AtomicBool>) -> Self {
+        Self { env: env.clone(), url, retries: Retries::new(RETRY), timeout, has_contact }
+    }
+
+    fn next_delay(&mut self, now: Duration, retry_after: Option<Duration>) -> Option<Duration> {
+        let is_patient = retry_after.is_some() || self.has_contact.load(Ordering::Relaxed);
+        let timeout =
+            if is_patient { self.timeout } else { self.timeout.min(FIRST_CONTACT_TIMEOUT) };
+        let delay = self.retries.next_delay(now, retry_after, timeout);
+        // The requests that clean up after the failure must not each wait as long again.
+        self.has_contact.fetch_and(delay.is_some(), Ordering::Relaxed);
+        delay
     }
 
     /// Waits until the request may be sent again, or returns its error.
     pub async fn prepare_next(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
-        let next_url = match error.downcast_ref::<ErrorResponse>() {
+        let response = error.downcast_ref::<ErrorResponse>();
+        let next_url = match response {
             Some(response) => response.next_url(&self.url),
             None => is_connection_error(&error).then(|| self.url.clone()),
         };
         let Some(next_url) = next_url else { return Err(error) };
-        let delay = (FIRST_DELAY * 2_u32.pow(self.n_failed)).min(DELAY_MAX);
-        (self.url, self.n_failed) = (next_url, self.n_failed + 1);
-        if self.n_failed == ATTEMPTS_MAX || self.env.monotonic() + delay >= self.give_up_at {
-            return Err(error.context(format!("gave up after attempt {}", self.n_failed)));
-        }
+        self.url = next_url;
+        let Some(delay) =
+            self.next_delay(self.env.monotonic(), response.and_then(|it| it.retry_after))
+        else {
+            return Err(
+                error.context(format!("gave up after attempt {}", self.retries.n_failures()))
+            );
+        };
         tracing::info!(error = format!("{error:#}"), "S3 request failed; will retry");
         self.env.sleep(delay).await;
         Ok(())
@@ -118,12 +136,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn outlasts_an_outage_once_the_bucket_has_answered_or_asks_to_wait() {
+        let (runtime, seconds) = (kactor_runtime::env::HostRuntime::start(), Duration::from_secs);
+        for (has_contact, retry_after, expected) in
+            [(false, None, 6), (true, None, 292), (false, Some(seconds(60)), 300)]
+        {
+            let (url, has_contact) =
+                ("http://s3.test".parse().unwrap(), Arc::new(has_contact.into()));
+            let mut attempts = Attempts::new(runtime.env(), url, seconds(300), has_contact);
+            let mut now = Duration::ZERO;
+            while let Some(delay) = attempts.next_delay(now, retry_after) {
+                now += delay;
+            }
+            assert_eq!(now.as_secs(), expected);
+            assert!(!attempts.has_contact.load(Ordering::Relaxed));
+        }
+    }
+
+    #[test]
     fn repeats_temporary_errors_and_follows_redirects_within_the_service() {
         const URL: &str = "https://b.s3.amazonaws.com/x";
         const REGIONAL: &str = "https://b.s3.eu-west-1.amazonaws.com/x";
         for (status, detail, location, expected) in [
             (503, Some("SlowDown: "), None, Some(URL)),
             (500, None, None, Some(URL)),
+            (520, None, None, Some(URL)),
             (400, Some("RequestTimeout: idle"), None, Some(URL)),
             (400, Some("BadDigest: "), None, None),
             (403, Some("RequestTimeTooSkewed: "), None, None),
@@ -140,6 +177,7 @@ mod tests {
                 status: StatusCode::from_u16(status).unwrap(),
                 detail: detail.map(str::to_owned),
                 location: location.map(|it| it.parse().unwrap()),
+                retry_after: None,
             };
             let next = response.next_url(&URL.parse().unwrap());
             assert_eq!(next.as_ref().map(Url::as_str), expected, "{response:?}");

@@ -18,7 +18,6 @@ const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
 
 pub(super) struct BucketStore {
     env: Env,
-    config: S3Config,
     /// With the time of its creation.
     client: Mutex<(Arc<S3Client>, Duration)>,
     /// Drives the connections. Requests are polled on the threads that make them.
@@ -31,14 +30,14 @@ impl BucketStore {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let client = Mutex::new((Arc::new(S3Client::new(&env, &config)?), env.monotonic()));
-        Ok(Self { env, config, client, runtime })
+        Ok(Self { env, client, runtime })
     }
 
     fn client(&self) -> Arc<S3Client> {
         let (mut client, now) = (self.client.lock(), self.env.monotonic());
         // While the credentials file is being replaced, the old client stays in use.
         if now.saturating_sub(client.1) > CLIENT_LIFETIME
-            && let Ok(new) = S3Client::new(&self.env, &self.config)
+            && let Ok(new) = client.0.reload()
         {
             *client = (Arc::new(new), now);
         }
