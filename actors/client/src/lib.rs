@@ -24,6 +24,7 @@ use kactor_data_dir::{DataDir, HOST_KEY, KUBELET_CERTIFICATE, LockHolder};
 use kactor_json::Value;
 use kactor_pki::HOST_SERVER_NAME;
 use kactor_protocol::Timestamp;
+use kactor_runtime::env::dial;
 use kactor_text::terminal::escape;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -360,7 +361,7 @@ impl ApiClient {
         &self,
         credentials: &Credentials,
     ) -> anyhow::Result<(SendRequest<Full<Bytes>>, Http1Connection)> {
-        let tcp = TcpStream::connect(self.address()).await?;
+        let tcp = dial::connect(self.address()).await?;
         let name = ServerName::try_from(self.server_name.clone())?;
         let stream =
             tokio_rustls::TlsConnector::from(credentials.tls.clone()).connect(name, tcp).await?;

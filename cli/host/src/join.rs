@@ -30,7 +30,7 @@ use kactor_data_dir::{CLUSTER_KEY_FILES, DataDir, HOST_KEY};
 use kactor_pki::{HostKey, RequestedUsage};
 use kactor_protocol::HostId;
 use kactor_replica::data_dir::{ReplicaIdentity, claim};
-use kactor_runtime::env::Env;
+use kactor_runtime::env::{Env, dial};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
@@ -138,7 +138,7 @@ pub async fn preview(
     target: &JoinTarget,
     options: &JoinOptions,
 ) -> anyhow::Result<Option<JoinPreview>> {
-    let address = resolve("--join", &target.host)?;
+    let address = choose_address(env, target).await?;
     let client = ApiClient::anonymous(address, fetch_ca(address, target).await?.as_bytes())?;
     let has_key = dir.host_dir().join(HOST_KEY).exists();
     let key = if has_key { Some(open_key(env, dir).await?) } else { None };
@@ -191,7 +191,7 @@ pub async fn join(
     target: &JoinTarget,
     options: &JoinOptions,
 ) -> anyhow::Result<HostIdentity> {
-    let address = resolve("--join", &target.host)?;
+    let address = choose_address(env, target).await?;
     let ca = fetch_ca(address, target).await?;
     write_private(&dir.joining_marker(), target.host.as_bytes())?;
     let key = open_key(env, dir).await?;
@@ -314,15 +314,31 @@ pub struct JoinOptions {
     pub worker_unsupported_reason: Option<String>,
 }
 
-/// Resolves the HOST:PORT value of a flag.
-pub fn resolve(flag: &str, host: &str) -> anyhow::Result<SocketAddr> {
+/// Resolves the HOST:PORT value of a flag to at least one address.
+pub fn resolve(flag: &str, host: &str) -> anyhow::Result<Vec<SocketAddr>> {
     let context = || {
         format!(
             "invalid {flag} {host}: expected HOST:PORT of a control host, such as 192.0.2.1:6443"
         )
     };
-    let mut addresses = host.to_socket_addrs().with_context(context)?;
-    addresses.next().with_context(context)
+    let addresses: Vec<SocketAddr> = host.to_socket_addrs().with_context(context)?.collect();
+    anyhow::ensure!(!addresses.is_empty(), context());
+    Ok(addresses)
+}
+
+/// Returns an address of the control host that accepts connections. If none does, the first request will say why.
+async fn choose_address(env: &Env, target: &JoinTarget) -> anyhow::Result<SocketAddr> {
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    let addresses = resolve("--join", &target.host)?;
+    let first = addresses[0];
+    if addresses.len() == 1 {
+        return Ok(first);
+    }
+    Ok(tokio::select! {
+        biased;
+        stream = dial::connect_any(addresses) => stream.and_then(|it| it.peer_addr()).unwrap_or(first),
+        () = env.sleep(TIMEOUT) => first,
+    })
 }
 
 /// Fetches the server's CA and verifies it against the token.

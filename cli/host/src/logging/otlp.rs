@@ -78,6 +78,8 @@ pub fn parse_endpoint(text: &str) -> anyhow::Result<Url> {
 pub fn start(env: &Env, endpoint: Url, sample_ratio: f64, node: &str) -> anyhow::Result<()> {
     let (_, tls) = tls_client_config("collector", Some(system_roots_pem().as_bytes()), None)?;
     let client = reqwest::Client::builder().tls_backend_preconfigured(tls).timeout(EXPORT_TIMEOUT);
+    // reqwest divides this among the addresses of a family, so a silent one does not hide the next.
+    let client = client.connect_timeout(EXPORT_TIMEOUT);
     let client = client.user_agent("kactor").build().context("--otlp-endpoint")?;
     let recorder = RECORDER.get_or_init(|| SpanRecorder {
         env: env.clone(),

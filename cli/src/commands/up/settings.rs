@@ -45,7 +45,7 @@ pub(super) fn with_peers(
                 tracing::warn!("{error:#}; using the saved addresses because of --offline-start");
                 peers.extend(&identity.peers);
             }
-            address => peers.push(address?),
+            addresses => peers.extend(addresses?),
         }
     }
     peers.sort_unstable();
