@@ -7,14 +7,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_api::Api;
 use kactor_cache::ObjectChange;
 use kactor_cache::events::writer::EventWriter;
 use kactor_cache::leader::{Batch, BatchItem, RequestActorHandle, Traced, send_items};
 use kactor_cache::reflector::{ChangeBatch, WakeFilter};
 use kactor_cache::watches::Watches;
 use kactor_json::{Value, json};
-use kactor_protocol::{ActorName, Deadline, TraceId};
+use kactor_protocol::{ActorName, TraceId};
 use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
@@ -22,15 +21,13 @@ use kactor_runtime::prelude::*;
 use crate::acme::{AcmeNetwork, IssuerConfig, IssuerHandle};
 use crate::acme_requests::worker_addresses;
 use crate::controller::{IngressConfig, IngressController, RESYNC_INTERVAL};
-use crate::requests;
-use crate::routes::CONTROLLER;
 use crate::workers::IngressWorkers;
 use crate::writes::{SendWrites, WritesFinished};
+use crate::{default_class, requests};
 
 /// Delay between reconciles, so that bursts of changes are batched.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 const FAILURE_SOURCE: &str = "controller";
-const CLASS_CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// An object that causes a panic does so on every control host, so the failure must not stop the host. The backoff
 /// keeps the restarts below this limit, so the actor recovers when the object is removed.
 const SUPERVISION: SupervisionPolicy =
@@ -61,7 +58,7 @@ pub fn start_with(
     system.start(child, move || {
         IngressActor::new(&config, &actor_workers, &events, issuer.clone())
     })?;
-    system.env().spawn(Executor::Control, create_default_class(api));
+    default_class::start(api);
     Ok(workers)
 }
 
@@ -88,23 +85,6 @@ fn start_issuer(
         serving_hosts: Arc::new(serving_hosts),
         http_port: config.listen.ports.http,
     }))
-}
-
-/// Creates the IngressClass `kactor` once per cluster, as soon as this host is the leader.
-async fn create_default_class(api: Api) {
-    let mut leadership = api.store().leadership();
-    loop {
-        if leadership.current().local_epoch.is_none() {
-            if leadership.changed().await.is_none() {
-                return; // The store has stopped.
-            }
-            continue;
-        }
-        let deadline = Deadline::after(api.env().monotonic(), CLASS_CREATE_TIMEOUT);
-        let Err(status) = api.create_ingress_class(CONTROLLER, deadline).await else { return };
-        tracing::info!(%status, "failed to create the default IngressClass; will retry");
-        api.env().sleep(RESYNC_INTERVAL).await;
-    }
 }
 
 /// The actor has just started or fell too far behind the cache.

@@ -16,6 +16,7 @@ mod conditions;
 mod config;
 mod controller;
 mod controller_actor;
+mod default_class;
 mod encoding;
 mod failure_events;
 mod failure_log;

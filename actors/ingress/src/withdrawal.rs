@@ -8,12 +8,21 @@ use kactor_api::Api;
 use kactor_cache::reflector::SharedCache;
 use kactor_protocol::TraceId;
 use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, TaskError, TaskResult, TaskSpec};
 
 use crate::addresses::{NodeAddresses, StatusAddresses};
 use crate::controller::RESYNC_INTERVAL;
 use crate::requests;
 use crate::routes::{RoutingObjects, WATCHED};
 use crate::status::is_applied;
+
+const TASK: TaskSpec = TaskSpec::new(
+    "ingress-withdrawal",
+    Executor::Control,
+    "removes this host's address from Ingresses and Gateways",
+)
+.with_backoff(RESYNC_INTERVAL, RESYNC_INTERVAL)
+.quiet();
 
 /// Call this on a host that starts with its ingress disabled, once the cluster's bootstrap objects are committed.
 /// `address` and `peer_addresses` are as in [`IngressConfig`](crate::IngressConfig). The task exits once no managed
@@ -25,23 +34,17 @@ pub fn withdraw_address(
     address: Arc<dyn Fn() -> IpAddr + Send + Sync>,
     peer_addresses: Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>,
 ) {
-    let env = api.env().clone();
-    env.clone().spawn(Executor::Control, async move {
+    api.env().clone().start_task_fn(TASK, async move || {
         cache.wait_for_revision(api.store().revision()).await;
-        loop {
-            // Dead hosts are removed by the hosts that serve traffic, not by this one.
-            let addresses = StatusAddresses {
-                local: address(),
-                is_serving: false,
-                is_leader: false,
-                peers: peer_addresses(),
-                nodes: NodeAddresses::default(),
-            };
-            if try_withdraw(&api, &cache, &adopted_classes, &addresses).await {
-                return;
-            }
-            env.sleep(RESYNC_INTERVAL).await;
-        }
+        // Dead hosts are removed by the hosts that serve traffic, not by this one.
+        let addresses = StatusAddresses {
+            local: address(),
+            is_serving: false,
+            is_leader: false,
+            peers: peer_addresses(),
+            nodes: NodeAddresses::default(),
+        };
+        try_withdraw(&api, &cache, &adopted_classes, &addresses).await
     });
 }
 
@@ -50,15 +53,14 @@ async fn try_withdraw(
     cache: &SharedCache,
     adopted_classes: &[String],
     addresses: &StatusAddresses,
-) -> bool {
+) -> TaskResult {
     let mut routing_objects = RoutingObjects::with_adopted_classes(adopted_classes.to_vec());
     for entry in WATCHED {
-        match requests::list(api, cache, *entry).await {
-            Ok(items) => routing_objects.put(entry.1, items),
-            Err(_) => return false,
-        }
+        let items = requests::list(api, cache, *entry).await;
+        routing_objects
+            .put(entry.1, items.map_err(TaskError::context("failed to list the routes"))?);
     }
-    let (objects, mut is_done) = (routing_objects.by_key(), true);
+    let (objects, mut result) = (routing_objects.by_key(), Ok(Next::Stop));
     for key in routing_objects.served() {
         let Some(object) = objects.get(&key) else { continue };
         let status = addresses.status_patch(&key, object);
@@ -69,9 +71,10 @@ async fn try_withdraw(
         let target = requests::resource(&key, &version);
         let patch = requests::status_patch(object, status);
         if let Err(status) = requests::patch_status(api, TraceId::NONE, target, patch).await {
-            tracing::debug!(%key, %status, "failed to remove this host's address from status; will retry");
-            is_done = false;
+            result = Err(TaskError::new(format!(
+                "failed to remove this host's address from {key}: {status}"
+            )));
         }
     }
-    is_done
+    result
 }
