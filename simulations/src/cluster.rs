@@ -23,6 +23,7 @@ use kactor_runtime::watch;
 use kactor_state::ClusterState;
 use parking_lot::Mutex;
 
+use crate::ca::SimCa;
 use crate::container_runtime::BehaviorRules;
 use crate::model_log::{ModelLog, ModelTimings};
 use crate::network::{NetworkConditions, SimNetwork};
@@ -35,6 +36,7 @@ mod control;
 mod fault_target;
 mod hooks;
 mod host_network;
+mod ingress;
 mod inspection;
 mod leadership;
 mod manifest_dir;
@@ -46,6 +48,7 @@ pub use client::{SimApiClient, SimApiResponse, SimClientError, SimUser};
 pub(crate) use control::ROOT_CA;
 pub use control::{JoinMode, SimControlHost};
 pub use hooks::{NoHooks, SimHooks};
+pub(crate) use ingress::SimProxy;
 pub use manifest_dir::SimManifestDir;
 pub use snapshot_storage::{BucketFault, SimBucket};
 pub use worker::SimWorkerHost;
@@ -108,6 +111,8 @@ pub struct SimInstruments {
     pub bucket: Arc<Mutex<SimBucket>>,
     /// The `--manifests` of every control host.
     pub manifests: Option<Arc<SimManifestDir>>,
+    /// With a CA, the control hosts also run the ingress controller and ACME.
+    pub ca: Option<Arc<SimCa>>,
 }
 
 impl Default for SimInstruments {
@@ -119,6 +124,7 @@ impl Default for SimInstruments {
             egress,
             bucket: Arc::default(),
             manifests: None,
+            ca: None,
         }
     }
 }

@@ -6,6 +6,7 @@
 
 pub mod api_exchange;
 mod api_workload;
+pub mod ca;
 pub mod cluster;
 pub mod container_runtime;
 pub mod events;

@@ -1,5 +1,6 @@
 //! All tests that run in a simulated cluster or world, in one binary.
 
+mod acme;
 mod actors;
 mod background_work;
 mod costs;

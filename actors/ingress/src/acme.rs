@@ -28,6 +28,7 @@ mod step;
 mod step_runner;
 
 pub(crate) use self::certificate::overdue_message;
+pub use self::certificate_requests::asks_for_certificate;
 pub(crate) use self::certificate_requests::{HostAccess, RequestCollector};
 pub(crate) use self::issuer_actor::{IssuerConfig, IssuerHandle};
 pub use self::network::AcmeNetwork;

@@ -53,7 +53,9 @@ mod workers;
 mod write_batcher;
 mod writes;
 
-pub use acme::{AcmeNetwork, AcmeSettings, AcmeSettingsError, ExternalAccount};
+pub use acme::{
+    AcmeNetwork, AcmeSettings, AcmeSettingsError, ExternalAccount, asks_for_certificate,
+};
 pub use config::{ConfigSnapshot, ConfigUpdate, ProxyConfig, ProxySettings, UpdateMismatch};
 pub use controller::IngressConfig;
 pub use controller_actor::{start, start_with};

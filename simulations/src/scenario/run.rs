@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::FusedFuture;
@@ -18,6 +19,7 @@ use super::pending_pods::PendingPods;
 use super::syntax::Expectation;
 use super::{Scenario, manifests};
 use crate::api_workload::{namespace_manifest, run_api_workload};
+use crate::ca::{CaFlavor, SimCa};
 use crate::cluster::{Consensus, NoHooks, SimCluster, SimClusterSpec, SimHooks, SimInstruments};
 use crate::duration_range::DisplayDuration;
 use crate::faults::{Fault, HostFault, TimedFault, inject_faults};
@@ -121,6 +123,7 @@ pub fn run_traced(config: &RunConfig, trace: &Trace) -> RunReport {
         let instruments = SimInstruments {
             oracles: oracle_runner.clone(),
             hooks: config.hooks.clone(),
+            ca: start_ca(&world, scenario),
             ..SimInstruments::default()
         };
         let mut unmet = Vec::new();
@@ -167,6 +170,18 @@ pub fn run_traced(config: &RunConfig, trace: &Trace) -> RunReport {
             trace: world.trace().clone(),
         }
     })
+}
+
+/// Returns a CA if an object asks for a certificate. In a scenario with faults, the CA has faults too.
+fn start_ca(world: &SimWorld, scenario: &Scenario) -> Option<Arc<SimCa>> {
+    const LIFETIME: Duration = Duration::from_secs(3600);
+    const FAULT_PERCENT: u64 = 10;
+    scenario.objects.iter().find(|it| kactor_ingress::asks_for_certificate(&it.object))?;
+    let ca = SimCa::new(world, CaFlavor::Boulder, LIFETIME);
+    if !scenario.faults.faults.is_empty() {
+        ca.inject_randomly(world.rng("faults of the CA"), FAULT_PERCENT);
+    }
+    Some(ca)
 }
 
 struct ScenarioRunner<'a> {

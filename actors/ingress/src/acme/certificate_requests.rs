@@ -64,6 +64,12 @@ struct TlsEntry<'a> {
     hosts: Vec<&'a str>,
 }
 
+/// Whether the object's annotations ask for a certificate.
+pub fn asks_for_certificate(object: &Value) -> bool {
+    let own = meta::annotation(object, ACME_ANNOTATION);
+    own.or(meta::annotation(object, TLS_ACME_ANNOTATION)) == Some("true")
+}
+
 fn ingress_entries(ingress: &Value) -> Vec<TlsEntry<'_>> {
     let mut entries = Vec::new();
     // Only the first entry without hosts gets those of the rules; a host has one certificate.
@@ -168,7 +174,7 @@ impl<'a> RequestCollector<'a> {
     /// Whether the object asks kactor for certificates. Reports the annotations that have no effect.
     fn is_asking(&mut self, key: &Key, object: &Value) -> bool {
         let own = meta::annotation(object, ACME_ANNOTATION);
-        let is_asking = own.or(meta::annotation(object, TLS_ACME_ANNOTATION)) == Some("true");
+        let is_asking = asks_for_certificate(object);
         let issuer =
             ISSUER_ANNOTATIONS.into_iter().find(|it| meta::annotation(object, it).is_some());
         if own.is_some_and(|it| it != "true" && it != "false") {

@@ -30,6 +30,8 @@ impl SimControlHost {
         DepartedWorkers::new(records.clone(), Arc::new(is_connected)).start();
         let manifests = self.instruments.manifests.clone().map(|it| it as _);
         let failover = self.network.failover(&system, self.has_fast_failover);
+        let ca = self.instruments.ca.clone();
+        let start_ingress = crate::cluster::ingress::prepare(ca, &control_plane, &self.network);
         system.env().spawn(Executor::Control, async move {
             bootstrap(&control_plane.api, &control_plane.endpoints).await;
             HostTasks { has_node: false, manifests }.start(&control_plane);
@@ -40,6 +42,7 @@ impl SimControlHost {
                 control_plane.api.clone(),
                 Arc::new(control_plane.streams.clone()),
             );
+            start_ingress();
             is_ready.store(true, Ordering::Release);
         });
     }
