@@ -6,10 +6,13 @@ use std::process::Command;
 use kactor_tests::harness::hosts::TestHost;
 use kactor_tests::harness::process::{self, BackgroundProcess};
 use kactor_tests::harness::{Kubectl, TestHosts, kubectl, skip, wait_until};
+use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 
 /// The address of the test's own network namespace.
 const CA_ADDRESS: &str = "10.203.0.254";
+const CA_NAME: &str = "ca.test";
+const EAB_KEY: &str = "a2FjdG9yJ3MgdGVzdCBrZXkgZm9yIFBlYmJsZSA_Pz4-fn4";
 const WORKER: usize = 3;
 const NAMES: [&str; 3] = ["a.example.com", "b.example.com", "c.example.com"];
 const INGRESS: &str = r#"
@@ -67,9 +70,10 @@ struct Pebble {
 
 impl Pebble {
     /// Certificates are valid for 15 s, and each order is validated again.
-    fn start(dir: &Path) -> Self {
+    fn start(dir: &Path, eab_key: Option<&str>) -> Self {
         let generated =
-            rcgen::generate_simple_self_signed([CA_ADDRESS.to_owned()]).expect("a valid name");
+            rcgen::generate_simple_self_signed([CA_ADDRESS, CA_NAME].map(str::to_owned))
+                .expect("a valid name");
         let write = |name: &str, text: String| {
             std::fs::write(dir.join(name), text).expect("a writable directory");
             dir.join(name).display().to_string()
@@ -81,6 +85,8 @@ impl Pebble {
             "certificate": certificate,
             "privateKey": write("pebble.key", generated.signing_key.serialize_pem()),
             "httpPort": 80, "tlsPort": 443, "certificateValidityPeriod": 15,
+            "externalAccountBindingRequired": eab_key.is_some(),
+            "externalAccountMACKeys": eab_key.map(|it| json!({"customer": it})),
         }});
         let mut dns = Command::new("pebble-challtestsrv");
         dns.args(["-dns01", "127.0.0.1:8053", "-management", "127.0.0.1:8055"]);
@@ -151,7 +157,7 @@ fn certificate_is_issued_across_a_change_of_leader_and_renewed() {
     };
     let Some(mut hosts) = TestHosts::new(4) else { return };
     let dir = tempfile::tempdir().unwrap();
-    let mut pebble = Pebble::start(dir.path());
+    let mut pebble = Pebble::start(dir.path(), None);
     let (directory, ca) = (format!("https://{CA_ADDRESS}:14000/dir"), pebble.certificate.clone());
     let flags = [
         "--acme-email",
@@ -234,4 +240,73 @@ fn certificate_is_issued_across_a_change_of_leader_and_renewed() {
         other.field("secret/foreign", ".metadata.annotations").matches("kactor.dev").count(),
         0
     );
+}
+
+/// Gives the CA's name an IPv6 address that drops all packets, for the processes that this thread starts.
+fn add_silent_ipv6_address(host: &TestHost, dir: &Path) {
+    const SILENT: &str = "2001:db8::2";
+    host.ip("addr add 2001:db8::1/64 dev eth0 nodad");
+    host.ip(&format!("neigh add {SILENT} lladdr 02:00:00:00:00:02 dev eth0"));
+    let (file, text) = (dir.join("hosts"), format!("{SILENT} {CA_NAME}\n{CA_ADDRESS} {CA_NAME}\n"));
+    std::fs::write(&file, text).expect("a writable directory");
+    unshare(CloneFlags::CLONE_NEWNS).expect("root can create mount namespaces");
+    run(Command::new("mount").args(["--make-rslave", "/"]), "")
+        .expect("the mounts are this thread's");
+    run(Command::new("mount").arg("--bind").arg(file).arg("/etc/hosts"), "")
+        .expect("both files exist");
+    let resolved = host.in_netns(|| run(Command::new("getent").args(["ahosts", CA_NAME]), ""));
+    assert!(
+        resolved.as_ref().is_ok_and(|it| it.starts_with(SILENT)),
+        "IPv6 must come first: {resolved:?}"
+    );
+}
+
+#[test]
+fn external_account_is_bound_despite_broken_ipv6_and_its_key_is_never_shown() {
+    let has_pebble = Command::new("pebble").arg("-h").output().is_ok();
+    let (Some(binary), true) = (kubectl::kubectl_binaries().pop(), has_pebble) else {
+        return skip("this needs kubectl and pebble");
+    };
+    let Some(mut hosts) = TestHosts::new(1) else { return };
+    let (host, dir) = (hosts.host(0), tempfile::tempdir().unwrap());
+    add_silent_ipv6_address(host, dir.path());
+    let pebble = Pebble::start(dir.path(), Some(EAB_KEY));
+    let root = pebble.save_root(dir.path());
+    NAMES.iter().for_each(|it| add_dns_record(it, host));
+    let key_file = dir.path().join("eab.key");
+    let start = |host: &mut TestHost, key: &str| {
+        std::fs::write(&key_file, format!("{key}\n")).unwrap();
+        host.spawn_with(&[
+            "--acme-email=admin@example.com",
+            &format!("--acme-directory=https://{CA_NAME}:14000/dir"),
+            &format!("--acme-ca={}", pebble.certificate),
+            "--acme-eab-key-id=customer",
+            &format!("--acme-eab-key-file={}", key_file.display()),
+        ]);
+        host.wait_ready();
+    };
+
+    start(host, &EAB_KEY.replacen('a', "b", 1));
+    let client = Kubectl::for_host(binary, host, "default");
+    client.apply(INGRESS);
+    client.wait_for(&["get", "events"], |it| it.contains("check --acme-eab-key-id"));
+    host.stop();
+    start(host, EAB_KEY);
+    wait_until("the certificate is served", || served_certificate(host, NAMES[0], &root));
+
+    let bundle = dir.path().join("bundle.tar.gz");
+    let mut texts = vec![host.output(), client.ok(&["get", "--raw", "/flagz"])];
+    for args in [
+        &["status", "-o", "json"][..],
+        &["inspect", "acme"],
+        &["support-bundle", bundle.to_str().unwrap()],
+    ] {
+        let output = host.kactor(args);
+        assert!(output.is_ok(), "{}", output.combined());
+        texts.push(output.combined());
+    }
+    texts.push(run(Command::new("tar").arg("-xzOf").arg(&bundle), "").unwrap());
+    texts.push(client.ok(&["get", "events,configmaps,leases", "-A", "-o", "json"]));
+    texts.push(std::fs::read_to_string(format!("/proc/{}/cmdline", host.pid())).unwrap());
+    assert_eq!(texts.iter().find(|it| it.contains(&EAB_KEY[1..])), None);
 }
