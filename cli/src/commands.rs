@@ -42,6 +42,7 @@ mod version;
 mod volume;
 mod whatif;
 mod why;
+mod work;
 
 pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
     if !matches!(
@@ -70,6 +71,12 @@ pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
         CliCommand::Inspection(command @ InspectCommand::Tap { .. }) => tap::run(&command),
         CliCommand::Inspection(command @ InspectCommand::Trace { .. }) => trace::run(&command),
         CliCommand::Inspection(command @ InspectCommand::Why { .. }) => why::run(&command),
+        CliCommand::Inspection(
+            command @ (InspectCommand::Top { .. }
+            | InspectCommand::Queue { .. }
+            | InspectCommand::Requests { .. }
+            | InspectCommand::Decisions { .. }),
+        ) => work::run(&command),
         CliCommand::Inspection(command) => inspect::run(&command),
         CliCommand::WhatIf(args) => whatif::run(&args),
         CliCommand::History(command) => history::run(&command),

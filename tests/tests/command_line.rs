@@ -288,6 +288,9 @@ fn commands_support_json_output() {
         vec!["why", "node/host-a"],
         vec!["dead"], // Lists dead letters.
         vec!["top"],
+        vec!["queue", "scheduler"],
+        vec!["requests"],
+        vec!["decisions", "node/host-a"],
         vec!["image", "list"],
     ] {
         let args: Vec<&str> = args.into_iter().chain(["-o", "json"]).collect();

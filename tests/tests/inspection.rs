@@ -7,6 +7,7 @@ mod normalize;
 mod repl;
 mod repl_terminal;
 mod secrets;
+mod slow_cluster;
 mod whatif;
 mod whatif_apply;
 mod why;

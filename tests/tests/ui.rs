@@ -207,7 +207,14 @@ fn page_works_in_chromium() {
         (format!("{web}&tab=logs"), &["is a simulation of"]),
         (format!("{web}&tab=history"), &["Created", "web:1"]),
         (format!("{web}&tab=trace"), &["Timeline", "controller/deployment"]),
-        ("actors?name=scheduler&host=host-a".to_owned(), &["Mailbox", "Recent messages"]),
+        (
+            "actors?name=scheduler&host=host-a".to_owned(),
+            &["Mailbox", "Recent messages", "pods/test/stuck"],
+        ),
+        ("actors?tab=top".to_owned(), &["Bottlenecks", "store"]),
+        ("actors?tab=requests".to_owned(), &["In flight", "kubernetes-admin"]),
+        ("actors?tab=tree".to_owned(), &["└ requests/deployment"]),
+        (format!("{stuck}&tab=decisions"), &["Filter NodeAffinity", "unschedulable"]),
         ("changes".to_owned(), &["deployments.apps/test/worker", "kactor undo --action "]),
         ("search".to_owned(), &["unserved", "Ingress", "without-endpoints", "Service"]),
         (

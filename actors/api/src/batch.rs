@@ -5,6 +5,7 @@
 //! ten seconds instead of a thousand. Each request is authorized, admitted, validated and audited on its own, and a
 //! rejected request does not affect the others. After a conflict, the entire batch is planned again.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, join_all};
@@ -57,7 +58,8 @@ impl Api {
             let started_at = self.env().wall();
             let mut responses = Vec::with_capacity(requests.len());
             for chunk in requests.chunks(WRITES_PER_TRANSACTION_MAX) {
-                responses.extend(self.commit_batch(chunk).await);
+                let tracked = self.track(chunk.first());
+                responses.extend(tracked.run(pin!(self.commit_batch(chunk))).await);
             }
             for (request, response) in requests.iter().zip(&responses) {
                 self.record_outcome(started_at, request, None, response);

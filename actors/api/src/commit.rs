@@ -14,6 +14,8 @@ use kactor_objects::status::Status;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::{Guard, Propose, ProposeError, Retry, Write, WriteEffect};
 use kactor_protocol::time::Deadline;
+use kactor_protocol::work::RequestStage;
+use kactor_runtime::work::enter_stage;
 use kactor_store::{ReadError, Store};
 
 use crate::api::Api;
@@ -117,6 +119,7 @@ impl Api {
             {
                 lock_guard = lock.try_lock();
                 if lock_guard.is_none() {
+                    let _stage = enter_stage(RequestStage::QuotaLock, "");
                     lock_guard = Some(lock.lock().await);
                     if request.deadline.is_past(self.env().monotonic()) {
                         return Err(propose_error_status(

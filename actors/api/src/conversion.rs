@@ -16,6 +16,7 @@ use kactor_objects::registry::{Kind, split_api_version};
 use kactor_objects::status::{Status, StatusReason};
 use kactor_protocol::store::{OBJECT_BYTES_MAX, Write};
 use kactor_protocol::time::Deadline;
+use kactor_protocol::work::RequestStage;
 use kactor_store::{Change, DerivedData, StoredObject};
 
 use crate::egress::{CallError, EgressContext, EgressTarget};
@@ -227,6 +228,7 @@ impl Converter {
             "request": {"uid": uid, "desiredAPIVersion": desired_version, "objects": objects},
         });
         let (url, deadline) = (target.url(), Deadline::after(env.monotonic(), TIMEOUT));
+        let _stage = env.work.track_call(RequestStage::ConversionWebhook, &url);
         let response =
             self.client.call(target, Bytes::from(to_json_bytes(&review)), deadline).await;
         let response = response.map_err(|source| ConversionError::Call { url, source })?;

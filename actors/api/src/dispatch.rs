@@ -9,6 +9,7 @@ use std::pin::pin;
 use futures::future::BoxFuture;
 use kactor_objects::registry::{Kind, Storage, Subresource, SubresourceAccess, Verb};
 use kactor_objects::status::{Status, StatusReason};
+use kactor_runtime::work::TrackedRequest;
 use tracing::Instrument;
 
 use crate::api::Api;
@@ -69,7 +70,20 @@ impl Api {
     /// Handles one request. If it fails, nothing was stored, unless the `Status` reports that the outcome is unknown.
     pub fn handle(&self, request: Request) -> BoxFuture<'_, Result<Response, Status>> {
         // An `async fn` is compiled in each crate that awaits it. Boxing keeps one copy of the whole pipeline.
-        Box::pin(self.authorize_and_dispatch(request))
+        Box::pin(async move {
+            let tracked = self.track(Some(&request));
+            tracked.run(pin!(self.authorize_and_dispatch(request))).await
+        })
+    }
+
+    /// Lists a request in `kactor requests`. The first request of a batch stands for all.
+    pub(crate) fn track(&self, request: Option<&Request>) -> TrackedRequest {
+        let request = request.filter(|_| !self.admission_deps().is_sandbox);
+        request.map_or_else(TrackedRequest::default, |it| {
+            self.env()
+                .work
+                .track_request(&it.caller.request_facts(it.operation.verb(), &it.resource))
+        })
     }
 
     async fn authorize_and_dispatch(&self, mut request: Request) -> Result<Response, Status> {

@@ -14,7 +14,9 @@ use futures::future::{Either, select};
 use kactor_json::Value;
 use kactor_objects::json;
 use kactor_protocol::time::Deadline;
+use kactor_protocol::work::RequestStage;
 use kactor_runtime::env::{BoxFuture, Env};
+use kactor_runtime::work::enter_stage;
 use parking_lot::Mutex;
 
 use crate::request::User;
@@ -105,6 +107,7 @@ impl EgressContext {
         request: ExtensionRequest,
         deadline: Deadline,
     ) -> Result<EgressResponse, CallError> {
+        let _stage = enter_stage(RequestStage::AggregatedApi, &server.host());
         self.with_deadline(self.egress.forward(server.clone(), request, deadline), deadline).await
     }
 

@@ -31,6 +31,9 @@ impl Api {
             if record.resource.name.is_none() && request.operation == Operation::Create {
                 record.resource.name = request.body.as_ref().and_then(requested_name);
             }
+            if let RequestOutcome::Rejected { code, message, .. } = &record.outcome {
+                kactor_runtime::work::record_failure(*code, message);
+            }
             self.config().activity.record(record);
         }
         let annotations = outcome.as_ref().ok().map(|it| &it.annotations);

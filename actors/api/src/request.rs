@@ -14,6 +14,7 @@ pub use kactor_objects::table::IncludeObject;
 use kactor_protocol::ids::{LeaderEpoch, Revision, TraceId};
 use kactor_protocol::store::Guard;
 use kactor_protocol::time::Deadline;
+use kactor_runtime::work::RequestFacts;
 use kactor_schema::managed::manager_of_user_agent;
 
 use crate::audit::origin::HttpOrigin;
@@ -137,6 +138,24 @@ impl Caller {
             leader_epoch: None,
             is_in_process: true,
             session: None,
+        }
+    }
+
+    /// Describes a request of this caller for `kactor requests`.
+    pub fn request_facts<'a>(
+        &'a self,
+        verb: &'static str,
+        target: &'a Resource,
+    ) -> RequestFacts<'a> {
+        let [namespace, name, subresource] = [&target.namespace, &target.name, &target.subresource]
+            .map(|it| it.as_deref().unwrap_or_default());
+        RequestFacts {
+            user: if self.user.name.is_empty() { USER_ANONYMOUS } else { &self.user.name },
+            user_agent: &self.user_agent,
+            is_internal: self.is_in_process,
+            verb,
+            target: [&target.group, &target.resource, namespace, name, subresource],
+            trace: self.trace,
         }
     }
 

@@ -15,7 +15,9 @@ use kactor_objects::status::Status;
 use kactor_objects::{json, meta, scale, writes};
 use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::{Key, Precondition, StoreValue, Write};
+use kactor_runtime::work::ChangedField;
 use kactor_schema::decode::{DEPTH_MAX, depth};
+use parking_lot::Mutex;
 
 use crate::admission::plugin::AdmissionContext;
 use crate::admission_output::AdmissionOutput;
@@ -29,6 +31,7 @@ use crate::request::{DryRun, Operation, Request, Response, ResponseFormat};
 use crate::splice;
 use crate::webhooks::{self, AdmissionAttributes, RetryState};
 
+mod changed_fields;
 mod create;
 pub(crate) mod owners;
 mod requests;
@@ -61,6 +64,8 @@ pub(crate) struct WriteContext<'a> {
     pub kind: &'a Kind,
     pub subresource: Option<&'static Subresource>,
     pub retry_state: RetryState,
+    /// What the last attempt changes, if it is an update.
+    changed_fields: Mutex<Option<(Key, Vec<ChangedField>)>>,
 }
 
 /// Adds what admission has produced to a plan, or its warnings to an error.
@@ -81,7 +86,8 @@ impl<'a> WriteContext<'a> {
         kind: &'a Kind,
         subresource: Option<&'static Subresource>,
     ) -> Self {
-        Self { api, request, kind, subresource, retry_state: RetryState::new(api.env().wall()) }
+        let retry_state = RetryState::new(api.env().wall());
+        Self { api, request, kind, subresource, retry_state, changed_fields: Mutex::default() }
     }
 
     /// Returns the kind of the body: the object's, or Scale for the scale subresource.
@@ -262,6 +268,9 @@ impl<'a> WriteContext<'a> {
         let PlannedObject { object, revision, code, output } = planned;
         let mut merged = AdmissionOutput::from(warnings);
         merged.extend(output);
+        if let Some(revision) = outcome.first_revision() {
+            self.record_changed_fields(revision);
+        }
         let revision = match outcome {
             CommitOutcome::Committed { revisions, .. } => revisions.first().copied(),
             CommitOutcome::NotWritten => revision,

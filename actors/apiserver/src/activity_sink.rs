@@ -2,7 +2,8 @@
 
 use kactor_api::{ActivityRecord, ActivitySink, RequestOutcome};
 use kactor_protocol::EnvelopeId;
-use kactor_runtime::ActorSystem;
+use kactor_protocol::work::RolloutStep;
+use kactor_runtime::{ActorSystem, StepFacts, work};
 
 use crate::{DENIAL_ACTOR, describe_denial};
 
@@ -13,6 +14,21 @@ pub struct TraceEventSink {
 impl TraceEventSink {
     pub fn new(system: ActorSystem) -> Self {
         Self { system }
+    }
+
+    /// The API calls the sink while it handles the request, so the request's wait is still known.
+    fn step_of<'a>(&self, activity: &'a ActivityRecord) -> Option<StepFacts<'a>> {
+        let RequestOutcome::Written { .. } = activity.outcome else { return None };
+        let (step, subject) = match (activity.verb, activity.resource.subresource.as_deref()) {
+            ("create", Some("binding")) => (RolloutStep::Scheduled, ""),
+            ("create", None) => (RolloutStep::Created, activity.user.as_str()),
+            ("update" | "patch", None | Some("scale")) => {
+                (RolloutStep::Updated, activity.user.as_str())
+            }
+            _ => return None,
+        };
+        let took = self.system.env().wall().since(activity.timestamp);
+        Some(StepFacts { step, subject, took, waited_for: work::slow_wait() })
     }
 }
 
@@ -59,7 +75,7 @@ impl ActivitySink for TraceEventSink {
             RequestOutcome::Rejected { code: 401 | 403..=405, .. } => {
                 self.system.trace_events().write_rejection(&activity.user, event);
             }
-            _ => self.system.trace_events().write(event),
+            _ => self.system.trace_events().write_step(event, self.step_of(&activity)),
         }
     }
 }

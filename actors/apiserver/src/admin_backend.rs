@@ -8,8 +8,11 @@ use kactor_api::Status;
 use kactor_json::Value;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_protocol::upgrade::UpgradeRequest;
+use kactor_protocol::work::WorkQuery;
 use kactor_protocol::{Deadline, HostId};
 use kactor_streams::BoxFuture;
+
+use crate::work_inspection::HostReports;
 
 /// A request from `kactor image`.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -51,6 +54,15 @@ pub trait AdminBackend: Send + Sync {
             kactor_json::to_value(self.inspect(query).await)
                 .map_err(|it| Status::bad_request(it.to_string()))
         })
+    }
+
+    /// Asks this host, another one or all of them (`*`) about their work.
+    fn inspect_work(
+        &self,
+        _host: Option<String>,
+        _: WorkQuery,
+    ) -> BoxFuture<'_, Result<HostReports, Status>> {
+        Box::pin(async { Err(Status::path_not_found()) })
     }
 
     /// Queries every control host. `None` stands for one that did not respond.

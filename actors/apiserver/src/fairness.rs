@@ -15,7 +15,9 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use kactor_api::{Api, DigestTarget, FlowClassification, FlowControlConfig, RequestDigest, Status};
 use kactor_metrics::MetricsPage;
 use kactor_protocol::time::Deadline;
+use kactor_protocol::work::RequestStage;
 use kactor_runtime::env::Env;
+use kactor_runtime::work::enter_stage;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::classify::RequestClass;
@@ -139,6 +141,7 @@ impl PriorityAndFairness {
             SeatDecision::Queued(ticket) => ticket,
             SeatDecision::Rejected => return Err(too_many_requests()),
         };
+        let _stage = enter_stage(RequestStage::FairnessQueue, &request.flow.level.name);
         let mut seat = seat(ticket);
         let timeout = self.0.env.clock.sleep_until(request.deadline.at());
         if let Either::Left((Ok(()), _)) = select(seat_granted, timeout).await {

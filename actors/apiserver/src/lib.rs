@@ -61,6 +61,7 @@ mod upgrade;
 mod usage;
 pub mod version;
 mod watch;
+pub mod work_inspection;
 
 pub use admin_backend::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
 pub use api_server::{ApiServer, ApiServerConfig};

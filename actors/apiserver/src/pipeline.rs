@@ -26,6 +26,7 @@ use kactor_api::{
 };
 use kactor_protocol::fnv;
 use kactor_protocol::time::Deadline;
+use kactor_runtime::work::TrackedRequest;
 use tracing::Instrument;
 
 use crate::api_server::ApiServer;
@@ -306,6 +307,7 @@ impl ApiServer {
         let request_line = (http.method(), http.uri().path());
         let audit_guard = RequestAudit::start(&self.api, &caller, request_line, (&route, &query));
         let audit = audit_guard.clone();
+        let tracked = self.track(&caller, http.method(), &route, class);
         let work = async {
             if let Some(status) = auth_error {
                 return Err(status);
@@ -362,7 +364,11 @@ impl ApiServer {
             let work = pin!(self.dispatch_with_seat(route, request, claim, &acquired.seat));
             if is_bounded { self.with_deadline(hard_deadline, work).await } else { work.await }
         };
-        let mut outcome = pin!(work).instrument(span.clone()).await;
+        let mut outcome = tracked.run(pin!(work)).instrument(span.clone()).await;
+        if let Err(status) = &outcome {
+            // The message may quote a Secret. For its own rejections, the API has recorded a redacted one.
+            tracked.record_failure(status.code, status.reason.as_str());
+        }
         if needs_sandbox {
             outcome.iter_mut().for_each(ui::sandbox_stream);
         }
@@ -377,6 +383,24 @@ impl ApiServer {
             Some(it) => it.finish(outcome, kind),
             None => outcome,
         }
+    }
+
+    /// Lists a request of the Kubernetes API in `kactor requests`, until its response begins.
+    fn track(
+        &self,
+        caller: &Caller,
+        method: &Method,
+        route: &ApiRoute,
+        class: &RequestClass,
+    ) -> TrackedRequest {
+        let (verb, resource) = match route {
+            ApiRoute::Resource { resource, .. } => {
+                (request_audit::verb(method, resource, class.labels.verb == "WATCH"), resource)
+            }
+            ApiRoute::Discovery(_) => ("discovery", &Resource::default()),
+            ApiRoute::SystemEndpoint(_) | ApiRoute::Unknown => return TrackedRequest::default(),
+        };
+        self.env.work.track_request(&caller.request_facts(verb, resource))
     }
 
     /// Creates the request's reservation under the per-user limits. Fails if the user has too many watches or streams

@@ -5,6 +5,8 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use kactor_api::Status;
 use kactor_protocol::time::Deadline;
+use kactor_protocol::work::RequestStage;
+use kactor_runtime::work::enter_stage;
 
 use crate::api_server::ApiServer;
 use crate::http_request::HttpRequest;
@@ -63,6 +65,7 @@ impl ApiServer {
         let Some(mut body) = request.body.take() else {
             return Ok(request.body.buffered.clone());
         };
+        let _stage = enter_stage(RequestStage::RequestBody, "");
         let result = self.with_deadline(deadline, collect(request, &mut body, bytes_max)).await;
         // After a timeout, do not wait for the rest of the body.
         if result.as_ref().is_err_and(|it| it.code != 504) {

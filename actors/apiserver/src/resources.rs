@@ -199,7 +199,10 @@ pub(crate) async fn handle(
         Ok::<Reply, Status>(reply)
     };
     match is_expensive {
-        true => api_server.bulk_executors.run(&http_request.caller.user.name, Box::pin(work)).await,
+        true => {
+            let work = kactor_runtime::work::inherit_request(Box::pin(work));
+            api_server.bulk_executors.run(&http_request.caller.user.name, work).await
+        }
         false => work.await,
     }
 }

@@ -18,6 +18,7 @@ use crate::http_request::{HttpRequest, method_not_allowed};
 use crate::reply::{self, Reply, ReplyBody};
 use crate::route::SystemEndpoint;
 use crate::version::GIT_VERSION;
+use crate::work_inspection::{InspectionBody, WorkResponse};
 
 /// Join requests are unauthenticated, so the body must arrive quickly.
 const JOIN_READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,20 +106,7 @@ impl ApiServer {
                 ))
             }
             (SystemEndpoint::Upgrade, "POST") => self.serve_host_upgrade(request).await,
-            (SystemEndpoint::Inspect, "POST") => {
-                let body = self.read_body(&request).await?;
-                let query: InspectionQuery = serde_json::from_slice(&body)
-                    .map_err(|it| Status::bad_request(format!("invalid inspection query: {it}")))?;
-                let reply_body = match request.query.get_non_empty("host") {
-                    Some(host) => self.admin_backend.inspect_hosts(host, query).await?,
-                    None => {
-                        let result = self.admin_backend.inspect(query).await;
-                        kactor_json::to_value(result)
-                            .map_err(|it| Status::internal(&it.to_string()))?
-                    }
-                };
-                Ok(reply::json(200, &reply_body))
-            }
+            (SystemEndpoint::Inspect, "POST") => self.serve_inspection(&request).await,
             // POST even though it only reads, because the query may be large.
             (SystemEndpoint::WhatIf, "POST") => {
                 self.authorize_what_if(&request).await?;
@@ -131,6 +119,25 @@ impl ApiServer {
             }
             _ => Err(method_not_allowed()),
         }
+    }
+
+    async fn serve_inspection(&self, request: &HttpRequest) -> Result<Reply, Status> {
+        let body = serde_json::from_slice(&self.read_body(request).await?)
+            .map_err(|it| Status::bad_request(format!("invalid inspection query: {it}")))?;
+        let backend = &self.admin_backend;
+        let reply_body = match (body, request.query.get_non_empty("host")) {
+            (InspectionBody::Work(query), host) => {
+                let reports = backend.inspect_work(host, query.clone()).await?;
+                kactor_json::to_value(WorkResponse::merge(&query, reports))
+            }
+            (InspectionBody::Actors(query), Some(host)) => {
+                Ok(backend.inspect_hosts(host, query).await?)
+            }
+            (InspectionBody::Actors(query), None) => {
+                kactor_json::to_value(backend.inspect(query).await)
+            }
+        };
+        Ok(reply::json(200, &reply_body.map_err(|it| Status::internal(&it.to_string()))?))
     }
 
     fn serve_zpage(&self, page: ZPage, request: &HttpRequest) -> Result<Reply, Status> {

@@ -21,11 +21,13 @@ use kactor_cache::watches::Watches;
 use kactor_cache::{ClusterCache, ObjectChange};
 use kactor_json::json;
 use kactor_protocol::store::Key;
+use kactor_protocol::work::{QueueStatus, StageWait};
 use kactor_protocol::{LeaderEpoch, Timestamp, TraceId};
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::quarantine::{EVENT_REASON, ObjectId};
-use kactor_runtime::with_trace;
+use kactor_runtime::work::{ActorWork, WindowMeter, clip};
+use kactor_runtime::{current_trace, with_trace};
 use parking_lot::Mutex;
 
 use crate::certificate_requests::SignFn;
@@ -33,7 +35,8 @@ use crate::controller::{Controller, ReconcileContext};
 use crate::plan::{EventSeverity, ObjectEvent, Observations, Plan, RequestVerb};
 use crate::plan_messages::{PlanFinished, PlannedReconcile, SendPlan};
 use crate::queue_metrics::{QueueRecorder, WorkQueueMetrics};
-use crate::work_queue::{ReconcileResult, WorkQueue};
+use crate::reconcile_facts::{PlanFacts, ReconcileFacts, redacted_error};
+use crate::work_queue::{ReconcileResult, ReconcileTrigger, WorkQueue};
 
 /// Maximum number of reconciles before yielding the executor.
 const RECONCILES_BEFORE_YIELD_MAX: usize = 64;
@@ -161,6 +164,7 @@ pub(crate) struct ControllerActor {
     traces: BTreeMap<Key, TraceId>,
     requests: RequestActorHandle<SendPlan>,
     metrics: QueueRecorder,
+    finished: WindowMeter,
     next_depth_update: Duration,
     observations: BTreeMap<Key, Observations>,
     state: BTreeMap<Key, DynState>,
@@ -189,6 +193,7 @@ impl ControllerActor {
             traces: BTreeMap::new(),
             requests: RequestActorHandle::default(),
             metrics,
+            finished: WindowMeter::default(),
             next_depth_update: Duration::ZERO,
             observations: BTreeMap::new(),
             state: BTreeMap::new(),
@@ -216,7 +221,7 @@ impl ControllerActor {
     fn enqueue(
         &mut self,
         change: &ObjectChange,
-        trace: TraceId,
+        (trigger, trace): (ReconcileTrigger, TraceId),
         cache: &ClusterCache,
         now: Duration,
     ) {
@@ -236,7 +241,7 @@ impl ControllerActor {
             {
                 self.traces.insert(key.clone(), trace);
             }
-            self.queue.enqueue(key, now);
+            self.queue.enqueue_for(key, now, Some(&trigger));
         }
     }
 
@@ -311,6 +316,8 @@ impl ControllerActor {
                 self.n_panics += 1;
                 self.last_panic = Some(format!("{key}: {panic}"));
                 self.context.system.record_trace_event(key.to_string(), panic.to_string());
+                let error = panic.to_string();
+                self.record_decision((&key, &Plan::new()), started_at, None, Some(&error));
                 self.finish_key(&key, started_at, ReconcileResult::Failed);
                 return;
             }
@@ -320,6 +327,9 @@ impl ControllerActor {
         }
         plan.events.iter().for_each(|it| self.record_event(it));
         if plan.requests.is_empty() {
+            if !plan.events.is_empty() {
+                self.record_decision((&key, &plan), started_at, None, None);
+            }
             let result = self.next_reconcile(&plan, ReconcileResult::Done);
             self.finish_key(&key, started_at, result);
             return;
@@ -367,6 +377,7 @@ impl ControllerActor {
         self.in_flight_bytes += reconcile.plan.body_bytes();
         let request = SendPlan {
             reconcile,
+            actor: self.entry.name,
             service_account: self.entry.service_account,
             leader_epoch: self.leader_epoch,
             api: self.context.api.clone(),
@@ -377,14 +388,14 @@ impl ControllerActor {
     }
 
     fn handle_results(&mut self, finished: PlanFinished, trace: TraceId) {
-        let PlanFinished { reconcile, results } = finished;
+        let PlanFinished { reconcile, results, slow_wait } = finished;
         self.in_flight_bytes -= reconcile.plan.body_bytes();
         if reconcile.generation != self.generation {
             return;
         }
         let (key, plan, started_at) = (&reconcile.key, &reconcile.plan, reconcile.started_at);
         let mut result = ReconcileResult::Done;
-        let mut has_reads = false;
+        let (mut has_reads, mut first_error) = (false, None);
         for (index, outcome) in &results.outcomes {
             let request = &plan.requests[*index];
             has_reads |= outcome.verb == RequestVerb::Get;
@@ -394,7 +405,9 @@ impl ControllerActor {
                 (Err(failure), _) => {
                     self.n_rejected += 1;
                     result = ReconcileResult::Failed;
-                    let text = format!("{request} failed: {}", failure.message);
+                    let error = redacted_error(&request.key, failure);
+                    first_error.get_or_insert(error);
+                    let text = format!("{request} failed: {error}");
                     self.context.system.record_trace_event(key.to_string(), text);
                     if let Some(event) = &request.failure_event {
                         let message = format!("{}: {}", event.message, failure.message);
@@ -403,6 +416,7 @@ impl ControllerActor {
                 }
             }
         }
+        self.record_decision((key, plan), started_at, slow_wait, first_error);
         let outcomes = results.outcomes.into_iter().map(|it| it.1).collect();
         self.observations.insert(
             key.clone(),
@@ -421,6 +435,27 @@ impl ControllerActor {
         if !self.queue.contains(key) && self.context.cache.snapshot().meta(key).is_none() {
             self.observations.remove(key); // this plan deleted the object, so no reconcile will read the observations
         }
+    }
+
+    fn record_decision(
+        &mut self,
+        (key, plan): (&Key, &Plan),
+        started_at: Duration,
+        slow_wait: Option<StageWait>,
+        error: Option<&str>,
+    ) {
+        let (env, error) = (self.context.system.env(), error.map(clip));
+        if let Some(error) = error {
+            self.queue.record_error(key, error);
+        }
+        let facts = ReconcileFacts {
+            trigger: self.queue.trigger(key),
+            plan: PlanFacts::new(plan),
+            took_ms: env.monotonic().saturating_sub(started_at).as_millis() as u64,
+            slow_wait,
+            error: error.map(str::to_owned),
+        };
+        env.work.record_decision(self.entry.name, key.as_str(), current_trace().0, &facts);
     }
 
     fn record_event(&self, event: &ObjectEvent) {
@@ -444,6 +479,7 @@ impl ControllerActor {
         let now = self.context.system.env().monotonic();
         self.metrics
             .record_finish(now.saturating_sub(started_at), result == ReconcileResult::Failed);
+        self.finished.record(now, now.saturating_sub(started_at));
         self.queue.finish(key, now, result);
     }
 }
@@ -497,7 +533,7 @@ impl Handler<Tell<Resync>> for ControllerActor {
         self.state.retain(|key, _| cache.meta(key).is_some());
         self.observations.retain(|key, _| cache.meta(key).is_some());
         for change in tell.body.into_changes() {
-            self.enqueue(&change, TraceId::NONE, &cache, now);
+            self.enqueue(&change, (ReconcileTrigger::Resync, TraceId::NONE), &cache, now);
         }
         self.process_queue(ctx);
     }
@@ -513,7 +549,12 @@ impl Handler<Tell<Batch<ObjectChange>>> for ControllerActor {
         let (cache, now) = (self.context.cache.snapshot(), self.context.system.env().monotonic());
         let is_last = tell.body.is_last();
         for Traced { trace, item: change } in tell.body.into_items() {
-            self.enqueue(&change, trace, &cache, now);
+            let trigger = match (&change.before, &change.after) {
+                (_, None) => ReconcileTrigger::Deleted(change.key.clone()),
+                (None, _) => ReconcileTrigger::Added(change.key.clone()),
+                _ => ReconcileTrigger::Modified(change.key.clone()),
+            };
+            self.enqueue(&change, (trigger, trace), &cache, now);
         }
         if is_last {
             self.process_queue(ctx);
@@ -537,6 +578,17 @@ impl Handler<Tell<Batch<PlanFinished>>> for ControllerActor {
 
 impl Inspect for ControllerActor {
     const KIND: &'static str = "Controller";
+    const REPORTS_WORK: bool = true;
+
+    fn work(&self) -> ActorWork {
+        let now = self.context.system.env().monotonic();
+        ActorWork {
+            status: self.leader_epoch.map_or(QueueStatus::Standby, |_| QueueStatus::Active),
+            items: self.queue.items(now),
+            finished: Some(self.finished.stats(now)),
+            ..ActorWork::default()
+        }
+    }
 
     fn state(&self) -> kactor_json::Value {
         // The keys are part of `-o json` output and must not change.

@@ -64,6 +64,8 @@ pub mod pvc_protection;
 pub mod query;
 #[cfg(feature = "shell")]
 pub mod queue_metrics;
+#[cfg(feature = "shell")]
+mod reconcile_facts;
 pub mod replicaset;
 pub mod replication_controller;
 pub mod resource_claim;

@@ -84,7 +84,9 @@ impl PlanOperation {
 }
 
 /// The type of request that an outcome belongs to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub enum RequestVerb {
     Get,
     Create,
@@ -123,6 +125,8 @@ pub struct Plan {
     pub send_mode: SendMode,
     /// Reconcile again at this time even if nothing changes.
     pub requeue_at: Option<Timestamp>,
+    /// The numbers of active and of desired pods, which `kactor decisions` gives as the reason.
+    pub pod_counts: Option<(usize, usize)>,
     body_bytes: usize,
     /// Holds a request that did not fit, so that `add` can always return a reference. It is never sent.
     dropped: Option<PlannedRequest>,

@@ -3,6 +3,7 @@
 //! A plan is the list of API requests that one reconcile returned. The request actor sends them for the controller.
 
 use std::fmt;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
@@ -10,7 +11,9 @@ use kactor_api::Api;
 use kactor_cache::leader::{BatchItem, LeaderRequest};
 use kactor_cache::reflector::SharedCache;
 use kactor_protocol::store::Key;
+use kactor_protocol::work::StageWait;
 use kactor_protocol::{LeaderEpoch, TraceId};
+use kactor_runtime::work::for_queue_item;
 
 use crate::api_client::{ControllerClient, PlanResults};
 use crate::certificate_requests::SignFn;
@@ -29,6 +32,7 @@ pub(crate) struct PlannedReconcile {
 /// Tells the request actor to send a plan's API requests.
 pub(crate) struct SendPlan {
     pub reconcile: PlannedReconcile,
+    pub actor: &'static str,
     pub service_account: &'static str,
     pub leader_epoch: Option<LeaderEpoch>,
     pub api: Api,
@@ -40,21 +44,26 @@ pub(crate) struct SendPlan {
 pub(crate) struct PlanFinished {
     pub reconcile: PlannedReconcile,
     pub results: PlanResults,
+    pub slow_wait: Option<StageWait>,
 }
 
 impl LeaderRequest for SendPlan {
     type Outcome = PlanFinished;
 
     fn send(self, trace: TraceId) -> LocalBoxFuture<'static, PlanFinished> {
-        let Self { reconcile, service_account, leader_epoch, api, cache, sign } = self;
+        let Self { reconcile, actor, service_account, leader_epoch, api, cache, sign } = self;
         let client = ControllerClient { api, name: service_account, leader_epoch, trace, sign };
         Box::pin(async move {
             // Take a new snapshot per request. Holding one across the requests would make every change copy the cache.
-            let results = client.send(&reconcile.plan, |it| cache.snapshot().version_of(it)).await;
+            let (results, slow_wait) = {
+                let requests =
+                    pin!(client.send(&reconcile.plan, |it| cache.snapshot().version_of(it)));
+                for_queue_item(actor, reconcile.key.clone(), requests).await
+            };
             if let Some(revision) = results.revision {
                 cache.wait_for_revision(revision).await;
             }
-            PlanFinished { reconcile, results }
+            PlanFinished { reconcile, results, slow_wait }
         })
     }
 }

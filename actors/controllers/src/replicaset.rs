@@ -129,6 +129,7 @@ impl ReplicaKind {
             let n_missing = n_desired.saturating_sub(counts.active);
             let n_surplus = counts.active.saturating_sub(n_desired);
             assert!(n_missing == 0 || n_surplus == 0, "pods cannot be both missing and surplus");
+            plan.pod_counts = Some((counts.active, n_desired));
             self.create_pods(&mut plan, replica_set, n_missing, ctx);
             self.delete_pods(&mut plan, replica_set, &active, n_surplus.min(BURST_REPLICAS), ctx);
         }

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kactor_protocol::store::Key;
+use kactor_protocol::work::{QueueItem, QueueItemState};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(1000);
@@ -35,6 +36,23 @@ struct QueueEntry {
     /// When to reconcile again, if the key was added while it was running.
     requeue_at: Option<Duration>,
     failures: u32,
+    last_error: Option<Box<str>>,
+    /// When the key became due for the first reconcile that has not succeeded yet.
+    due_since: Option<Duration>,
+    /// The first cause of the next reconcile, and that of the running one.
+    next_trigger: Option<ReconcileTrigger>,
+    trigger: Option<ReconcileTrigger>,
+}
+
+/// Why a key is reconciled.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub enum ReconcileTrigger {
+    Added(Key),
+    Modified(Key),
+    Deleted(Key),
+    Resync,
+    Retry(u32),
+    Requeue,
 }
 
 /// The result of a reconcile.
@@ -59,7 +77,15 @@ pub struct WorkQueue {
 impl WorkQueue {
     /// Schedules the key for `due_at`, unless it is already scheduled earlier.
     pub fn enqueue(&mut self, key: Key, due_at: Duration) {
+        self.enqueue_for(key, due_at, None);
+    }
+
+    /// Like `enqueue`, and remembers the cause.
+    pub fn enqueue_for(&mut self, key: Key, due_at: Duration, trigger: Option<&ReconcileTrigger>) {
         let entry = self.entries.entry(key.clone()).or_default();
+        if entry.next_trigger.is_none() {
+            entry.next_trigger = trigger.cloned();
+        }
         if entry.is_running {
             entry.requeue_at = Some(entry.requeue_at.map_or(due_at, |it| it.min(due_at)));
             return;
@@ -95,6 +121,8 @@ impl WorkQueue {
             let entry = self.entries.get_mut(&key).expect("a waiting key has an entry");
             entry.position = None;
             entry.is_running = true;
+            entry.trigger = entry.next_trigger.take();
+            entry.due_since.get_or_insert(position.due_at);
             self.n_running += 1;
             taken.push((key, now - position.due_at));
         }
@@ -118,13 +146,12 @@ impl WorkQueue {
         entry.is_running = false;
         self.n_running -= 1;
         let requeued = entry.requeue_at.take();
+        if result != ReconcileResult::Failed {
+            (entry.failures, entry.last_error, entry.due_since) = (0, None, None);
+        }
         let due_at = match result {
-            ReconcileResult::Done => {
-                entry.failures = 0;
-                requeued
-            }
+            ReconcileResult::Done => requeued,
             ReconcileResult::RequeueAt(due_at) => {
-                entry.failures = 0;
                 Some(requeued.map_or(due_at, |it| it.min(due_at)))
             }
             ReconcileResult::Failed => {
@@ -141,6 +168,45 @@ impl WorkQueue {
                 self.entries.remove(key);
             }
         }
+    }
+
+    /// Why a running key is reconciled.
+    pub fn trigger(&self, key: &Key) -> ReconcileTrigger {
+        match self.entries.get(key) {
+            Some(QueueEntry { trigger: Some(trigger), .. }) => trigger.clone(),
+            Some(QueueEntry { failures: nth @ 1.., .. }) => ReconcileTrigger::Retry(*nth),
+            _ => ReconcileTrigger::Requeue,
+        }
+    }
+
+    /// Keeps an error until the key's next success.
+    pub fn record_error(&mut self, key: &Key, error: &str) {
+        if let Some(entry) = self.entries.get_mut(key) {
+            entry.last_error = Some(error.into());
+        }
+    }
+
+    /// Lists all keys for `kactor queue`.
+    pub fn items(&self, now: Duration) -> Vec<QueueItem> {
+        let item = |(key, entry): (&Key, &QueueEntry)| {
+            let due_at = entry.position.map(|it| it.due_at);
+            let since = entry.due_since.or(due_at).unwrap_or(now);
+            QueueItem {
+                key: key.clone(),
+                state: match due_at {
+                    None => QueueItemState::Running,
+                    Some(_) if entry.failures > 0 => QueueItemState::Retrying,
+                    Some(at) if at <= now || entry.next_trigger.is_some() => QueueItemState::Queued,
+                    Some(_) => QueueItemState::Timer,
+                },
+                age_ms: now.saturating_sub(since).as_millis() as u64,
+                retries: entry.failures,
+                last_error: entry.last_error.as_deref().map(str::to_owned),
+                next_attempt_ms: due_at.map(|it| it.saturating_sub(now).as_millis() as u64),
+                waits_for: None,
+            }
+        };
+        self.entries.iter().map(item).collect()
     }
 
     /// When the next key is due.

@@ -33,14 +33,22 @@ use crate::mailbox::{ControlMessage, Envelope, Mailbox, MailboxItem};
 use crate::message::{ScopeGuard, TraceContext, TraceScope, take_annotation};
 use crate::message_history::MessageHistory;
 use crate::supervise::{ChildSpec, StopOrder};
+use crate::work::{ActorWork, WindowMeter};
 
 /// Inspection data that every actor provides, in addition to implementing actix's `Actor`.
 pub trait Inspect: Actor<Context = Context<Self>> {
     /// The kind of actor, such as `Store`, `Controller` or `Pod`.
     const KIND: &'static str;
+    /// Whether the actor implements `work`. The others are not woken by `kactor top`.
+    const REPORTS_WORK: bool = false;
 
     /// A summary of the actor's state for `kactor inspect`. Must not contain object bodies or secrets.
     fn state(&self) -> kactor_json::Value;
+
+    /// The work that waits outside of the mailbox, for `kactor queue` and `kactor top`.
+    fn work(&self) -> ActorWork {
+        ActorWork::default()
+    }
 }
 
 /// Number of messages delivered before yielding to other tasks on the executor.
@@ -149,6 +157,9 @@ pub(crate) struct ActorStats {
     pub status: ActorStatus,
     pub handled: u64,
     pub busy: Duration,
+    pub recent_busy: WindowMeter,
+    pub recent_messages: WindowMeter,
+    pub reports_work: bool,
     pub restarts: u32,
     pub last_error: Option<String>,
     /// Boxed, because most actors, such as those of pods, never record a result.
@@ -165,6 +176,9 @@ impl Default for ActorStats {
             status: ActorStatus::Starting,
             handled: 0,
             busy: Duration::ZERO,
+            recent_busy: WindowMeter::default(),
+            recent_messages: WindowMeter::default(),
+            reports_work: false,
             restarts: 0,
             last_error: None,
             health: None,
@@ -234,6 +248,7 @@ pub(crate) struct ActorInstance {
 
 impl ActorInstance {
     pub(crate) fn new<A: Inspect>(cell: Arc<ActorCell>, actor: A) -> Self {
+        cell.info.stats().reports_work = A::REPORTS_WORK;
         let mut context = Context::new();
         context.spawn(MailboxPump { cell: cell.clone() });
         Self { context: Some(Box::new(context.into_future(actor))), cell }
@@ -261,7 +276,11 @@ impl Future for ActorInstance {
         }));
         // Busy time covers messages, timers and the actor's own futures.
         let busy = self.cell.clock.monotonic().saturating_sub(started_at);
-        self.cell.info.stats().busy += busy;
+        {
+            let mut stats = self.cell.info.stats();
+            stats.busy += busy;
+            stats.recent_busy.record(started_at + busy, busy);
+        }
         match poll_result {
             Ok(Poll::Pending) => Poll::Pending,
             Ok(Poll::Ready(())) => {
@@ -321,6 +340,9 @@ impl<A: Inspect> ActorFuture<A> for MailboxPump {
                 Some(MailboxItem::Control(ControlMessage::State(reply))) => {
                     let _ = reply.send(actor.state().to_string());
                 }
+                Some(MailboxItem::Control(ControlMessage::Work(reply))) => {
+                    let _ = reply.send(actor.work());
+                }
                 Some(MailboxItem::Control(ControlMessage::Stop)) => ctx.stop(),
                 Some(MailboxItem::Control(ControlMessage::Panic)) => {
                     std::panic::resume_unwind(Box::new("panic injected by a test"))
@@ -340,7 +362,7 @@ impl ActorCell {
             envelope.payload.reject(Rejection::DeadlineExceeded);
             return;
         }
-        let Envelope { trace_context, name, payload, .. } = envelope;
+        let Envelope { trace_context, name, payload, queued_at, .. } = envelope;
         self.record_start(&trace_context, name, started_at);
         let actor_name = Some(self.info.address.name.clone());
         let scope = TraceScope {
@@ -358,6 +380,7 @@ impl ActorCell {
         let mut stats = self.info.stats();
         stats.current_message = None;
         stats.handled += 1;
+        stats.recent_messages.record(started_at, started_at.saturating_sub(queued_at));
         if !annotation.is_empty() {
             stats.records.annotate_last(&annotation);
         }

@@ -17,6 +17,7 @@ use futures::FutureExt;
 use kactor_protocol::time::Timestamp;
 
 use crate::quarantine::{self, Quarantine};
+use crate::work::WorkRecords;
 
 pub mod dial;
 mod disk;
@@ -27,13 +28,12 @@ mod processes;
 mod tasks;
 pub mod tree;
 
+pub use crate::clock::{BoxFuture, Clock};
 pub use crate::disk::{Disk, DiskFile, OpenMode};
 pub use crate::system::background::TaskSupervisor;
 pub use host::HostRuntime;
 pub use tasks::{TaskSet, TooManyTasks};
 
-/// A future that may be sent to another thread.
-pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;
 /// A future that stays on the executor where it was created.
 pub type LocalFuture = Pin<Box<dyn Future<Output = ()> + 'static>>;
 
@@ -59,15 +59,6 @@ pub enum Executor {
     Blocking,
     /// High-volume API requests from control plane actors: node calls, bindings, Leases and Events.
     Api,
-}
-
-/// Wall-clock time for timestamps, monotonic time for timers and durations.
-pub trait Clock: Send + Sync {
-    fn wall(&self) -> Timestamp;
-    /// Time since this `Env` was created. Never decreases and is unaffected by wall-clock changes.
-    fn monotonic(&self) -> Duration;
-    /// Completes when `monotonic() >= at`.
-    fn sleep_until(&self, at: Duration) -> BoxFuture<()>;
 }
 
 /// A source of random bytes: the operating system on a real host, a seeded RNG in a simulation.
@@ -168,6 +159,8 @@ pub struct Env {
     pub quarantine: Quarantine,
     /// Where `start_task` and `start_pump` register their actors.
     pub task_supervisor: TaskSupervisor,
+    /// What this host's requests wait for, and what its actors decided.
+    pub work: WorkRecords,
 }
 
 impl Env {

@@ -16,7 +16,7 @@ use crate::recorder::TraceEvent;
 use crate::system::ActorSystem;
 
 /// How long an actor may take to report its state.
-const STATE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of recent messages shown with an actor's state.
 const RECENT_MESSAGES_SHOWN: usize = 10;
 
@@ -137,7 +137,7 @@ impl ActorSystem {
     }
 }
 
-fn clamp_limit(limit: u32) -> usize {
+pub(crate) fn clamp_limit(limit: u32) -> usize {
     limit.min(ROWS_MAX) as usize
 }
 

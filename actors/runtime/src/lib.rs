@@ -5,6 +5,7 @@
 
 mod actor_ref;
 mod cell;
+mod clock;
 pub mod damage;
 mod disk;
 pub mod env;
@@ -25,6 +26,7 @@ pub mod task;
 mod ttl_cache;
 pub mod watch;
 pub mod window;
+pub mod work;
 mod yielding;
 
 pub use actix::fut::ActorFuture;
@@ -38,7 +40,8 @@ pub use message::{
     current_trace, with_trace,
 };
 pub use recorder::{
-    DEAD_LETTERS_MAX, TRACE_EVENTS_MAX, TRACE_EVENTS_PER_KEY_MAX, TraceEvent, TraceEventLog,
+    DEAD_LETTERS_MAX, StepFacts, TRACE_EVENTS_MAX, TRACE_EVENTS_PER_KEY_MAX, TraceEvent,
+    TraceEventLog,
 };
 pub use remote::Transport;
 pub use supervise::{ChildSpec, ExhaustionPolicy, StepPanic, StopOrder, SupervisionPolicy};

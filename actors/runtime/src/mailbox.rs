@@ -139,6 +139,7 @@ where
 /// A request from the runtime itself. Handled before any queued message.
 pub(crate) enum ControlMessage {
     State(oneshot::Sender<String>),
+    Work(oneshot::Sender<crate::work::ActorWork>),
     Stop,
     Panic,
 }
@@ -265,6 +266,12 @@ impl Mailbox {
         if queue.closed {
             return;
         }
+        // A hung actor must not collect the inspections that have timed out.
+        queue.control.retain(|it| match it {
+            ControlMessage::State(reply) => !reply.is_closed(),
+            ControlMessage::Work(reply) => !reply.is_closed(),
+            ControlMessage::Stop => true,
+        });
         queue.control.push_back(message);
         let waker = queue.waker.take();
         drop(queue);

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use kactor_protocol::inspection::{DeadLetterRow, TraceEventRow};
+use kactor_protocol::work::{RequestStage, RolloutStep, StageWait, StepRow};
 use kactor_protocol::{EnvelopeId, Timestamp, TraceId};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -14,6 +15,7 @@ use crate::env::Executor;
 use crate::message::truncate_utf8;
 use crate::system::ActorSystem;
 use crate::task::{Next, TaskSpec};
+use crate::work::clip;
 
 const TASK: TaskSpec =
     TaskSpec::new("repack", Executor::Blocking, "compacts the records of inspection after a burst")
@@ -48,6 +50,20 @@ pub struct TraceEvent {
     pub text: String,
 }
 
+/// What a trace event means for a rollout, so that `kactor trace` does not depend on its text. See `StepRow`.
+pub struct StepFacts<'a> {
+    pub step: RolloutStep,
+    pub subject: &'a str,
+    pub took: Duration,
+    pub waited_for: Option<StageWait>,
+}
+
+impl<'a> StepFacts<'a> {
+    pub fn new(step: RolloutStep, subject: &'a str) -> Self {
+        Self { step, subject, took: Duration::ZERO, waited_for: None }
+    }
+}
+
 /// The trace events about all objects of a host. When the total limit is reached, the object with the oldest last event
 /// is evicted.
 #[derive(Default)]
@@ -77,7 +93,7 @@ impl TraceEventLogState {
 struct ObjectEvents {
     last_sequence: u64,
     headers: Vec<EventHeader>,
-    /// The actor and the text of each event.
+    /// For each event: its actor, its text, the subject of its step and the name of its wait.
     strings: String,
 }
 
@@ -86,27 +102,39 @@ struct EventHeader {
     at: Timestamp,
     trace: TraceId,
     cause: EnvelopeId,
-    actor_len: u32,
-    text_len: u32,
+    string_lens: [u16; 4],
+    step: Option<RolloutStep>,
+    stage: Option<RequestStage>,
+    /// These saturate after a minute, when an API request has timed out.
+    took_ms: u16,
+    wait_ms: u16,
 }
 
 impl EventHeader {
     fn strings_len(self) -> usize {
-        self.actor_len as usize + self.text_len as usize
+        self.string_lens.into_iter().map(usize::from).sum()
     }
 }
 
 impl ObjectEvents {
-    fn push(&mut self, event: &TraceEvent) {
+    fn push(&mut self, event: &TraceEvent, step: Option<&StepFacts<'_>>) {
         let TraceEvent { at, trace, cause, ref actor, ref text, .. } = *event;
-        let (actor_len, text_len) = (actor.len() as u32, text.len() as u32);
-        let header = EventHeader { at, trace, cause, actor_len, text_len };
+        let wait = step.and_then(|it| it.waited_for.as_ref());
+        let subject = step.map_or("", |it| clip(it.subject));
+        let strings = [clip(actor), text, subject, wait.map_or("", |it| clip(&it.name))];
+        let header = EventHeader {
+            at,
+            trace,
+            cause,
+            string_lens: strings.map(|it| it.len() as u16),
+            step: step.map(|it| it.step),
+            stage: wait.map(|it| it.stage),
+            took_ms: step.map_or(0, |it| it.took.as_millis().try_into().unwrap_or(u16::MAX)),
+            wait_ms: wait.map_or(0, |it| it.for_ms.try_into().unwrap_or(u16::MAX)),
+        };
         if let Some(last) = self.headers.last_mut()
-            && (last.actor_len, last.text_len) == (actor_len, text_len)
-            && self
-                .strings
-                .strip_suffix(text.as_str())
-                .is_some_and(|it| it.ends_with(actor.as_str()))
+            && last.string_lens == header.string_lens
+            && strings.into_iter().try_rfold(self.strings.as_str(), str::strip_suffix).is_some()
         {
             *last = header;
             return;
@@ -116,24 +144,29 @@ impl ObjectEvents {
         }
         self.headers.push(header);
         self.strings.reserve(header.strings_len());
-        self.strings.push_str(actor);
-        self.strings.push_str(text);
+        self.strings.extend(strings);
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (EventHeader, [&str; 4])> {
+        let mut rest = self.strings.as_str();
+        self.headers.iter().map(move |header| {
+            let strings = header.string_lens.map(|len| {
+                let string;
+                (string, rest) = rest.split_at(len.into());
+                string
+            });
+            (*header, strings)
+        })
     }
 
     /// Returns the events of `trace`, or all.
     fn unpack(&self, key: &str, trace: Option<TraceId>) -> Vec<TraceEvent> {
-        let (mut events, mut rest) = (Vec::new(), self.strings.as_str());
-        for header in &self.headers {
-            let strings;
-            (strings, rest) = rest.split_at(header.strings_len());
-            if trace.is_none_or(|it| it == header.trace) {
-                let EventHeader { at, trace, cause, .. } = *header;
-                let (actor, text) = strings.split_at(header.actor_len as usize);
-                let [actor, key, text] = [actor, key, text].map(str::to_owned);
-                events.push(TraceEvent { at, actor, key, trace, cause, text });
-            }
-        }
-        events
+        let selected = self.iter().filter(|(header, _)| trace.is_none_or(|it| it == header.trace));
+        let events = selected.map(|(EventHeader { at, trace, cause, .. }, [actor, text, ..])| {
+            let [actor, key, text] = [actor, key, text].map(str::to_owned);
+            TraceEvent { at, actor, key, trace, cause, text }
+        });
+        events.collect()
     }
 }
 
@@ -147,13 +180,18 @@ fn truncate_and_shrink(text: String, bytes_max: usize) -> String {
 impl TraceEventLog {
     /// Adds an event. If it repeats the last event about the same object, it replaces that event.
     pub fn write(&self, event: TraceEvent) {
+        self.write_step(event, None);
+    }
+
+    /// Like `write`, for an event that may be a step of a rollout.
+    pub fn write_step(&self, event: TraceEvent, step: Option<StepFacts<'_>>) {
         let event = event.truncated();
         let mut state = self.lock();
         state.sequence += 1;
         let (sequence, state) = (state.sequence, &mut *state);
         let events = state.by_key.entry(event.key.clone()).or_default();
         let n_before = events.headers.len();
-        events.push(&event);
+        events.push(&event, step.as_ref());
         state.n_events += events.headers.len() - n_before;
         let key = state.by_sequence.remove(&events.last_sequence).unwrap_or(event.key);
         events.last_sequence = sequence;
@@ -196,6 +234,27 @@ impl TraceEventLog {
             events.insert(after.map_or(0, |it| it + 1), rejection.clone());
         }
         events
+    }
+
+    pub(crate) fn steps(&self, key: &str) -> Vec<StepRow> {
+        let state = self.lock();
+        let events = state.by_key.get(key).into_iter().flat_map(ObjectEvents::iter);
+        let steps = events.filter_map(|(header, [.., subject, name])| {
+            let for_ms = header.wait_ms.into();
+            Some(StepRow {
+                step: header.step?,
+                key: key.to_owned(),
+                at: header.at,
+                took_ms: header.took_ms.into(),
+                subject: subject.to_owned(),
+                waited_for: header.stage.map(|stage| StageWait {
+                    stage,
+                    name: name.into(),
+                    for_ms,
+                }),
+            })
+        });
+        steps.collect()
     }
 
     /// Returns the events of one trace, oldest first.

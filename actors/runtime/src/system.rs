@@ -26,7 +26,7 @@ use crate::cell::{
 use crate::env::Env;
 use crate::mailbox::{FIRST_MESSAGE_ID, Mailbox};
 use crate::message::{ActorMessage, MessageOrigin, TraceContext, current_scope, current_trace};
-use crate::recorder::{DeadLetters, TraceEvent, TraceEventLog};
+use crate::recorder::{DeadLetters, StepFacts, TraceEvent, TraceEventLog};
 use crate::remote::Transport;
 use crate::supervise::{ChildSpec, ShutdownGuard, StopOrder, Supervisor};
 
@@ -463,18 +463,16 @@ impl ActorSystem {
 
     /// Records a decision, wait or rejection that concerns an object, with the current thread's trace and actor.
     pub fn record_trace_event(&self, key: impl Into<String>, text: impl Into<String>) {
+        self.record_step(key.into(), text.into(), None);
+    }
+
+    /// Like `record_trace_event`, for an event that may be a step of a rollout.
+    pub fn record_step(&self, key: String, text: String, step: Option<StepFacts<'_>>) {
         let (trace, cause) = current_trace();
         let actor =
             current_scope().and_then(|it| it.actor).map_or_else(|| "-".into(), |it| it.to_string());
         let at = self.0.env.wall();
-        self.0.trace_events.write(TraceEvent {
-            at,
-            actor,
-            key: key.into(),
-            trace,
-            cause,
-            text: text.into(),
-        });
+        self.0.trace_events.write_step(TraceEvent { at, actor, key, trace, cause, text }, step);
     }
 
     /// Returns a new unique trace ID.

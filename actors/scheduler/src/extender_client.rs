@@ -8,6 +8,7 @@ use kactor_api::egress::{EgressAddress, EgressTarget};
 use kactor_api::{Operation, Options, Request, Resource, Status};
 use kactor_cache::json::text;
 use kactor_protocol::store::Key;
+use kactor_protocol::work::RequestStage;
 use kactor_protocol::{Deadline, Uid};
 use serde_json::{Value, json};
 
@@ -142,6 +143,7 @@ impl SchedulerClient {
     async fn call(&self, extender: &Extender, verb: &str, args: &Value) -> Result<Value, String> {
         let env = self.api.env();
         let url = format!("{}/{verb}", extender.url);
+        let _stage = env.work.track_call(RequestStage::SchedulerExtender, &url);
         let endpoint = if url.starts_with("http:") {
             EgressAddress::PlainHttp(url)
         } else {

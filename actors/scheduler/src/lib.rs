@@ -11,6 +11,8 @@
 
 #[cfg(feature = "shell")]
 mod api_client;
+#[cfg(feature = "shell")]
+mod attempt_facts;
 mod builtin_plugins;
 pub mod configuration;
 mod default_plugins;

@@ -1,6 +1,7 @@
 //! The messages between the scheduler and its request actor: requests to send, and their outcomes.
 
 use std::fmt;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
@@ -9,6 +10,7 @@ use kactor_cache::events::ObjectEvent;
 use kactor_cache::leader::{BatchItem, LeaderRequest};
 use kactor_protocol::store::Key;
 use kactor_protocol::{LeaderEpoch, Revision, Timestamp, TraceId, Uid};
+use kactor_runtime::work::for_queue_item;
 use serde_json::Value;
 
 use crate::api_client::SchedulerClient;
@@ -17,6 +19,9 @@ use crate::plugin::dry_run::PreemptionCandidate;
 use crate::scheduler::{
     BindOutcome, BindRequest, ExtenderQuery, PreBindRequest, PreemptRequest, PreemptionQuery,
 };
+
+/// The name of the scheduler's actor.
+pub(crate) const ACTOR_NAME: &str = "scheduler";
 
 /// A request that the request actor sends to the API for one pod, or for a batch of bindings.
 pub(crate) struct SendRequest {
@@ -142,7 +147,11 @@ impl LeaderRequest for SendRequest {
     fn send(self, trace: TraceId) -> LocalBoxFuture<'static, RequestFinished> {
         let Self { request, api, leader_epoch, generation } = self;
         let client = SchedulerClient { api, leader_epoch, trace };
-        Box::pin(async move { RequestFinished { outcome: request.send(client).await, generation } })
+        Box::pin(async move {
+            let pod = request.pod().clone();
+            let (outcome, _) = for_queue_item(ACTOR_NAME, pod, pin!(request.send(client))).await;
+            RequestFinished { outcome, generation }
+        })
     }
 }
 

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use kactor_cache::{ClusterCache, Labels, Object, ObjectChange, Pod, Selector};
 use kactor_protocol::store::Key;
-use kactor_protocol::{Revision, Uid};
+use kactor_protocol::work::{PluginResults, QueueItem};
+use kactor_protocol::{Revision, Timestamp, Uid};
 use serde_json::Value;
 
 use crate::configuration::SchedulerConfiguration;
@@ -88,6 +89,14 @@ pub struct TopScores {
     pub best: Vec<(Arc<str>, i64)>,
 }
 
+/// One scheduling cycle of a pod.
+#[derive(Debug, Default, PartialEq)]
+pub struct PodAttempt {
+    /// Counts from 1.
+    pub number: u32,
+    pub plugins: PluginResults,
+}
+
 /// The result of a binding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BindOutcome {
@@ -121,6 +130,7 @@ pub struct SchedulerStep {
     pub equivalent_pods: BTreeMap<Key, Vec<(Key, Uid)>>,
     /// The top scores for the pods that were assigned a node.
     pub top_scores: Vec<TopScores>,
+    pub attempts: Vec<(Key, PodAttempt)>,
     /// When to step again even if nothing changes.
     pub next: Option<Duration>,
 }
@@ -177,6 +187,16 @@ impl Scheduler {
     /// The number of active, backing off, unschedulable and in-flight pods.
     pub fn queue_counts(&self) -> [usize; 4] {
         self.queue.counts()
+    }
+
+    /// Lists the pending pods for `kactor queue`.
+    pub fn queue_items(&self, now: Duration, wall: Timestamp) -> Vec<QueueItem> {
+        self.queue.items(now, wall)
+    }
+
+    /// Keeps the error of a pod's binding for `queue_items`.
+    pub fn record_bind_error(&mut self, pod: &Key, error: &str) {
+        self.queue.record_bind_error(pod, error);
     }
 
     /// A one-line summary for `kactor inspect`.
@@ -383,6 +403,7 @@ impl Scheduler {
         );
         match result {
             ScheduleResult::Node { node, best, .. } => {
+                self.report_attempt(&pending_pod.key, Some(node), step);
                 if let Some(fit_error) =
                     self.reserve_and_bind(&profile, pending_pod, pod, node, now, step)
                 {
@@ -393,9 +414,15 @@ impl Scheduler {
                 }
             }
             NoFeasibleNode(fit_error) => {
+                self.report_attempt(&pending_pod.key, None, step);
                 self.run_post_filter(&profile, pending_pod, cache, fit_error, step)
             }
         }
+    }
+
+    fn report_attempt(&mut self, pod: &Key, chosen: Option<usize>, step: &mut SchedulerStep) {
+        let plugins = self.evaluation_state.plugins.take(chosen, &self.nodes);
+        step.attempts.push((pod.clone(), PodAttempt { number: self.queue.attempts(pod), plugins }));
     }
 
     /// Assumes the pod on the node and starts binding, unless a Reserve or Permit plugin rejects it.

@@ -20,26 +20,29 @@ use kactor_cache::reflector::SharedCache;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{Condition, Object, ObjectChange};
 use kactor_protocol::store::Key;
+use kactor_protocol::work::QueueStatus;
 use kactor_protocol::{LeaderEpoch, TraceId, Uid};
 use kactor_runtime::env::{BoxFuture, Executor};
 use kactor_runtime::prelude::*;
 use kactor_runtime::quarantine::{EVENT_REASON, ObjectId};
+use kactor_runtime::work::{ActorWork, WindowMeter, clip};
 use kactor_runtime::{ActorStartError, current_trace, with_trace};
 use serde_json::{Value, json};
 
 use crate::api_client::SchedulerClient;
+use crate::attempt_facts::AttemptFacts;
 use crate::configuration::SchedulerConfiguration;
 use crate::metrics::{AttemptResult, SchedulerMetrics};
 use crate::outbox::Outbox;
 use crate::plugin::profile::DEFAULT_SCHEDULER;
-use crate::request_messages::{PodOutcome, PodRequest, RequestFinished, SendRequest};
+use crate::request_messages::{ACTOR_NAME, PodOutcome, PodRequest, RequestFinished, SendRequest};
 use crate::scheduler::{
-    BindOutcome, BindRequest, PreemptRequest, Scheduler, SchedulerStep, SchedulingOutcome,
+    BindOutcome, BindRequest, PodAttempt, PreemptRequest, Scheduler, SchedulerStep,
+    SchedulingOutcome,
 };
 use crate::state::node_cache::ALLOCATION_RESOURCE;
 use crate::throttle;
 
-const NAME: &str = "scheduler";
 /// The resources that `Scheduler::apply_changes` reacts to.
 const WATCHES: Watches = Watches::Only(&[
     watches::PODS,
@@ -84,7 +87,7 @@ pub fn start(
     let (api, cache) = (api.clone(), cache.clone());
     let context =
         SchedulerContext { system: system.clone(), api, cache, events, metrics: metrics.clone() };
-    let child = ChildSpec::new(NAME, Executor::Control);
+    let child = ChildSpec::new(ACTOR_NAME, Executor::Control);
     system.start(child, move || SchedulerActor::new(context.clone(), configuration.clone()))?;
     Ok(metrics)
 }
@@ -156,6 +159,9 @@ struct SchedulerActor {
     requests: RequestActorHandle<SendRequest>,
     /// For each pending pod, the trace of the request that created it.
     traces: BTreeMap<Key, TraceId>,
+    /// The attempts whose outcome is not known yet.
+    attempts: BTreeMap<Key, PodAttempt>,
+    finished: WindowMeter,
     n_bound: u64,
     n_conflicts: u64,
 }
@@ -179,6 +185,8 @@ impl SchedulerActor {
             status_updates: Outbox::new(STATUS_UPDATES_MAX),
             requests: RequestActorHandle::default(),
             traces: BTreeMap::new(),
+            attempts: BTreeMap::new(),
+            finished: WindowMeter::default(),
             n_bound: 0,
             n_conflicts: 0,
         }
@@ -191,6 +199,7 @@ impl SchedulerActor {
         self.preemptions.clear();
         self.status_updates.clear();
         self.traces.clear();
+        self.attempts.clear();
         let seed = self.context.system.env().random_u64();
         let mut scheduler = Scheduler::configured(self.configuration.clone(), seed);
         scheduler.inherit_allocations(&mut self.scheduler);
@@ -200,6 +209,9 @@ impl SchedulerActor {
     /// Keeps a pod's trace while the pod is pending.
     fn track_trace(&mut self, change: &ObjectChange, trace: TraceId) {
         let Some(Object::Pod(pod)) = change.object() else { return };
+        if change.after.is_none() {
+            self.attempts.remove(&change.key);
+        }
         if change.after.is_none() || pod.node.is_some() {
             self.traces.remove(&change.key);
         } else if change.before.is_none() {
@@ -261,6 +273,7 @@ impl SchedulerActor {
             equivalent_pods,
             ..
         } = step;
+        self.attempts.extend(step.attempts);
         pre_binds.into_iter().for_each(|it| self.send(PodRequest::PreBind(it)));
         self.queue_bindings(step.binds, now);
         extender_queries.into_iter().for_each(|it| self.send(PodRequest::CallExtenders(it)));
@@ -413,7 +426,15 @@ impl SchedulerActor {
                 self.record_attempt(&request.pod, AttemptResult::Error, started_at)
             }
         }
+        if !matches!(outcome, BindOutcome::Conflict { .. }) {
+            let attempt = self.attempts.remove(&request.pod);
+            self.record_decision(
+                &request.pod,
+                &AttemptFacts::binding(attempt, &request.node, &error),
+            );
+        }
         if !error.is_empty() {
+            self.scheduler.record_bind_error(&request.pod, clip(&error));
             let text = format!("failed to bind to {}: {error}", request.node);
             self.record_explanation(&request.pod, text);
         }
@@ -439,9 +460,12 @@ impl SchedulerActor {
             }
             SchedulingOutcome::Unschedulable { pod, uid, fit_error, nominated } => {
                 let (message, by_node) = (fit_error.to_string(), fit_error.describe_by_node());
+                let attempt = self.attempts.remove(&pod);
+                let facts = AttemptFacts::unschedulable(attempt, &message, nominated.as_deref());
                 let equivalent_pods = equivalent_pods.get(&pod).into_iter().flatten().cloned();
                 for (pod, uid) in [(pod.clone(), uid)].into_iter().chain(equivalent_pods) {
                     self.record_attempt(&pod, AttemptResult::Unschedulable, started_at);
+                    self.record_decision(&pod, &facts);
                     if fit_error.preemption.is_some() {
                         self.context.metrics.record_preemption(0);
                     }
@@ -463,8 +487,14 @@ impl SchedulerActor {
         }
     }
 
-    fn record_attempt(&self, pod: &Key, result: AttemptResult, started_at: Duration) {
+    fn record_decision(&self, pod: &Key, facts: &AttemptFacts) {
+        let trace = self.traces.get(pod).copied().unwrap_or_else(|| current_trace().0);
+        self.context.system.env().work.record_decision(ACTOR_NAME, pod.as_str(), trace, facts);
+    }
+
+    fn record_attempt(&mut self, pod: &Key, result: AttemptResult, started_at: Duration) {
         let (profile, now) = (self.reporter_of(pod), self.context.system.env().monotonic());
+        self.finished.record(now, now.saturating_sub(started_at));
         self.context.metrics.record_attempt(&profile, result);
         self.context.metrics.observe_duration(&profile, result, now.saturating_sub(started_at));
     }
@@ -532,7 +562,7 @@ impl Actor for SchedulerActor {
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         let this: ActorRef<Self> =
-            self.context.system.find(NAME).expect("a running actor is registered");
+            self.context.system.find(ACTOR_NAME).expect("a running actor is registered");
         let subscription =
             subscribe_actor(&this, &self.context.cache, self.context.api.store(), WATCHES, None);
         ctx.spawn(subscription.into_actor(self));
@@ -604,6 +634,17 @@ impl Handler<Tell<Batch<RequestFinished>>> for SchedulerActor {
 
 impl Inspect for SchedulerActor {
     const KIND: &'static str = "Scheduler";
+    const REPORTS_WORK: bool = true;
+
+    fn work(&self) -> ActorWork {
+        let env = self.context.system.env();
+        ActorWork {
+            status: self.leader_epoch.map_or(QueueStatus::Standby, |_| QueueStatus::Active),
+            items: self.scheduler.queue_items(env.monotonic(), env.wall()),
+            finished: Some(self.finished.stats(env.monotonic())),
+            ..ActorWork::default()
+        }
+    }
 
     fn state(&self) -> kactor_json::Value {
         // The keys are part of `-o json` output and must not change.

@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 
 use kactor_cache::json::{extend_fingerprint, fingerprint};
 
+use self::plugin_log::PluginLog;
 use crate::plugin::dry_run::{NodeDryRun, first_rejection};
 use crate::plugin::fit_error::{FitError, NodeRejection};
 use crate::plugin::profile::Profile;
@@ -19,6 +20,8 @@ use crate::plugin::{
 };
 use crate::state::node_cache::NodeInfoCache;
 use crate::state::node_classes::{NodeClass, mix_hash};
+
+mod plugin_log;
 
 // Standard names for variants that keep their old names in the plugin API.
 pub use ScheduleResult::Nowhere as NoFeasibleNode;
@@ -52,6 +55,7 @@ pub struct EvaluationState {
     pub n_found: u64,
     /// The number of nodes that reused the result of an equivalent node or pod.
     pub n_reused: u64,
+    pub(crate) plugins: PluginLog,
 }
 
 impl EvaluationState {
@@ -115,46 +119,41 @@ fn choose_by_class(
     if nodes.node_classes().len() > NODE_CLASSES_MAX {
         return None;
     }
-    let (mut class_filters, mut node_filters) = (Vec::new(), Vec::new());
-    for (_, filter) in profile.filters() {
-        match filter.prepare(pod, nodes) {
-            PreFilterResult::Skip => {}
-            PerClassFilter(evaluate) => class_filters.push(evaluate),
-            PerNodeFilter(evaluate) => node_filters.push(evaluate),
-            RejectAllNodes(_) => return None,
-        }
-    }
-    let fits = |node: usize| class_filters.iter().all(|evaluate| evaluate(node) == Verdict::Fits);
-    let classes: Vec<&NodeClass> =
-        nodes.node_classes().classes().filter(|it| fits(it.representative())).collect();
+    let (classes, node_filters) = filter_classes(profile, pod, nodes, &mut state.plugins)?;
     if classes.is_empty() {
         return None;
     }
     state.n_found += nodes.node_classes().len() as u64;
     state.n_reused += (nodes.n_nodes() - nodes.node_classes().len()) as u64;
     let start = mix_hash(fingerprint(format!("{seed}/{}", pod.uid).as_bytes()));
+    let log = &mut state.plugins;
     let passes_node_filters =
-        |node: usize| node_filters.iter().all(|evaluate| evaluate(node) == Verdict::Fits);
-    let Some(scores) = score_classes(profile, pod, nodes, &classes, node_filters.is_empty()) else {
+        |log: &mut PluginLog, node: usize| passes_filters(&node_filters, nodes, (node, 1), log);
+    let Some(scores) = score_classes(profile, pod, nodes, (&classes, node_filters.is_empty()), log)
+    else {
         if profile.nodes_percent != 0 {
             return None;
         }
-        let sample = sample_nodes(&classes, start, passes_node_filters);
+        let sample = sample_nodes(&classes, start, |it| passes_node_filters(log, it));
         state.n_found += sample.len() as u64;
         return select_best_node(
             pod,
             nodes,
             &sample,
-            &score_nodes(profile, pod, nodes, &sample),
+            &score_nodes(profile, pod, nodes, &sample, log),
             seed,
         );
     };
     let mut ranked: Vec<(i64, &NodeClass)> = scores.into_iter().zip(classes).collect();
     ranked.sort_by_key(|it| Reverse(it.0));
     for tied in ranked.chunk_by(|a, b| a.0 == b.0) {
-        let first_feasible =
-            tied.iter().filter_map(|it| it.1.iter_from(start).find(|it| passes_node_filters(it.1)));
-        if let Some((_, node)) = first_feasible.min_by_key(|it| it.0.wrapping_sub(start)) {
+        let first_feasible = tied.iter().filter_map(|(_, class)| {
+            let (position, node) =
+                class.iter_from(start).find(|it| passes_node_filters(log, it.1))?;
+            Some((position, node, class.representative()))
+        });
+        if let Some((_, node, scored)) = first_feasible.min_by_key(|it| it.0.wrapping_sub(start)) {
+            log.nodes.iter_mut().filter(|it| **it == scored).for_each(|it| *it = node);
             let score = tied[0].0;
             let mut best = vec![(node, score)];
             // With per-node filters, it is unknown whether the other nodes are feasible.
@@ -173,9 +172,53 @@ fn choose_by_class(
     None
 }
 
+type NamedFilter<'a> = (&'static str, NodeFilterFn<'a>);
+
+/// Returns the classes that pass the per-class filters, and the filters that must still run on each node.
+fn filter_classes<'a>(
+    profile: &'a Profile,
+    pod: &'a PendingPod,
+    nodes: &'a NodeInfoCache,
+    log: &mut PluginLog,
+) -> Option<(Vec<&'a NodeClass>, Vec<NamedFilter<'a>>)> {
+    let (mut class_filters, mut node_filters) = (Vec::new(), Vec::new());
+    log.filters.clear();
+    for (name, filter) in profile.filters() {
+        match filter.prepare(pod, nodes) {
+            PreFilterResult::Skip => continue,
+            PerClassFilter(evaluate) => class_filters.push((name, evaluate)),
+            PerNodeFilter(evaluate) => node_filters.push((name, evaluate)),
+            RejectAllNodes(_) => return None,
+        }
+        log.add_filter(name);
+    }
+    let fits = |it: &&NodeClass| {
+        passes_filters(&class_filters, nodes, (it.representative(), it.len()), log)
+    };
+    Some((nodes.node_classes().classes().filter(fits).collect(), node_filters))
+}
+
+/// Runs the filters on a node that stands for `n_nodes` equivalent ones.
+fn passes_filters(
+    filters: &[NamedFilter<'_>],
+    nodes: &NodeInfoCache,
+    (node, n_nodes): (usize, usize),
+    log: &mut PluginLog,
+) -> bool {
+    filters.iter().all(|(plugin, evaluate)| {
+        let Verdict::Refused(reasons) = evaluate(node) else { return true };
+        log.reject(plugin, n_nodes, nodes.name(node), &reasons);
+        false
+    })
+}
+
 /// Samples about [`FEASIBLE_NODES_MIN`] feasible nodes evenly from all classes, so that a node in a small class is not
 /// missed.
-fn sample_nodes(classes: &[&NodeClass], start: u64, fits: impl Fn(usize) -> bool) -> Vec<usize> {
+fn sample_nodes(
+    classes: &[&NodeClass],
+    start: u64,
+    mut fits: impl FnMut(usize) -> bool,
+) -> Vec<usize> {
     let mut classes = classes.to_vec();
     classes.sort_by_key(|it| it.len()); // Sample the small classes first, so that the larger ones can fill the unused share.
     let mut sample = Vec::new();
@@ -193,12 +236,12 @@ fn score_classes(
     profile: &Profile,
     pod: &PendingPod,
     nodes: &NodeInfoCache,
-    classes: &[&NodeClass],
-    all_nodes_feasible: bool,
+    (classes, all_nodes_feasible): (&[&NodeClass], bool),
+    log: &mut PluginLog,
 ) -> Option<Vec<i64>> {
     let representatives: Vec<usize> = classes.iter().map(|it| it.representative()).collect();
-    let mut total = vec![0_i64; representatives.len()];
-    for (plugin, weight) in profile.scores() {
+    log.start_scoring(&representatives);
+    for (name, plugin, weight) in profile.named_scores() {
         let evaluate = match plugin.prepare(pod, nodes, &representatives) {
             PreScoreResult::Skip => continue,
             PerNodeScore(_) => return None,
@@ -210,11 +253,9 @@ fn score_classes(
             return None;
         }
         plugin.normalise(&mut scores);
-        for (sum, score) in total.iter_mut().zip(scores) {
-            *sum += score * weight;
-        }
+        log.scores.push((name, weight, scores));
     }
-    Some(total)
+    Some(log.totals())
 }
 
 /// How many feasible nodes to find before scoring. With `percent` 0, the share falls from 50% to 5% as the cluster
@@ -262,7 +303,10 @@ pub(crate) fn filter_and_score(
     if feasible.is_empty() {
         assert_eq!(fit_error.by_node.len(), nodes.n_nodes(), "every node must have a rejection");
     }
-    let scores = score_nodes(profile, pod, nodes, &feasible);
+    for it in &fit_error.by_node {
+        state.plugins.reject(it.plugin, 1, &it.node, &it.reasons);
+    }
+    let scores = score_nodes(profile, pod, nodes, &feasible, &mut state.plugins);
     ScoredNodes { feasible, scores, fit_error }
 }
 
@@ -346,7 +390,7 @@ fn find_feasible_nodes(
     limit: usize,
     fit_error: &mut FitError,
 ) -> Vec<usize> {
-    let mut filters: Vec<(&'static str, NodeFilterFn<'_>)> = Vec::new();
+    let mut filters: Vec<NamedFilter<'_>> = Vec::new();
     for (name, filter) in profile.filters() {
         match filter.prepare(pod, nodes) {
             PreFilterResult::Skip => {}
@@ -358,6 +402,8 @@ fn find_feasible_nodes(
             }
         }
     }
+    state.plugins.filters.clear();
+    filters.iter().for_each(|it| state.plugins.add_filter(it.0));
     let (mut feasible, mut n_evaluated) = (Vec::new(), 0);
     let start = state.next_start_index;
     for node in nodes.nodes().skip(start).chain(nodes.nodes().take(start)) {
@@ -391,23 +437,22 @@ fn score_nodes(
     pod: &PendingPod,
     nodes: &NodeInfoCache,
     feasible: &[usize],
+    log: &mut PluginLog,
 ) -> Vec<i64> {
-    let mut total = vec![0_i64; feasible.len()];
+    log.start_scoring(feasible);
     if feasible.len() <= 1 {
-        return total;
+        return log.totals();
     }
-    for (plugin, weight) in profile.scores() {
+    for (name, plugin, weight) in profile.named_scores() {
         let evaluate = match plugin.prepare(pod, nodes, feasible) {
             PreScoreResult::Skip => continue,
             PerNodeScore(evaluate) | PerClassScore(evaluate) => evaluate,
         };
         let mut scores: Vec<i64> = feasible.iter().map(|it| evaluate(*it)).collect();
         plugin.normalise(&mut scores);
-        for (sum, score) in total.iter_mut().zip(scores) {
-            *sum += score * weight;
-        }
+        log.scores.push((name, weight, scores));
     }
-    total
+    log.totals()
 }
 
 #[cfg(test)]

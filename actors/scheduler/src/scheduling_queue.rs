@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
+use kactor_protocol::work::{QueueItem, QueueItemState};
 
 use crate::plugin::{PendingPod, QueueingHint};
 
@@ -54,6 +56,7 @@ struct QueuedPod {
     state: QueueState,
     attempts: u32,
     last_attempt_at: Duration,
+    bind_error: Option<Box<str>>,
 }
 
 /// Indexes the pods by state, so that a step's cost does not depend on the queue length.
@@ -138,7 +141,8 @@ impl SchedulingQueue {
             _ => {
                 self.remove(&key);
                 let (state, last_attempt_at) = (QueueState::Active, Duration::ZERO);
-                let entry = QueuedPod { pod, state, attempts: 0, last_attempt_at };
+                let entry =
+                    QueuedPod { pod, state, attempts: 0, last_attempt_at, bind_error: None };
                 self.index.insert(&key, &entry);
                 self.pods.insert(key, entry);
             }
@@ -162,6 +166,42 @@ impl SchedulingQueue {
 
     pub(crate) fn get(&self, key: &Key) -> Option<&PendingPod> {
         self.pods.get(key).map(|it| &*it.pod)
+    }
+
+    pub(crate) fn attempts(&self, key: &Key) -> u32 {
+        self.pods.get(key).map_or(0, |it| it.attempts)
+    }
+
+    pub(crate) fn items(&self, now: Duration, wall: Timestamp) -> Vec<QueueItem> {
+        let item = |(key, entry): (&Key, &QueuedPod)| {
+            let (state, last_error) = match &entry.state {
+                QueueState::Active => (QueueItemState::Queued, None),
+                QueueState::BackingOff => (QueueItemState::Retrying, None),
+                QueueState::InFlight => (QueueItemState::Running, None),
+                QueueState::Unschedulable { plugins } => {
+                    let plugins = Vec::from_iter(plugins.iter().copied()).join(", ");
+                    let cause = if plugins.is_empty() { "there are none" } else { &plugins };
+                    (QueueItemState::Unschedulable, Some(format!("no node fits: {cause}")))
+                }
+            };
+            let active_at = entry.active_at(self.index.back_off);
+            QueueItem {
+                key: key.clone(),
+                state,
+                age_ms: wall.since(entry.pod.created).as_millis() as u64,
+                retries: entry.attempts.saturating_sub((state == QueueItemState::Running).into()),
+                last_error: last_error.or_else(|| entry.bind_error.as_deref().map(str::to_owned)),
+                next_attempt_ms: active_at.map(|it| it.saturating_sub(now).as_millis() as u64),
+                waits_for: None,
+            }
+        };
+        self.pods.iter().map(item).collect()
+    }
+
+    pub(crate) fn record_bind_error(&mut self, key: &Key, error: &str) {
+        if let Some(entry) = self.pods.get_mut(key) {
+            entry.bind_error = Some(error.into());
+        }
     }
 
     /// The number of active, backing off, unschedulable and in-flight pods.

@@ -7,9 +7,12 @@ use std::sync::Arc;
 
 use kactor_json::{Value, json};
 use kactor_protocol::inspection::ForwardInspection;
+use kactor_protocol::message::Priority;
+use kactor_protocol::work::WorkQuery;
 use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::work::ActorWork;
 
 use crate::host_transport::HostTransport;
 
@@ -33,6 +36,7 @@ impl ConnectionsActor {
             transport: transport.clone(),
         })?;
         actor.accept_remote_asks::<ForwardInspection>();
+        actor.accept_remote_asks::<WorkQuery>();
         Ok(actor)
     }
 }
@@ -52,8 +56,27 @@ impl Handler<Ask<ForwardInspection>> for ConnectionsActor {
     }
 }
 
+impl Handler<Ask<WorkQuery>> for ConnectionsActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<WorkQuery>, ctx: &mut Context<Self>) {
+        let system = self.system.clone();
+        let task = async move { ask.reply.reply(system.query_work(ask.body).await) };
+        ctx.spawn(task.into_actor(self));
+    }
+}
+
 impl Inspect for ConnectionsActor {
     const KIND: &'static str = "Links";
+    const REPORTS_WORK: bool = true;
+
+    fn work(&self) -> ActorWork {
+        // The bulk connection is often idle, so its estimate may be old.
+        let links =
+            self.transport.status().into_iter().filter(|it| it.priority == Priority::Latency);
+        let round_trips = links.filter_map(|it| Some((it.host, it.round_trip?))).collect();
+        ActorWork { round_trips, ..ActorWork::default() }
+    }
 
     fn state(&self) -> Value {
         json!(self.transport.report())

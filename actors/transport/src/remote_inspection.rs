@@ -11,8 +11,9 @@ use kactor_protocol::frame::Rejection;
 use kactor_protocol::inspection::{
     ForwardInspection, InspectionQuery, InspectionReply, ROWS_MAX, TopSortKey,
 };
+use kactor_protocol::work::{WorkQuery, WorkReport};
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
-use kactor_runtime::ActorSystem;
+use kactor_runtime::{ActorRef, ActorSystem};
 
 use crate::connections_actor::{CONNECTIONS, ConnectionsActor};
 use crate::host_transport::HostTransport;
@@ -44,17 +45,7 @@ impl HostTransport {
         target: InspectTarget,
         query: InspectionQuery,
     ) -> Value {
-        let hosts = match target {
-            InspectTarget::One(host) => vec![host],
-            InspectTarget::All => {
-                let mut hosts: Vec<_> = self.directory().snapshot().into_keys().collect();
-                hosts.push(self.host().clone());
-                hosts.sort();
-                hosts.dedup();
-                hosts
-            }
-        };
-        let requests = hosts.into_iter().map(|host| async {
+        let requests = self.hosts_of(target).into_iter().map(|host| async {
             let response = self.query_host(system, &host, query.clone()).await;
             (host, response)
         });
@@ -64,6 +55,36 @@ impl HostTransport {
             merged.push(&host, response);
         }
         merged.finish()
+    }
+
+    /// Asks the target hosts about their work.
+    pub async fn inspect_work(
+        &self,
+        system: &ActorSystem,
+        target: InspectTarget,
+        query: WorkQuery,
+    ) -> Vec<(HostId, Result<WorkReport, Rejection>)> {
+        let requests = self.hosts_of(target).into_iter().map(|host| async {
+            let report = if host == *self.host() {
+                Ok(system.query_work(query.clone()).await)
+            } else {
+                let deadline = system.deadline(REQUEST_TIMEOUT);
+                connections_actor(system, &host).ask(query.clone(), deadline).await
+            };
+            (host, report)
+        });
+        futures::stream::iter(requests).buffered(CONCURRENCY_MAX).collect().await
+    }
+
+    fn hosts_of(&self, target: InspectTarget) -> Vec<HostId> {
+        if let InspectTarget::One(host) = target {
+            return vec![host];
+        }
+        let mut hosts: Vec<_> = self.directory().snapshot().into_keys().collect();
+        hosts.push(self.host().clone());
+        hosts.sort();
+        hosts.dedup();
+        hosts
     }
 
     async fn query_host(
@@ -76,20 +97,19 @@ impl HostTransport {
             return Ok(system.query(query).await);
         }
         if self.directory().get(host).is_none() {
-            let mut names: Vec<HostId> = self.directory().snapshot().into_keys().collect();
-            names.push(self.host().clone());
-            names.sort();
-            names.dedup();
+            let names = self.hosts_of(InspectTarget::All);
             let known_hosts = names.iter().map(ToString::to_string).collect();
             return Err(QueryError::UnknownHost { known_hosts });
         }
-        let name = ActorName::new(CONNECTIONS).expect("built-in actor names are valid");
-        let address = ActorAddress { host: host.clone(), name, incarnation: Incarnation(0) };
-        let request = system
-            .remote::<ConnectionsActor>(address)
+        let request = connections_actor(system, host)
             .ask(ForwardInspection { query }, system.deadline(REQUEST_TIMEOUT));
         Ok(request.await?)
     }
+}
+
+fn connections_actor(system: &ActorSystem, host: &HostId) -> ActorRef<ConnectionsActor> {
+    let name = ActorName::new(CONNECTIONS).expect("built-in actor names are valid");
+    system.remote(ActorAddress { host: host.clone(), name, incarnation: Incarnation(0) })
 }
 
 /// Accumulates responses. Lists are merged; other fields come from the first host.

@@ -35,6 +35,7 @@ const FILES: &[(&str, &[u8])] = embed![
     "pages/resources.js",
     "pages/search.js",
     "pages/trace.js",
+    "pages/work.js",
     "style.css",
     "table.js",
     "usage.js",

@@ -14,7 +14,7 @@ use crate::flags::Cli;
 const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
     ("Run a cluster", &["up", "down", "status", "kubeconfig", "ui", "config", "image"]),
     ("Manage hosts and keys", &["token", "leave", "upgrade", "certs", "rotate"]),
-    ("Find a problem", &["why", "doctor", "trace", "links", "support-bundle"]),
+    ("Find a problem", &["why", "top", "doctor", "trace", "links", "support-bundle"]),
     (
         "Preview, review and undo changes",
         &["whatif", "try", "fork", "history", "diff", "get", "undo"],
@@ -23,7 +23,19 @@ const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
     ("Test operators and workloads", &["envtest", "chaos", "sim"]),
     (
         "Inspect kactor's internals",
-        &["repl", "actors", "top", "inspect", "mailbox", "tap", "dead", "raft", "checksum"],
+        &[
+            "repl",
+            "actors",
+            "queue",
+            "requests",
+            "decisions",
+            "inspect",
+            "mailbox",
+            "tap",
+            "dead",
+            "raft",
+            "checksum",
+        ],
     ),
     ("Other commands", &["version", "completion", "help"]),
 ];

@@ -15,14 +15,18 @@ use kactor_client::admin_api::parse;
 use kactor_client::blocking::block_on;
 use kactor_json::Value;
 use kactor_protocol::inspection::{
-    ActorRow, HandledMessageRow, InspectionQuery, InspectionReply, TopSortKey, TraceEventRow,
+    ActorRow, HandledMessageRow, InspectionQuery, InspectionReply, TraceEventRow,
 };
 use kactor_protocol::{ActorName, Timestamp, TraceId};
 use kactor_text::terminal::{escape, escape_json};
 
-use super::{checksum, peer_connections, raft};
-use crate::flags::{InspectCommand, OutputFormat, TopOrder};
+pub(super) use self::locate::locate;
+use super::{checksum, peer_connections, raft, work};
+use crate::flags::{InspectCommand, OutputFormat};
 use crate::print::{self, table};
+
+mod locate;
+mod tree;
 
 /// The row limit for commands that have none of their own.
 pub(super) const DEFAULT_ROW_LIMIT: u32 = 1000;
@@ -44,7 +48,20 @@ pub async fn execute(
     if let InspectCommand::Checksum { .. } = command {
         return checksum::run(client, output).await;
     }
-    let request = InspectRequest::from_command(command, &client.namespace)?;
+    let mut request = InspectRequest::from_command(command, &client.namespace)?;
+    if let InspectCommand::Inspect { actor, .. } | InspectCommand::Mailbox { actor, .. } = command {
+        let actor = parse_actor_name(actor)?;
+        if request.host.is_none() {
+            request.host = locate(client, &actor).await?;
+        }
+        let response = send(client, &request).await?;
+        response.report_unresponsive_hosts();
+        let code = response.print(output)?;
+        if output == OutputFormat::Text && code == ExitCode::SUCCESS {
+            work::queue::print_preview(client, request.host.as_deref(), actor).await;
+        }
+        return Ok(code);
+    }
     let response = send(client, &request).await?;
     response.report_unresponsive_hosts();
     let reply = response.reply()?;
@@ -78,7 +95,40 @@ pub async fn execute(
         }
         return Ok(ExitCode::SUCCESS);
     }
+    if let (InspectCommand::Actors { tree: true, .. }, InspectionReply::Actors { actors }) =
+        (command, &reply)
+        && output == OutputFormat::Text
+        && !actors.is_empty()
+    {
+        print!("{}", tree::render(actors));
+        return Ok(ExitCode::SUCCESS);
+    }
     response.print(output)
+}
+
+/// The host in `--host` or in `ACTOR@HOST`.
+pub(super) fn named_host(command: &InspectCommand) -> anyhow::Result<Option<&str>> {
+    let actor_host = match command {
+        InspectCommand::Inspect { actor, .. }
+        | InspectCommand::Mailbox { actor, .. }
+        | InspectCommand::Queue { actor, .. }
+        | InspectCommand::Tap { actor, .. } => actor.split_once('@').map(|(_, host)| host),
+        _ => None,
+    };
+    let host = command.host().or(actor_host);
+    if let Some(host) = host
+        && let Some(invalid) = host.chars().find(|it| !it.is_alphanumeric() && !"-.*".contains(*it))
+    {
+        bail!("invalid host name {host:?}: it contains {invalid:?}");
+    }
+    Ok(host)
+}
+
+pub(super) fn inspection_path(host: Option<&str>) -> String {
+    match host {
+        Some(host) => format!("/kactor/v1/insight?host={host}"),
+        None => "/kactor/v1/insight".to_owned(),
+    }
 }
 
 /// A query and the host that it is for.
@@ -97,21 +147,8 @@ impl InspectRequest {
                 | InspectCommand::Trace { .. }
                 | InspectCommand::Why { .. }
                 | InspectCommand::Dead { .. }
-                | InspectCommand::Top { .. }
         );
-        let actor_host = match command {
-            InspectCommand::Inspect { actor, .. }
-            | InspectCommand::Mailbox { actor, .. }
-            | InspectCommand::Tap { actor, .. } => actor.split_once('@').map(|(_, host)| host),
-            _ => None,
-        };
-        let host = command.host().or(actor_host).or(is_cluster_wide.then_some(ALL_HOSTS));
-        if let Some(host) = host
-            && let Some(invalid) =
-                host.chars().find(|it| !it.is_alphanumeric() && !"-.*".contains(*it))
-        {
-            bail!("invalid host name {host:?}: it contains {invalid:?}");
-        }
+        let host = named_host(command)?.or(is_cluster_wide.then_some(ALL_HOSTS));
         Ok(Self { query: to_query(command, namespace)?, host: host.map(str::to_owned) })
     }
 }
@@ -198,10 +235,7 @@ pub(super) async fn send(
     client: &ApiClient,
     request: &InspectRequest,
 ) -> anyhow::Result<InspectResponse> {
-    let path = match &request.host {
-        Some(host) => format!("/kactor/v1/insight?host={host}"),
-        None => "/kactor/v1/insight".to_owned(),
-    };
+    let path = inspection_path(request.host.as_deref());
     let response = client.post(&path, &kactor_json::to_value(&request.query)?).await?;
     let mut json = response.json()?;
     let unresponsive_hosts = json.as_object_mut().and_then(|it| it.remove("unanswered"));
@@ -243,16 +277,10 @@ fn to_query(command: &InspectCommand, namespace: &str) -> anyhow::Result<Inspect
         InspectCommand::Links { .. } | InspectCommand::Certs { .. } => {
             InspectionQuery::Inspect { actor: parse_actor_name("links")? }
         }
-        InspectCommand::Top { by, .. } => InspectionQuery::Top {
-            limit: 20,
-            by: match by {
-                TopOrder::Busy => TopSortKey::Busy,
-                TopOrder::Handled => TopSortKey::Handled,
-                TopOrder::Mailbox => TopSortKey::Mailbox,
-                TopOrder::Wait => TopSortKey::OldestWait,
-                TopOrder::Restarts => TopSortKey::Restarts,
-            },
-        },
+        InspectCommand::Top { .. }
+        | InspectCommand::Queue { .. }
+        | InspectCommand::Requests { .. }
+        | InspectCommand::Decisions { .. } => bail!("this command sends a work query"),
     })
 }
 

@@ -13,7 +13,8 @@ use kactor_runtime::env::Env;
 use kactor_text::terminal::{escape, escape_json};
 
 use super::inspect::{
-    DEFAULT_ROW_LIMIT, InspectRequest, format_time, object_key, parse_actor_name, send,
+    DEFAULT_ROW_LIMIT, InspectRequest, format_time, locate, named_host, object_key,
+    parse_actor_name, send,
 };
 use super::trace::{events_of, query_events};
 use crate::flags::{InspectCommand, OutputFormat};
@@ -39,7 +40,10 @@ async fn follow(
     let (actor, env) = (parse_actor_name(actor)?, Env::host());
     let key = object.as_deref().map(|it| object_key(it, &client.namespace)).transpose()?;
     let mut filter = key.map(|key| ObjectFilter { key, traces: VecDeque::new() });
-    let host = InspectRequest::from_command(command, &client.namespace)?.host;
+    let host = match named_host(command)? {
+        Some(host) => Some(host.to_owned()),
+        None => locate(client, &actor).await?,
+    };
     let request = |after| InspectRequest {
         query: InspectionQuery::Tap { actor: actor.clone(), after, limit: DEFAULT_ROW_LIMIT },
         host: host.clone(),

@@ -11,7 +11,6 @@ use kactor_protocol::inspection::InspectionQuery;
 use kactor_text::terminal::escape;
 use kactor_why::ObjectRef;
 
-use self::workload::CONCURRENT_QUERIES_MAX;
 pub(super) use self::workload::{events_of, query_events};
 use super::inspect::{DEFAULT_ROW_LIMIT, InspectRequest, InspectResponse, send};
 use super::why;
@@ -24,6 +23,7 @@ mod workload;
 
 /// How many of an object's traces `kactor trace` queries on all hosts.
 const FOLLOWED_TRACES_MAX: usize = 64;
+const CONCURRENT_QUERIES_MAX: usize = 16;
 
 pub fn run(command: &InspectCommand) -> anyhow::Result<ExitCode> {
     let connect = command.connect();
@@ -37,12 +37,15 @@ async fn print_trace(
 ) -> anyhow::Result<ExitCode> {
     let command = why::resolve_object(client, command).await;
     let request = InspectRequest::from_command(&command, &client.namespace)?;
-    if let (InspectCommand::Trace { all: false, .. }, InspectionQuery::TraceOf { key, .. }) =
-        (&command, &request.query)
-        && output == OutputFormat::Text
-        && request.host.as_deref() == Some(ALL_HOSTS)
-        && workload::is_workload(&ObjectRef::from_key(key))
-    {
+    let workload = match (&command, &request.query, request.host.as_deref()) {
+        (
+            InspectCommand::Trace { all: false, .. },
+            InspectionQuery::TraceOf { key, .. },
+            Some(ALL_HOSTS),
+        ) => Some(key).filter(|it| workload::is_workload(&ObjectRef::from_key(it))),
+        _ => None,
+    };
+    if let (Some(key), OutputFormat::Text) = (workload, output) {
         match print_rollout(client, key).await {
             Ok(()) => return Ok(ExitCode::SUCCESS),
             // The workload was deleted, the user may not read it, or this host is a worker.
@@ -55,6 +58,12 @@ async fn print_trace(
     let mut response = send(client, &request).await?;
     if request.host.as_deref() == Some(ALL_HOSTS) {
         follow_traces(client, &mut response).await?;
+    }
+    if let (Some(key), OutputFormat::Json) = (workload, output)
+        && let Ok(rollout) = workload::read_rollout(client, key).await
+    {
+        response.json["TraceOf"]["rollout"] =
+            kactor_json::json!({ "steps": pod_steps::STEPS, "pods": rollout.pods });
     }
     response.report_unresponsive_hosts();
     response.print(output)

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use anyhow::{bail, ensure};
+use kactor_apiserver::ALL_HOSTS;
 use kactor_client::ApiClient;
 use kactor_client::admin_api::WHAT_IF_PATH;
 use kactor_client::blocking::block_on;
@@ -12,6 +13,7 @@ use kactor_json::{Value, json};
 use kactor_objects::registry::registry;
 use kactor_protocol::Timestamp;
 use kactor_protocol::inspection::{InspectionReply, TraceEventRow};
+use kactor_protocol::work::{SLOW_MS, WorkQuery, format_ms};
 use kactor_runtime::env::Env;
 use kactor_text::terminal::escape;
 use kactor_why::{
@@ -19,6 +21,7 @@ use kactor_why::{
 };
 
 use super::inspect::{InspectRequest, InspectResponse, object_key, send};
+use super::work;
 use crate::flags::{InspectCommand, OutputFormat};
 use crate::print;
 
@@ -213,7 +216,11 @@ async fn print_explanation(
     Ok(())
 }
 
-async fn resolve_key(client: &ApiClient, object: &str, namespace: &str) -> anyhow::Result<String> {
+pub(super) async fn resolve_key(
+    client: &ApiClient,
+    object: &str,
+    namespace: &str,
+) -> anyhow::Result<String> {
     let discovered = match has_built_in_kind(object) {
         true => None,
         false => kactor_why::discover_key(&ClientReader(client), object, namespace).await,
@@ -242,7 +249,28 @@ fn has_built_in_kind(object: &str) -> bool {
 
 pub async fn explain(client: &ApiClient, key: &str, history: &[TraceEventRow]) -> Explanation {
     let rejection = last_rejection(history);
-    kactor_why::explain(&ClientReader(client), &ObjectRef::from_key(key), rejection).await
+    let mut explanation =
+        kactor_why::explain(&ClientReader(client), &ObjectRef::from_key(key), rejection).await;
+    let finding = &mut explanation.finding;
+    if matches!(finding.verdict, HealthVerdict::Waiting | HealthVerdict::Unknown)
+        && let Some(wait) = describe_slow_request(client, key).await
+    {
+        finding.cause = format!("{} {wait}", finding.cause);
+        finding.fix.get_or_insert_with(|| "`kactor top` shows what is slow.".to_owned());
+    }
+    explanation
+}
+
+/// No object shows that a request for it is stuck. Only a user who may inspect the hosts learns of it.
+async fn describe_slow_request(client: &ApiClient, key: &str) -> Option<String> {
+    let query = WorkQuery::Decisions { key: key.to_owned() };
+    let response = work::query(client, Some(ALL_HOSTS), query).await.ok()?;
+    response.report.requests.iter().find_map(|request| {
+        let wait = request.waits_for.as_ref().filter(|it| it.for_ms >= SLOW_MS)?;
+        let sender = request.actor.as_ref().unwrap_or(&request.user);
+        let (summary, time) = (request.summary(), format_ms(wait.for_ms));
+        Some(format!("The request of {sender} to {summary} has waited {time} for {wait}."))
+    })
 }
 
 /// Returns the state of the object and its pods. An unscheduled pod also gets the scheduler's reason for each node.

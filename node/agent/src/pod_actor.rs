@@ -33,6 +33,8 @@ use kactor_pod::termination::TerminationReason;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::WatchPosition;
 use kactor_protocol::time::Timestamp;
+use kactor_protocol::work::RolloutStep;
+use kactor_runtime::StepFacts;
 use kactor_runtime::prelude::*;
 use tracing::{Instrument as _, Span};
 
@@ -403,10 +405,12 @@ impl PodActor {
     fn start_action(&mut self, pod: &Arc<Pod>, action: PodSyncAction, ctx: &mut Context<Self>) {
         let target = action.target();
         self.observed.actions_in_flight.insert(target.clone());
-        self.trace_pod(pod, &format!("started: {action}"));
+        let mut step = None;
         if let PodSyncAction::EnsureImage { container } = &action {
             record_pull(&mut self.observed, pod, container);
+            step = Some((RolloutStep::ImageRequested, container.as_str()));
         }
+        self.trace_step(pod, format!("started: {action}"), step);
         if action == PodSyncAction::UnmountVolumes {
             self.cancel_refresh(ctx);
         }
@@ -486,11 +490,26 @@ impl PodActor {
     }
 
     fn trace_pod(&self, pod: &Pod, text: &str) {
-        let meta = &pod.metadata;
-        self.system.record_trace_event(format!("//pods/{}/{}", meta.namespace, meta.name), text);
+        self.trace_step(pod, text.to_owned(), None);
+    }
+
+    fn trace_step(&self, pod: &Pod, text: String, step: Option<(RolloutStep, &str)>) {
+        let key = format!("//pods/{}/{}", pod.metadata.namespace, pod.metadata.name);
+        let step = step.map(|(step, container)| StepFacts::new(step, container));
+        self.system.record_step(key, text, step);
     }
 
     fn trace_outcome(&self, pod: &Pod, outcome: &ActionOutcome) {
+        let step = match outcome {
+            ActionOutcome::SandboxReady { .. } => Some((RolloutStep::SandboxReady, "")),
+            ActionOutcome::ImageReady { container } => {
+                Some((RolloutStep::ImagePresent, container.as_str()))
+            }
+            ActionOutcome::ContainerStarted { container } => {
+                Some((RolloutStep::ContainerStarted, container.as_str()))
+            }
+            _ => None,
+        };
         match outcome {
             ActionOutcome::SetupFailed { message }
             | ActionOutcome::SandboxFailed { message }
@@ -505,7 +524,7 @@ impl PodActor {
             ActionOutcome::Rejected { reason } => {
                 self.trace_pod(pod, &format!("failed: {}", reason.message))
             }
-            other => self.trace_pod(pod, &format!("done: {other}")),
+            other => self.trace_step(pod, format!("done: {other}"), step),
         }
     }
 

@@ -11,7 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use kactor_protocol::work::WindowStats;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::work::WindowMeter;
 use kactor_store::SyncLatency;
 use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
@@ -66,6 +68,7 @@ pub struct WriterStats {
     pub syncing_since_us: AtomicU64,
     /// Recent sync durations, newest last.
     recent_us: Mutex<VecDeque<u64>>,
+    window: Mutex<WindowMeter>,
     pub journal_bytes: AtomicU64,
     pub journal_segments: AtomicU64,
     /// Allocating a spare segment failed because the disk is full.
@@ -95,6 +98,15 @@ impl WriterStats {
             0 => Duration::from_micros(self.sync_us_last.load(Ordering::Relaxed)),
             since => now.saturating_sub(Duration::from_micros(since)),
         }
+    }
+
+    /// The syncs of the last seconds. The current one counts too, because it may never end.
+    pub fn recent_syncs(&self, now: Duration) -> WindowStats {
+        let mut window = *self.window.lock();
+        if self.syncing_since_us.load(Ordering::Relaxed) != 0 {
+            window.record(now, self.sync_time(now));
+        }
+        window.stats(now)
     }
 
     fn update_sizes(&self, journal: &Journal) {
@@ -293,7 +305,9 @@ impl WriterTask {
         self.stats.syncing_since_us.store(start_us, Ordering::Relaxed);
         let written = self.journal.write(records).await;
         self.stats.syncing_since_us.store(0, Ordering::Relaxed);
-        self.stats.record_sync(self.env.monotonic().saturating_sub(start));
+        let elapsed = self.env.monotonic().saturating_sub(start);
+        self.stats.record_sync(elapsed);
+        self.stats.window.lock().record(start + elapsed, elapsed);
         written.map_err(|error| self.fail(error))
     }
 

@@ -143,7 +143,7 @@ impl ReplicaStartError {
 
 /// A running replica.
 pub struct Replica {
-    log: Arc<RaftLog>,
+    pub(crate) log: Arc<RaftLog>,
     store: Store,
     rpc_handler: Arc<RpcHandler>,
     tasks: Vec<TaskHandle>,

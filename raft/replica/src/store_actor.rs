@@ -13,6 +13,7 @@ use kactor_protocol::raft::{BatchReply, CompareStates, ProposeBatch, ReadIndex};
 use kactor_protocol::store::{Propose, ProposeError};
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::work::ActorWork;
 use kactor_runtime::{ActorStartError, LocalTaskSet, MessageOrigin};
 use kactor_store::CompactionPolicy;
 use tokio::sync::Semaphore;
@@ -106,6 +107,13 @@ impl Actor for StoreActor {
 
 impl Inspect for StoreActor {
     const KIND: &'static str = "Store";
+    const REPORTS_WORK: bool = true;
+
+    fn work(&self) -> ActorWork {
+        let log = &self.replica.log;
+        let syncs = log.writer.stats.recent_syncs(log.env.monotonic());
+        ActorWork { disk_syncs: Some(syncs), ..ActorWork::default() }
+    }
 
     fn state(&self) -> kactor_json::Value {
         kactor_json::json!(build_report(self.replica.store()))

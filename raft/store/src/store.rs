@@ -12,7 +12,9 @@ use futures::future::{Either, select};
 use kactor_protocol::ids::{LeaderEpoch, Revision};
 use kactor_protocol::store::{CommitResult, Key, Propose, ProposeError};
 use kactor_protocol::time::Deadline;
+use kactor_protocol::work::RequestStage;
 use kactor_runtime::env::Env;
+use kactor_runtime::work::enter_stage;
 use kactor_state::{Command, CommandOutcome, CompactedError, Page, ScanPage, StoredObject};
 
 use crate::hub::WatchFilter;
@@ -61,6 +63,7 @@ impl Store {
         deadline: Deadline,
     ) -> Result<CommitResult, ProposeError> {
         propose.check()?;
+        let _stage = enter_stage(RequestStage::Commit, "");
         let command = Command::Transact { now: self.env.wall(), proposal: propose };
         self.submit(command, deadline).await?.into_commit_result()
     }
@@ -79,6 +82,7 @@ impl Store {
 
     /// Returns the revision that a linearizable read must see, once it has been applied locally.
     pub async fn read_index(&self, deadline: Deadline) -> Result<Revision, ReadError> {
+        let _stage = enter_stage(RequestStage::ReadIndex, "");
         let confirmed = async {
             let index = self.log.read_index(deadline).await?;
             self.shared_state.wait_for(WaitTarget::Index(index)).await?;

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use kactor_api::{Caller, Status, StatusReason};
 use kactor_apiserver::query::Query;
+use kactor_apiserver::work_inspection::HostReports;
 use kactor_apiserver::{
     AdminBackend, ByteStream, ClusterHandler, ClusterRequest, HostMembership, ImageRequest,
 };
@@ -14,6 +15,7 @@ use kactor_client::admin_api::status::{ControlStatus, HostStatus, HostSummary, R
 use kactor_json::{Value, json};
 use kactor_protocol::Deadline;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
+use kactor_protocol::work::WorkQuery;
 use kactor_streams::BoxFuture;
 
 use crate::cluster_copy::{ClusterCopy, HOST_NAME};
@@ -48,6 +50,15 @@ impl AdminBackend for ForkAdmin {
     ) -> BoxFuture<'_, Result<Value, Status>> {
         let message = "this is a fork, which keeps no history";
         Box::pin(ready(Err(Status::new(StatusReason::MethodNotAllowed, message))))
+    }
+
+    fn inspect_work(
+        &self,
+        _: Option<String>,
+        query: WorkQuery,
+    ) -> BoxFuture<'_, Result<HostReports, Status>> {
+        let system = &self.copy.system;
+        Box::pin(async { Ok(vec![(system.host().clone(), Ok(system.query_work(query).await))]) })
     }
 
     fn status(&self) -> BoxFuture<'_, Value> {

@@ -163,6 +163,7 @@ impl SimWorld {
                 http_executors: 1,
                 quarantine: kactor_runtime::quarantine::Quarantine::default(),
                 task_supervisor: kactor_runtime::env::TaskSupervisor::default(),
+                work: kactor_runtime::work::WorkRecords::new(clock.clone()),
             },
             disk,
             clock,

@@ -235,3 +235,23 @@ fn loses_no_write_and_restarts_no_container() {
         if level["cluster"] == FEATURE_LEVEL_MAX { Ok(()) } else { Err(level.to_string()) }
     });
 }
+
+#[test]
+#[ignore = "needs the binary of a released version; run tests/upgrade"]
+fn inspection_names_the_host_that_cannot_report_its_work() {
+    let old = PathBuf::from(std::env::var_os("KACTOR_OLD_BIN").expect("tests/upgrade sets it"));
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    hosts.host(0).set_program(&old);
+    hosts.host(0).start();
+    hosts.join(1, "control");
+    let is_outdated = !hosts.all()[0].kactor(&["requests", "--help"]).is_ok();
+    hosts.host(0).set_program(binary::kactor());
+    for host in hosts.all() {
+        let top = host.kactor(&["top", "--host", "host-1"]);
+        assert!(top.is_ok() && top.stdout.contains("host-1"), "{top:?}");
+        for result in [top, host.kactor(&["requests"]), host.kactor(&["queue", "scheduler"])] {
+            assert_eq!(result.stderr.contains("runs an older kactor"), is_outdated, "{result:?}");
+        }
+        assert!(host.kactor(&["inspect", "scheduler"]).is_ok());
+    }
+}

@@ -40,6 +40,13 @@ fn completes_names_survives_interrupts_and_remembers_lines() {
         wait_for_prompt(&mut terminal);
     }
 
+    terminal.type_in("top\r");
+    for _refresh in 0..2 {
+        terminal.wait_for("Press Ctrl-C to stop.");
+    }
+    terminal.type_in("\x03");
+    wait_for_prompt(&mut terminal);
+
     terminal.type_in("down --purge\r");
     terminal.wait_for("the REPL is read-only; run `kactor down` in a shell");
     wait_for_prompt(&mut terminal);

@@ -87,12 +87,18 @@ fn inspection_output(cluster: &TestCluster) -> String {
         actors.lines().skip(1).filter_map(|it| it.split_whitespace().next()).collect();
     assert!(actors.contains(&"store") && actors.contains(&"scheduler"), "{actors:?}");
     // `kactor dead` lists dead letters.
-    let mut queries: Vec<Vec<&str>> =
-        vec![vec!["actors"], vec!["dead"], vec!["raft"], vec!["top"], vec!["status"]];
+    let mut queries: Vec<Vec<&str>> = vec![
+        vec!["actors"],
+        vec!["dead"],
+        vec!["raft"],
+        vec!["top"],
+        vec!["requests"],
+        vec!["status"],
+    ];
     for object in
         ["secret/s", "secret/bad", "secret/t", "secret/n", "pod/user", "serviceaccount/default"]
     {
-        queries.extend([vec!["why", object], vec!["trace", object]]);
+        queries.extend([vec!["why", object], vec!["trace", object], vec!["decisions", object]]);
     }
     let handles_secrets = |actor: &&&str| {
         TAPPED_ACTORS.contains(actor) || actor.starts_with("api") || actor.contains("user")

@@ -28,6 +28,7 @@ pub mod text_encoding;
 pub mod time;
 pub mod upgrade;
 pub mod v0_2;
+pub mod work;
 
 pub use address::{ActorAddress, ActorName, HostId, Incarnation};
 pub use error_chain::ErrorChain;

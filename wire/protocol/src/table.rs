@@ -15,7 +15,7 @@ use crate::ids::MessageTypeId;
 use crate::message::{
     Message, MessageDescriptor, OverloadPolicy, PermittedSender, Priority, reencode,
 };
-use crate::{certificates, cluster, health, inspection, node, node_calls, raft, store, upgrade, v0_2};
+use crate::{certificates, cluster, health, inspection, node, node_calls, raft, store, upgrade, v0_2, work};
 
 /// Does something for each type in the table, such as deriving its golden files.
 pub trait MessageVisitor {
@@ -104,6 +104,7 @@ messages! {
     321 upgrade::UpgradeRequest => Result<upgrade::UpgradeReply, upgrade::UpgradeError>, from [Control], Shed, Bulk;
     901 inspection::InspectionQuery as "Insight" => inspection::InspectionReply, from [Admin], Shed;
     902 inspection::ForwardInspection as "LookInside" => inspection::InspectionReply, from [Control], Shed, Bulk;
+    903 work::WorkQuery => work::WorkReport, from [Control], Shed, Bulk;
     950 health::ReportFailingActors => (), from [WorkerSelf, Control], Shed;
 }
 

@@ -16,6 +16,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, Shared, select};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::time::Deadline;
+use kactor_protocol::work::RequestStage;
 use kactor_runtime::TtlCache;
 use kactor_runtime::env::{Env, Executor};
 use parking_lot::{Mutex, MutexGuard};
@@ -261,6 +262,7 @@ impl<T: ReviewStatus> ReviewClientInner<T> {
             if remaining.is_zero() {
                 return Err(timed_out());
             }
+            let _stage = env.work.track_call(RequestStage::AccessWebhook, &endpoint.url);
             let error = match post((env, egress), endpoint, body.clone(), remaining).await {
                 Ok(body) => return parse_status(&body).map(|it| (it, body.len())),
                 Err(PostError::Timeout(_)) => return Err(timed_out()),

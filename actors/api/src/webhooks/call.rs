@@ -17,6 +17,8 @@ use kactor_objects::{json, meta};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::store::Key;
 use kactor_protocol::time::Deadline;
+use kactor_protocol::work::RequestStage;
+use kactor_runtime::work::enter_stage;
 
 use super::retry_state::{CallResult, RetryState, WebhookError};
 use super::review::{self, ExpectedResponse};
@@ -251,6 +253,7 @@ impl<'a> AdmissionAttributes<'a> {
         if let Some(outcome) = self.state.find(&key) {
             return outcome;
         }
+        let _stage = enter_stage(RequestStage::AdmissionWebhook, name);
         let outcome = self.call(webhook, encoded).await;
         self.state.put(key, outcome)
     }

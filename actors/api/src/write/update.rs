@@ -143,6 +143,7 @@ impl WriteContext<'_> {
             plan.writes.extend(self.admission(Some(&old)).release_quota()?);
             return Ok((plan, planned(PlannedBody::Decoded(new))));
         }
+        self.find_changed_fields(&current.key, &old, &new);
         let put = self.put(&current.key, &mut new, precondition)?;
         let object = self.planned_body(new, &put);
         plan.writes.push(put);

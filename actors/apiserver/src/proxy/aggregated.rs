@@ -11,6 +11,8 @@ use http::header::{CONNECTION, HeaderName, HeaderValue, LOCATION, UPGRADE};
 use kactor_api::egress::ExtensionServer;
 use kactor_api::{AggregatedApi, Attributes, Resource, Status, User};
 use kactor_protocol::ErrorChain;
+use kactor_protocol::work::RequestStage;
+use kactor_runtime::work::enter_stage;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{forward, open_service, target_uri, unreachable};
@@ -93,6 +95,7 @@ async fn send(
     let server = &aggregated_api.server;
     let host = HeaderValue::from_str(&server.host())
         .map_err(|_| Status::internal("the Service's name is not a valid host name"))?;
+    let _stage = enter_stage(RequestStage::AggregatedApi, &server.host());
     let connecting = connect(api_server, (&http_request).into(), server);
     let connection = api_server.with_deadline(http_request.deadline, connecting).await?;
     let response = forward(api_server, http_request, (uri, host), connection).await?;

@@ -61,8 +61,9 @@ impl HostRuntime {
     fn new(http_executors: u8, executors: Executors) -> HostRuntime {
         assert!(http_executors > 0, "Env requires at least one HTTP executor");
         let executors = Arc::new(executors);
+        let clock = Arc::new(HostClock { start: Instant::now() });
         let env = Env {
-            clock: Arc::new(HostClock { start: Instant::now() }),
+            clock: clock.clone(),
             entropy: Arc::new(HostEntropy),
             disk: Arc::new(HostDisk),
             processes: Arc::new(HostProcesses),
@@ -70,6 +71,7 @@ impl HostRuntime {
             http_executors,
             quarantine: crate::quarantine::Quarantine::default(),
             task_supervisor: super::TaskSupervisor::default(),
+            work: crate::work::WorkRecords::new(clock),
         };
         HostRuntime { env, executors }
     }

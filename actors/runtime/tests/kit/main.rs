@@ -11,3 +11,4 @@ mod remoting;
 mod supervision;
 mod tasks;
 mod test_actor;
+mod work;

@@ -248,8 +248,13 @@ impl Profile {
 
     /// The score plugins and their weights.
     pub fn scores(&self) -> impl Iterator<Item = (&dyn Score, i64)> {
+        self.named_scores().map(|(_, plugin, weight)| (plugin, weight))
+    }
+
+    pub(crate) fn named_scores(&self) -> impl Iterator<Item = (&'static str, &dyn Score, i64)> {
         let weighted = self.plugins.get(&ExtensionPoint::Score).into_iter().flatten();
-        weighted.filter_map(|(plugin, weight)| Some((plugin.score()?, (*weight).max(1))))
+        weighted
+            .filter_map(|(plugin, weight)| Some((plugin.name(), plugin.score()?, (*weight).max(1))))
     }
 
     pub fn post_filters(&self) -> impl Iterator<Item = &dyn PostFilter> {

@@ -123,6 +123,7 @@ impl Scheduler {
             &mut self.nodes,
             &mut self.evaluation_state,
         );
+        self.report_attempt(&pending_pod.key, None, step);
         if feasible.is_empty() {
             return self.run_post_filter(profile, pending_pod, cache, fit_error, step);
         }

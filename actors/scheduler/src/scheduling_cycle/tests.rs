@@ -457,12 +457,18 @@ fn class_evaluation_finds_the_best_node() {
         let (mut nodes, profile, pending_pod) =
             (build_node_cache(&fixture), Profile::default_scheduler(), pending_pod(&fixture));
         nodes.refresh_node_classes(pending_pod.topology_labels());
-        let result =
-            choose_by_class(&profile, &pending_pod, &nodes, &mut EvaluationState::default(), 1);
-        let Some(ScheduleResult::Node { node, .. }) = result else { panic!("{pod}: {result:?}") };
+        let mut state = EvaluationState::default();
+        let result = choose_by_class(&profile, &pending_pod, &nodes, &mut state, 1);
+        let Some(ScheduleResult::Node { node, score, .. }) = result else {
+            panic!("{pod}: {result:?}")
+        };
+        let plugins = state.plugins.take(Some(node), &nodes);
+        let total: i64 = plugins.scores.iter().map(|it| it.scores[0]).sum();
+        assert_eq!((&*plugins.nodes[0], total), (&**nodes.name(node), score), "{pod}");
         let fits = |it: &usize| filter_node(&profile, &pending_pod, &nodes, *it) == Verdict::Fits;
         let feasible: Vec<usize> = nodes.nodes().filter(fits).collect();
-        let scores = score_nodes(&profile, &pending_pod, &nodes, &feasible);
+        let scores =
+            score_nodes(&profile, &pending_pod, &nodes, &feasible, &mut Default::default());
         let position = feasible.iter().position(|it| *it == node).expect("the chosen node fits");
         assert_eq!(Some(&scores[position]), scores.iter().max(), "{pod}");
     }

@@ -7,6 +7,7 @@ import { link } from '../kinds.js';
 import { html } from '../libraries.js';
 import { Table } from '../table.js';
 import { TraceLink } from './trace.js';
+import { Decisions, Requests, Supervision, Top, WorkQueue } from './work.js';
 
 /** The server's limit for one reply. */
 const ROWS_MAX = 1000;
@@ -24,9 +25,17 @@ const withIds = (rows) => rows.map((it, id) => ({ ...it, id }));
 
 export function Actors({ params }) {
   if (params.name) return html`<${Actor} name=${params.name} host=${params.host} />`;
-  const isDead = params.tab === 'dead';
-  const tabs = [['Actors', link('actors'), !isDead], ['Dead letters', link('actors', { tab: 'dead' }), isDead]];
-  return html`<${Heading} title="Actors" /><${Tabs} tabs=${tabs} /><${Card}><${isDead ? DeadLetters : ActorList} /><//>`;
+  const sections = [
+    [undefined, 'Actors', html`<${Card}><${ActorList} /><//>`],
+    ['top', 'Top', html`<${Top} />`],
+    ['requests', 'Requests', html`<${Requests} user=${params.user} />`],
+    ['tree', 'Supervision', html`<${Supervision} />`],
+    ['dead', 'Dead letters', html`<${Card}><${DeadLetters} /><//>`],
+  ];
+  if (params.object) sections.push(['decisions', 'Decisions', html`<${Decisions} object=${params.object} />`]);
+  const [current, , content] = sections.find(([tab]) => tab === params.tab) ?? sections[0];
+  const tabs = sections.map(([tab, label]) => [label, link('actors', { tab, object: params.object }), tab === current]);
+  return html`<${Heading} title="Actors" /><${Tabs} tabs=${tabs} />${content}`;
 }
 
 function ActorList() {
@@ -116,6 +125,7 @@ function Actor({ name, host }) {
           empty="No message is waiting." />
       <//>
     </div>
+    <${WorkQueue} actor=${name} host=${host} />
     <${Card} title="Recent messages">
       <${Table} rows=${withIds(report.last_inputs).reverse()} pageRows=${10}
         columns=${[messageColumn, fromColumn, summaryColumn, traceColumn, ageColumn]} />

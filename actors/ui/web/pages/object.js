@@ -16,6 +16,7 @@ import { History } from './history.js';
 import { Logs } from './logs.js';
 import { UnknownKind, pluralName, podUsageColumns } from './resources.js';
 import { ObjectTraces } from './trace.js';
+import { Decisions } from './work.js';
 
 /** The kinds whose `spec.selector` selects pods. */
 const POD_SELECTING_KINDS = [
@@ -48,6 +49,7 @@ function ObjectView({ kind, namespace, name, tab }) {
     yaml: ['YAML', Yaml],
     history: ['History', History],
     trace: ['Trace', Trace],
+    decisions: ['Decisions', ObjectDecisions],
   };
   const current = Object.hasOwn(views, tab) ? tab : 'summary';
   const tabs = Object.entries(views).map(([id, [label]]) => [label, objectLink(kind, namespace, name, id), id === current]);
@@ -60,6 +62,7 @@ function ObjectView({ kind, namespace, name, tab }) {
     <${views[current][1]} ...${props} />`;
 }
 
+const ObjectDecisions = ({ kind, namespace, name }) => html`<${Decisions} object=${storeKey(kind, namespace, name)} />`;
 const Trace = ({ kind, namespace, name }) => html`<${ObjectTraces} objectKey=${storeKey(kind, namespace, name)} />`;
 
 function Why({ why }) {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kactor_api::{Api, Status, UndecryptableSecrets};
+use kactor_apiserver::work_inspection::HostReports;
 use kactor_apiserver::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
 use kactor_client::admin_api::problems::ProblemKind;
 use kactor_client::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
@@ -24,6 +25,7 @@ use kactor_protocol::message::PeerRole;
 use kactor_protocol::store::Key;
 use kactor_protocol::time::Deadline;
 use kactor_protocol::upgrade::UpgradeRequest;
+use kactor_protocol::work::WorkQuery;
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Executor;
 use kactor_snapshots::encode::{encode_snapshot, host_flags};
@@ -90,6 +92,15 @@ impl ControlAdminBackend {
     }
 }
 
+fn parse_target(host: &str) -> Result<InspectTarget, Status> {
+    if host == ALL_HOSTS {
+        return Ok(InspectTarget::All);
+    }
+    HostId::new(host)
+        .map(InspectTarget::One)
+        .map_err(|it| Status::bad_request(format!("{host:?}: {it}")))
+}
+
 impl AdminBackend for ControlAdminBackend {
     fn images(&self, command: ImageRequest) -> BoxFuture<'_, Result<Value, Status>> {
         Box::pin(async move {
@@ -153,14 +164,19 @@ impl AdminBackend for ControlAdminBackend {
         query: InspectionQuery,
     ) -> BoxFuture<'_, Result<Value, Status>> {
         Box::pin(async move {
-            let target = match host.as_str() {
-                ALL_HOSTS => InspectTarget::All,
-                name => InspectTarget::One(
-                    HostId::new(name)
-                        .map_err(|it| Status::bad_request(format!("{name:?}: {it}")))?,
-                ),
-            };
+            let target = parse_target(&host)?;
             Ok(self.connections.inspect_hosts(&self.system, target, query).await)
+        })
+    }
+
+    fn inspect_work(
+        &self,
+        host: Option<String>,
+        query: WorkQuery,
+    ) -> BoxFuture<'_, Result<HostReports, Status>> {
+        Box::pin(async move {
+            let target = parse_target(host.as_deref().unwrap_or(self.system.host().as_str()))?;
+            Ok(self.connections.inspect_work(&self.system, target, query).await)
         })
     }
 

@@ -16,6 +16,7 @@ use kactor_agent::ports::{ControlPlaneClient, SessionClient};
 use kactor_agent::session_client::RemoteSessionClient;
 use kactor_api_proxy::ApiProxy;
 use kactor_apiserver::tls::ClientIdentity;
+use kactor_apiserver::work_inspection::{InspectionBody, WorkResponse};
 use kactor_apiserver::{ALL_HOSTS, ImageRequest, ReplyBody};
 use kactor_backups::service::VolumeBackups;
 use kactor_client::admin_api::STATUS_PATH;
@@ -28,7 +29,6 @@ use kactor_dataplane::Dataplane;
 use kactor_drivers::driver::Driver;
 use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
-use kactor_protocol::inspection::InspectionQuery;
 use kactor_protocol::store::Key;
 use kactor_runtime::ActorSystem;
 use kactor_transport::HostTransport;
@@ -121,7 +121,7 @@ impl WorkerAdminHandler {
         host: Option<String>,
         request: Request<Incoming>,
     ) -> Result<Value, ErrorResponse> {
-        let query: InspectionQuery = read_json_body(request).await?;
+        let body: InspectionBody = read_json_body(request).await?;
         let local_host = self.system.host();
         if let Some(other) = host.filter(|it| it != ALL_HOSTS && it != local_host.as_str()) {
             return Err((
@@ -133,8 +133,14 @@ impl WorkerAdminHandler {
                 ),
             ));
         }
-        let reply = self.system.query(query).await;
-        kactor_json::to_value(reply).map_err(|it| (500, it.to_string()))
+        let reply = match body {
+            InspectionBody::Actors(query) => kactor_json::to_value(self.system.query(query).await),
+            InspectionBody::Work(query) => {
+                let report = (local_host.clone(), Ok(self.system.query_work(query.clone()).await));
+                kactor_json::to_value(WorkResponse::merge(&query, vec![report]))
+            }
+        };
+        reply.map_err(|it| (500, it.to_string()))
     }
 
     async fn status(&self) -> HostStatus {

@@ -1,14 +1,14 @@
 //! The times at which a pod passed each step from its creation to readiness.
 //!
-//! Trace events give exact times, but they are kept only in memory. The pod's status, which has whole seconds, fills
-//! the gaps.
+//! The steps that trace events carry give exact times, but they are kept only in memory. The pod's status, which has
+//! whole seconds, fills the gaps.
 
 use std::time::Duration;
 
 use kactor_json::Value;
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
-use kactor_protocol::inspection::TraceEventRow;
+use kactor_protocol::work::{RolloutStep, StageWait, StepRow};
 
 /// The names of the steps, in order. The last step of a Job's pod is its completion.
 pub const STEPS: [&str; 7] = [
@@ -22,6 +22,7 @@ pub const STEPS: [&str; 7] = [
 ];
 const SECOND: Duration = Duration::from_secs(1);
 
+#[derive(serde::Serialize)]
 pub struct PodSteps {
     pub name: String,
     pub node: String,
@@ -31,24 +32,27 @@ pub struct PodSteps {
     /// Whether the creation time is from a trace event rather than rounded down to a second.
     pub is_exact: bool,
     pub has_restarted: bool,
+    /// The slow waits of the requests of the first two steps.
+    pub waits: [Option<StageWait>; 2],
 }
 
 impl PodSteps {
-    /// `events` are the pod's trace events, oldest first.
-    pub fn new(pod: &Value, events: &[TraceEventRow], is_job: bool) -> Self {
+    /// `events` are the pod's recorded steps, oldest first.
+    pub fn new(pod: &Value, events: &[StepRow], is_job: bool) -> Self {
         let created_second = meta::creation_timestamp(pod).unwrap_or_default();
-        let is_creation = |it: &TraceEventRow| {
-            it.at >= created_second && it.text.starts_with("create pods by ") && is_stored(it)
-        };
         // A StatefulSet reuses names, so older events are about another pod.
-        let creation = events.iter().rfind(|it| is_creation(it)).map(|it| it.at);
-        let created_at = creation.unwrap_or(created_second);
-        let first = |text: &str| {
+        let creation = events
+            .iter()
+            .rfind(|it| it.step == RolloutStep::Created && end_of(it) >= created_second);
+        let requested_at = creation.map_or(created_second, |it| it.at);
+        let created_at = creation.map_or(created_second, end_of);
+        let first = |step: RolloutStep, subject: &str| {
             events
                 .iter()
-                .find(|it| it.at >= created_at && it.text.starts_with(text))
-                .map(|it| it.at)
+                .find(|it| it.at >= requested_at && it.step == step && it.subject == subject)
         };
+        let (binding, sandbox) =
+            (first(RolloutStep::Scheduled, ""), first(RolloutStep::SandboxReady, ""));
         let condition = |name: &str| {
             let mut conditions = json::list(pod, "status.conditions").iter();
             let found = conditions
@@ -57,18 +61,18 @@ impl PodSteps {
         };
         let containers = json::list(pod, "spec.containers");
         let statuses = json::list(pod, "status.containerStatuses");
-        let of_containers = |before: &str, after: &str| -> Vec<Option<Timestamp>> {
+        let of_containers = |step: RolloutStep| -> Vec<Option<Timestamp>> {
             let names = containers.iter().map(|it| json::text(it, "name"));
-            names.map(|name| first(&format!("{before}{name}{after}"))).collect()
+            names.map(|name| first(step, name).map(end_of)).collect()
         };
         let initialized = condition("Initialized")
             .filter(|_| !json::list(pod, "spec.initContainers").is_empty())
             .map(|at| {
-                let pulls = of_containers("started: ensure the image of ", "");
+                let pulls = of_containers(RolloutStep::ImageRequested);
                 let in_second = pulls.into_iter().flatten().filter(|it| *it < at.plus(SECOND));
                 in_second.fold(at, Timestamp::max)
             });
-        let started = latest(of_containers("done: container ", " started")).or_else(|| {
+        let started = latest(of_containers(RolloutStep::ContainerStarted)).or_else(|| {
             let started_at = |it: &Value| {
                 json::time(it, "state.running.startedAt")
                     .or_else(|| json::time(it, "state.terminated.startedAt"))
@@ -81,16 +85,16 @@ impl PodSteps {
             latest(ends.collect()).filter(|_| json::text(pod, "status.phase") == "Succeeded")
         } else {
             condition("Ready").map(|at| {
-                let probes = events.iter().filter(|it| it.text.ends_with(": became ready"));
+                let probes = events.iter().filter(|it| it.step == RolloutStep::ContainerReady);
                 probes.map(|it| it.at).filter(|it| *it < at.plus(SECOND)).fold(at, Timestamp::max)
             })
         };
         let mut times = [
             Some(created_at),
-            first("Scheduled: ").or_else(|| condition("PodScheduled")),
-            first("done: sandbox is ready").or_else(|| condition("PodReadyToStartContainers")),
+            binding.map(end_of).or_else(|| condition("PodScheduled")),
+            sandbox.map(end_of).or_else(|| condition("PodReadyToStartContainers")),
             initialized,
-            latest(of_containers("done: image of ", " is present")),
+            latest(of_containers(RolloutStep::ImagePresent)),
             started,
             done,
         ];
@@ -105,6 +109,7 @@ impl PodSteps {
             node: json::text(pod, "spec.nodeName").to_owned(),
             created_at,
             times,
+            waits: [creation, binding].map(|it| it?.waited_for.clone()),
             is_exact: creation.is_some(),
             has_restarted: statuses.iter().any(|it| json::integer(it, "restartCount") > Some(0)),
         }
@@ -126,9 +131,8 @@ impl PodSteps {
     }
 }
 
-/// Whether the event is an API request that changed the object.
-pub fn is_stored(event: &TraceEventRow) -> bool {
-    event.actor == "api" && event.text.contains(": stored at revision ")
+pub fn end_of(step: &StepRow) -> Timestamp {
+    step.at.plus(Duration::from_millis(step.took_ms))
 }
 
 /// The latest of the times, if all are known.

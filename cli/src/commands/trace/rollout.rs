@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
+use kactor_protocol::work::{StageWait, StepRow, format_ms};
 use kactor_text::format::format_duration;
 use kactor_text::terminal::escape;
 
-use super::pod_steps::{PodSteps, STEPS};
+use super::pod_steps::{PodSteps, STEPS, end_of};
 use crate::print::table;
 
 /// A write to the workload, other than by its own controller.
@@ -28,8 +29,8 @@ pub struct Rollout {
     pub is_observed: bool,
     /// Oldest first.
     pub writes: Vec<WorkloadWrite>,
-    /// The name of a Deployment's current ReplicaSet and the time of its creation, if that is recorded.
-    pub replica_set: Option<(String, Timestamp)>,
+    /// The name of a Deployment's current ReplicaSet and its creation, if that is recorded.
+    pub replica_set: Option<(String, StepRow)>,
     /// The pods of the current revision, oldest first.
     pub pods: Vec<PodSteps>,
     pub n_old_pods: usize,
@@ -115,10 +116,11 @@ impl Rollout {
     fn rows(&self, pods: &[PodSteps], start: Timestamp, goal: &str) -> Vec<Vec<String>> {
         let offset = |at: Timestamp| format!("+{}", format_span(at.since(start)));
         let mut rows = Vec::new();
-        let replica_set = self.replica_set.as_ref().filter(|it| it.1 >= start);
+        let replica_set = self.replica_set.as_ref().map(|(name, it)| (name, end_of(it)));
+        let replica_set = replica_set.filter(|it| it.1 >= start);
         if let Some((name, at)) = replica_set {
             let (step, took) = (format!("ReplicaSet {name} created"), format_span(at.since(start)));
-            rows.push(vec![step, "-".to_owned(), offset(*at), offset(*at), took]);
+            rows.push(vec![step, "-".to_owned(), offset(at), offset(at), took]);
         }
         let previous = replica_set.map_or(start, |it| it.1);
         for (step, name) in STEPS.into_iter().enumerate() {
@@ -140,8 +142,26 @@ impl Rollout {
         rows
     }
 
+    /// Names the longest wait of each step that is an API request.
+    fn slow_waits(&self, request: Option<&WorkloadWrite>, pods: &[PodSteps]) -> Vec<String> {
+        let longest = |step: usize| {
+            pods.iter().filter_map(|it| it.waits[step].as_ref()).max_by_key(|it| it.for_ms)
+        };
+        let creation = self.replica_set.as_ref().map(|it| &it.1);
+        let creation = creation.filter(|step| request.is_some_and(|it| it.at <= step.at));
+        let waits = [
+            ("ReplicaSet created", creation.and_then(|it| it.waited_for.as_ref())),
+            (STEPS[0], longest(0)),
+            (STEPS[1], longest(1)),
+        ];
+        let describe = |(step, wait): (&str, Option<&StageWait>)| {
+            wait.map(|it| format!("\"{step}\" waited up to {} for {it}.", format_ms(it.for_ms)))
+        };
+        waits.into_iter().filter_map(describe).collect()
+    }
+
     fn notes(&self, request: Option<&WorkloadWrite>, pods: &[PodSteps], goal: &str) -> Vec<String> {
-        let mut notes = Vec::new();
+        let mut notes = self.slow_waits(request, pods);
         for (step, name) in STEPS.into_iter().enumerate().take(STEPS.len() - 1) {
             let is_last = |it: &&PodSteps| it.times.iter().rposition(Option::is_some) == Some(step);
             let waiting: Vec<&PodSteps> = self.pods.iter().filter(is_last).collect();
@@ -201,8 +221,7 @@ fn format_span(span: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use kactor_json::json;
-    use kactor_protocol::inspection::TraceEventRow;
-    use kactor_protocol::{EnvelopeId, TraceId};
+    use kactor_protocol::work::RolloutStep;
 
     use super::*;
 
@@ -210,25 +229,23 @@ mod tests {
         Timestamp::from_seconds(1_800_000_000).plus(Duration::from_millis(millis))
     }
 
+    fn step_row(millis: u64, (step, subject): (RolloutStep, &str)) -> StepRow {
+        let (key, subject) = (String::new(), subject.to_owned());
+        StepRow { key, step, at: at(millis), took_ms: 0, subject, waited_for: None }
+    }
+
     /// A pod whose steps take 100 ms each, and of which `n_events` trace events exist.
     fn pod(created: u64, n_events: u64, is_ready: bool) -> PodSteps {
-        let texts = [
-            "create pods by controller: stored at revision 1",
-            "Scheduled: Successfully assigned",
-            "done: sandbox is ready",
-            "done: image of c is present",
-            "done: container c started",
-            "readiness probe of c: became ready",
+        let steps = [
+            (RolloutStep::Created, "controller"),
+            (RolloutStep::Scheduled, ""),
+            (RolloutStep::SandboxReady, ""),
+            (RolloutStep::ImagePresent, "c"),
+            (RolloutStep::ContainerStarted, "c"),
+            (RolloutStep::ContainerReady, "c"),
         ];
-        let event = |(n, text): (u64, &str)| TraceEventRow {
-            at: at(created + n * 100),
-            actor: "api".to_owned(),
-            key: String::new(),
-            trace: TraceId(1),
-            cause: EnvelopeId::NONE,
-            text: text.to_owned(),
-        };
-        let events: Vec<_> = (0..n_events).zip(texts).map(event).collect();
+        let events: Vec<_> =
+            (0..n_events).zip(steps).map(|(n, it)| step_row(created + n * 100, it)).collect();
         let (name, status) = (format!("web-{created}"), if is_ready { "True" } else { "False" });
         let (created, ready) = (at(created).rfc3339(), at(created + 500).rfc3339());
         let pod = json!({
@@ -248,7 +265,7 @@ mod tests {
             n_desired: pods.len().max(1),
             is_observed: true,
             writes: writes.iter().map(write).collect(),
-            replica_set: Some(("web-1".to_owned(), at(5))),
+            replica_set: Some(("web-1".to_owned(), step_row(5, (RolloutStep::Created, "")))),
             pods,
             n_old_pods: 0,
             pause_max: Duration::from_secs(90),

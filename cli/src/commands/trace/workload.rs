@@ -1,8 +1,8 @@
 //! Reads what `rollout` needs: a workload, its pods, their trace events, and the writes to the workload.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::StreamExt;
 use kactor_apiserver::ALL_HOSTS;
 use kactor_client::ApiClient;
 use kactor_client::admin_api::parse;
@@ -10,14 +10,15 @@ use kactor_history::response::{HistoryOperation, HistoryResponse};
 use kactor_json::Value;
 use kactor_model::{json, labels, meta};
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply, TraceEventRow};
+use kactor_protocol::work::{RolloutStep, StepRow, WorkQuery};
 use kactor_runtime::env::Env;
 use kactor_why::ObjectRef;
 
-use super::pod_steps::{PodSteps, is_stored};
+use super::pod_steps::PodSteps;
 use super::rollout::{Rollout, WorkloadWrite};
 use crate::commands::inspect::{DEFAULT_ROW_LIMIT, InspectRequest, InspectResponse, send};
+use crate::commands::work;
 
-pub const CONCURRENT_QUERIES_MAX: usize = 16;
 /// The number of newest pods whose trace events are read. A host retains the events of about as many.
 const TRACED_PODS_MAX: usize = 512;
 /// How long a controller may take to create the next pod, in addition to the waits that the spec asks for.
@@ -78,34 +79,22 @@ pub async fn read_rollout(client: &ApiClient, key: &str) -> anyhow::Result<Rollo
     });
     pods.sort_by_key(|pod| meta::creation_timestamp(pod));
 
-    let response = query_events(client, key.to_owned()).await?;
-    response.report_unresponsive_hosts();
-    // Each query waits for the hosts that do not respond.
-    let n_traced = if response.unresponsive_hosts.is_empty() {
-        TRACED_PODS_MAX
-    } else {
-        CONCURRENT_QUERIES_MAX
-    };
-    let (untraced, traced) = pods.split_at(pods.len().saturating_sub(n_traced));
+    let pod_key = |pod: &&Value| format!("//pods/{namespace}/{}", meta::name(pod));
+    let replica_set = revision.filter(|_| resource == "deployments").map(meta::name);
+    let replica_set_key = replica_set.map(|it| format!("/apps/replicasets/{namespace}/{it}"));
+    let pod_keys = pods.iter().rev().take(TRACED_PODS_MAX).map(pod_key);
+    let keys = pod_keys.chain(replica_set_key.clone()).chain([key.to_owned()]).collect();
+    let recorded = read_steps(client, keys).await?;
+    let steps_of = |key: &str| recorded.get(key).map_or(&[][..], Vec::as_slice);
     let mut steps: Vec<PodSteps> =
-        untraced.iter().map(|pod| PodSteps::new(pod, &[], is_job)).collect();
-    let keys = traced.iter().map(|pod| format!("//pods/{namespace}/{}", meta::name(pod)));
-    let queries = futures::stream::iter(keys.map(|key| query_events(client, key)));
-    let mut results = queries.buffered(CONCURRENT_QUERIES_MAX);
-    while let Some(result) = results.next().await {
-        steps.push(PodSteps::new(pods[steps.len()], &events_of(&result?), is_job));
-    }
+        pods.iter().map(|pod| PodSteps::new(pod, steps_of(&pod_key(pod)), is_job)).collect();
     steps.sort_by_key(|it| it.created_at);
 
-    let mut replica_set = None;
-    if let Some(name) = revision.filter(|_| resource == "deployments").map(meta::name) {
-        let response =
-            query_events(client, format!("/apps/replicasets/{namespace}/{name}")).await?;
-        let events = events_of(&response);
-        let creation = events.iter().rfind(|it| it.text.starts_with("create ") && is_stored(it));
-        replica_set = creation.map(|it| (name.to_owned(), it.at));
-    }
-    let mut writes = read_writes(client, &object, &events_of(&response)).await;
+    let replica_set = replica_set.zip(replica_set_key).and_then(|(name, key)| {
+        let creation = steps_of(&key).iter().rfind(|it| it.step == RolloutStep::Created)?;
+        Some((name.to_owned(), creation.clone()))
+    });
+    let mut writes = read_writes(client, &object, steps_of(key)).await;
     writes.retain(|it| Some(it.at) >= meta::creation_timestamp(&workload));
     let number = |path: &str| json::integer(&workload, path).map(i64::unsigned_abs);
     let n_desired = match resource.as_str() {
@@ -139,6 +128,20 @@ fn is_owned_by(object: &Value, owner: &Value) -> bool {
     references.iter().any(|it| json::text(it, "uid") == meta::uid(owner))
 }
 
+/// Asks all hosts for the recorded steps of each object, oldest first.
+async fn read_steps(
+    client: &ApiClient,
+    keys: Vec<String>,
+) -> anyhow::Result<BTreeMap<String, Vec<StepRow>>> {
+    let response = work::query(client, Some(ALL_HOSTS), WorkQuery::Steps { keys }).await?;
+    work::report_unanswered(&response);
+    let mut steps = BTreeMap::<_, Vec<_>>::new();
+    for step in response.report.steps {
+        steps.entry(step.key.clone()).or_default().push(step);
+    }
+    Ok(steps)
+}
+
 /// Asks all hosts for the trace events of one object.
 pub async fn query_events(client: &ApiClient, key: String) -> anyhow::Result<InspectResponse> {
     let query = InspectionQuery::Why { key, limit: DEFAULT_ROW_LIMIT };
@@ -157,7 +160,7 @@ pub fn events_of(response: &InspectResponse) -> Vec<TraceEventRow> {
 async fn read_writes(
     client: &ApiClient,
     object: &ObjectRef,
-    events: &[TraceEventRow],
+    steps: &[StepRow],
 ) -> Vec<WorkloadWrite> {
     let ObjectRef { group, resource, namespace, name } = object;
     let path = format!(
@@ -176,12 +179,10 @@ async fn read_writes(
         writes.extend(entry.time.parse().ok().map(|at| WorkloadWrite { at, description }));
     }
     if writes.is_empty() {
-        for event in events.iter().filter(|it| is_stored(it)) {
-            let request = event.text.split(": stored at ").next().unwrap_or_default();
-            if !request.contains("/status by ") {
-                writes.push(WorkloadWrite { at: event.at, description: request.to_owned() });
-            }
-        }
+        writes.extend(steps.iter().map(|it| {
+            let verb = if it.step == RolloutStep::Created { "created" } else { "updated" };
+            WorkloadWrite { at: it.at, description: format!("{verb} by {}", it.subject) }
+        }));
     }
     // The controller writes the number of each new revision to an annotation.
     writes.retain(|it| {

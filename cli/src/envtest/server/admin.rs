@@ -4,12 +4,14 @@ use std::future::ready;
 
 use bytes::Bytes;
 use kactor_api::Status;
+use kactor_apiserver::work_inspection::HostReports;
 use kactor_apiserver::{
     AdminBackend, ByteStream, ClusterHandler, ClusterRequest, HostMembership, ImageRequest,
 };
 use kactor_json::Value;
 use kactor_protocol::Deadline;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
+use kactor_protocol::work::WorkQuery;
 use kactor_runtime::ActorSystem;
 use kactor_streams::BoxFuture;
 
@@ -25,6 +27,15 @@ fn not_found<T: Send + 'static>() -> BoxFuture<'static, Result<T, Status>> {
 impl AdminBackend for NoHost {
     fn inspect(&self, query: InspectionQuery) -> BoxFuture<'_, InspectionReply> {
         Box::pin(self.system.query(query))
+    }
+
+    fn inspect_work(
+        &self,
+        _: Option<String>,
+        query: WorkQuery,
+    ) -> BoxFuture<'_, Result<HostReports, Status>> {
+        let system = &self.system;
+        Box::pin(async { Ok(vec![(system.host().clone(), Ok(system.query_work(query).await))]) })
     }
 
     fn status(&self) -> BoxFuture<'_, Value> {

@@ -13,6 +13,7 @@ use kactor_pod::state_machine::{
     AttemptState, KillRequest, LifecycleStage, is_awaiting_post_start, lifecycle_stage,
 };
 use kactor_pod::status::recovery::reported_status;
+use kactor_protocol::work::RolloutStep;
 use kactor_runtime::prelude::*;
 
 use super::PodActor;
@@ -124,7 +125,9 @@ impl PodActor {
             }
             return;
         }
-        self.trace_pod(&pod, &format!("{} probe of {name}: {change}", kind.display_name()));
+        let step =
+            (change == ProbeChange::BecameReady).then_some((RolloutStep::ContainerReady, name));
+        self.trace_step(&pod, format!("{} probe of {name}: {change}", kind.display_name()), step);
         if let Some(state) = self.observed.containers.get_mut(name) {
             (state.ready, state.startup_passed) = (ready, started);
             if change == ProbeChange::MustRestart {

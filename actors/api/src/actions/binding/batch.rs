@@ -37,13 +37,14 @@ impl Api {
             for Request { caller, operation, resource, .. } in &mut requests {
                 self.auditor().record_received(started_at, caller, operation.verb(), resource);
             }
+            let tracked = self.track(requests.first());
             let mut admissions = Vec::with_capacity(requests.len());
             for request in &requests {
                 admissions.push(self.admit_binding(request, &kind));
             }
             let (decisions, admitted): (Vec<_>, Vec<_>) =
-                join_all(admissions).await.into_iter().unzip();
-            let responses = self.commit_bindings(admitted).await;
+                tracked.run(join_all(admissions)).await.into_iter().unzip();
+            let responses = tracked.run(std::pin::pin!(self.commit_bindings(admitted))).await;
             for ((request, decision), response) in requests.iter().zip(&decisions).zip(&responses) {
                 self.record_outcome(started_at, request, Some(decision), response);
             }

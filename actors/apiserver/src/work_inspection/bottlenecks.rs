@@ -1,0 +1,176 @@
+//! Names what slows a cluster down, from the load of all its hosts, and the command that shows more.
+//!
+//! Causes come before their symptoms: a slow disk is listed before the requests that wait for a commit.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use kactor_protocol::work::{
+    ActorLoad, ClientLoad, DiskLoad, LinkLatency, QueueReport, RepeatedWrite, SLOW_MS, StageLoad,
+    WorkReport, format_ms, object_name,
+};
+use serde::{Deserialize, Serialize};
+
+const SLOW_SYNC_US: u64 = 50_000;
+const SLOW_ROUND_TRIP_US: u64 = 50_000;
+const SLOW_STAGE_US: u64 = 200_000;
+/// kube-controller-manager limits each of its clients to 20 requests per second.
+const FLOOD_PER_SECOND: f64 = 25.0;
+/// A few expensive requests are a flood too, if they take this much of each millisecond.
+const FLOOD_PER_MILLE: u64 = 2000;
+/// A conflict is usually resolved by the first retry.
+const RETRIES_MIN: u32 = 3;
+const CLIENT_FAILURES_MIN: u64 = 5;
+const BACKLOG_MS: u64 = 5000;
+const PER_KIND_MAX: usize = 3;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Bottleneck {
+    pub kind: BottleneckKind,
+    pub message: String,
+    /// The words of the command that shows more, without `kactor`.
+    pub next: Vec<String>,
+    /// The store key of the object that `next` is about.
+    pub key: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BottleneckKind {
+    SlowDisk,
+    SlowLink,
+    FieldFight,
+    FloodingClient,
+    SlowStage,
+    FailingWork,
+    FailingClient,
+    Backlog,
+}
+
+impl BottleneckKind {
+    fn with(self, message: String, next: &[&str]) -> Bottleneck {
+        let next = next.iter().map(|it| (*it).to_owned()).collect();
+        Bottleneck { kind: self, message, next, key: None }
+    }
+}
+
+pub(super) fn find(report: &WorkReport) -> Vec<Bottleneck> {
+    let mut stages: Vec<&StageLoad> = report.stages.iter().collect();
+    stages.sort_by_key(|it| Reverse(it.wait.for_ms.max(it.finished.mean_us() / 1000)));
+    let clients = || report.clients.iter().filter(|it| !it.is_internal);
+    let by_kind: [Vec<Bottleneck>; 8] = [
+        report.disks.iter().filter_map(slow_disk).collect(),
+        slow_links(&report.links),
+        field_fights(&report.repeated_writes),
+        clients().filter_map(flooding_client).collect(),
+        stages.into_iter().filter_map(slow_stage).collect(),
+        report.queues.iter().filter_map(failing_work).collect(),
+        clients().filter_map(failing_client).collect(),
+        report.actors.iter().filter_map(|it| backlog(it, &report.queues)).collect(),
+    ];
+    by_kind.into_iter().flat_map(|it| it.into_iter().take(PER_KIND_MAX)).collect()
+}
+
+fn slow_disk(DiskLoad { host, syncs }: &DiskLoad) -> Option<Bottleneck> {
+    (syncs.mean_us() >= SLOW_SYNC_US || syncs.max_us >= SLOW_MS * 1000).then(|| {
+        let [mean, max] = [syncs.mean_us(), syncs.max_us].map(|it| format_ms(it / 1000));
+        let message = format!("The disk of {host} is slow: a sync takes {mean}, and up to {max}.");
+        BottleneckKind::SlowDisk.with(message, &["raft", "--host", host.as_str()])
+    })
+}
+
+/// Both ends report a slow link, so it is attributed to the host that has the most.
+fn slow_links(links: &[LinkLatency]) -> Vec<Bottleneck> {
+    let mut peers_by_host = BTreeMap::<&str, BTreeMap<&str, u64>>::new();
+    for link in links.iter().filter(|it| it.round_trip_us >= SLOW_ROUND_TRIP_US) {
+        let (host, peer) = (link.host.as_str(), link.peer.as_str());
+        for (from, to) in [(host, peer), (peer, host)] {
+            let time = peers_by_host.entry(from).or_default().entry(to).or_default();
+            *time = link.round_trip_us.max(*time);
+        }
+    }
+    let mut found = Vec::new();
+    while found.len() < PER_KIND_MAX
+        && let Some((&host, peers)) = peers_by_host.iter().max_by_key(|it| it.1.len())
+        && let Some((peer, time)) = peers.iter().max_by_key(|it| it.1)
+    {
+        let time = format_ms(time / 1000);
+        let message = match peers.len() {
+            1 => format!("The link between {peer} and {host} is slow: a round trip takes {time}."),
+            n => format!("The link to {host} is slow from {n} hosts: a round trip takes {time}."),
+        };
+        found.push(BottleneckKind::SlowLink.with(message, &["links", "--host", host]));
+        peers_by_host.remove(host);
+        peers_by_host.values_mut().for_each(|it| _ = it.remove(host));
+    }
+    found
+}
+
+fn field_fights(writes: &[RepeatedWrite]) -> Vec<Bottleneck> {
+    let mut fields = BTreeMap::<(&str, &str), (BTreeSet<&str>, u64)>::new();
+    for write in writes {
+        let (writers, count) = fields.entry((&write.key, &write.field)).or_default();
+        writers.insert(&write.writer);
+        *count += write.count;
+    }
+    let mut fights: Vec<_> = fields.into_iter().filter(|(_, it)| it.0.len() > 1).collect();
+    fights.sort_by_key(|(_, it)| Reverse(it.1));
+    let found = fights.into_iter().map(|((key, field), (writers, count))| {
+        let (writers, object) = (Vec::from_iter(writers).join(" and "), object_name(key));
+        let message = format!("{writers} fight over {field} of {object}: {count} recent changes.");
+        let fight = BottleneckKind::FieldFight.with(message, &["decisions", &object]);
+        Bottleneck { key: Some(key.to_owned()), ..fight }
+    });
+    found.collect()
+}
+
+fn flooding_client(client: &ClientLoad) -> Option<Bottleneck> {
+    let (rate, last) = (client.finished.per_second(), &client.last_request);
+    // A client whose requests mostly wait for something else is a victim.
+    let is_waiting = last.waits_for.as_ref().is_some_and(|it| it.for_ms > last.age_ms / 2);
+    let is_expensive = client.finished.per_mille() >= FLOOD_PER_MILLE && !is_waiting;
+    (rate >= FLOOD_PER_SECOND || is_expensive).then(|| {
+        let (user, host, request) = (&last.user, &last.host, last.summary());
+        let message =
+            format!("{user} floods {host} with {rate:.0} requests per second, such as {request}.");
+        BottleneckKind::FloodingClient.with(message, &["requests", "--user", user])
+    })
+}
+
+fn slow_stage(StageLoad { host, wait, waiting, finished }: &StageLoad) -> Option<Bottleneck> {
+    let extent = if wait.for_ms >= SLOW_MS {
+        format!("{waiting} now, for up to {}", format_ms(wait.for_ms))
+    } else if finished.mean_us() >= SLOW_STAGE_US {
+        let mean = format_ms(finished.mean_us() / 1000);
+        format!("{} recently, for {mean} on average", finished.count)
+    } else {
+        return None;
+    };
+    let message = format!("Requests on {host} wait for {wait}: {extent}.");
+    Some(BottleneckKind::SlowStage.with(message, &["requests"]))
+}
+
+fn failing_work(queue: &QueueReport) -> Option<Bottleneck> {
+    let item = queue.items.first().filter(|it| it.retries >= RETRIES_MIN)?;
+    let (actor, object) = (queue.actor.as_str(), object_name(item.key.as_str()));
+    let error = item.last_error.as_ref()?;
+    let message = format!("{actor} has failed {} times on {object}: {error}", item.retries);
+    Some(BottleneckKind::FailingWork.with(message, &["queue", &format!("{actor}@{}", queue.host)]))
+}
+
+fn failing_client(client: &ClientLoad) -> Option<Bottleneck> {
+    let error = client.last_error.as_ref().filter(|_| client.failed >= CLIENT_FAILURES_MIN)?;
+    let user = &client.last_request.user;
+    let message = format!("{} recent requests of {user} failed: {error}", client.failed);
+    Some(BottleneckKind::FailingClient.with(message, &["requests", "--user", user]))
+}
+
+fn backlog(actor: &ActorLoad, failing: &[QueueReport]) -> Option<Bottleneck> {
+    let (name, host) = (&actor.row.address.name, &actor.row.address.host);
+    let is_reported = failing.iter().any(|it| it.actor == *name && failing_work(it).is_some());
+    (actor.oldest_ms >= BACKLOG_MS && actor.pending > 0 && !is_reported).then(|| {
+        let (pending, age) = (actor.pending, format_ms(actor.oldest_ms));
+        let message = format!("{name} is behind: {pending} pending, the oldest for {age}.");
+        let command = if actor.row.oldest_wait_ms >= BACKLOG_MS { "mailbox" } else { "queue" };
+        BottleneckKind::Backlog.with(message, &[command, &format!("{name}@{host}")])
+    })
+}

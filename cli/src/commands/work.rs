@@ -1,0 +1,94 @@
+//! The commands that show where work waits: `top`, `queue`, `requests` and `decisions`.
+
+use std::process::ExitCode;
+
+use anyhow::bail;
+use kactor_apiserver::ALL_HOSTS;
+use kactor_apiserver::work_inspection::{InspectionBody, UnansweredHost, WorkResponse};
+use kactor_client::ApiClient;
+use kactor_client::admin_api::parse;
+use kactor_client::blocking::block_on;
+use kactor_protocol::work::{StageWait, WorkQuery, format_ms};
+use kactor_text::terminal::escape;
+
+use super::inspect::{inspection_path, named_host};
+use crate::flags::InspectCommand;
+
+mod decisions;
+pub(super) mod queue;
+mod requests;
+mod top;
+
+pub fn run(command: &InspectCommand) -> anyhow::Result<ExitCode> {
+    let (host, output) = (named_host(command)?.unwrap_or(ALL_HOSTS), command.connect().output);
+    block_on(async {
+        let client = &command.connect().client()?;
+        match command {
+            InspectCommand::Top { by, once, .. } => {
+                let refresh = if *once { top::Refresh::Never } else { top::Refresh::OnTerminal };
+                top::run(client, host, *by, refresh, output).await
+            }
+            InspectCommand::Queue { actor, .. } => queue::run(client, host, actor, output).await,
+            InspectCommand::Requests { user, .. } => {
+                requests::run(client, host, user.clone(), output).await
+            }
+            InspectCommand::Decisions { object, .. } => {
+                decisions::run(client, host, object, output).await
+            }
+            _ => bail!("expected a command that shows work"),
+        }
+    })
+}
+
+/// Without `host`, asks only the host that the client is connected to. If that host is too old to forward the query,
+/// the response lists `ALL_HOSTS` as outdated.
+pub(super) async fn query(
+    client: &ApiClient,
+    host: Option<&str>,
+    query: WorkQuery,
+) -> anyhow::Result<WorkResponse> {
+    let body = kactor_json::to_value(InspectionBody::Work(query))?;
+    let response = client.post(&inspection_path(host), &body).await?;
+    if response.code == 400 && response.message().contains("unknown variant") {
+        let unanswered = vec![UnansweredHost::outdated(ALL_HOSTS)];
+        return Ok(WorkResponse { unanswered, ..WorkResponse::default() });
+    }
+    parse(&response.json()?)
+}
+
+/// Like `query`, but reports the hosts that did not answer, and fails if no host did.
+async fn query_or_fail(
+    client: &ApiClient,
+    host: &str,
+    work_query: WorkQuery,
+) -> anyhow::Result<WorkResponse> {
+    let response = query(client, Some(host), work_query).await?;
+    if let Some(it) = response.unanswered.iter().find(|it| [host, ALL_HOSTS].contains(&&*it.host)) {
+        bail!(describe_unanswered(it));
+    }
+    report_unanswered(&response);
+    Ok(response)
+}
+
+pub(super) fn report_unanswered(response: &WorkResponse) {
+    response.unanswered.iter().for_each(|it| eprintln!("{}", describe_unanswered(it)));
+}
+
+fn describe_unanswered(UnansweredHost { host, why, .. }: &UnansweredHost) -> String {
+    let host = if host == ALL_HOSTS { "the server".to_owned() } else { format!("host {host}") };
+    escape(&format!("no response from {host}: {why}")).into_owned()
+}
+
+fn format_wait(wait: &StageWait) -> String {
+    format!("{wait} ({})", format_ms(wait.for_ms))
+}
+
+/// Formats a command to type next. A user chooses some of its words, so they are quoted for the REPL and for a shell.
+fn format_next(words: &[impl AsRef<str>]) -> String {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_./:@".contains(it);
+    let words = words.iter().map(AsRef::as_ref).map(|word| match word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', "'\"'\"'")),
+    });
+    format!("Next: {}\n", escape(&Vec::from_iter(words).join(" ")))
+}
