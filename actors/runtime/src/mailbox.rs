@@ -270,7 +270,7 @@ impl Mailbox {
         queue.control.retain(|it| match it {
             ControlMessage::State(reply) => !reply.is_closed(),
             ControlMessage::Work(reply) => !reply.is_closed(),
-            ControlMessage::Stop => true,
+            ControlMessage::Stop | ControlMessage::Panic => true,
         });
         queue.control.push_back(message);
         let waker = queue.waker.take();
