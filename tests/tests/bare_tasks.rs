@@ -10,7 +10,8 @@ const ALLOWED: &str = include_str!("bare_tasks.txt");
 const EXEMPT: [&str; 4] =
     ["actors/runtime/src/env", "simulations/src/", "simulations/world/", "tests/"];
 /// Futures that an actor owns, and threads that end with their scope.
-const OWNERS: [&str; 6] = ["ctx", "context", "self.calls", "self.requests", "scope", "threads"];
+const OWNERS: [&str; 7] =
+    ["ctx", "context", "run.steps", "self.calls", "self.requests", "scope", "threads"];
 
 fn count_bare_tasks(source: &str) -> usize {
     let code = source.split("\n#[cfg(test)]\nmod tests {").next().unwrap_or_default();
