@@ -15,7 +15,9 @@ use crate::ids::MessageTypeId;
 use crate::message::{
     Message, MessageDescriptor, OverloadPolicy, PermittedSender, Priority, reencode,
 };
-use crate::{certificates, cluster, health, inspection, node, node_calls, raft, store, upgrade, v0_2, work};
+use crate::{
+    certificates, cluster, health, inspection, node, node_calls, raft, store, upgrade, v0_2, work,
+};
 
 /// Does something for each type in the table, such as deriving its golden files.
 pub trait MessageVisitor {
