@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use kactor_ingress::{AcmeSettings, ExternalAccount};
+use kactor_protocol::HostId;
 use kactor_runtime::env::Env;
 use parking_lot::Mutex;
 
 use self::server::{CaServer, problem};
-use crate::cluster::SimProxy;
 use crate::{SimRng, SimWorld, Trace};
 
 mod keys;
@@ -23,6 +23,16 @@ mod server;
 
 const URL: &str = "https://ca.test";
 const LATENCY_MS_MAX: u64 = 80;
+
+/// A host's proxy, as the CA and the other hosts see it.
+pub(crate) trait ChallengeServer: Send + Sync {
+    fn is_up(&self) -> bool;
+
+    fn is_reachable_from(&self, host: &HostId) -> bool;
+
+    /// Returns the body of the response to a challenge, or `None` if the port is closed.
+    fn answer(&self, name: &str, token: &str) -> Option<String>;
+}
 
 /// The real CA whose habits the model has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +124,7 @@ pub struct SimCa {
     flavor: CaFlavor,
     server: Mutex<CaServer>,
     fault_rule: Mutex<FaultRule>,
-    pub(crate) proxies: Mutex<BTreeMap<IpAddr, Arc<SimProxy>>>,
+    pub(crate) proxies: Mutex<BTreeMap<IpAddr, Arc<dyn ChallengeServer>>>,
 }
 
 impl SimCa {

@@ -48,7 +48,6 @@ pub use client::{SimApiClient, SimApiResponse, SimClientError, SimUser};
 pub(crate) use control::ROOT_CA;
 pub use control::{JoinMode, SimControlHost};
 pub use hooks::{NoHooks, SimHooks};
-pub(crate) use ingress::SimProxy;
 pub use manifest_dir::SimManifestDir;
 pub use snapshot_storage::{BucketFault, SimBucket};
 pub use worker::SimWorkerHost;

@@ -19,6 +19,7 @@ mod message_history;
 pub mod quarantine;
 mod recorder;
 mod remote;
+mod repack;
 pub mod retry;
 mod supervise;
 mod system;

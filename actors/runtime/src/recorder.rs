@@ -11,15 +11,8 @@ use kactor_protocol::work::{RequestStage, RolloutStep, StageWait, StepRow};
 use kactor_protocol::{EnvelopeId, Timestamp, TraceId};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::env::Executor;
 use crate::message::truncate_utf8;
-use crate::system::ActorSystem;
-use crate::task::{Next, TaskSpec};
 use crate::work::clip;
-
-const TASK: TaskSpec =
-    TaskSpec::new("repack", Executor::Blocking, "compacts the records of inspection after a burst")
-        .with_start_delay(REPACK_INTERVAL);
 
 /// Number of trace events retained per object, and in total.
 pub const TRACE_EVENTS_PER_KEY_MAX: usize = 32;
@@ -33,9 +26,6 @@ const REJECTIONS_PER_USER_MAX: usize = 64;
 const REJECTED_USERS_MAX: usize = 128;
 /// Number of dead letters retained; all are counted.
 pub const DEAD_LETTERS_MAX: usize = 256;
-const REPACK_INTERVAL: Duration = Duration::from_secs(15);
-/// The number of new trace events that makes a repack worthwhile.
-const REPACK_EVENTS_MIN: u64 = 1024;
 
 /// A decision, wait or rejection that concerns an object. `kactor why` prints `text`, so it must not contain object
 /// bodies or secrets.
@@ -335,23 +325,6 @@ impl DeadLetters {
         let state = self.state.lock();
         let skip = state.1.len().saturating_sub(limit);
         (state.1.iter().skip(skip).cloned().collect(), state.0)
-    }
-}
-
-impl ActorSystem {
-    /// Copies the records after each burst. They were allocated one by one among short-lived data, where they would
-    /// keep almost empty pages resident. The copies are allocated together.
-    pub fn start_repacking(self) {
-        let mut n_repacked = 0;
-        self.env().clone().start_task_fn(TASK, async move || {
-            let n_written = self.trace_events().n_written();
-            if n_written - n_repacked >= REPACK_EVENTS_MIN {
-                n_repacked = n_written;
-                self.trace_events().repack();
-                self.dead_letters().repack();
-            }
-            Ok(Next::After(REPACK_INTERVAL))
-        });
     }
 }
 

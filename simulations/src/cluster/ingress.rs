@@ -17,21 +17,24 @@ use parking_lot::Mutex;
 
 use super::SharedNetwork;
 use super::control::address_of;
-use crate::ca::SimCa;
+use crate::ca::{ChallengeServer, SimCa};
 
-pub(crate) struct SimProxy {
+struct SimProxy {
     host: HostId,
     network: SharedNetwork,
     spec: Mutex<Option<Arc<IngressSpec>>>,
 }
 
-impl SimProxy {
-    pub fn is_up(&self) -> bool {
+impl ChallengeServer for SimProxy {
+    fn is_up(&self) -> bool {
         self.network.live_hosts.borrow().contains(&self.host) && self.spec.lock().is_some()
     }
 
-    /// Returns the body of the response to a challenge, or `None` if the port is closed.
-    pub fn answer(&self, name: &str, token: &str) -> Option<String> {
+    fn is_reachable_from(&self, host: &HostId) -> bool {
+        self.is_up() && (self.host == *host || self.network.net.can_reach(host, &self.host))
+    }
+
+    fn answer(&self, name: &str, token: &str) -> Option<String> {
         let spec = self.spec.lock().clone()?;
         let answer =
             spec.proxy.base.acme_challenges.iter().find_map(|it| it.answer(name, token, None));
@@ -73,9 +76,7 @@ impl AcmeNetwork for SimAcmeNetwork {
         token: &'a str,
     ) -> BoxFuture<'a, Option<Bytes>> {
         let proxy = self.ca.proxies.lock().get(&address.ip()).cloned();
-        let proxy = proxy.filter(|it| {
-            it.is_up() && (it.host == self.host || it.network.net.can_reach(&self.host, &it.host))
-        });
+        let proxy = proxy.filter(|it| it.is_reachable_from(&self.host));
         Box::pin(async move { proxy?.answer(host, token).map(Bytes::from) })
     }
 
