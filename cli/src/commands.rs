@@ -19,6 +19,7 @@ mod fork;
 mod history;
 mod image;
 mod import;
+mod insight;
 mod inspect;
 mod kubeconfig;
 mod leave;

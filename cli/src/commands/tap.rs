@@ -12,10 +12,10 @@ use kactor_protocol::inspection::{HandledMessageRow, InspectionQuery, Inspection
 use kactor_runtime::env::Env;
 use kactor_text::terminal::{escape, escape_json};
 
-use super::inspect::{
-    DEFAULT_ROW_LIMIT, InspectRequest, format_time, locate, named_host, object_key,
-    parse_actor_name, send,
+use super::insight::{
+    DEFAULT_ROW_LIMIT, InspectRequest, format_time, named_host, object_key, parse_actor_name, send,
 };
+use super::inspect::locate;
 use super::trace::{events_of, query_events};
 use crate::flags::{InspectCommand, OutputFormat};
 

@@ -12,7 +12,7 @@ use kactor_text::terminal::escape;
 use kactor_why::ObjectRef;
 
 pub(super) use self::workload::{events_of, query_events};
-use super::inspect::{DEFAULT_ROW_LIMIT, InspectRequest, InspectResponse, send};
+use super::insight::{DEFAULT_ROW_LIMIT, InspectRequest, InspectResponse, send};
 use super::why;
 use crate::flags::{InspectCommand, OutputFormat};
 

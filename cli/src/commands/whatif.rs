@@ -12,7 +12,7 @@ use kactor_fork::change::{ChangeReport, ChangeVerdict};
 use kactor_json::{Value, json};
 use kactor_text::terminal::escape;
 
-use super::inspect::object_key;
+use super::insight::object_key;
 use super::try_change::with_trial;
 use crate::flags::{OutputFormat, WhatIfArgs, WhatIfChange};
 use crate::print::{self, table};

@@ -20,8 +20,7 @@ use kactor_why::{
     ApiReadError, ApiReader, Explanation, HealthVerdict, ObjectRef, TrafficDestination,
 };
 
-use super::inspect::{InspectRequest, InspectResponse, object_key, send};
-use super::work;
+use super::insight::{InspectRequest, InspectResponse, object_key, query_work, send};
 use crate::flags::{InspectCommand, OutputFormat};
 use crate::print;
 
@@ -264,7 +263,7 @@ pub async fn explain(client: &ApiClient, key: &str, history: &[TraceEventRow]) -
 /// No object shows that a request for it is stuck. Only a user who may inspect the hosts learns of it.
 async fn describe_slow_request(client: &ApiClient, key: &str) -> Option<String> {
     let query = WorkQuery::Decisions { key: key.to_owned() };
-    let response = work::query(client, Some(ALL_HOSTS), query).await.ok()?;
+    let response = query_work(client, Some(ALL_HOSTS), query).await.ok()?;
     response.report.requests.iter().find_map(|request| {
         let wait = request.waits_for.as_ref().filter(|it| it.for_ms >= SLOW_MS)?;
         let sender = request.actor.as_ref().unwrap_or(&request.user);

@@ -4,14 +4,13 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use kactor_apiserver::ALL_HOSTS;
-use kactor_apiserver::work_inspection::{InspectionBody, UnansweredHost, WorkResponse};
+use kactor_apiserver::work_inspection::{UnansweredHost, WorkResponse};
 use kactor_client::ApiClient;
-use kactor_client::admin_api::parse;
 use kactor_client::blocking::block_on;
 use kactor_protocol::work::{StageWait, WorkQuery, format_ms};
 use kactor_text::terminal::escape;
 
-use super::inspect::{inspection_path, named_host};
+use super::insight::{named_host, query_work};
 use crate::flags::InspectCommand;
 
 mod decisions;
@@ -24,8 +23,8 @@ pub fn run(command: &InspectCommand) -> anyhow::Result<ExitCode> {
     block_on(async {
         let client = &command.connect().client()?;
         match command {
-            InspectCommand::Top { by, once, .. } => {
-                let refresh = if *once { top::Refresh::Never } else { top::Refresh::OnTerminal };
+            InspectCommand::Top { by, watch, .. } => {
+                let refresh = if *watch { top::Refresh::Periodic } else { top::Refresh::Never };
                 top::run(client, host, *by, refresh, output).await
             }
             InspectCommand::Queue { actor, .. } => queue::run(client, host, actor, output).await,
@@ -40,29 +39,13 @@ pub fn run(command: &InspectCommand) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Without `host`, asks only the host that the client is connected to. If that host is too old to forward the query,
-/// the response lists `ALL_HOSTS` as outdated.
-pub(super) async fn query(
-    client: &ApiClient,
-    host: Option<&str>,
-    query: WorkQuery,
-) -> anyhow::Result<WorkResponse> {
-    let body = kactor_json::to_value(InspectionBody::Work(query))?;
-    let response = client.post(&inspection_path(host), &body).await?;
-    if response.code == 400 && response.message().contains("unknown variant") {
-        let unanswered = vec![UnansweredHost::outdated(ALL_HOSTS)];
-        return Ok(WorkResponse { unanswered, ..WorkResponse::default() });
-    }
-    parse(&response.json()?)
-}
-
-/// Like `query`, but reports the hosts that did not answer, and fails if no host did.
+/// Like `query_work`, but reports the hosts that did not answer, and fails if no host did.
 async fn query_or_fail(
     client: &ApiClient,
     host: &str,
     work_query: WorkQuery,
 ) -> anyhow::Result<WorkResponse> {
-    let response = query(client, Some(host), work_query).await?;
+    let response = query_work(client, Some(host), work_query).await?;
     if let Some(it) = response.unanswered.iter().find(|it| [host, ALL_HOSTS].contains(&&*it.host)) {
         bail!(describe_unanswered(it));
     }

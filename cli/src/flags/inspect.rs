@@ -143,14 +143,14 @@ pub enum InspectCommand {
         connect: InspectArgs,
     },
     /// Show what slows the cluster down, and the recent load of the busiest actors.
-    #[command(after_help = "Example: kactor top --by wait")]
+    #[command(after_help = "Example: kactor top -w --by wait")]
     Top {
         /// What to sort by, highest first.
         #[arg(long, value_enum, default_value = "busy")]
         by: TopOrder,
-        /// Print once, instead of refreshing on a terminal.
-        #[arg(long)]
-        once: bool,
+        /// Refresh every two seconds, until Ctrl-C.
+        #[arg(short, long)]
+        watch: bool,
         #[command(flatten)]
         connect: InspectArgs,
     },

@@ -40,7 +40,7 @@ fn completes_names_survives_interrupts_and_remembers_lines() {
         wait_for_prompt(&mut terminal);
     }
 
-    terminal.type_in("top\r");
+    terminal.type_in("top -w\r");
     for _refresh in 0..2 {
         terminal.wait_for("Press Ctrl-C to stop.");
     }

@@ -6,17 +6,17 @@ use kactor_protocol::ActorName;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply, ROWS_MAX};
 use kactor_protocol::work::{QueueStatus, WorkQuery};
 
-use super::{InspectRequest, send};
+use crate::commands::insight::{InspectRequest, query_work, send};
 use crate::commands::work;
 
 /// Returns `None` for the host that the client is connected to. That host is preferred, unless it lacks the actor or
 /// keeps it on standby.
 pub async fn locate(client: &ApiClient, actor: &ActorName) -> anyhow::Result<Option<String>> {
     let query = WorkQuery::Queue { actor: actor.clone(), limit: 0 };
-    let local = work::query(client, None, query.clone()).await?;
+    let local = query_work(client, None, query.clone()).await?;
     let hosts: Vec<String> = match local.report.queues.first().map(|it| it.status) {
         Some(QueueStatus::Standby) => {
-            let response = work::query(client, Some(ALL_HOSTS), query).await?;
+            let response = query_work(client, Some(ALL_HOSTS), query).await?;
             work::report_unanswered(&response);
             let working = response.report.queues.iter().find(|it| it.status < QueueStatus::Standby);
             working.iter().map(|it| it.host.to_string()).collect()

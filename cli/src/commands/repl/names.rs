@@ -12,7 +12,7 @@ use kactor_runtime::env::Env;
 use kactor_why::ObjectRef;
 
 use super::completion::{NameQuery, NameSource};
-use crate::commands::inspect::object_key;
+use crate::commands::insight::object_key;
 use crate::flags::ConnectArgs;
 
 /// Names are cached because an open completion menu requests them on every keystroke.

@@ -16,7 +16,9 @@ use kactor_why::ObjectRef;
 
 use super::pod_steps::PodSteps;
 use super::rollout::{Rollout, WorkloadWrite};
-use crate::commands::inspect::{DEFAULT_ROW_LIMIT, InspectRequest, InspectResponse, send};
+use crate::commands::insight::{
+    DEFAULT_ROW_LIMIT, InspectRequest, InspectResponse, query_work, send,
+};
 use crate::commands::work;
 
 /// The number of newest pods whose trace events are read. A host retains the events of about as many.
@@ -133,7 +135,7 @@ async fn read_steps(
     client: &ApiClient,
     keys: Vec<String>,
 ) -> anyhow::Result<BTreeMap<String, Vec<StepRow>>> {
-    let response = work::query(client, Some(ALL_HOSTS), WorkQuery::Steps { keys }).await?;
+    let response = query_work(client, Some(ALL_HOSTS), WorkQuery::Steps { keys }).await?;
     work::report_unanswered(&response);
     let mut steps = BTreeMap::<_, Vec<_>>::new();
     for step in response.report.steps {

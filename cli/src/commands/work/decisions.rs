@@ -9,7 +9,7 @@ use kactor_text::terminal::escape;
 
 use super::query_or_fail;
 use super::requests::render_in_flight;
-use crate::commands::inspect::format_time;
+use crate::commands::insight::format_time;
 use crate::commands::why::resolve_key;
 use crate::flags::OutputFormat;
 use crate::print::{self, table};

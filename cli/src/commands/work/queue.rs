@@ -11,8 +11,8 @@ use kactor_protocol::work::{
     QueueItem, QueueReport, QueueStatus, WorkQuery, format_ms, object_name,
 };
 
-use super::{format_next, format_wait, query, query_or_fail};
-use crate::commands::inspect::parse_actor_name;
+use super::{format_next, format_wait, query_or_fail};
+use crate::commands::insight::{parse_actor_name, query_work};
 use crate::flags::OutputFormat;
 use crate::print::{self, table};
 
@@ -44,7 +44,7 @@ pub(super) async fn run(
 
 /// Prints the oldest pending work, so that an empty mailbox is not mistaken for an idle actor.
 pub async fn print_preview(client: &ApiClient, host: Option<&str>, actor: ActorName) {
-    let response = query(client, host, WorkQuery::Queue { actor, limit: PREVIEW_ROWS }).await;
+    let response = query_work(client, host, WorkQuery::Queue { actor, limit: PREVIEW_ROWS }).await;
     for queue in response.unwrap_or_default().report.queues {
         if queue.items.iter().any(|it| it.state.is_pending()) {
             print!("\n{}", render(&queue));

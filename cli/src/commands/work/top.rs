@@ -1,6 +1,6 @@
 //! `kactor top`: the recent load of each actor, followed by what slows the cluster down and the command to run next.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use kactor_protocol::work::{ActorLoad, WindowStats, WorkQuery, format_ms};
 use kactor_runtime::env::Env;
 use kactor_text::terminal::escape;
 
-use super::{format_next, query, report_unanswered};
-use crate::commands::inspect::{InspectRequest, send};
+use super::{format_next, report_unanswered};
+use crate::commands::insight::{InspectRequest, query_work, send};
 use crate::flags::{OutputFormat, TopOrder};
 use crate::print::{self, table};
 
@@ -27,7 +27,7 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 #[derive(PartialEq, Eq)]
 pub(super) enum Refresh {
     Never,
-    OnTerminal,
+    Periodic,
 }
 
 pub(super) async fn run(
@@ -44,31 +44,36 @@ pub(super) async fn run(
         TopOrder::Wait => TopSortKey::OldestWait,
         TopOrder::Restarts => TopSortKey::Restarts,
     };
-    let is_terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-    if refresh == Refresh::OnTerminal && is_terminal && output == OutputFormat::Text {
-        let env = Env::host();
-        loop {
-            let response = read_load(client, host, by).await?;
-            println!("{CLEAR_SCREEN}{}Press Ctrl-C to stop.", render(&response));
-            report_unanswered(&response);
-            env.sleep(REFRESH_INTERVAL).await;
-        }
+    if refresh == Refresh::Never {
+        return Ok(show(&read_load(client, host, by).await?, output));
     }
-    let response = read_load(client, host, by).await?;
-    report_unanswered(&response);
+    let (env, redraws) = (Env::host(), output == OutputFormat::Text && stdout().is_terminal());
+    loop {
+        let response = read_load(client, host, by).await?;
+        if redraws {
+            println!("{CLEAR_SCREEN}{}  Press Ctrl-C to stop.", env.wall().rfc3339());
+        }
+        show(&response, output);
+        env.sleep(REFRESH_INTERVAL).await;
+    }
+}
+
+fn show(response: &WorkResponse, output: OutputFormat) -> ExitCode {
+    report_unanswered(response);
     if response.report.actors.is_empty() {
-        return Ok(ExitCode::FAILURE);
+        return ExitCode::FAILURE;
     }
     match output {
-        OutputFormat::Json => print::json(&to_json(&response)),
-        OutputFormat::Text => print!("{}", render(&response)),
+        OutputFormat::Json => print::json(&to_json(response)),
+        OutputFormat::Text => print!("{}", render(response)),
     }
-    Ok(ExitCode::SUCCESS)
+    ExitCode::SUCCESS
 }
 
 /// The actors of outdated hosts are listed too, with what their mailboxes tell.
 async fn read_load(client: &ApiClient, host: &str, by: TopSortKey) -> anyhow::Result<WorkResponse> {
-    let mut response = query(client, Some(host), WorkQuery::Load { by, limit: JSON_ROWS }).await?;
+    let mut response =
+        query_work(client, Some(host), WorkQuery::Load { by, limit: JSON_ROWS }).await?;
     let outdated = response.unanswered.iter().filter(|it| it.is_outdated);
     let outdated: Vec<&str> = outdated.map(|it| it.host.as_str()).collect();
     if outdated.is_empty() {
