@@ -12,6 +12,7 @@ use http::Method;
 use kactor_json::{Value, json};
 use kactor_protocol::ActorName;
 use kactor_protocol::inspection::InspectionQuery;
+use kactor_protocol::work::{QueueItemState, WorkQuery};
 use kactor_runtime::ActorSystem;
 use kactor_simulations::ca::{CaEndpoint, CaFault, CaFlavor, SimCa};
 use kactor_simulations::scenario::{self, RunConfig, Scenario};
@@ -183,6 +184,13 @@ fn names_that_hang_or_panic_fail_by_themselves() {
             assert_eq!(test.system().failing_actors()[0].actor, actor());
             let state = test.inspect().await;
             assert!(state.contains("shop/silent") && !state.contains("PRIVATE"), "{state}");
+            let work =
+                test.system().query_work(WorkQuery::Queue { actor: actor(), limit: 9 }).await;
+            let item = |name| work.queues[0].items.iter().find(|it| it.key.name() == name).unwrap();
+            let (good, bad) = (item("good"), item("walled"));
+            assert_eq!((good.state, good.age_ms, good.retries), (QueueItemState::Timer, 0, 0));
+            assert!(bad.last_error.as_ref().unwrap().contains("does not answer"), "{bad:?}");
+            assert!(bad.age_ms > 70_000 && bad.retries > 0, "{bad:?}");
             test.sleep(1000).await;
             for name in ["silent", "proxy", "panic"] {
                 let failures = test.failures(name);

@@ -299,6 +299,7 @@ fn external_account_is_bound_despite_broken_ipv6_and_its_key_is_never_shown() {
     for args in [
         &["status", "-o", "json"][..],
         &["inspect", "acme"],
+        &["queue", "acme"],
         &["support-bundle", bundle.to_str().unwrap()],
     ] {
         let output = host.kactor(args);

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_cache::events::ObjectEvent;
-use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 
@@ -26,6 +25,7 @@ use super::state::{AcmeState, PendingOrder};
 use super::step::{Step, StepOutcome};
 
 mod accounts;
+mod inspection;
 mod new_orders;
 mod orders;
 mod reporter;
@@ -88,6 +88,8 @@ pub(super) struct Issuer {
     next_advice_at: Duration,
     /// Whether a certificate is missing or due.
     needs_ca: bool,
+    /// When this leader first saw that each such certificate was missing or due.
+    due_since: BTreeMap<Key, Duration>,
 }
 
 impl Issuer {
@@ -120,6 +122,7 @@ impl Issuer {
         let Some(requests) = self.requests.clone() else { return plan };
         self.state.prune(&requests, now.wall);
         self.progress.retain(|key, _| self.state.orders.contains_key(key));
+        self.due_since.retain(|key, _| requests.contains_key(key));
         self.reporter.retain(&requests);
         if self.storage.is_ready() {
             self.plan_reads(&mut plan, &requests, now);
@@ -234,37 +237,5 @@ impl Issuer {
             secret.namespace(),
             secret.name()
         ))
-    }
-
-    /// For `kactor inspect`. It has no key, and nothing else that is in a requested Secret.
-    pub fn summary(&self, now: Now) -> Value {
-        let name = |it: &Key| format!("{}/{}", it.namespace(), it.name());
-        let drafts =
-            self.drafts.keys().map(|it| json!({"secret": name(it), "step": "CreateOrder"}));
-        let orders = self.progress.iter().map(|(secret, it)| {
-            let due_at = now.wall.plus(it.due_at.saturating_sub(now.monotonic));
-            json!({
-                "secret": name(secret),
-                "step": it.step.name(),
-                "retries": it.retries.n_failures(),
-                "lastError": it.failure.as_ref().map(|it| it.1.clone()),
-                "nextAttempt": (!self.busy.contains(secret)).then(|| due_at.rfc3339()),
-            })
-        });
-        let failures = self.state.failures.iter().map(|(secret, it)| {
-            json!({
-                "secret": name(secret),
-                "retries": it.backoff.attempts.saturating_add(it.n_temporary),
-                "lastError": it.backoff.message.clone(),
-                "nextAttempt": it.backoff.retry_at.rfc3339(),
-            })
-        });
-        json!({
-            "requested": self.requests.as_ref().map(|it| it.len()),
-            "accounts": self.state.accounts.len(),
-            "orders": drafts.chain(orders).collect::<Vec<_>>(),
-            "failedOrders": failures.collect::<Vec<_>>(),
-            "pausedUntil": self.state.active_pause(now.wall).map(|it| it.retry_at.rfc3339()),
-        })
     }
 }

@@ -14,8 +14,10 @@ use kactor_cache::reflector::SharedCache;
 use kactor_cache::watches::Watches;
 use kactor_json::{Value, json};
 use kactor_protocol::ids::LeaderEpoch;
+use kactor_protocol::work::QueueStatus;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::work::ActorWork;
 use kactor_runtime::{ActorStartError, LocalTaskSet};
 use parking_lot::Mutex;
 
@@ -194,6 +196,15 @@ impl Actor for IssuerActor {
 
 impl Inspect for IssuerActor {
     const KIND: &'static str = "AcmeIssuer";
+    const REPORTS_WORK: bool = true;
+
+    fn work(&self) -> ActorWork {
+        let (status, items) = match &self.run {
+            Some(run) => (QueueStatus::Active, run.issuer.queue(self.now())),
+            None => (QueueStatus::Standby, Vec::new()),
+        };
+        ActorWork { status, items, ..ActorWork::default() }
+    }
 
     fn state(&self) -> Value {
         let summary = self.run.as_ref().map(|it| it.issuer.summary(self.now()));

@@ -59,28 +59,19 @@ impl Issuer {
         requests: &CertificateRequests,
         now: Now,
     ) -> Vec<(Key, bool)> {
-        let schedule = Schedule { state: &self.state, advice: &self.advice, now: now.wall };
         let mut candidates = Vec::new();
         self.needs_ca = !self.state.orders.is_empty() || !self.drafts.is_empty();
         for (secret, content) in &self.contents {
+            self.due_since.entry(secret.clone()).or_insert(now.monotonic);
             let has_order =
                 self.state.orders.contains_key(secret) || self.drafts.contains_key(secret);
             if has_order || self.busy.contains(secret) {
                 continue;
             }
             let request = &requests[secret];
-            let account =
-                self.accounts.get(account_name(secret.namespace(), &request.private_names));
-            let refusal =
-                account.and_then(|it| it.backoff.as_ref()).filter(|it| now.wall < it.retry_at);
-            let decision = match (schedule.decide(secret, &request.names, content), refusal) {
-                (Decision::Order { .. }, Some(it)) => {
-                    Decision::blocked(secret, it.retry_at, "CertificateFailed", &it.message)
-                }
-                (decision, _) => decision,
-            };
-            match decision {
+            match self.decide(secret, request, content, now) {
                 Decision::Keep(renew_at) => {
+                    self.due_since.remove(secret);
                     plan.wake_after(renew_at.since(now.wall));
                     if self.reporter.has_warned(secret) {
                         let message = format!("secret {:?} has a valid certificate", secret.name());
@@ -97,6 +88,26 @@ impl Issuer {
         }
         self.needs_ca |= !candidates.is_empty();
         candidates
+    }
+
+    /// Decides about a Secret that has no order in progress.
+    pub(super) fn decide(
+        &self,
+        secret: &Key,
+        request: &CertificateRequest,
+        content: &SecretContent,
+        now: Now,
+    ) -> Decision {
+        let schedule = Schedule { state: &self.state, advice: &self.advice, now: now.wall };
+        let account = self.accounts.get(account_name(secret.namespace(), &request.private_names));
+        let refusal =
+            account.and_then(|it| it.backoff.as_ref()).filter(|it| now.wall < it.retry_at);
+        match (schedule.decide(secret, &request.names, content), refusal) {
+            (Decision::Order { .. }, Some(it)) => {
+                Decision::blocked(secret, it.retry_at, "CertificateFailed", &it.message)
+            }
+            (decision, _) => decision,
+        }
     }
 
     fn has_room(&self, secret: &Key, request: &CertificateRequest) -> bool {
