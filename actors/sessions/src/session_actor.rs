@@ -201,7 +201,7 @@ impl Handler<Ask<PollIngress>> for SessionActor {
 impl SessionActor {
     /// `call` is an error if it could not be parsed.
     fn spawn_internal_call<C, T: Send + 'static>(
-        &self,
+        &mut self,
         select_handler: fn(&InternalCalls) -> &InternalCallFn<C, T>,
         call: Result<C, NodeCallError>,
         reply: impl FnOnce(Result<T, NodeCallError>) + 'static,

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use kactor_protocol::raft::{InstallSnapshot, SnapshotEnd, SnapshotReply};
 use kactor_runtime::env::{DiskFile, Env, Executor, OpenMode};
-use kactor_runtime::task::{Next, TaskSpec};
+use kactor_runtime::task::TaskSpec;
 use kactor_state::{ClusterState, SnapshotError, SnapshotReader};
 use tokio::sync::{Mutex, mpsc, oneshot};
 

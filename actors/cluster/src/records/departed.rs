@@ -13,7 +13,7 @@ use std::time::Duration;
 use kactor_protocol::store::{Guard, Key, KeyError, Precondition, Write};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ErrorChain, HostId, Revision};
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec, Value, json};
 use kactor_store::{Watch, WatchItem};
 

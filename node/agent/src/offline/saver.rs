@@ -13,7 +13,7 @@ use kactor_model::{csi_names, json, meta};
 use kactor_pod::references::{self, RequiredObjects};
 use kactor_protocol::node::{ApiTarget, NodeWatchChange, NodeWatchKind};
 use kactor_protocol::{ErrorChain, fnv};
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_volumes::iscsi;
 
