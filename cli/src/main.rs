@@ -56,11 +56,11 @@ fn main() -> ExitCode {
     };
     init_logging(&cli);
     terminal::escape_panic_messages();
-    kactor_host::logging::format_panics();
+    kactor_logging::format_panics();
     match commands::run(cli.command) {
         Ok(code) => code,
         Err(error) => {
-            kactor_host::logging::print_error(&error_chain(&error));
+            kactor_logging::print_error(&error_chain(&error));
             ExitCode::FAILURE
         }
     }
@@ -78,7 +78,7 @@ fn init_logging(cli: &Cli) {
     match &cli.command {
         CliCommand::Up(args) => {
             let (flags, filter) = (&args.monitoring, logging::filter(default));
-            kactor_host::logging::init(filter, flags.log_format, flags.otlp_endpoint.is_some());
+            kactor_logging::init(filter, flags.log_format, flags.otlp_endpoint.is_some());
             for note in &args.config_notes {
                 tracing::warn!("{note}");
             }

@@ -20,10 +20,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use kactor_client::blocking::block_on;
-use kactor_host::logging::print_progress;
 use kactor_host::release::{self, TRIAL_VARIABLE};
 use kactor_host::upgrade::executable::InstallPaths;
 use kactor_host::upgrade::installer::{FAILURE_VARIABLE, UpgradeRestart};
+use kactor_logging::print_progress;
 use kactor_protocol::upgrade::BinaryInfo;
 use kactor_runtime::env::durable;
 use kactor_text::format::error_chain;

@@ -37,8 +37,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "actors/control",
         &[
             "actors/api",
+            "actors/client",
             "actors/cluster",
             "actors/controllers",
+            "actors/ingress",
             "actors/runtime",
             "actors/scheduler",
             "actors/sessions",
@@ -52,6 +54,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["actors/api", "actors/apiserver", "actors/cluster", "actors/runtime", "raft", "wire"],
     ),
     ("actors/client", &["actors", "raft/replica", "wire"]),
+    (
+        "actors/access",
+        &["actors/api", "actors/apiserver", "actors/data-dir", "actors/runtime", "wire"],
+    ),
+    ("actors/keys", &["actors", "raft/state", "raft/store", "wire"]),
     ("actors/snapshots", &["actors", "raft", "wire"]),
     ("actors/volume-ops", &["actors", "raft/store", "wire"]),
     ("node", &["actors/runtime", "wire", "node"]),
@@ -71,6 +78,19 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["actors/client", "actors/data-dir", "actors/ingress", "actors/runtime", "wire", "node"],
     ),
     ("node/local-session", &["actors/runtime", "actors/sessions", "wire", "node/agent"]),
+    (
+        "node/registries",
+        &[
+            "actors/api",
+            "actors/apiserver",
+            "actors/client",
+            "actors/data-dir",
+            "actors/runtime",
+            "wire",
+            "node/drivers",
+            "node/images",
+        ],
+    ),
     ("node/pod", &["wire", "node/drivers", "node/volumes"]),
     ("node/interfaces", &["actors/runtime", "wire", "node/csi", "node/drivers", "node/pod"]),
     (
@@ -88,16 +108,20 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("actors/ui", &["actors/why", "actors/apiserver", "wire"]),
     ("cli/migration", &["actors", "raft", "wire"]),
     ("node/restic", &["actors/runtime", "wire/protocol"]),
-    ("cli/host", &["node", "actors", "raft", "wire"]),
+    ("cli/logging", &["actors/apiserver", "actors/runtime", "wire"]),
+    ("cli/host", &["cli/logging", "node", "actors", "raft", "wire"]),
     ("cli", &["cli", "simulations", "node", "actors", "raft", "wire"]),
     ("tests", &["simulations", "node", "actors", "raft", "wire", "tests/skip"]),
 ];
 
 /// These use real files and sockets, so the simulator and the tests must not use them.
 const HOST_CRATES: &[&str] = &[
+    "actors/access",
     "actors/history",
+    "actors/keys",
     "node/backups",
     "node/dataplane",
+    "node/registries",
     "node/restic",
     "simulations/chaos",
     "simulations/fork",
@@ -154,7 +178,8 @@ fn folders_depend_one_way() {
 }
 
 /// The crates that run beside the agent and share code with the control plane. No other crate of `node` may use them.
-const BESIDE_THE_AGENT: &[&str] = &["node/backups", "node/dataplane", "node/local-session"];
+const BESIDE_THE_AGENT: &[&str] =
+    &["node/backups", "node/dataplane", "node/local-session", "node/registries"];
 
 #[test]
 fn node_does_not_depend_on_raft_or_the_control_plane() {
@@ -233,6 +258,7 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
             "actors/client/src",
             "actors/snapshots/src/s3",
             "cli/host/src",
+            "node/registries/src",
             "node/images/src/registry",
             "node/network/src/prober/insecure_tls",
         ],

@@ -6,18 +6,24 @@
 
 #![forbid(unsafe_code)]
 
+pub mod api_address;
 pub mod cidrs;
 mod control_plane;
 mod csr_signer;
+pub mod disabled_components;
 mod endpoints;
 mod host_monitor;
 mod host_monitor_actor;
 mod host_tasks;
 mod hosts;
 mod identity_lease;
+pub mod ingress_polls;
+pub mod load_balancer_pool;
 pub mod manifest_sync;
 mod quorum;
+pub mod released_load_balancers;
 mod role_label;
+pub mod shared_settings;
 pub mod what_if;
 
 pub use control_plane::{ControlPlane, ControlPlaneSettings, Failover, start_streams_actor};

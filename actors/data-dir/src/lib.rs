@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub mod ca_file;
 pub mod copies;
+pub mod file_monitor;
 pub mod host_identity;
 pub mod identity;
 pub mod integrity;

@@ -1,13 +1,12 @@
 //! The actors that keep failing, as problems of `kactor status`.
 
+use kactor_access::admission_files::ADMISSION_FILES;
 use kactor_client::admin_api::problems::{ProblemKind, Problems};
 use kactor_cluster::failure_reports_actor::remote_failures;
 use kactor_control::manifest_sync::MANIFESTS;
+use kactor_data_dir::file_monitor::FILE_MONITOR;
 use kactor_runtime::{ActorSystem, FailingActor, Failure};
 use kactor_snapshots::scheduler::SNAPSHOTS;
-
-use crate::access::admission_files::ADMISSION_FILES;
-use crate::file_monitor::FILE_MONITOR;
 
 /// Their own host reports the errors of these actors at once, under the kinds that scripts already look for.
 const WITH_OWN_KIND: [&str; 5] = [MANIFESTS, ADMISSION_FILES, SNAPSHOTS, FILE_MONITOR, "dataplane"];

@@ -16,6 +16,7 @@ use kactor_dataplane::DataplaneConfig;
 use kactor_model::components::BuiltInComponent;
 
 use crate::network::pod_network::needs_network;
+
 pub use kactor_controllers::selection::ControllerSelection;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::host_identity::HostIdentity;
@@ -28,10 +29,10 @@ use kactor_runtime::env::Env;
 use kactor_snapshots::config::SnapshotConfig;
 use kactor_volume_ops::backups::BackupStartup;
 
-use crate::access::AccessConfig;
 use crate::network::nat::Nat;
 use crate::network::node_ip::{self, NodeIp};
 use crate::network::pod_encryption::PodEncryption;
+use kactor_access::AccessConfig;
 
 /// In debug builds, every message that could cross hosts is round-tripped through the codec.
 pub(crate) const LOCAL_DELIVERY: LocalDelivery =
@@ -108,7 +109,7 @@ pub struct HostConfig {
     /// The kubelet settings of this host's nodes.
     pub kubelet_config: Arc<KubeletConfig>,
     /// Registries and their credentials.
-    pub images: crate::images::ImageOptions,
+    pub images: kactor_registries::ImageOptions,
     /// The static pod manifest directory.
     pub static_pod_dir: Option<PathBuf>,
     /// The value of `--offline-start`.

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_access::audit_log::AuditLog;
 use kactor_api::Api;
 use kactor_apiserver::{ApiServer, Listener};
 use kactor_dataplane::Dataplane;
@@ -19,7 +20,6 @@ use kactor_runtime::{ActorSystem, watch};
 use kactor_transport::HostTransport;
 
 use self::ipv6_listener::Ipv6Listener;
-use crate::access::audit_log::AuditLog;
 use crate::node::kubelet::KubeletListener;
 use crate::rejoin::RejoinSignal;
 use crate::replica::RunningStore;
@@ -27,28 +27,19 @@ use crate::replica::RunningStore;
 pub use self::serving::AdminKubeconfigIssuer;
 
 mod admin_backend;
-mod api_address;
-mod ca_rotation;
-mod certificates;
 mod component_status;
 mod diagnosis;
-mod disabled_components;
 mod host_metrics;
 mod host_network;
 mod hosts_status;
-mod ingress_polls;
 mod ipv6_listener;
 mod join_handler;
-mod key_proof;
-mod key_rotation;
 mod kubelet_names;
 mod membership;
 mod old_cluster;
 mod post_bootstrap;
-mod released_load_balancers;
 pub mod scheduler_config;
 mod serving;
-mod shared_settings;
 mod start;
 
 /// The running components of a control host.

@@ -4,18 +4,12 @@
 
 #![forbid(unsafe_code)]
 
-pub mod access;
 mod actor_problems;
-mod ca_sync;
-mod ca_sync_actor;
 pub mod config;
 pub mod control;
-mod file_monitor;
 pub mod host_facts;
-pub mod images;
 pub mod imported_settings;
 pub mod join;
-pub mod logging;
 pub mod network;
 pub mod node;
 mod peers;

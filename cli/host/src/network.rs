@@ -9,7 +9,6 @@ pub mod attached;
 pub mod chosen_parts;
 pub mod free_port;
 pub(crate) mod ingress_addresses;
-pub mod load_balancer_pool;
 pub mod nat;
 pub mod node_ip;
 pub mod pod_encryption;

@@ -218,7 +218,7 @@ pub fn complete_pending(dir: &DataDir) -> anyhow::Result<()> {
         true => format!("; the old store was moved to {}", backup_dir.display()),
         false => String::new(),
     };
-    crate::logging::print_progress(&format!(
+    kactor_logging::print_progress(&format!(
         "rejoining the cluster of {} as a new replica{old_store_hint}",
         record.assigned_by
     ));

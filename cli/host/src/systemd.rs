@@ -12,11 +12,10 @@ use std::time::Duration;
 
 use kactor_client::ApiClient;
 use kactor_data_dir::DataDir;
+use kactor_logging::print_error;
 use kactor_runtime::env::{Env, NOTIFY_SOCKET_VARIABLE};
 use kactor_text::format::error_chain;
 use kactor_text::terminal::escape;
-
-use crate::logging::print_error;
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);

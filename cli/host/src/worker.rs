@@ -23,10 +23,15 @@ use kactor_cluster::failure_reports_actor;
 use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_cluster::hosts_actor::HostInfo;
 use kactor_data_dir::copies::ProtectedFile;
+use kactor_data_dir::file_monitor::FileMonitor;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_data_dir::{DataDir, HOST_KEY, KUBELET_CERTIFICATE};
 use kactor_dataplane::Dataplane;
+use kactor_dataplane::ingress_poller::{self, IngressPoller};
+use kactor_keys::ca_sync::CaSync;
+use kactor_keys::ca_sync_actor::CaSyncActor;
+use kactor_logging::recent_log_actor::RecentLogActor;
 use kactor_pki::{HostKey, RequestedUsage, TlsIdentity};
 use kactor_protocol::certificates::RenewedCertificate;
 use kactor_protocol::message::PeerRole;
@@ -43,14 +48,9 @@ use parking_lot::Mutex;
 
 use self::admin::WorkerAdminHandler;
 use self::ca_files::WorkerCas;
-use self::ingress::IngressPoller;
 use self::refusals::{Refusals, Removal};
-use crate::ca_sync::CaSync;
-use crate::ca_sync_actor::CaSyncActor;
 use crate::config::{HostConfig, LOCAL_DELIVERY, config_summary};
-use crate::file_monitor::FileMonitor;
 use crate::join::save_kubelet_certificate;
-use crate::logging::recent_log_actor::RecentLogActor;
 use crate::network::nat::{Nat, recorded_address};
 use crate::network::{bind, ingress_addresses};
 use crate::node::kubelet::{self, KubeletListener, KubeletServer};
@@ -62,7 +62,6 @@ use crate::{host_facts, release};
 mod admin;
 mod api_backends;
 mod ca_files;
-mod ingress;
 mod refusals;
 
 /// The running components of a worker.
@@ -220,7 +219,7 @@ impl WorkerHost {
         let ingress_problems = kactor_ingress::IngressProblems::default();
         let (clock, client, proxy, problems) =
             (env.clone(), session.clone(), dataplane.proxy(), ingress_problems.clone());
-        env.start_task(ingress::TASK, move || {
+        env.start_task(ingress_poller::TASK, move || {
             IngressPoller::new(
                 &clock,
                 client.clone(),

@@ -51,7 +51,7 @@ fn settings_from_files(args: &ConfigArgs) -> anyhow::Result<Vec<Setting>> {
         bail!("expected the `up` command")
     };
     for note in &up.config_notes {
-        kactor_host::logging::print_error(note);
+        kactor_logging::print_error(note);
     }
     let runtime = up.api_only.then_some(RuntimeKind::None).or(up.runtime);
     let checked = check_values(&up, runtime.unwrap_or(RuntimeKind::Embedded));

@@ -44,7 +44,7 @@ pub fn run(args: &TryArgs) -> ExitCode {
         Ok(ChangeVerdict::Incomplete) => return NO_VERDICT.into(),
         Err(error) => error_chain(&error),
     };
-    kactor_host::logging::print_error(&error);
+    kactor_logging::print_error(&error);
     if args.output == OutputFormat::Json {
         let _ = write_stdout(&format_json(&json!({"verdict": Value::Null, "noVerdict": error})));
     }

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, FromArgMatches};
+use kactor_access::AccessConfig;
+use kactor_access::authentication::read_webhook_kubeconfig;
 use kactor_api::{AuthenticationConfig, AuthorizerChain, DefaultTolerations, OptionalPlugin};
-use kactor_host::access::AccessConfig;
-use kactor_host::access::authentication::read_webhook_kubeconfig;
 use kactor_json::{Value, json};
 use kactor_pki::{PrivateKey, TlsIdentity, TokenPublicKey};
 

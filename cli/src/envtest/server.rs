@@ -9,6 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use kactor_access::AccessConfig;
+use kactor_access::admission_files::AdmissionFiles;
+use kactor_access::audit_log::AuditLog;
 use kactor_api::{
     AdmissionSettings, Api, ApiConfig, ApiOptions, AuthenticationConfig, AuthorizerChain,
     EncryptionKey, Endpoint, KeyIdForm, NullSink, ServiceRange, TokenTrust,
@@ -19,9 +22,6 @@ use kactor_apiserver::{
 };
 use kactor_controllers::selection::ControllerSelection;
 use kactor_controllers::start::{ControllersConfig, start_cache, start_selected};
-use kactor_host::access::AccessConfig;
-use kactor_host::access::admission_files::AdmissionFiles;
-use kactor_host::access::audit_log::AuditLog;
 use kactor_host::host_facts;
 use kactor_pki::{ClientCas, Pki, PrivateKey, TlsIdentity, TokenPublicKey};
 use kactor_protocol::{HostId, Incarnation};

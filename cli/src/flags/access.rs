@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use kactor_access::{AccessConfig, TokenWebhookConfig, audit_log, store_limit};
 use kactor_api::audit::AuditBatchConfig;
 use kactor_api::{OptionalPlugin, ReviewVersion, UnknownPluginError};
 use kactor_data_dir::identity::token_settings::TokenSettings;
 use kactor_history::time::parse_duration_or_seconds;
-use kactor_host::access::{AccessConfig, TokenWebhookConfig, audit_log, store_limit};
 
 const TOKEN_WEBHOOK_FLAG: &str = "--authentication-token-webhook-config-file";
 

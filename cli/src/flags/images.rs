@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use kactor_host::images::ImageOptions;
+use kactor_registries::ImageOptions;
 
 #[derive(Debug, Clone, Args)]
 pub struct ImageFlags {

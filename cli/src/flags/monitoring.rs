@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use kactor_host::logging::LogFormat;
-use kactor_host::logging::otlp::{self, Url};
+use kactor_logging::LogFormat;
+use kactor_logging::otlp::{self, Url};
 
 #[derive(Debug, Clone, Args)]
 pub struct MonitoringFlags {

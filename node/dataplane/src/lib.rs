@@ -32,6 +32,7 @@ use self::supervisor::Supervisor;
 mod child;
 mod dns_service;
 mod handover;
+pub mod ingress_poller;
 mod log_file;
 mod paths;
 mod pid_files;

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use kactor_access::admission_files::ADMISSION_FILES;
 use kactor_client::admin_api::problems::{NodeCondition, ProblemKind, Problems};
 use kactor_cluster::host::{FIRST_REPLICA, HostRecord, Hosts};
 use kactor_control::manifest_sync::MANIFESTS;
+use kactor_control::shared_settings;
 use kactor_data_dir::quarantine;
 use kactor_json::Value;
 use kactor_objects::meta;
@@ -16,8 +18,7 @@ use kactor_transport::HostTransport;
 
 use super::admin_backend::ControlAdminBackend;
 use super::hosts_status::HostsSnapshot;
-use super::{old_cluster, shared_settings};
-use crate::access::admission_files::ADMISSION_FILES;
+use super::old_cluster;
 use crate::peers::describe_disconnected;
 use crate::replica::rebuild;
 
@@ -85,10 +86,10 @@ impl ControlAdminBackend {
         problems.push(ProblemKind::Ingress, self.ingress_problems.list());
         problems.push(ProblemKind::Keys, self.key_proof.problem());
         let undecryptable =
-            super::key_rotation::undecryptable_secrets(&self.api, &self.undecryptable);
+            kactor_keys::key_rotation::undecryptable_secrets(&self.api, &self.undecryptable);
         problems.push(ProblemKind::UnreadableObject, undecryptable);
-        problems.push(ProblemKind::Keys, super::key_rotation::problems(&self.api));
-        problems.push(ProblemKind::Keys, super::ca_rotation::problem(&self.store, &self.pki));
+        problems.push(ProblemKind::Keys, kactor_keys::key_rotation::problems(&self.api));
+        problems.push(ProblemKind::Keys, kactor_keys::ca_rotation::problem(&self.store, &self.pki));
         problems.push(ProblemKind::DamagedFile, self.history.as_ref().and_then(|it| it.problem()));
         problems.push(ProblemKind::Snapshot, self.snapshots.as_ref().and_then(|it| it.problem()));
         let backups =

@@ -29,6 +29,9 @@ use kactor_data_dir::saved_settings::{JOIN_RESPONSE_FIELD, SavedSettings};
 use kactor_data_dir::shared_pki::SharedPki;
 use kactor_data_dir::{CLUSTER_KEY_FILES, DataDir, integrity};
 use kactor_json::{Value, json};
+use kactor_keys::ca_rotation::CaRotation;
+use kactor_keys::certificates::{CertificateIssuer, host_membership};
+use kactor_keys::key_rotation::rotate_key;
 use kactor_pki::{HostCertificate, HostCsr, is_api_name, key_hash};
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::time::Deadline;
@@ -38,9 +41,6 @@ use kactor_runtime::env::{Env, Executor};
 use kactor_store::MembershipControl;
 use kactor_streams::BoxFuture;
 
-use super::ca_rotation::CaRotation;
-use super::certificates::{CertificateIssuer, host_membership};
-use super::key_rotation::rotate_key;
 use super::kubelet_names;
 use crate::imported_settings::{IMPORTED_FIELD, ImportedSettings};
 

@@ -19,6 +19,8 @@ use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::shared_pki::SharedPki;
 use kactor_data_dir::tls_san::TlsSan;
 use kactor_data_dir::{DataDir, HOST_KEY};
+use kactor_keys::certificates::CertificateIssuer;
+use kactor_logging::recent_log_actor::RecentLogActor;
 use kactor_pki::{GrantedUsage, HostCsr, RequestedUsage};
 use kactor_protocol::certificates::RenewError;
 use kactor_protocol::ids::Revision;
@@ -34,10 +36,8 @@ use kactor_transport::{
 };
 use parking_lot::Mutex;
 
-use super::certificates::CertificateIssuer;
 use super::serving::ApiServingCert;
 use crate::config::{HostConfig, LOCAL_DELIVERY};
-use crate::logging::recent_log_actor::RecentLogActor;
 use crate::network::nat::recorded_address;
 use crate::peers::directory_entries;
 use crate::rejoin::{RejoinFailure, RejoinSetup, RejoinSignal};

@@ -4,9 +4,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
+use kactor_access::admission_files::AdmissionFiles;
 use kactor_agent::start::NodeBackends;
 use kactor_agent::start_limiter::PodStartLimiter;
 use kactor_api::{Api, ServiceRange};
+use kactor_control::ingress_polls;
+use kactor_control::shared_settings;
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{
     ApiEndpoints, ControlPlane, ControlPlaneSettings, Failover, HostNetwork, HostTasks, QuorumProbe,
@@ -18,6 +21,7 @@ use kactor_controllers::node_ipam::CidrRange;
 use kactor_controllers::root_ca::RootCaBundle;
 use kactor_dataplane::Dataplane;
 use kactor_ingress::IngressWorkers;
+use kactor_keys::certificates::host_membership;
 use kactor_kubelet::Kubelet;
 use kactor_local_session::{LocalControlPlane, UnconnectedNode};
 use kactor_runtime::ActorSystem;
@@ -25,9 +29,7 @@ use kactor_sessions::internal_calls::InternalCalls;
 use kactor_sessions::streams::SessionStreams;
 use kactor_store::MembershipControl;
 
-use super::certificates::host_membership;
-use super::{ingress_polls, scheduler_config, shared_settings};
-use crate::access::admission_files::AdmissionFiles;
+use super::scheduler_config;
 use crate::config::HostConfig;
 use crate::host_facts::advertised_address;
 use crate::network::ingress_addresses;
@@ -147,7 +149,13 @@ impl PostBootstrap {
         HostTasks { has_node: self.node.is_some(), manifests }.start(control_plane);
         let ApiEndpoints { records, host, .. } = self.endpoints.clone();
         let (settings, admission) = (self.config.settings.clone(), self.admission_files.clone());
-        shared_settings::publish(self.api.clone(), records, host, settings, admission);
+        shared_settings::publish(
+            self.api.clone(),
+            records,
+            host,
+            settings,
+            Arc::new(move || admission.fingerprint()),
+        );
     }
 
     /// Returns `None` if the ingress controller is disabled.

@@ -22,12 +22,12 @@ use kactor_data_dir::stored_file::write_private;
 use kactor_data_dir::tls_san::TlsSan;
 use kactor_data_dir::{DataDir, HOST_KEY};
 use kactor_json::Value;
+use kactor_keys::ca_rotation::fetch_handler::CaFetchHandler;
 use kactor_pki::{CertificateSubject, ServingNames};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, open_files};
 use parking_lot::Mutex;
 
-use super::ca_rotation::fetch_handler::CaFetchHandler;
 use super::ipv6_listener::ApiTls;
 use crate::config::HostConfig;
 use crate::host_facts;

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
+use kactor_access::admission_files::AdmissionFiles;
+use kactor_access::audit_log::AuditLog;
 use kactor_agent::start::NodeBackends;
 use kactor_api::{Api, ApiConfig, ApiOptions, EncryptionKey, Endpoint, ServiceRange};
 use kactor_apiserver::{
@@ -14,15 +16,24 @@ use kactor_apiserver::{
 use kactor_client::admin_api::settings::public_flags;
 use kactor_cluster::records::ClusterRecords;
 use kactor_cluster::records::departed::DepartedWorkers;
+use kactor_control::api_address;
+use kactor_control::load_balancer_pool;
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{ApiEndpoints, QuorumProbe, bootstrap, cidrs};
 use kactor_controllers::load_balancer::EXTERNAL_CONTROLLER;
 use kactor_controllers::root_ca::RootCaBundle;
+use kactor_data_dir::file_monitor::FileMonitor;
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_data_dir::shared_pki::SharedPki;
 use kactor_dataplane::Dataplane;
 use kactor_drivers::driver::Driver;
 use kactor_history::{ChangeFeed, History};
+use kactor_keys::ca_rotation::CaRotation;
+use kactor_keys::ca_rotation::fetch_handler::CaFetchHandler;
+use kactor_keys::ca_rotation::local::ControlCas;
+use kactor_keys::ca_sync::CaSync;
+use kactor_keys::certificates;
+use kactor_keys::key_proof::{KeyProof, LoadedKeys};
 use kactor_model::components::BuiltInComponent;
 use kactor_pki::CERTIFICATE_LIFETIME;
 use kactor_runtime::env::{Env, Executor};
@@ -31,23 +42,15 @@ use kactor_sessions::streams::SessionStreams;
 use kactor_snapshots::host_storage;
 
 use super::admin_backend::ControlAdminBackend;
-use super::ca_rotation::CaRotation;
-use super::ca_rotation::fetch_handler::CaFetchHandler;
-use super::ca_rotation::local::ControlCas;
 use super::ipv6_listener::Ipv6Listener;
 use super::join_handler::JoinHandler;
-use super::key_proof::{KeyProof, LoadedKeys};
 use super::membership::LocalControlHost;
 use super::post_bootstrap::PostBootstrap;
 use super::serving::{AdminKubeconfigIssuer, listen, load_encryption_key, readiness_checks};
-use super::{ControlHost, api_address, certificates, component_status};
-use crate::access::admission_files::AdmissionFiles;
-use crate::access::audit_log::AuditLog;
-use crate::ca_sync::CaSync;
+use super::{ControlHost, component_status};
 use crate::config::{HostConfig, config_summary};
-use crate::file_monitor::FileMonitor;
 use crate::imported_settings::ImportedSettings;
-use crate::network::{bind, load_balancer_pool};
+use crate::network::bind;
 use crate::node::create_node_dependencies;
 use crate::node::kubelet::{self, KubeletServer};
 use crate::rejoin::RejoinSignal;
@@ -467,12 +470,15 @@ impl<'a> OpenHost<'a> {
             listen((env, socket), config, pki, &self.addresses, self.service_range, handler)?;
         api_server.set_listener(&listener);
         let ipv6_listener = Ipv6Listener::new(env, self.local_address, api_server, tls);
+        let (certificate, ipv6) = (serving_cert.clone(), ipv6_listener.clone());
         let api_address = api_address::ApiAddress {
             api: api.clone(),
             records: records.clone(),
             node_name: config.node_name.clone(),
-            serving_cert: serving_cert.clone(),
-            ipv6_listener: ipv6_listener.clone(),
+            serve_at: Box::new(move |addresses, own_ipv6| {
+                certificate.set_load_balancer_addresses(addresses);
+                ipv6.set_address(own_ipv6);
+            }),
         };
         api_address.start();
         self.departed_workers().start();
@@ -495,13 +501,16 @@ fn spawn_bootstrap(
         bootstrap(&startup.api, &startup.endpoints).await;
         let run = async {
             key_proof.compare().await?;
-            super::disabled_components::store_in_cluster(&startup.api, startup.config.disabled)
-                .await;
+            kactor_control::disabled_components::store_in_cluster(
+                &startup.api,
+                startup.config.disabled,
+            )
+            .await;
             ready.store(true, Ordering::Release);
             if startup.config.load_balancer_pool.as_deref() == Some(EXTERNAL_CONTROLLER)
                 || startup.config.disabled.contains(BuiltInComponent::LoadBalancer)
             {
-                super::released_load_balancers::record_ownership(startup.api.clone());
+                kactor_control::released_load_balancers::record_ownership(startup.api.clone());
             }
             if let Some(pool) = startup.config.load_balancer_pool.clone() {
                 load_balancer_pool::store_in_cluster(startup.api.clone(), pool);

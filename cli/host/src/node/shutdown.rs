@@ -27,7 +27,7 @@ pub async fn terminate_pods_on_host_shutdown(
         Ok(true) => {}
         Ok(false) => return false,
         Err(error) => {
-            crate::logging::print_error(&format!(
+            kactor_logging::print_error(&format!(
                 "--shutdown-grace-period: cannot determine whether the host is shutting down, so \
                      pods keep running: {error}"
             ));
@@ -35,7 +35,7 @@ pub async fn terminate_pods_on_host_shutdown(
         }
     }
     if let Err(error) = extend_stop_timeout(periods.max_duration() + OWN_STOP_TIMEOUT) {
-        crate::logging::print_error(&format!(
+        kactor_logging::print_error(&format!(
             "failed to extend systemd's stop timeout, so it may kill kactor after TimeoutStopSec: \
                  {error}"
         ));
@@ -55,12 +55,12 @@ pub async fn terminate_pods_on_host_shutdown(
     let UnfinishedShutdown { pods, has_unreported_status } =
         terminate_pods(system, AGENT, periods).await;
     if !pods.is_empty() {
-        crate::logging::print_error(&format!(
+        kactor_logging::print_error(&format!(
             "pods still running after their grace period: {}",
             pods.join(", ")
         ));
     } else if has_unreported_status {
-        crate::logging::print_error(
+        kactor_logging::print_error(
             "failed to report all terminated pods to the API; those pods will restart with this node",
         );
     }

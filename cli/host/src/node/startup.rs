@@ -141,7 +141,7 @@ pub fn start_node(
         if let Err(error) =
             host_logs::mount_logs(&config.dir, config.kubelet_config.host_log_dir.as_deref())
         {
-            crate::logging::print_error(&format!(
+            kactor_logging::print_error(&format!(
                 "log collectors will not find container logs: {error:#}"
             ));
         }

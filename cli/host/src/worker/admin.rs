@@ -24,18 +24,18 @@ use kactor_client::admin_api::problems::{NodeCondition, ProblemKind, Problems};
 use kactor_client::admin_api::status::{
     ApiProxyStatus, HostStatus, HostSummary, RoleStatus, WorkerStatus, WorkerTag,
 };
+use kactor_data_dir::file_monitor::FileMonitor;
 use kactor_data_dir::quarantine;
 use kactor_dataplane::Dataplane;
 use kactor_drivers::driver::Driver;
 use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
+use kactor_registries::requests::run_image_command;
 use kactor_runtime::ActorSystem;
 use kactor_transport::HostTransport;
 
 use super::{WorkerMembership, get_node_request};
-use crate::file_monitor::FileMonitor;
-use crate::images::requests::run_image_command;
 use crate::node::kubelet::AdminHandler;
 use crate::node::startup;
 use crate::peers::{certificate_expiry, describe_disconnected};

@@ -8,11 +8,11 @@ use kactor_data_dir::ca_file::CaFile;
 use kactor_data_dir::copies::ProtectedFile;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::stored_file;
+use kactor_keys::ca_sync::{CaUpdate, LocalCas};
 use kactor_transport::{PemCredentials, RenewalConfig};
 use parking_lot::Mutex;
 
 use super::WorkerMembership;
-use crate::ca_sync::{CaUpdate, LocalCas};
 
 pub(super) struct WorkerCas {
     membership: Arc<WorkerMembership>,

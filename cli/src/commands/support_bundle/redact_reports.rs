@@ -29,19 +29,23 @@ const LOG_MODULES: &[(&str, KeptText)] = &[
     ("kactor_transport", KeptText::All),
     ("kactor_snapshots", KeptText::All),
     ("kactor_backups::engine", KeptText::All),
+    ("kactor_keys::ca_sync", KeptText::All),
+    ("kactor_dataplane::ingress_poller", KeptText::Nothing),
+    ("kactor_data_dir::file_monitor", KeptText::Message),
     ("kactor_data_dir::identity", KeptText::Message),
     ("kactor_data_dir::shared_pki", KeptText::Message),
     ("kactor_data_dir", KeptText::All),
     ("kactor_host::backup", KeptText::All), // On hosts of 0.2.
     ("kactor_host::data_dir", KeptText::All), // On hosts of 0.2.
-    ("kactor_host::ca_sync", KeptText::All),
+    ("kactor_host::ca_sync", KeptText::All), // On hosts of 0.2.
     ("kactor_host::join", KeptText::All),
     ("kactor_host::rejoin", KeptText::All),
     ("kactor_host::replica", KeptText::All),
     ("kactor_host::upgrade", KeptText::All),
     ("kactor_host::control::manifest", KeptText::Nothing), // On hosts of 0.2.
-    ("kactor_host::worker::ingress", KeptText::Nothing),
+    ("kactor_host::worker::ingress", KeptText::Nothing),   // On hosts of 0.2.
     ("kactor_host::", KeptText::Message),
+    ("kactor_access", KeptText::Message),
     ("kactor_agent", KeptText::Message),
     ("kactor_api", KeptText::Message),
     ("kactor_backups", KeptText::Message),
@@ -53,7 +57,10 @@ const LOG_MODULES: &[(&str, KeptText)] = &[
     ("kactor_embedded", KeptText::Message),
     ("kactor_history", KeptText::Message),
     ("kactor_images", KeptText::Message),
+    ("kactor_keys", KeptText::Message),
     ("kactor_kubelet", KeptText::Message),
+    ("kactor_logging", KeptText::Message),
+    ("kactor_registries", KeptText::Message),
     ("kactor_runtime", KeptText::Message),
     ("kactor_sessions", KeptText::Message),
     ("kactor_volume_ops", KeptText::Message),

@@ -4,12 +4,13 @@ use anyhow::bail;
 use kactor_cluster::host::HostRole;
 use kactor_cluster::join::JoinPreview;
 use kactor_control::cidrs::{self, AttachedNetwork};
+use kactor_control::load_balancer_pool;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::network_choice::PodNetwork;
 use kactor_data_dir::{DataDir, data_dir_id, network_choice};
 use kactor_host::join::JoinOptions;
 use kactor_host::network::nat::Nat;
-use kactor_host::network::{attached, load_balancer_pool, pod_network};
+use kactor_host::network::{attached, pod_network};
 
 use super::settings::cluster_cidrs;
 use crate::flags::UpArgs;

@@ -82,15 +82,15 @@ pub(super) async fn serve(
         }
         reason = upgrade.wait() => ExitAction::Upgrade(reason),
         reason = host.rejoin.wait() => {
-            kactor_host::logging::print_error(&reason.to_string());
+            kactor_logging::print_error(&reason.to_string());
             ExitAction::Restart
         }
         () = host.wait_until_entry_rejected() => {
-            kactor_host::logging::print_error("the log entry that blocked the store was rejected; restarting to skip it");
+            kactor_logging::print_error("the log entry that blocked the store was rejected; restarting to skip it");
             ExitAction::Restart
         }
         reason = host.wait_for_failure() => {
-            kactor_host::logging::print_error(&format!("fatal error: {}", escape(&reason)));
+            kactor_logging::print_error(&format!("fatal error: {}", escape(&reason)));
             ExitAction::Exit(ExitCode::FAILURE)
         }
         never = admin_renewal::keep_renewed(env, &config.dir, &host.kubeconfig_issuer, &admin_kubeconfig) => match never {},
@@ -116,7 +116,7 @@ fn install_kubeconfig(
         return Ok(merged);
     }
     if let Err(error) = super::kubeconfig_access::apply(dir, args, admin_kubeconfig) {
-        kactor_host::logging::print_error(&format!(
+        kactor_logging::print_error(&format!(
             "failed to share the kubeconfig: {}",
             error_chain(&error)
         ));
@@ -125,7 +125,7 @@ fn install_kubeconfig(
         .and_then(|files| kubeconfig_file::add_context(dir, &files, admin_kubeconfig));
     merged.or_else(|error| {
         // Not fatal: the cluster works without the merge, and only the user can fix their kubeconfig.
-        kactor_host::logging::print_error(&format!(
+        kactor_logging::print_error(&format!(
             "failed to merge the kubeconfig: {}",
             error_chain(&error)
         ));

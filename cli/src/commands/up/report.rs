@@ -23,7 +23,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const NO_LEADER_WARNING_DELAY: Duration = Duration::from_secs(10);
 
 pub(super) fn print_line(text: &str) {
-    kactor_host::logging::print_progress(text);
+    kactor_logging::print_progress(text);
 }
 
 pub(super) fn print_stopping(terminated_pods: bool) {
@@ -93,7 +93,7 @@ impl StartupReporter<'_> {
             match demo.run().await {
                 Ok(address) => self.print_next_steps(config, args, merged, &address),
                 // Not fatal: the cluster works without the demo.
-                Err(error) => kactor_host::logging::print_error(&format!(
+                Err(error) => kactor_logging::print_error(&format!(
                     "the demo failed: {}",
                     error_chain(&error)
                 )),

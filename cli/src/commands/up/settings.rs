@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
+use kactor_access::AccessConfig;
 use kactor_client::admin_api::settings::SettingSource;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_data_dir::saved_settings::SavedSettings;
-use kactor_host::access::AccessConfig;
 use kactor_host::config::{HostConfig, ScriptedBackends};
 use kactor_host::host_facts;
 use kactor_host::join::{self, JoinOptions};

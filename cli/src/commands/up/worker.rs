@@ -99,7 +99,7 @@ pub(super) async fn serve(
         }
         reason = upgrade.wait() => ExitAction::Upgrade(reason),
         reason = worker.wait_for_failure() => {
-            kactor_host::logging::print_error(&format!("fatal error: {}", escape(&reason)));
+            kactor_logging::print_error(&format!("fatal error: {}", escape(&reason)));
             ExitAction::Exit(ExitCode::FAILURE)
         }
         never = systemd::report_readiness(env, &config.dir) => match never {},
