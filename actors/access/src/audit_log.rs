@@ -136,8 +136,10 @@ impl LogWriter {
         let (sender, mut receiver) = mpsc::channel(QUEUED_LINES_MAX);
         let queue = Arc::new(QueueStats::default());
         let (reporter, stats) = (env.clone(), queue.clone());
+        // The batch outlives a panic: an event had better be written twice than lost.
+        let mut batch = Vec::new();
         env.start_pump(PUMP, async move || {
-            write_lines(&reporter, &mut output, &mut receiver, &stats).await;
+            write_lines(&reporter, &mut output, &mut receiver, &mut batch, &stats).await;
         });
         Ok(Self { sender, queue })
     }
@@ -164,15 +166,21 @@ async fn write_lines(
     env: &Env,
     output: &mut LogOutput,
     lines: &mut mpsc::Receiver<Vec<u8>>,
+    batch: &mut Vec<u8>,
     queue: &QueueStats,
 ) {
-    while let Some(mut batch) = lines.recv().await {
+    loop {
+        if batch.is_empty() {
+            let Some(line) = lines.recv().await else { return };
+            *batch = line;
+        }
         while batch.len() < BATCH_BYTES
             && let Ok(line) = lines.try_recv()
         {
             batch.extend(line);
         }
-        let written = output.append(&batch).await;
+        let written = output.append(batch).await;
+        let batch = std::mem::take(batch);
         queue.bytes.fetch_sub(batch.len(), Ordering::Relaxed);
         match written {
             Ok(()) => env.report_result(Ok(())),

@@ -211,6 +211,12 @@ impl Task for CaFetcher {
             .retry_after(RETRY_INTERVAL))
     }
 
+    fn state(&self) -> kactor_json::Value {
+        let (saved, wanted) = (self.sync.local.saved().0, *self.wanted.borrow());
+        let errors = self.sync.last_error.lock().clone();
+        json!({ "savedVersion": saved, "wantedVersion": wanted, "fetchErrors": errors })
+    }
+
     async fn changed(&mut self) {
         let Self { env, wanted, connected_hosts, .. } = self;
         // Connections may change many times a second in a large cluster.

@@ -22,7 +22,7 @@ use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ErrorChain, HostId};
 use kactor_runtime::env::Executor;
-use kactor_runtime::task::{Next, TaskSpec};
+use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
 use kactor_runtime::watch;
 use kactor_store::StoredObject;
 use parking_lot::Mutex;
@@ -121,6 +121,35 @@ enum ProofState {
     Verified,
 }
 
+struct KeyProofTask {
+    proof: Arc<KeyProof>,
+    fatal_error: watch::Sender<Option<String>>,
+    state: ProofState,
+}
+
+impl Task for KeyProofTask {
+    async fn activate(&mut self) -> TaskResult {
+        if self.state == ProofState::Verified {
+            // The check of the files leaves these copies alone, because it cannot tell a wrong key.
+            self.proof.save_copies().await;
+            return Ok(Next::After(COPY_CHECK_INTERVAL));
+        }
+        match self.proof.step().await {
+            Ok(state) => self.state = state,
+            Err(error) => {
+                self.fatal_error.send_replace(Some(format!("{error:#}")));
+                return Ok(Next::Stop);
+            }
+        }
+        let is_verified = self.state == ProofState::Verified;
+        Ok(Next::After(if is_verified { COPY_CHECK_INTERVAL } else { RETRY_INTERVAL }))
+    }
+
+    fn state(&self) -> kactor_json::Value {
+        kactor_json::json!({ "proof": format!("{:?}", self.state), "problem": self.proof.problem() })
+    }
+}
+
 impl KeyProof {
     /// Keeps the API from using the keys, unless they are known to be the cluster's.
     pub fn new(
@@ -152,21 +181,10 @@ impl KeyProof {
     /// Waits until the cluster has agreed on its keys, and then keeps their copies intact. If they are not this host's,
     /// `fatal_error` gets the reason.
     pub fn maintain(self: Arc<Self>, fatal_error: watch::Sender<Option<String>>) {
-        let mut is_verified = false;
-        self.api.env().clone().start_task_fn(TASK, async move || {
-            if is_verified {
-                // The check of the files leaves these copies alone, because it cannot tell a wrong key.
-                self.save_copies().await;
-                return Ok(Next::After(COPY_CHECK_INTERVAL));
-            }
-            match self.step().await {
-                Ok(state) => is_verified = state == ProofState::Verified,
-                Err(error) => {
-                    fatal_error.send_replace(Some(format!("{error:#}")));
-                    return Ok(Next::Stop);
-                }
-            }
-            Ok(Next::After(if is_verified { COPY_CHECK_INTERVAL } else { RETRY_INTERVAL }))
+        self.api.env().clone().start_task(TASK, move || KeyProofTask {
+            proof: self.clone(),
+            fatal_error: fatal_error.clone(),
+            state: ProofState::Unknown,
         });
     }
 

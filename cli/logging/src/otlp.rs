@@ -225,7 +225,7 @@ struct SpanExporter {
     endpoint: Url,
     resource: OtlpResource,
     n_lost: usize,
-    /// Why the last export lost spans. A round without spans proves nothing, and leaves it.
+    /// Why the last export failed.
     failure: Option<String>,
 }
 
@@ -241,7 +241,9 @@ impl Task for SpanExporter {
         }
         let mut cause = (n_dropped > 0).then(|| "the queue is full".to_owned());
         *n_lost += n_dropped;
-        for batch in spans.chunks(BATCH_LEN_MAX) {
+        // An idle host sends an empty request to learn whether the collector is back.
+        let probe = (spans.is_empty() && failure.is_some()).then_some(spans.as_slice());
+        for batch in spans.chunks(BATCH_LEN_MAX).chain(probe) {
             let request = client.post(endpoint.clone()).body(encode(resource, batch.to_vec()));
             let response = request.header("content-type", "application/x-protobuf").send().await;
             if let Err(error) = response.and_then(reqwest::Response::error_for_status) {
@@ -249,9 +251,7 @@ impl Task for SpanExporter {
                 *n_lost += batch.len();
             }
         }
-        if !spans.is_empty() {
-            *failure = cause;
-        }
+        *failure = cause;
         let Some(cause) = failure else { return Ok(Next::After(EXPORT_INTERVAL)) };
         let advice = "check --otlp-endpoint, or lower --trace-sample-ratio";
         Err(TaskError::new(format!("failed to export traces: {cause}; {advice}"))

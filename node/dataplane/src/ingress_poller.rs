@@ -17,12 +17,14 @@ use kactor_ingress::{
 use kactor_json::{Value, json};
 use kactor_protocol::node_calls::{NodeCallError, PollIngress};
 use kactor_runtime::env::{Env, Executor};
-use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_runtime::watch;
 use serde_json::value::RawValue;
 
 pub const TASK: TaskSpec =
-    TaskSpec::new("ingress-poller", Executor::Node, "fetches this worker's ingress configuration");
+    TaskSpec::new("ingress-poller", Executor::Node, "fetches this worker's ingress configuration")
+        .with_backoff(Duration::ZERO, RETRY_DELAY)
+        .quiet();
 /// Detects a control host that has stopped. It must exceed the time for which a control host holds a long poll.
 const REPLY_TIMEOUT: Duration = WORKER_POLL_TIMEOUT.saturating_mul(3);
 const POLL_DELAY: Duration = Duration::from_millis(100);
@@ -197,13 +199,20 @@ impl Task for IngressPoller {
             biased;
             Ok(()) = session_for_poll.changed() => None,
             reply = self.session.poll(call) => Some(reply),
-            () = self.env.sleep(REPLY_TIMEOUT) => None,
+            () = self.env.sleep(REPLY_TIMEOUT) => {
+                Some(Err(NodeCallError::Failed("no reply".to_owned())))
+            }
         };
-        let delay = reply.map_or(RETRY_DELAY, |it| self.handle_reply(&it));
+        let delay = reply.as_ref().map_or(RETRY_DELAY, |it| self.handle_reply(it));
         self.sync_proxy().await;
         self.problems.set("worker", self.problem());
-        // The leader reports a worker that lags, so a failed poll is not reported again.
-        Ok(Next::After(delay))
+        let failure = match reply {
+            Some(Err(NodeCallError::Failed(cause))) => {
+                Some(format!("failed to poll the ingress configuration: {cause}"))
+            }
+            _ => self.config_error.clone(),
+        };
+        failure.map_or(Ok(Next::After(delay)), |it| Err(TaskError::new(it).retry_after(delay)))
     }
 
     async fn changed(&mut self) {

@@ -1,10 +1,12 @@
 //! The steps that start a control host, in order.
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
+use futures::FutureExt;
 use kactor_access::admission_files::AdmissionFiles;
 use kactor_access::audit_log::AuditLog;
 use kactor_agent::start::NodeBackends;
@@ -498,8 +500,8 @@ fn spawn_bootstrap(
 ) -> watch::Receiver<Option<String>> {
     let (startup_error_sender, startup_error) = watch::channel(None);
     env.spawn(Executor::Control, async move {
-        bootstrap(&startup.api, &startup.endpoints).await;
         let run = async {
+            bootstrap(&startup.api, &startup.endpoints).await;
             key_proof.compare().await?;
             kactor_control::disabled_components::store_in_cluster(
                 &startup.api,
@@ -521,7 +523,9 @@ fn spawn_bootstrap(
             key_proof.maintain(startup_error_sender.clone());
             anyhow::Ok(())
         };
-        if let Err(error) = run.await {
+        // These steps cannot be repeated, and a host that has run only some of them must not stay up.
+        let result = AssertUnwindSafe(run).catch_unwind().await;
+        if let Err(error) = result.unwrap_or_else(|_| Err(anyhow!("the startup panicked"))) {
             startup_error_sender.send_replace(Some(format!("{error:#}")));
         }
         // Keep the channel open, so that `wait_for_failure` keeps waiting.
