@@ -112,6 +112,8 @@ pub struct SimInstruments {
     pub manifests: Option<Arc<SimManifestDir>>,
     /// With a CA, the control hosts also run the ingress controller and ACME.
     pub ca: Option<Arc<SimCa>>,
+    /// The value of `--load-balancer-pool`.
+    pub load_balancer_pool: Option<String>,
 }
 
 impl Default for SimInstruments {

@@ -14,5 +14,6 @@ mod model_log;
 mod network;
 mod scenarios;
 mod simulated_containers;
+mod task_coverage;
 mod worker;
 mod world;

@@ -21,7 +21,7 @@ pub mod ingress_polls;
 pub mod load_balancer_pool;
 pub mod manifest_sync;
 mod quorum;
-pub mod released_load_balancers;
+mod released_load_balancers;
 mod role_label;
 pub mod shared_settings;
 pub mod what_if;

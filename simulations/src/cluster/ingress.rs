@@ -10,7 +10,7 @@ use http::{Request, Response};
 use kactor_control::ControlPlane;
 use kactor_ingress::{
     AcmeNetwork, Entrypoint, IngressConfig, IngressListen, IngressPorts, IngressProblems,
-    IngressSpec, ListenerStatus, ProxyHandle,
+    IngressSpec, IngressWorkers, ListenerStatus, ProxyHandle,
 };
 use kactor_protocol::HostId;
 use parking_lot::Mutex;
@@ -90,11 +90,11 @@ pub(super) fn prepare(
     ca: Option<Arc<SimCa>>,
     plane: &ControlPlane,
     network: &SharedNetwork,
-) -> impl FnOnce() + Send + use<> {
+) -> impl FnOnce() -> Option<IngressWorkers> + Send + use<> {
     let (system, api, observer) = (plane.system.clone(), plane.api.clone(), plane.observer.clone());
     let (endpoints, network) = (plane.endpoints.clone(), network.clone());
     move || {
-        let Some(ca) = ca else { return };
+        let ca = ca?;
         let (host, records) = (endpoints.host.clone(), endpoints.records.clone());
         let address = address_of(host.as_str()).ip();
         let proxy = Arc::new(SimProxy { host: host.clone(), network, spec: Mutex::default() });
@@ -128,6 +128,6 @@ pub(super) fn prepare(
         };
         let started =
             kactor_ingress::start_with(config, Some(Arc::new(SimAcmeNetwork { host, ca })));
-        started.expect("a host's actors are started only once");
+        Some(started.expect("a host's actors are started only once"))
     }
 }

@@ -9,7 +9,6 @@ use kactor_agent::start::NodeBackends;
 use kactor_agent::start_limiter::PodStartLimiter;
 use kactor_api::{Api, ServiceRange};
 use kactor_control::ingress_polls;
-use kactor_control::shared_settings;
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{
     ApiEndpoints, ControlPlane, ControlPlaneSettings, Failover, HostNetwork, HostTasks, QuorumProbe,
@@ -146,16 +145,16 @@ impl PostBootstrap {
     /// Starts the tasks that write this host's role, identity Lease, settings and manifests to the cluster.
     fn start_configuration_tasks(&self, control_plane: &ControlPlane) {
         let manifests = self.config.manifests_dir.clone().map(|it| Arc::new(it) as _);
-        HostTasks { has_node: self.node.is_some(), manifests }.start(control_plane);
-        let ApiEndpoints { records, host, .. } = self.endpoints.clone();
-        let (settings, admission) = (self.config.settings.clone(), self.admission_files.clone());
-        shared_settings::publish(
-            self.api.clone(),
-            records,
-            host,
-            settings,
-            Arc::new(move || admission.fingerprint()),
-        );
+        let admission = self.admission_files.clone();
+        let tasks = HostTasks {
+            has_node: self.node.is_some(),
+            manifests,
+            settings: self.config.settings.clone(),
+            admission_fingerprint: Arc::new(move || admission.fingerprint()),
+            load_balancer_pool: self.config.load_balancer_pool.clone(),
+            disabled: self.config.disabled,
+        };
+        tasks.start(control_plane);
     }
 
     /// Returns `None` if the ingress controller is disabled.

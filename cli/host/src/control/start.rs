@@ -19,10 +19,8 @@ use kactor_client::admin_api::settings::public_flags;
 use kactor_cluster::records::ClusterRecords;
 use kactor_cluster::records::departed::DepartedWorkers;
 use kactor_control::api_address;
-use kactor_control::load_balancer_pool;
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{ApiEndpoints, QuorumProbe, bootstrap, cidrs};
-use kactor_controllers::load_balancer::EXTERNAL_CONTROLLER;
 use kactor_controllers::root_ca::RootCaBundle;
 use kactor_data_dir::file_monitor::FileMonitor;
 use kactor_data_dir::runtime_kind::RuntimeKind;
@@ -484,7 +482,6 @@ impl<'a> OpenHost<'a> {
         };
         api_address.start();
         self.departed_workers().start();
-        local_host.system.clone().start_repacking();
         let rejoin =
             local_host.start_actors(config, records, replica, (pki, &issuer, serving_cert))?;
         Ok((listener, ipv6_listener, rejoin))
@@ -509,14 +506,6 @@ fn spawn_bootstrap(
             )
             .await;
             ready.store(true, Ordering::Release);
-            if startup.config.load_balancer_pool.as_deref() == Some(EXTERNAL_CONTROLLER)
-                || startup.config.disabled.contains(BuiltInComponent::LoadBalancer)
-            {
-                kactor_control::released_load_balancers::record_ownership(startup.api.clone());
-            }
-            if let Some(pool) = startup.config.load_balancer_pool.clone() {
-                load_balancer_pool::store_in_cluster(startup.api.clone(), pool);
-            }
             kactor_volume_ops::backups::prepare(&startup.api, &startup.config.backup_startup())
                 .await;
             startup.start()?;

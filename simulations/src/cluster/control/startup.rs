@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kactor_cluster::records::departed::DepartedWorkers;
-use kactor_control::{ControlPlane, HostTasks, QuorumProbe, bootstrap};
+use kactor_control::api_address::ApiAddress;
+use kactor_control::{ControlPlane, HostTasks, QuorumProbe, bootstrap, ingress_polls};
 use kactor_protocol::HostId;
 use kactor_runtime::env::Executor;
+use kactor_sessions::internal_calls::InternalCalls;
 
 use super::SimControlHost;
 use crate::cluster::snapshot_storage::SimSnapshotStorage;
@@ -28,13 +30,28 @@ impl SimControlHost {
         let connected = control_plane.endpoints.connected_hosts.clone();
         let is_connected = move |host: &HostId| connected.borrow().contains(host);
         DepartedWorkers::new(records.clone(), Arc::new(is_connected)).start();
-        let manifests = self.instruments.manifests.clone().map(|it| it as _);
+        let api_address = ApiAddress {
+            api: control_plane.api.clone(),
+            records: records.clone(),
+            node_name: self.id.to_string(),
+            serve_at: Box::new(|_, _| {}),
+        };
+        api_address.start();
+        let backups = kactor_volume_ops::backups::handler(&control_plane.api, records.cluster());
+        let tasks = HostTasks {
+            has_node: false,
+            manifests: self.instruments.manifests.clone().map(|it| it as _),
+            settings: Vec::new(),
+            admission_fingerprint: Arc::new(|| None),
+            load_balancer_pool: self.instruments.load_balancer_pool.clone(),
+            disabled: Default::default(),
+        };
         let failover = self.network.failover(&system, self.has_fast_failover);
         let ca = self.instruments.ca.clone();
         let start_ingress = crate::cluster::ingress::prepare(ca, &control_plane, &self.network);
         system.env().spawn(Executor::Control, async move {
             bootstrap(&control_plane.api, &control_plane.endpoints).await;
-            HostTasks { has_node: false, manifests }.start(&control_plane);
+            tasks.start(&control_plane);
             let sessions =
                 control_plane.start_with(failover).expect("a host's actors are started only once");
             let _ = sessions.has_quorum.set(Box::new(move || quorum.failure().is_none()));
@@ -42,7 +59,9 @@ impl SimControlHost {
                 control_plane.api.clone(),
                 Arc::new(control_plane.streams.clone()),
             );
-            start_ingress();
+            let ingress_polls =
+                ingress_polls::handler(control_plane.api.store().clone(), start_ingress());
+            let _ = sessions.internal_calls.set(InternalCalls { backups, ingress_polls });
             is_ready.store(true, Ordering::Release);
         });
     }
