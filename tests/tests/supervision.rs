@@ -7,10 +7,57 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
+use std::sync::mpsc;
 
 use kactor_tests::harness::hosts::{TestHost, TestHosts};
 use kactor_tests::harness::wait_until;
+use kactor_tests::harness::webhook::TestWebhook;
 use serde_json::{Value, json};
+
+/// These leave the registry when their work is complete.
+const ONE_SHOT_TASKS: &[&str] = &["ingress-class", "reserved-space", "volumes/backup-key"];
+/// These run only with the flags of `optional_flags`.
+const OPTIONAL_ACTORS: &[&str] =
+    &["acme", "admission-files", "audit-log", "audit-webhook", "trace-export", "volumes/backups"];
+
+/// No trace is sampled and no certificate is requested, so `server` gets only audit events.
+fn optional_flags(host: &TestHost, server: &TestWebhook) -> Vec<String> {
+    let path = |name: &str| host.dir().join(name).display().to_string();
+    let file_flag = |name: &str, text: String| {
+        fs::write(path(name), text).unwrap();
+        format!("--{name}={}", path(name))
+    };
+    let audit_policy = json!({
+        "apiVersion": "audit.k8s.io/v1", "kind": "Policy",
+        "rules": [{"level": "Metadata", "resources": [{"group": "", "resources": ["configmaps"]}]}],
+    });
+    fs::create_dir(path("policies")).unwrap();
+    let admission = json!({
+        "apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration",
+        "plugins": [{"name": "ValidatingAdmissionPolicy", "configuration": {
+            "apiVersion": "apiserver.config.k8s.io/v1",
+            "kind": "ValidatingAdmissionPolicyConfiguration", "staticManifestsDir": path("policies"),
+        }}],
+    });
+    let url = server.client_config("/")["url"].as_str().unwrap().to_owned();
+    vec![
+        file_flag("audit-policy", audit_policy.to_string()),
+        file_flag("audit-webhook-config-file", server.kubeconfig("/")),
+        file_flag("admission-control-config-file", admission.to_string()),
+        file_flag(
+            "volume-backup-key-file",
+            "a long password for the backups of this test".to_owned(),
+        ),
+        format!("--audit-log={}", path("audit.log")),
+        "--audit-webhook-batch-max-size=1".to_owned(),
+        format!("--volume-backup-dir={}", path("backups")),
+        "--volume-backup-schedule=@every 1h".to_owned(),
+        format!("--otlp-endpoint={url}"),
+        "--trace-sample-ratio=0".to_owned(),
+        format!("--acme-directory={url}"),
+        "--acme-email=admin@example.com".to_owned(),
+    ]
+}
 
 /// The number of restarts of each actor without a parent; `None` while it is not running.
 fn restarts(host: &TestHost) -> Result<BTreeMap<String, Option<u64>>, String> {
@@ -36,8 +83,10 @@ fn panic_actors(host: &TestHost, is_selected: impl Fn(&str) -> bool) {
     fs::rename(staged, host.dir().join("panics")).unwrap();
     wait_until("the actors have restarted", || {
         let after = restarts(host)?;
-        // An actor whose work is complete has left the registry.
-        let pending = before.iter().find(|(name, n)| after.get(*name).is_some_and(|it| it <= n));
+        let pending = before.iter().find(|(name, n)| match after.get(*name) {
+            Some(it) => it <= *n,
+            None => !ONE_SHOT_TASKS.contains(&name.as_str()),
+        });
         pending.map_or(Ok(()), |it| Err(it.0.clone()))
     });
 }
@@ -70,15 +119,25 @@ fn hosts_work_after_every_actor_has_panicked() {
     }
     let manifests = hosts.host(0).dir().join("manifests");
     fs::create_dir(&manifests).unwrap();
-    hosts.host(0).spawn_with(&[
-        "--manifests",
-        manifests.to_str().unwrap(),
-        "--service-cidr",
-        "10.96.0.0/16",
-    ]);
+    let (sender, events) = mpsc::sync_channel::<String>(1000);
+    let record = move |_: &str, body: Value| {
+        let _ = sender.try_send(body.to_string());
+        json!({})
+    };
+    let server = hosts.host(0).in_netns(|| TestWebhook::with_handler(record));
+    let optional = optional_flags(&hosts.all()[0], &server);
+    let mut flags =
+        vec!["--manifests", manifests.to_str().unwrap(), "--service-cidr", "10.96.0.0/16"];
+    flags.extend(optional.iter().map(String::as_str));
+    hosts.host(0).spawn_with(&flags);
     hosts.host(0).wait_ready();
     hosts.join(1, "worker");
     add_service(&hosts, 1);
+    wait_until("the optional actors run", || {
+        let running = restarts(&hosts.all()[0])?;
+        let missing = OPTIONAL_ACTORS.iter().find(|it| !running.contains_key(**it));
+        missing.map_or(Ok(()), |it| Err((*it).to_owned()))
+    });
 
     // The owner of the health ports replaces them when it restarts, so they take their turn first.
     let is_health_port = |name: &str| name.starts_with("network/health-port/");
@@ -87,6 +146,15 @@ fn hosts_work_after_every_actor_has_panicked() {
         panic_actors(host, |it| !is_health_port(it));
     }
     add_service(&hosts, 2);
+    hosts.all()[0].kubectl(&["create", "configmap", "after-panics"]);
+    wait_until("the audit log has the request", || {
+        let log = fs::read_to_string(hosts.all()[0].dir().join("audit.log")).unwrap();
+        log.contains("after-panics").then_some(()).ok_or(log)
+    });
+    wait_until("the audit webhook has the request", || {
+        let is_sent = events.try_iter().any(|it| it.contains("after-panics"));
+        is_sent.then_some(()).ok_or(String::new())
+    });
 
     let worker = &hosts.all()[1];
     for _ in 0..2 {
