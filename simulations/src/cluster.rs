@@ -124,6 +124,7 @@ impl Default for SimInstruments {
             hooks: Rc::new(NoHooks),
             egress,
             bucket: Arc::default(),
+            load_balancer_pool: None,
             manifests: None,
             ca: None,
         }

@@ -29,7 +29,7 @@ fn optional_flags(host: &TestHost, server: &TestWebhook) -> Vec<String> {
     };
     let audit_policy = json!({
         "apiVersion": "audit.k8s.io/v1", "kind": "Policy",
-        "rules": [{"level": "Metadata", "resources": [{"group": "", "resources": ["configmaps"]}]}],
+        "rules": [{"level": "Metadata", "namespaces": ["after-panics"]}],
     });
     fs::create_dir(path("policies")).unwrap();
     let admission = json!({
@@ -146,7 +146,7 @@ fn hosts_work_after_every_actor_has_panicked() {
         panic_actors(host, |it| !is_health_port(it));
     }
     add_service(&hosts, 2);
-    hosts.all()[0].kubectl(&["create", "configmap", "after-panics"]);
+    hosts.all()[0].kactor(&["why", "pod/web", "-n", "after-panics"]);
     wait_until("the audit log has the request", || {
         let log = fs::read_to_string(hosts.all()[0].dir().join("audit.log")).unwrap();
         log.contains("after-panics").then_some(()).ok_or(log)
