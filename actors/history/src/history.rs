@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kactor_api::{Api, Status};
-use kactor_json::Value;
+use kactor_json::{Value, json};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::StoreValue;
 use kactor_runtime::env::{Env, Executor};
@@ -166,6 +166,12 @@ impl Task for HistoryWriter {
             self.checkpoint_at = now + CHECKPOINT_INTERVAL;
         }
         Ok(Next::After(self.checkpoint_at - now))
+    }
+
+    fn state(&self) -> Value {
+        let Some(history) = self.history.upgrade() else { return Value::Null };
+        let revision = history.recorder.lock().as_ref().map(|it| it.processed().revision.0);
+        json!({ "processedRevision": revision })
     }
 
     async fn changed(&mut self) {

@@ -41,6 +41,10 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
+    pub fn processed(&self) -> Position {
+        self.processed
+    }
+
     /// Continues the history in `dir`, or begins one at `start`.
     pub fn open(api: Api, dir: PathBuf, cluster: &str, limits: Limits, start: Position) -> Self {
         let log = SegmentLog::open(dir.clone(), cluster, limits);

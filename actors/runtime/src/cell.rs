@@ -338,7 +338,7 @@ impl<A: Inspect> ActorFuture<A> for MailboxPump {
             match self.cell.mailbox.next(task.waker()) {
                 None => return Poll::Pending,
                 Some(MailboxItem::Control(ControlMessage::State(reply))) => {
-                    let _ = reply.send(actor.state().to_string());
+                    let _ = reply.send(self.cell.with_results(actor.state()).to_string());
                 }
                 Some(MailboxItem::Control(ControlMessage::Work(reply))) => {
                     let _ = reply.send(actor.work());

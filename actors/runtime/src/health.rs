@@ -16,6 +16,8 @@ pub(crate) const ERROR_GRACE: Duration = Duration::from_secs(60);
 /// This many panics are reported, if each comes within `PANIC_WINDOW` of the one before, until that much time passes.
 const PANICS_MIN: u32 = 3;
 const PANIC_WINDOW: Duration = Duration::from_secs(120);
+/// Work that fails sooner after its start is in a crash loop.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 const ERROR_BYTES_MAX: usize = 1000;
 const ERRORS_MAX: usize = 2000;
 
@@ -146,16 +148,20 @@ impl ActorCell {
         self.info.stats().health.get_or_insert_default().record_panic(self.now(), message);
     }
 
-    /// The results as `kactor inspect` shows them.
-    pub(crate) fn results(&self) -> Value {
+    /// Adds the results, if there are any, to the state that `kactor inspect` shows.
+    pub(crate) fn with_results(&self, mut state: Value) -> Value {
         let stats = self.info.stats();
-        let health = stats.health.as_deref();
-        json!({
-            "lastSuccess": health.and_then(|it| it.last_success).map(Timestamp::rfc3339),
-            "lastError": stats.last_error.clone(),
-            "lastErrorAt": health.and_then(|it| it.last_error_at).map(Timestamp::rfc3339),
-            "errorsInARow": health.map_or(0, Health::n_errors),
-        })
+        if let Some(health) = stats.health.as_deref()
+            && (state.is_object() || state.is_null())
+        {
+            state["results"] = json!({
+                "lastSuccess": health.last_success.map(Timestamp::rfc3339),
+                "lastError": stats.last_error.clone(),
+                "lastErrorAt": health.last_error_at.map(Timestamp::rfc3339),
+                "errorsInARow": health.n_errors(),
+            });
+        }
+        state
     }
 }
 
@@ -179,6 +185,23 @@ impl ActorSystem {
 }
 
 impl Env {
+    /// For a process that is not a host, and so has no `ActorSystem` at hand.
+    pub fn failing_actors(&self) -> Vec<FailingActor> {
+        self.task_supervisor.current().map(|it| it.failing_actors()).unwrap_or_default()
+    }
+
+    /// Runs long `work`, and records a success once it has lasted a while. A success at its start would hide a crash
+    /// loop, and without any, one earlier error would count for as long as the work runs.
+    pub async fn report_success_once_stable<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        tokio::select! {
+            biased;
+            output = &mut work => return output,
+            () = self.sleep(STABLE_AFTER) => self.report_result(Ok(())),
+        }
+        work.await
+    }
+
     /// Records a result of the calling actor's work. A `Task` returns its result instead.
     pub fn report_result(&self, result: Result<(), String>) {
         let actor = current_scope().and_then(|it| it.actor);

@@ -93,6 +93,10 @@ pub fn affects_policies(change: &ObjectChange) -> bool {
 }
 
 impl PolicySnapshot {
+    pub fn n_policies(&self) -> usize {
+        self.policies.len()
+    }
+
     /// Returns the chunks for this node; none if the cluster has no policies.
     pub fn chunks_for(&self, node: &str) -> EncodedChunks {
         let mut chunks = EncodedChunks::new();

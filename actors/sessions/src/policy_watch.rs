@@ -17,7 +17,7 @@ use kactor_protocol::node::{
 };
 use kactor_runtime::RequestSender;
 use kactor_runtime::env::{Env, Executor};
-use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
+use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec, Value, json};
 use kactor_runtime::watch;
 
 use crate::node_watch::{deliver, restore_epoch};
@@ -195,6 +195,11 @@ impl Task for PolicyResolution {
         });
         self.env.sleep(BATCH_WINDOW).await;
         Ok(Next::OnChange)
+    }
+
+    fn state(&self) -> Value {
+        let is_synced = self.publisher.snapshot.borrow().is_some();
+        json!({ "isSynced": is_synced, "policies": self.resolver.snapshot().n_policies() })
     }
 
     async fn changed(&mut self) {

@@ -6,7 +6,6 @@ use futures::future::LocalBoxFuture;
 use tokio::sync::Mutex;
 
 use super::{TaskSpec, Value, json};
-use crate::cell::ActorCell;
 use crate::env::{Env, TaskHandle};
 use crate::prelude::*;
 
@@ -22,12 +21,11 @@ impl<F: AsyncFnMut() + Send> Pump for F {
 
 pub(super) fn start(env: &Env, spec: TaskSpec, pump: Arc<Mutex<dyn Pump>>) -> TaskHandle {
     let description = spec.description;
-    let factory = move |cell| PumpActor { cell, description, pump: pump.clone() };
+    let factory = move |_| PumpActor { description, pump: pump.clone() };
     env.task_supervisor.system(env).start_background(spec.child_spec(), factory).1
 }
 
 struct PumpActor {
-    cell: Arc<ActorCell>,
     description: &'static str,
     /// Outlives a panic, because it owns the socket or the queue.
     pump: Arc<Mutex<dyn Pump>>,
@@ -47,6 +45,6 @@ impl Inspect for PumpActor {
     const KIND: &'static str = "Pump";
 
     fn state(&self) -> Value {
-        json!({ "description": self.description, "results": self.cell.results() })
+        json!({ "description": self.description })
     }
 }

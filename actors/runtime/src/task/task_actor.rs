@@ -183,7 +183,6 @@ impl Inspect for TaskActor {
             "description": self.spec.description,
             "activeSince": since.map(Timestamp::rfc3339),
             "nextActivation": until.map(Timestamp::rfc3339),
-            "results": self.cell.results(),
             "state": self.task_state.clone(),
         })
     }

@@ -54,6 +54,7 @@ fn task_is_activated_by_timers_changes_requests_errors_and_panics() {
         let query = InspectionQuery::Inspect { actor: actor_name("t") };
         let InspectionReply::Inspect { report } = system.query(query).await else { panic!() };
         assert_eq!(report.row.last_error.as_deref(), Some("no luck"));
+        assert!(report.state.as_ref().unwrap().contains(r#""lastError":"no luck""#));
         active.send(Ok(Next::OnChange)).unwrap();
         next.recv().await.unwrap().send(Ok(Next::OnChange)).unwrap();
         task.activate();
