@@ -238,6 +238,22 @@ fn issued_certificate_outlasts_an_outage_that_status_reports_and_is_renewed() {
 }
 
 #[test]
+fn outage_ends_when_the_ca_refuses_the_only_name() {
+    run(7, 1, CaFlavor::Boulder, async |test| {
+        test.ask("shop", "web", &["shop.test"]).await;
+        for (kind, n_failing) in [("userActionRequired", 1), ("rejectedIdentifier", 0)] {
+            test.ca.inject(move |endpoint, _| {
+                let fault = CaFault::Problem { status: 403, kind, retry_after_seconds: 1 };
+                (endpoint == CaEndpoint::NewOrder).then_some(fault)
+            });
+            test.sleep(120).await;
+            assert_eq!(test.system().failing_actors().len(), n_failing, "{kind}");
+        }
+        assert!(test.inspect().await.contains("lastSuccess"));
+    });
+}
+
+#[test]
 fn panic_during_each_request_costs_neither_the_order_nor_the_single_use_binding() {
     for (flavor, n_orders) in [(CaFlavor::Boulder, 1), (CaFlavor::StepCa, 2)] {
         run(5, 1, flavor, async |test| {

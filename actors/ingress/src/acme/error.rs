@@ -22,6 +22,8 @@ pub(super) enum FailureKind {
     Fatal,
     /// No order can succeed for now.
     Outage,
+    /// No order of this account can succeed for now.
+    BlockedAccount,
     /// The CA has lost the account, or has read a replica of its database that does not have it yet.
     UnknownAccount,
     DeactivatedAccount,
@@ -87,8 +89,8 @@ impl IssueError {
         let kind = match problem.kind() {
             Some("accountDoesNotExist") => FailureKind::UnknownAccount,
             Some("unauthorized") if is_deactivated => FailureKind::DeactivatedAccount,
-            Some("userActionRequired") => FailureKind::Outage,
-            Some("rateLimited") if says("too many new orders") => FailureKind::Outage,
+            Some("userActionRequired") => FailureKind::BlockedAccount,
+            Some("rateLimited") if says("too many new orders") => FailureKind::BlockedAccount,
             Some("rateLimited") if status < 500 && !says("Service busy") => {
                 FailureKind::RateLimited
             }

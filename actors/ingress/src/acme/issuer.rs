@@ -21,7 +21,7 @@ use super::certificate_requests::CertificateRequests;
 use super::order::{OrderProgress, OrderStep};
 use super::schedule::{READ_RETRY_DELAY, RenewalAdvice};
 use super::settings::AcmeSettings;
-use super::state::{AcmeState, PendingOrder};
+use super::state::{AcmeState, PendingOrder, account_name};
 use super::step::{Step, StepOutcome};
 
 mod accounts;
@@ -228,10 +228,17 @@ impl Issuer {
             (OrderStep::Store { .. }, _) => None,
             (_, message) => Some((key, message)),
         });
-        let creations =
-            self.state.failures.iter().filter(|it| it.1.n_temporary > 0 && self.needs_ca);
-        let (secret, message) =
-            steps.chain(creations.map(|(key, it)| (key, &it.backoff.message))).next()?;
+        let creations = self.due_since.keys().filter_map(|key| {
+            if matches!(self.contents.get(key), Some(SecretContent::Foreign(_))) {
+                return None;
+            }
+            let request = self.requests.as_ref()?.get(key)?;
+            let account = account_name(key.namespace(), &request.private_names);
+            let failure = self.state.failures.get(key).filter(|it| it.n_temporary > 0);
+            let backoff = self.account_backoff(account).or(failure.map(|it| &it.backoff))?;
+            Some((key, &backoff.message))
+        });
+        let (secret, message) = steps.chain(creations).next()?;
         Some(format!(
             "failed to get a certificate for secret {}/{}: {message}",
             secret.namespace(),

@@ -34,7 +34,8 @@ impl SecretClient {
     pub async fn write(&self, key: &Key, secret: Value) -> Result<Value, Status> {
         let exists = meta::resource_version(&secret).is_some();
         let operation = if exists { Operation::Update } else { Operation::Create };
-        self.call(operation, key, Some(secret)).await
+        let result = self.call(operation, key, Some(secret)).await;
+        result.map_err(|it| Status { message: describe_write_error(key.name(), &it), ..it })
     }
 
     async fn call(
@@ -58,5 +59,35 @@ impl SecretClient {
             deadline: Deadline::after(self.api.env().monotonic(), REQUEST_TIMEOUT),
         };
         Ok(self.api.handle(request).await?.object.to_json())
+    }
+}
+
+/// A webhook or a policy may quote the Secret, and the text reaches Events, `kactor status` and the REPL.
+fn describe_write_error(name: &str, status: &Status) -> String {
+    let Status { code, reason, message, .. } = status;
+    let cause = message.strip_prefix(&format!("secrets {name:?} is forbidden: "));
+    if cause.is_some_and(|it| it.starts_with("exceeded quota")) {
+        return message.clone();
+    }
+    match message.strip_prefix("admission webhook \"").and_then(|it| it.split_once('"')) {
+        Some((webhook, _)) => format!("admission webhook {webhook:?} denied the request"),
+        None => format!("the API responds with the status {code} ({reason:?})"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_errors_do_not_quote_the_secret() {
+        for (message, expected) in [
+            (r#"admission webhook "w" denied the request: "KEY""#, r#"webhook "w""#),
+            (r#"secrets "s" is forbidden: ValidatingAdmissionPolicy 'p': KEY"#, "400"),
+            (r#"secrets "s" is forbidden: exceeded quota: q"#, "exceeded quota: q"),
+        ] {
+            let text = describe_write_error("s", &Status::bad_request(message.to_owned()));
+            assert!(text.contains(expected) && !text.contains("KEY"), "{text}");
+        }
     }
 }

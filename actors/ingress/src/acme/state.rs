@@ -58,7 +58,7 @@ pub(super) struct AcmeState {
     pub orders: BTreeMap<Key, PendingOrder>,
     /// Keyed by Secret.
     pub failures: BTreeMap<Key, OrderFailure>,
-    /// Set while the CA is unavailable or refuses the whole account.
+    /// Set while the CA is unavailable or refuses the shared account.
     pub pause: Option<Backoff>,
     pub budgets: Budgets,
 }
@@ -133,6 +133,18 @@ impl PendingOrder {
 }
 
 impl Backoff {
+    /// Requests that were in flight together count as one attempt.
+    pub fn extend_outage(backoff: &mut Option<Self>, error: &IssueError, now: Timestamp) {
+        let asked_until = now.plus(error.retry_after.unwrap_or_default());
+        match backoff {
+            Some(it) if now < it.retry_at => it.retry_at = it.retry_at.max(asked_until),
+            _ => {
+                let attempts = backoff.as_ref().map_or(0, |it| it.attempts);
+                *backoff = Some(Self::next(OUTAGE_RETRY, attempts, error, now));
+            }
+        }
+    }
+
     /// Returns the backoff after one more failure than `attempts`.
     pub fn next(policy: RetryPolicy, attempts: u32, error: &IssueError, now: Timestamp) -> Self {
         let attempts = attempts.saturating_add(1);
@@ -257,14 +269,7 @@ impl AcmeState {
 
     /// Delays all new orders. Requests that fail together count as one failure.
     pub fn record_pause(&mut self, error: &IssueError, now: Timestamp) {
-        let asked_until = now.plus(error.retry_after.unwrap_or_default());
-        match &mut self.pause {
-            Some(it) if now < it.retry_at => it.retry_at = it.retry_at.max(asked_until),
-            pause => {
-                let attempts = pause.as_ref().map_or(0, |it| it.attempts);
-                *pause = Some(Backoff::next(OUTAGE_RETRY, attempts, error, now));
-            }
-        }
+        Backoff::extend_outage(&mut self.pause, error, now);
     }
 
     pub fn active_pause(&self, now: Timestamp) -> Option<&Backoff> {

@@ -5,7 +5,7 @@
 
 use super::{Issuer, IssuerPlan, Now};
 use crate::acme::error::{FailureKind, IssueError};
-use crate::acme::state::{AccountRecord, Backoff, OUTAGE_RETRY, SHARED_ACCOUNT};
+use crate::acme::state::{AccountRecord, Backoff, SHARED_ACCOUNT};
 use crate::acme::step::{AccountReply, AccountStep, Step};
 
 /// The CA limits the registrations from one address.
@@ -18,7 +18,7 @@ pub(super) struct AccountWork {
     /// The CA has said that it does not know the account.
     is_doubted: bool,
     has_tried_contact: bool,
-    /// After a failed registration of a namespace's own account, which must not stop the others.
+    /// After a failure of a namespace's own account, which must not stop the others.
     pub backoff: Option<Backoff>,
 }
 
@@ -57,10 +57,12 @@ impl Issuer {
     /// Forgets the accounts that the state has dropped, and tells the CA a new contact address.
     pub(super) fn plan_accounts(&mut self, plan: &mut IssuerPlan, now: Now) {
         let state = &self.state;
+        let is_due = |name: &str| self.due_since.keys().any(|it| it.namespace() == name);
         self.accounts.retain(|name, it| {
             it.is_busy
                 || state.accounts.contains_key(name)
                 || state.unregistered_keys.contains_key(name)
+                || (it.backoff.is_some() && is_due(name))
         });
         if state.accounts.contains_key(SHARED_ACCOUNT) {
             self.prepare_account(plan, SHARED_ACCOUNT, now);
@@ -81,7 +83,9 @@ impl Issuer {
                 drop(state.unregistered_keys.insert(name.to_owned(), key))
             }
             Ok(AccountReply::Registered { key, url }) => {
-                *work = AccountWork::default();
+                // The delay must keep growing if the CA confirms an account and then denies it again.
+                let backoff = work.backoff.take().filter(|_| work.is_doubted);
+                *work = AccountWork { backoff, ..AccountWork::default() };
                 if state.accounts.get(name).is_none_or(|it| it.url != url) {
                     state.remove_account(name);
                     state.accounts.insert(name.to_owned(), AccountRecord { url, key, email });
@@ -93,31 +97,47 @@ impl Issuer {
                     record.email = email;
                 }
             }
-            Err(error) if error.kind == FailureKind::DeactivatedAccount => {
-                state.remove_account(name);
-                state.record_pause(&error, now.wall);
-            }
-            Err(error) if name == SHARED_ACCOUNT || error.kind == FailureKind::Outage => {
-                state.record_pause(&error, now.wall);
-            }
             Err(error) => {
-                let attempts = work.backoff.as_ref().map_or(0, |it| it.attempts);
-                work.backoff = Some(Backoff::next(OUTAGE_RETRY, attempts, &error, now.wall));
+                if error.kind == FailureKind::DeactivatedAccount {
+                    state.remove_account(name);
+                }
+                self.back_off(name, &error, now);
             }
+        }
+    }
+
+    fn back_off(&mut self, account: &str, error: &IssueError, now: Now) {
+        if account == SHARED_ACCOUNT || error.kind == FailureKind::Outage {
+            self.state.record_pause(error, now.wall);
+        } else {
+            let work = self.accounts.entry(account.to_owned()).or_default();
+            Backoff::extend_outage(&mut work.backoff, error, now.wall);
+        }
+    }
+
+    pub(super) fn account_backoff(&self, account: &str) -> Option<&Backoff> {
+        self.accounts.get(account)?.backoff.as_ref()
+    }
+
+    /// A request got past the CA's and the account's trouble. A delay that still runs is from a later request.
+    pub(super) fn end_outage(&mut self, account: &str, now: Now) {
+        self.state.pause.take_if(|it| it.retry_at <= now.wall);
+        if let Some(work) = self.accounts.get_mut(account) {
+            work.backoff.take_if(|it| it.retry_at <= now.wall);
         }
     }
 
     /// Records a failure of the CA or of the account. Returns false if the failure is only that of one order.
     pub(super) fn record_outage(&mut self, account: &str, error: &IssueError, now: Now) -> bool {
         match error.kind {
-            FailureKind::Outage => {}
+            FailureKind::Outage | FailureKind::BlockedAccount => {}
             // The account and its orders are dropped only if the registration confirms this.
             FailureKind::UnknownAccount | FailureKind::DeactivatedAccount => {
                 self.accounts.entry(account.to_owned()).or_default().is_doubted = true;
             }
             _ => return false,
         }
-        self.state.record_pause(error, now.wall);
+        self.back_off(account, error, now);
         true
     }
 }

@@ -99,9 +99,8 @@ impl Issuer {
         now: Now,
     ) -> Decision {
         let schedule = Schedule { state: &self.state, advice: &self.advice, now: now.wall };
-        let account = self.accounts.get(account_name(secret.namespace(), &request.private_names));
-        let refusal =
-            account.and_then(|it| it.backoff.as_ref()).filter(|it| now.wall < it.retry_at);
+        let account = account_name(secret.namespace(), &request.private_names);
+        let refusal = self.account_backoff(account).filter(|it| now.wall < it.retry_at);
         match (schedule.decide(secret, &request.names, content), refusal) {
             (Decision::Order { .. }, Some(it)) => {
                 Decision::blocked(secret, it.retry_at, "CertificateFailed", &it.message)
@@ -176,6 +175,7 @@ impl Issuer {
             self.state.budgets.refund_order(secret.namespace());
         }
         if !is_outage {
+            self.end_outage(draft.account(), now);
             self.state.record_failure((secret, &draft.names), &error, now.wall);
         }
     }

@@ -73,11 +73,12 @@ impl Issuer {
                 return;
             }
             Ok(reply) => {
-                self.state.pause.take_if(|it| it.retry_at <= now.wall);
+                self.end_outage(order.account(), now);
                 progress.advance(&mut order, &request.addresses, reply, now.monotonic)
             }
             Err(error) if self.record_outage(order.account(), &error, now) => {
-                let attempts = self.state.pause.as_ref().map_or(1, |it| it.attempts);
+                let backoffs = self.state.pause.iter().chain(self.account_backoff(order.account()));
+                let attempts = backoffs.map(|it| it.attempts).max().unwrap_or(1);
                 progress.suspend(now.monotonic + OUTAGE_RETRY.delay(attempts, error.retry_after));
                 Ok(())
             }
