@@ -3,7 +3,7 @@
 //! The state is in the PVs (`kactor_model::volume_transfer`), so this holds nothing that a new leader would miss. While
 //! there is no transfer, it only waits for changes of PVs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
 use kactor_store::{Leadership, MirrorEvent, MirrorWatch, StoredObject, WatchItem};
 use kactor_streams::NodeStreams;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use self::host_client::{HostConnector, KubeletConnector};
@@ -39,6 +40,8 @@ mod tests;
 
 const VOLUMES_PREFIX: &str = "//persistentvolumes/";
 const CONCURRENT_COPIES_MAX: usize = 2;
+/// A retry that has run for this long is copying data, so the error before it no longer counts.
+const RECOVERED_AFTER: Duration = Duration::from_secs(45);
 const RELIST_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Coordinator {
@@ -47,6 +50,8 @@ struct Coordinator {
     /// Separate, so that tenants' clones cannot hold up an administrator's move.
     move_slots: Semaphore,
     clone_slots: Semaphore,
+    /// By PV, so that one transfer's success does not hide another's failure.
+    errors: Mutex<BTreeMap<String, String>>,
 }
 
 pub fn start(api: Api, nodes: Arc<dyn NodeStreams>) {
@@ -69,6 +74,7 @@ impl Task for TransferTask {
     async fn activate(&mut self) -> TaskResult {
         let Self { leadership, coordinator } = self;
         let Some(epoch) = leadership.current().local_epoch else { return Ok(Next::OnChange) };
+        coordinator.errors.lock().clear();
         coordinator.client.api.env().report_result(Ok(()));
         let epoch_end = async {
             while leadership.changed().await?.local_epoch == Some(epoch) {}
@@ -101,6 +107,7 @@ impl Coordinator {
             hosts,
             move_slots: Semaphore::new(CONCURRENT_COPIES_MAX),
             clone_slots: Semaphore::new(CONCURRENT_COPIES_MAX),
+            errors: Mutex::default(),
         }
     }
 
@@ -138,6 +145,7 @@ impl Coordinator {
                 },
                 Some(name) = tasks.next() => {
                     active.remove(&name);
+                    self.report(&name, None);
                     // The next transfer may have been requested while this one was ending.
                     if self.stored(&name).as_ref().and_then(transfer_of).is_some() {
                         found.push(name);
@@ -145,6 +153,27 @@ impl Coordinator {
                 }
             }
         }
+    }
+
+    fn report(&self, name: &str, error: Option<String>) {
+        let mut errors = self.errors.lock();
+        match error {
+            Some(error) => errors.insert(name.to_owned(), error),
+            None => errors.remove(name),
+        };
+        let result = errors.first_key_value().map_or(Ok(()), |(name, error)| {
+            Err(format!("failed to move or clone volume {name}: {error}"))
+        });
+        self.client.api.env().report_result(result);
+    }
+
+    async fn attempt<T>(&self, name: &str, mut work: BoxFuture<'_, T>) -> T {
+        tokio::select! {
+            biased;
+            output = &mut work => return output,
+            () = self.client.api.env().sleep(RECOVERED_AFTER) => self.report(name, None),
+        }
+        work.await
     }
 
     /// The PV in this host's replica.

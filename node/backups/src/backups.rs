@@ -108,10 +108,11 @@ impl VolumeBackups {
         });
     }
 
-    /// Returns the time from which the next check is scheduled, or `None` if a backup has failed.
+    /// Returns the time from which the next check is scheduled, or `None` if a backup is missing.
     async fn back_up_due_volumes(
         &self,
         schedule: SnapshotSchedule,
+        errors: &mut Vec<String>,
     ) -> anyhow::Result<Option<Timestamp>> {
         let (mut due, mut times) = (Vec::new(), Vec::new());
         let volumes = self.list_volumes().await?;
@@ -146,7 +147,12 @@ impl VolumeBackups {
         due.sort();
         let mut is_complete = true;
         for (_, volume, is_ready) in due {
-            is_complete &= is_ready && self.back_up(&volume, NO_JOB, false).await.is_ok();
+            is_complete &= is_ready;
+            let backup = self.back_up(&volume, NO_JOB, false);
+            if is_ready && let Err(error) = self.env.report_success_once_stable(backup).await {
+                errors.push(format!("failed to back up volume {volume}: {}", error_chain(&error)));
+                is_complete = false;
+            }
         }
         Ok(is_complete.then(|| next_check_from(schedule, &times, now)))
     }
@@ -322,11 +328,15 @@ impl Task for ScheduledBackups {
         if let Some(wait) = self.complete_at.and_then(|it| schedule.wait(it, now)) {
             return Ok(Next::After(wait));
         }
-        self.complete_at = self.backups.back_up_due_volumes(schedule).await.map_err(|error| {
+        let mut errors = Vec::new();
+        let round = self.backups.back_up_due_volumes(schedule, &mut errors).await;
+        self.complete_at = round.map_err(|error| {
             TaskError::new(error.context("failed to schedule backups of volumes"))
                 .retry_after(schedule.delay(now))
         })?;
-        // The record of each volume reports its failed backup.
+        if !errors.is_empty() {
+            return Err(TaskError::several(errors).retry_after(schedule.delay(now)));
+        }
         Ok(Next::After(self.complete_at.map_or(schedule.delay(now), |_| Duration::ZERO)))
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use kactor_json::json;
+use kactor_json::{Value, json};
 use kactor_protocol::node_calls::{BackupCall, BackupReply, VolumeAssignment};
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
@@ -77,14 +77,15 @@ impl VolumeBackups {
         self.env.start_task(TASK, move || PendingWork {
             backups: backups.clone(),
             delay: RETRY_INITIAL,
+            state: Value::Null,
         });
     }
 
-    /// Returns whether no order is left.
-    async fn run_orders(&self) -> anyhow::Result<bool> {
+    /// Returns the error of each order that is left.
+    async fn run_orders(&self) -> anyhow::Result<Vec<String>> {
         let has_copies = !self.unfinished.lock().await.staged.is_empty();
         if self.config.store.is_none() && !has_copies {
-            return Ok(true);
+            return Ok(Vec::new());
         }
         let mut orders = Vec::new();
         for volume in self.list_volumes().await? {
@@ -95,13 +96,17 @@ impl VolumeBackups {
         let mut outstanding: Vec<(String, u64)> =
             orders.iter().map(|(volume, order)| (volume.name.clone(), order.attempt)).collect();
         self.discard_copies(&outstanding).await;
+        let mut errors = Vec::new();
         for (volume, order) in &orders {
-            if self.run_order(volume, order).await {
+            let run = self.run_order(volume, order);
+            if let Err(error) = self.env.report_success_once_stable(run).await {
+                errors.push(format!("failed to restore volume {}: {error}", volume.name));
+            } else {
                 outstanding.retain(|it| it.0 != volume.name);
                 self.discard_copies(&outstanding).await;
             }
         }
-        Ok(outstanding.is_empty())
+        Ok(errors)
     }
 
     /// Removes the staging directories of all but these volumes and attempts.
@@ -124,8 +129,12 @@ impl VolumeBackups {
         self.update_unfinished(&forget).await
     }
 
-    /// Returns whether the order is gone.
-    async fn run_order(&self, volume: &VolumeAssignment, order: &RestoreOrder) -> bool {
+    /// Fails if the order remains.
+    async fn run_order(
+        &self,
+        volume: &VolumeAssignment,
+        order: &RestoreOrder,
+    ) -> Result<(), String> {
         let (name, attempt, job) = (volume.name.as_str(), order.attempt, order.job(&volume.name));
         // Without a job, only the progress is missing.
         let _ = self.add_job(&job, JobStatus::Waiting("a backup of the volume".to_owned()));
@@ -138,8 +147,8 @@ impl VolumeBackups {
         self.update_job(&job, JobStatus::Running(Progress::default()));
         let copy = StagedCopy { volume: name.to_owned(), dir: self.volume_dir(volume), attempt };
         let result = self.restore(volume, order, &copy).await;
-        let is_gone = match &result {
-            Ok(_) => true,
+        let outcome = match &result {
+            Ok(_) => Ok(()),
             Err(error) => {
                 // The cause may be damage that the samples have missed, and that new backups would share.
                 let is_own = volume.host == self.host && order.source == volume.claim;
@@ -148,11 +157,12 @@ impl VolumeBackups {
                 }
                 let error = error_chain(error);
                 tracing::warn!(volume = name, %error, "failed to restore a volume");
-                self.handle_failure(volume, order, &copy, error).await
+                let is_gone = self.handle_failure(volume, order, &copy, error.clone()).await;
+                if is_gone { Ok(()) } else { Err(error) }
             }
         };
         self.finish_job(&job, result);
-        is_gone
+        outcome
     }
 
     /// Reads the record again, because a backup may have ended while the order waited for the volume's lock.
@@ -311,8 +321,9 @@ impl VolumeBackups {
 
 struct PendingWork {
     backups: Arc<VolumeBackups>,
-    /// The wait while work is unfinished. That is no error here: a restore may be waiting for its pod to stop.
+    /// The wait while work is unfinished.
     delay: Duration,
+    state: Value,
 }
 
 impl Task for PendingWork {
@@ -320,13 +331,27 @@ impl Task for PendingWork {
         let are_hooks_done = self.backups.retry_post_hooks().await;
         let is_scratch_clear = self.backups.retry_clear_scratch().await;
         let orders = self.backups.run_orders().await;
-        let are_orders_done =
+        let errors =
             orders.map_err(|it| TaskError::new(it.context("failed to check for restores")))?;
-        if are_hooks_done && is_scratch_clear && are_orders_done {
+        self.state = json!({
+            "pendingRestores": errors.len(),
+            "areHooksDone": are_hooks_done,
+            "isScratchClear": is_scratch_clear,
+        });
+        if are_hooks_done && is_scratch_clear && errors.is_empty() {
             return Ok(Next::OnChange);
         }
         let longer = (self.delay * 2).min(RETRY_MAX);
-        Ok(Next::After(std::mem::replace(&mut self.delay, longer)))
+        let delay = std::mem::replace(&mut self.delay, longer);
+        // Hooks and scratch copies are also pending during a healthy backup.
+        if errors.is_empty() {
+            return Ok(Next::After(delay));
+        }
+        Err(TaskError::several(errors).retry_after(delay))
+    }
+
+    fn state(&self) -> Value {
+        self.state.clone()
     }
 
     async fn changed(&mut self) {

@@ -39,15 +39,18 @@ impl Coordinator {
                     if !record.is_move() && record.phase == TransferPhase::Copying {
                         n_steps_max = COPY_RETRY_STEPS_MAX;
                     }
-                    Transfer { coordinator: self, volume, record }.advance().await
+                    let transfer = Transfer { coordinator: self, volume, record };
+                    self.attempt(&name, Box::pin(transfer.advance())).await
                 }
             };
             let Err(error) = result else {
+                self.report(&name, None);
                 n_steps = 1;
                 continue;
             };
             let error = error_chain(&error);
             tracing::warn!(volume = name, error, "failed to move or clone a volume; will retry");
+            self.report(&name, Some(error));
             self.wait_for_change(&name, n_steps).await;
             n_steps = (n_steps * 2).min(n_steps_max);
         }
