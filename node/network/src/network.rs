@@ -461,7 +461,8 @@ impl NodeNetwork {
         self.policy_sync.cache_changed.send_replace(());
         let Some(this) = self.this.upgrade() else { return };
         // Add the accept rules to the host's firewall before the node is ready, so that the first pod is not blocked.
-        self.add_firewall_rules(&mut FirewallRuleWriter::default());
+        // The task `network/firewall` retries and reports a failure.
+        let _ = self.add_firewall_rules(&mut FirewallRuleWriter::default());
         this.start_firewall_sync();
         this.start_service_sync();
         if self.cni.is_none() {

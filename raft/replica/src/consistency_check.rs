@@ -18,7 +18,7 @@ use kactor_protocol::raft::{
 };
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Executor;
-use kactor_runtime::task::{Next, TaskRef, TaskSpec};
+use kactor_runtime::task::{Next, TaskError, TaskRef, TaskSpec};
 use kactor_state::{ObjectChecksum, first_mismatch};
 use kactor_store::MembershipControl;
 
@@ -60,13 +60,27 @@ impl From<ConsistencyReport> for StateComparison {
 
 /// Runs the check periodically while this replica is the leader and has peers.
 pub(crate) fn start_consistency_checks(log: Arc<RaftLog>) -> TaskRef {
+    let mut has_failed = false;
     log.env.clone().start_task_fn(TASK, async move || {
-        if log.shared_state.leadership().current().local_epoch.is_some()
-            && log.peers().next().is_some()
-        {
-            let _ = log.check_consistency().await; // Mismatches are reported through the log's status.
+        // Mismatches, and peers that are down, are reported through the log's status.
+        let is_failure = log.peers().next().is_some()
+            && matches!(log.check_consistency().await, Err(CompareError::Timeout))
+            && do_all_peers_respond(&log);
+        // An error stands until the next check, which is too long for a single timeout.
+        let had_failed = std::mem::replace(&mut has_failed, is_failure);
+        if had_failed && is_failure {
+            let error = TaskError::new("the comparison of the replicas keeps timing out");
+            return Err(error.retry_after(CHECK_INTERVAL));
         }
         Ok(Next::After(CHECK_INTERVAL))
+    })
+}
+
+fn do_all_peers_respond(log: &RaftLog) -> bool {
+    let progress = log.state().progress;
+    log.peers().all(|peer| {
+        let silence = progress.get(&ReplicaId(peer.id)).and_then(|it| it.since_last_ack);
+        silence.is_some_and(|it| it < REQUEST_TIMEOUT)
     })
 }
 

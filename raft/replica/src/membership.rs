@@ -11,7 +11,7 @@ use futures::future::{Either, select};
 use kactor_protocol::HostId;
 use kactor_protocol::ids::ReplicaId;
 use kactor_runtime::env::Executor;
-use kactor_runtime::task::{Next, TaskRef, TaskSpec};
+use kactor_runtime::task::{Next, TaskError, TaskRef, TaskResult, TaskSpec};
 use kactor_store::{
     MemberProgress, MembershipControl, MembershipError, MembershipState, WriteState,
 };
@@ -43,24 +43,27 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Transfers leadership away if this leader's disk is slow, which would slow down every write; almost full, which
 /// would reject writes that other replicas could accept; or damaged, which can make every snapshot that it sends fail.
 pub(crate) fn start_disk_checks(log: Arc<RaftLog>) -> TaskRef {
-    log.env.clone().start_task_fn(TASK, async move || {
-log.sample_last_index(log.is_leader().then(|| log.state().last_index));
-        let sync_time = log.writer.stats.sync_time(log.env.monotonic());
-        let is_full = matches!(log.write_state(), WriteState::Full { .. });
-        let is_damaged = log.progress.damage.blocks_rewrite();
-        let is_healthy = sync_time < SLOW_SYNC_THRESHOLD && !is_full && !is_damaged;
-        if is_healthy || !log.is_leader() || log.transfer_candidates().is_empty() { return Ok(Next::After(DISK_CHECK_INTERVAL));
-        }
-        tracing::warn!(
-            ?sync_time,
-            is_full,
-            is_damaged,
-            "the leader's disk is slow, full or damaged; transferring leadership"
-        );
-        if let Err(error) = log.step_down().await {
-            tracing::warn!(error = %kactor_protocol::ErrorChain(&error), "failed to transfer leadership");
-        }
-        Ok(Next::After(TRANSFER_COOLDOWN + DISK_CHECK_INTERVAL)) })
+    log.env.clone().start_task_fn(TASK, async move || check_disk(&log).await)
+}
+
+async fn check_disk(log: &RaftLog) -> TaskResult {
+    log.sample_last_index(log.is_leader().then(|| log.state().last_index));
+    let sync_time = log.writer.stats.sync_time(log.env.monotonic());
+    let is_full = matches!(log.write_state(), WriteState::Full { .. });
+    let is_damaged = log.progress.damage.blocks_rewrite();
+    let is_healthy = sync_time < SLOW_SYNC_THRESHOLD && !is_full && !is_damaged;
+    if is_healthy || !log.is_leader() || log.transfer_candidates().is_empty() {
+        return Ok(Next::After(DISK_CHECK_INTERVAL));
+    }
+    tracing::warn!(
+        ?sync_time,
+        is_full,
+        is_damaged,
+        "the leader's disk is slow, full or damaged; transferring leadership"
+    );
+    let delay = TRANSFER_COOLDOWN + DISK_CHECK_INTERVAL;
+    let result = log.step_down().await.map_err(TaskError::context("failed to transfer leadership"));
+    result.map(|()| Next::After(delay)).map_err(|it| it.retry_after(delay))
 }
 
 impl RaftLog {

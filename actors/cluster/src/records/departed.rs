@@ -14,8 +14,9 @@ use kactor_protocol::store::{Guard, Key, KeyError, Precondition, Write};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ErrorChain, HostId, Revision};
 use kactor_runtime::env::Executor;
-use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec, Value, json};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use kactor_store::{Watch, WatchItem};
+use tokio::sync::Mutex;
 
 use super::{ClusterRecords, RecordError};
 use crate::host::{HostRecord, Hosts, KeyHash};
@@ -50,6 +51,8 @@ struct Suspect {
     key_hash: KeyHash,
     /// When its Node was deleted, or it was last connected or reserved, in monotonic time.
     last_seen: Duration,
+    /// Why the last removal failed, while it is being retried.
+    error: Option<String>,
 }
 
 fn node_key(host: &HostId) -> Result<Key, KeyError> {
@@ -96,11 +99,12 @@ impl DepartedWorkers {
 
     /// Watches for deleted Nodes. It runs on every control host, so that a change of leader loses no deletion.
     pub fn start(self) {
+        let position = self.records.store().revision();
+        let deletions = Arc::new(Mutex::new(Deletions { position, suspects: BTreeMap::new() }));
         self.records.store().env().clone().start_task(TASK, move || DepartureWatch {
-            position: self.records.store().revision(),
             workers: self.clone(),
             watch: None,
-            suspects: BTreeMap::new(),
+            deletions: deletions.clone(),
         });
     }
 
@@ -118,11 +122,13 @@ impl DepartedWorkers {
             let now = store.env().monotonic();
             let is_reserved = hosts.get(host).is_some_and(|it| self.records.is_reserved(it));
             if is_reserved || (self.is_connected)(host) {
-                suspect.last_seen = now;
-            } else if now >= suspect.last_seen + self.grace_period
-                && store.leadership().current().local_epoch.is_some()
-                && !self.try_remove(host, suspect.key_hash).await
-            {
+                (suspect.last_seen, suspect.error) = (now, None);
+            } else if store.leadership().current().local_epoch.is_none() {
+                suspect.error = None;
+            } else if now >= suspect.last_seen + self.grace_period {
+                let error = self.remove(host, suspect.key_hash).await.err();
+                suspect.error =
+                    error.map(|it| format!("failed to remove worker {host}: {}", ErrorChain(&it)));
                 suspect.last_seen = now; // Retry after another grace period.
             }
         }
@@ -182,11 +188,7 @@ impl DepartedWorkers {
     /// Returns whether it removed the worker.
     async fn try_remove(&self, host: &HostId, key_hash: KeyHash) -> bool {
         match self.remove(host, key_hash).await {
-            Ok(true) => {
-                tracing::info!(%host, "removed a worker that has no Node and is not connected");
-                true
-            }
-            Ok(false) => false,
+            Ok(is_removed) => is_removed,
             Err(error) => {
                 tracing::warn!(%host, error = %ErrorChain(&error), "failed to remove a departed worker");
                 false
@@ -206,13 +208,22 @@ impl DepartedWorkers {
         let precondition = Precondition::UidAndRevision(existing.uid, existing.revision);
         let guards = vec![Guard::Absent { key: node_key(host)? }];
         let writes = vec![Write::Delete { key, precondition }];
-        Ok(records.try_commit(guards, writes, deadline).await?.is_some())
+        let is_removed = records.try_commit(guards, writes, deadline).await?.is_some();
+        if is_removed {
+            tracing::info!(%host, "removed a worker that has no Node and is not connected");
+        }
+        Ok(is_removed)
     }
 }
 
 struct DepartureWatch {
     workers: DepartedWorkers,
     watch: Option<Watch>,
+    deletions: Arc<Mutex<Deletions>>,
+}
+
+/// Outlives a panic, because no second deletion of a Node will come.
+struct Deletions {
     position: Revision,
     suspects: BTreeMap<HostId, Suspect>,
 }
@@ -220,37 +231,46 @@ struct DepartureWatch {
 impl Task for DepartureWatch {
     async fn activate(&mut self) -> TaskResult {
         let store = self.workers.records.store();
+        let mut deletions = self.deletions.lock().await;
         if self.watch.is_none() {
-            let position = self.position.min(store.revision());
+            let position = deletions.position.min(store.revision());
             self.watch = store.watch(&Key::resource_prefix("", "nodes"), position).ok();
             // A deletion that is lost here takes effect when a join needs the name or address.
-            self.position = if self.watch.is_some() { position } else { store.revision() };
+            deletions.position = if self.watch.is_some() { position } else { store.revision() };
         }
-        self.workers.check(&mut self.suspects).await;
-        let is_idle = self.watch.is_some() && self.suspects.is_empty();
+        self.workers.check(&mut deletions.suspects).await;
+        let errors: Vec<String> =
+            deletions.suspects.values().filter_map(|it| it.error.clone()).collect();
+        if !errors.is_empty() {
+            return Err(TaskError::several(errors).retry_after(CHECK_INTERVAL));
+        }
+        let is_idle = self.watch.is_some() && deletions.suspects.is_empty();
         Ok(if is_idle { Next::OnChange } else { Next::After(CHECK_INTERVAL) })
     }
 
     async fn changed(&mut self) {
         let records = &self.workers.records;
         let env = records.store().env();
+        let mut deletions = self.deletions.lock().await;
         while let Some(watch) = &mut self.watch {
             match watch.next().await {
                 Ok(WatchItem::Change(change)) => {
-                    self.position = change.revision;
+                    deletions.position = change.revision;
                     if change.current.is_none()
                         && let Ok(host) = HostId::new(change.key.name())
                         && let Some(record) = records.host(&host)
                     {
                         let (key_hash, last_seen) = (record.key_hash, env.monotonic());
-                        self.suspects.insert(host, Suspect { key_hash, last_seen });
+                        deletions
+                            .suspects
+                            .insert(host, Suspect { key_hash, last_seen, error: None });
                         // With earlier suspects, the timer is already running.
-                        if self.suspects.len() == 1 {
+                        if deletions.suspects.len() == 1 {
                             return;
                         }
                     }
                 }
-                Ok(WatchItem::Progress(revision)) => self.position = revision,
+                Ok(WatchItem::Progress(revision)) => deletions.position = revision,
                 Err(_) => self.watch = None,
             }
         }
@@ -258,7 +278,8 @@ impl Task for DepartureWatch {
     }
 
     fn state(&self) -> Value {
-        json!({ "suspects": self.suspects.len() })
+        let n_suspects = self.deletions.try_lock().ok().map(|it| it.suspects.len());
+        json!({ "suspects": n_suspects })
     }
 }
 
@@ -393,7 +414,8 @@ mod tests {
             assert!(cluster.join(name, name, port).await);
             cluster.update(name, |it| it.is_pending = true).await;
             let key_hash = KeyHash::of(name.as_bytes());
-            suspects.insert(host(name), Suspect { key_hash, last_seen: Duration::ZERO });
+            suspects
+                .insert(host(name), Suspect { key_hash, last_seen: Duration::ZERO, error: None });
         }
         cluster.departed.check(&mut suspects).await;
         assert_eq!(cluster.names(), ["announced", "expired", "registered"]);

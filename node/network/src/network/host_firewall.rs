@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
-use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec, Value, json};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 
 use super::NodeNetwork;
 use super::leftover_monitor::LeftoverMonitor;
@@ -21,6 +21,7 @@ const TASK: TaskSpec = TaskSpec::new(
     Executor::Blocking,
     "keeps the host's firewall and sysctls open for pods",
 );
+const READ_FAILURE: &str = "failed to read the host's firewall";
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Longer than `CHECK_INTERVAL`, because iptables-legacy has no generation counter, and reading its rules requires
 /// running a process.
@@ -38,18 +39,13 @@ impl NodeNetwork {
         });
     }
 
-    /// Adds kactor's accept rules to the host's firewalls. Returns false if the call must be retried.
-    pub(super) fn add_firewall_rules(&self, writer: &mut FirewallRuleWriter) -> bool {
-        let tables = match foreign::read_tables() {
-            Ok(tables) => tables,
-            Err(error) => {
-                tracing::warn!(
-                    error = %ErrorChain(&error),
-                    "failed to read the host's firewall"
-                );
-                return false;
-            }
-        };
+    /// Adds kactor's accept rules to the host's firewalls. Returns false if the call must be retried. An error is a
+    /// failure that the Node's condition does not report.
+    pub(super) fn add_firewall_rules(
+        &self,
+        writer: &mut FirewallRuleWriter,
+    ) -> Result<bool, TaskError> {
+        let tables = foreign::read_tables().map_err(TaskError::context(READ_FAILURE))?;
         let mut problems = firewall::nftables_problems(&tables, &self.pod_traffic());
         let mut succeeded = true;
         for table in tables.iter().filter(|it| !it.is_owned) {
@@ -67,7 +63,7 @@ impl NodeNetwork {
             }
         }
         self.report_firewall(NetworkComponent::Firewall, &problems);
-        succeeded
+        Ok(succeeded)
     }
 
     fn restore_sysctls(&self) {
@@ -113,11 +109,15 @@ impl Task for FirewallSync {
     async fn activate(&mut self) -> TaskResult {
         let network = &self.network;
         network.restore_sysctls();
-        let generation = nft::generation().ok();
+        let read = nft::generation().map_err(TaskError::context(READ_FAILURE));
+        let (mut error, generation) = (read.as_ref().err().cloned(), read.ok());
         self.leftovers.check(network, generation != self.seen_generation).await;
-        if generation.is_none() || generation != self.seen_generation {
-            self.seen_generation =
-                generation.filter(|_| network.add_firewall_rules(&mut self.writer));
+        if generation.is_none() {
+            self.seen_generation = None;
+        } else if generation != self.seen_generation {
+            let added = network.add_firewall_rules(&mut self.writer);
+            self.seen_generation = generation.filter(|_| added == Ok(true));
+            error = added.err();
         }
         if network.env.monotonic() >= self.legacy_due {
             let problems = firewall::legacy_problems(&network.env, &network.pod_traffic()).await;
@@ -126,7 +126,7 @@ impl Task for FirewallSync {
             }
             network.report_firewall(NetworkComponent::LegacyFirewall, &problems);
         }
-        Ok(Next::After(CHECK_INTERVAL))
+        error.map_or(Ok(Next::After(CHECK_INTERVAL)), |it| Err(it.retry_after(CHECK_INTERVAL)))
     }
 
     fn state(&self) -> Value {
