@@ -336,6 +336,9 @@ impl DataplaneProcess {
         let mut problems = Box::<ChildProblems>::default();
         self.dns.child.report_problems(&mut problems);
         self.ingress.child.report_problems(&mut problems);
+        for failing in self.env.failing_actors() {
+            problems.failures.push(format!("in the dataplane process on this host, {failing}"));
+        }
         let (dns_error, listeners) = (self.dns.error(), self.ingress.last_status());
         let identity = self.identity.clone();
         connection.send(&ProcessStatus { identity, dns_error, listeners, problems }).await

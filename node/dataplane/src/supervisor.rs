@@ -125,8 +125,8 @@ impl Supervisor {
             let started_at = self.env.monotonic();
             let (error, is_start_failure) = match self.connect_or_start().await {
                 Ok(connection) => {
-                    self.env.report_result(Ok(()));
-                    let Err(error) = self.send_changes(connection, network, zone).await;
+                    let sending = self.send_changes(connection, network, zone);
+                    let Err(error) = self.env.report_success_once_stable(sending).await;
                     (error, false)
                 }
                 Err(error) => (error, true),

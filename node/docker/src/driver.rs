@@ -128,7 +128,8 @@ impl DockerDriver {
                 watcher.events.publish(DriverEvent::Resync); // Events were lost during the restart.
             }
             loop {
-                watcher.watch_events().await;
+                let result = watcher.env.report_success_once_stable(watcher.watch_events()).await;
+                watcher.env.report_result(result.map_err(|it| it.to_string()));
                 watcher.events.publish(DriverEvent::Resync);
                 watcher.env.sleep(RESUBSCRIBE_DELAY).await;
             }
@@ -172,7 +173,7 @@ impl DockerDriverInner {
     }
 
     /// Publishes dockerd's container events until the stream ends.
-    async fn watch_events(&self) {
+    async fn watch_events(&self) -> Result<(), DriverError> {
         let owned = |it: &str| it.to_owned();
         let filters = [
             (owned("type"), vec![owned("container")]),
@@ -182,7 +183,8 @@ impl DockerDriverInner {
         let filters = Some(filters.into_iter().collect());
         let options = EventsOptions { filters, ..Default::default() };
         let mut events = self.engine.docker.events(Some(options));
-        while let Some(Ok(event)) = events.next().await {
+        while let Some(event) = events.next().await {
+            let event = event.map_err(|it| self.engine.convert_error("watching events", it))?;
             let Some(attributes) = event.actor.and_then(|it| it.attributes) else { continue };
             match labels::identify(|it| attributes.get(it)) {
                 Some(ContainerIdentity::Container(id)) => {
@@ -195,6 +197,7 @@ impl DockerDriverInner {
                 None => {}
             }
         }
+        Ok(())
     }
 
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, DriverError> {

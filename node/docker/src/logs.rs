@@ -146,19 +146,19 @@ enum CopyOutcome {
 impl LogCopier {
     async fn run(&mut self) {
         let Some(_lock) = self.acquire_lock().await else { return };
-        let mut last_error = String::new();
+        let env = self.env.clone();
         loop {
             let exited = self.has_exited().await;
-            match self.copy_once(exited != Some(true)).await {
+            match env.report_success_once_stable(self.copy_once(exited != Some(true))).await {
                 CopyOutcome::Gone => return,
                 // The container had exited before this attempt began, so the log is complete.
                 CopyOutcome::EndOfStream if exited == Some(true) => return,
                 CopyOutcome::EndOfStream if self.has_exited().await == Some(true) => continue,
-                CopyOutcome::EndOfStream => {}
-                CopyOutcome::Failed(reason) if reason != last_error => {
-                    tracing::warn!(container = %self.spec.id, "failed to copy the container's log; will retry: {reason}");
-                    last_error = reason;
+                CopyOutcome::EndOfStream => env.report_result(Ok(())),
+                CopyOutcome::Failed(reason) if self.has_exited().await.is_some() => {
+                    env.report_result(Err(format!("failed to copy the container's log: {reason}")));
                 }
+                // That dockerd is down is one problem, not one for each container.
                 CopyOutcome::Failed(_) => {}
             }
             self.env.sleep(RETRY_DELAY).await;
@@ -167,19 +167,14 @@ impl LogCopier {
 
     /// Waits for the container's lock. Returns `None` if the container is removed while the lock file cannot be opened.
     async fn acquire_lock(&mut self) -> Option<File> {
-        let mut has_warned = false;
         loop {
             let opened = File::options().create(true).append(true).open(&self.lock_path);
             match opened.map(|it| it.try_lock().map(|()| it)) {
                 Ok(Ok(file)) => return Some(file),
                 Ok(Err(_)) => {} // Another kactor process is copying this log. Take over when that process exits.
                 Err(error) => {
-                    if !std::mem::replace(&mut has_warned, true) {
-                        tracing::warn!(
-                            "failed to open the log's lock file {}; will retry: {error}",
-                            self.lock_path.display()
-                        );
-                    }
+                    let path = self.lock_path.display();
+                    self.env.report_result(Err(format!("failed to open {path}: {error}")));
                     // A rotation request is dropped, so that its sender rotates the file itself.
                     if matches!(
                         self.rotations.try_recv(),

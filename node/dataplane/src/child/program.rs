@@ -33,7 +33,7 @@ pub fn run(sandbox: &Sandbox, trim_heap: fn()) -> anyhow::Result<()> {
     std::mem::forget(runtime);
     match result.context("failed to start the async runtime")? {
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
-        result => result.context("the connection to the parent process failed"),
+        result => result.context("failed to serve the parent process"),
     }
 }
 
@@ -94,6 +94,10 @@ impl ChildServer<'_> {
             let mut reply = ChildReply::default();
             match parent.receive::<ChildRequest>().await? {
                 ChildRequest::Ping => {
+                    // `kactor status` cannot see this process's actors, but it reports its restart.
+                    if let Some(failing) = self.env.failing_actors().first() {
+                        return Err(io::Error::other(failing.to_string()));
+                    }
                     let pings = self.executors.iter().map(|it| self.env.run_on(*it, async {}));
                     futures::future::join_all(pings).await;
                     self.dns.reload_resolv_conf();

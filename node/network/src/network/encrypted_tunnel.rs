@@ -95,7 +95,7 @@ enum HandshakeError {
 pub(super) fn start(config: EncryptedTunnelConfig) {
     let (env, config) = (config.env.clone(), Arc::new(config));
     env.start_task_fn(TASK, async move || {
-        let Err(error) = run_once(&config).await;
+        let Err(error) = config.env.report_success_once_stable(run_once(&config)).await;
         let message = format!("pods on other nodes are unreachable: {}", ErrorChain(&error));
         config.reporter.set_problem(ProblemSource::Tunnel, Some(message.clone()));
         Err(TaskError::new(format!("encrypted pod tunnel failed: {message}")))
@@ -110,7 +110,6 @@ async fn run_once(config: &EncryptedTunnelConfig) -> Result<Infallible, TunnelEr
     let device = device.map_err(|it| device_error(it.into()))?;
     let endpoint = listen(config).map_err(TunnelError::Listen)?;
     config.reporter.set_problem(ProblemSource::Tunnel, None);
-    config.env.report_result(Ok(()));
     let context = Arc::new(TunnelContext {
         env: config.env.clone(),
         local_key: config.key.public(),

@@ -32,7 +32,8 @@ const TASK: TaskSpec =
     TaskSpec::new("network/routes", Executor::Blocking, "writes the routes to other nodes' pods")
         .quiet();
 const INTERFACE_WATCH: TaskSpec =
-    TaskSpec::new("network/interfaces", Executor::Node, "watches for interfaces that come up");
+    TaskSpec::new("network/interfaces", Executor::Node, "watches for interfaces that come up")
+        .without_time_limit();
 /// A write can fail for a moment while an interface changes.
 const FAILURE_GRACE: Duration = Duration::from_secs(30);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(15);
@@ -152,13 +153,11 @@ impl NodeNetwork {
         }
     }
 
-    async fn watch_interfaces(&self) {
-        let Err(error) = self.notify_of_connected_routes().await;
-        tracing::warn!(
-            error = %ErrorChain(&error),
-            "failed to watch the host's routes; after a restart of an interface, pods on other nodes stay \
-             unreachable until the next periodic sync"
-        );
+    /// One activation lasts until the watch fails. The periodic sync makes up for what is missed until the next.
+    async fn watch_interfaces(&self) -> TaskResult {
+        let Err(error) =
+            self.env.report_success_once_stable(self.notify_of_connected_routes()).await;
+        Err(TaskError::context("failed to watch the host's routes")(error))
     }
 
     async fn notify_of_connected_routes(&self) -> io::Result<Infallible> {
@@ -181,7 +180,7 @@ impl NodeNetwork {
             encrypted_tunnel::start(config);
         }
         let network = self.clone();
-        self.env.start_pump(INTERFACE_WATCH, async move || network.watch_interfaces().await);
+        self.env.start_task_fn(INTERFACE_WATCH, async move || network.watch_interfaces().await);
         let network = self.clone();
         self.env.start_task(TASK, move || RouteSync {
             network: network.clone(),
