@@ -89,6 +89,7 @@ impl AuditWebhook {
             shutdown: shutdown.shared(),
             counters: counters.clone(),
             n_reported_lost: 0,
+            batch_size: (0, 0),
         };
         let mut finished_trigger = Some(finished_trigger);
         env.start_pump(PUMP, async move || {
@@ -148,25 +149,32 @@ struct BatchSender {
     counters: Arc<BufferCounters>,
     /// The number of lost events that has already been logged.
     n_reported_lost: u64,
+    /// The events and bytes that have left the buffer and still count as pending.
+    batch_size: (usize, usize),
 }
 
 impl BatchSender {
     async fn run(&mut self) {
+        self.finish_batch(false); // A panic loses the batch.
         loop {
             let events = self.next_batch().await;
             if events.is_empty() {
                 return;
             }
-            let (n_events, len_bytes) = (events.len(), events.iter().map(Vec::len).sum());
             let list = Bytes::from([LIST_PREFIX, &events.join(&b','), b"]}"].concat());
             drop(events);
             let is_delivered = self.deliver(list).await;
-            self.counters.remove(n_events, len_bytes);
-            if !is_delivered {
-                self.counters.lost_events.fetch_add(n_events as u64, Ordering::Relaxed);
-            }
-            self.log_lost_events();
+            self.finish_batch(is_delivered);
         }
+    }
+
+    fn finish_batch(&mut self, is_delivered: bool) {
+        let (n_events, len_bytes) = std::mem::take(&mut self.batch_size);
+        self.counters.remove(n_events, len_bytes);
+        if !is_delivered {
+            self.counters.lost_events.fetch_add(n_events as u64, Ordering::Relaxed);
+        }
+        self.log_lost_events();
     }
 
     /// Returns the next batch. It is empty at shutdown once the buffer is drained.
@@ -185,6 +193,7 @@ impl BatchSender {
             };
             len_bytes += event.len();
             events.push(event);
+            self.batch_size = (events.len(), len_bytes);
             if events.len() >= self.batch_config.batch_events_max as usize
                 || len_bytes >= BATCH_BYTES_MAX
             {
@@ -208,10 +217,7 @@ impl BatchSender {
             if !matches!(error, PostError::Send(SendError::Unreachable(_))) {
                 n_failed += 1;
             }
-            let url = &self.endpoint.url;
-            self.env.report_result(Err(format!(
-                "failed to send a batch to the audit webhook {url}: {error}"
-            )));
+            self.env.report_result(Err(describe_failure(&self.endpoint.url, &error)));
             if n_failed == ATTEMPTS_MAX || self.shutdown.clone().now_or_never().is_some() {
                 return false;
             }
@@ -232,6 +238,15 @@ impl BatchSender {
             );
         }
     }
+}
+
+/// Names only the host, because the rest of the URL may hold a token.
+fn describe_failure(url: &str, error: &PostError) -> String {
+    let rest = url.split_once("://").map_or(url, |it| it.1);
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let host = authority.rsplit_once('@').map_or(authority, |it| it.1);
+    let cause = error.to_string().replace(url, host);
+    format!("failed to send a batch to the audit webhook at {host}: {cause}")
 }
 
 #[cfg(test)]
@@ -291,6 +306,14 @@ mod tests {
 
     fn accept(_: usize) -> MockReply {
         Some(Ok(json!({})))
+    }
+
+    #[test]
+    fn failure_names_only_the_host() {
+        for url in ["https://h:1/TOKEN", "https://h:1?a@TOKEN", "http://u:TOKEN@h:1"] {
+            let text = describe_failure(url, &SendError::Unreachable(url.to_owned()).into());
+            assert!(text.contains("at h:1: ") && !text.contains("TOKEN"), "{text}");
+        }
     }
 
     #[tokio::test]
