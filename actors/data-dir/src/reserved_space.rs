@@ -54,19 +54,27 @@ pub fn release_if_disk_is_full(env: &Env, dir: &DataDir) {
 
 /// Grows the file to its full size as soon as the disk has enough free space.
 pub fn reserve_when_possible(env: Env, dir: DataDir) {
-    env.clone().start_task_fn(TASK, async move || {
-    if path(&dir).metadata().is_ok_and(|it| it.len() >= RESERVED_BYTES) { return Ok(Next::Stop); }
-if env.disk.free_bytes(dir.root()).is_ok_and(|it| it >= FREE_BYTES_MIN_TO_RESERVE) {
-            match allocate(&dir) {
-                Ok(()) => return Ok(Next::Stop),
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
-                Err(error) => {
-                    tracing::info!(
-                        error = %ErrorChain(&error),
-                        "failed to reserve the disk space that lets kactor start when the disk is full"
-                    );
-                    return Ok(Next::Stop); } } }
-Ok(Next::After(RETRY_INTERVAL)) });
+    env.clone().start_task_fn(TASK, async move || Ok(try_reserve(&env, &dir)));
+}
+
+fn try_reserve(env: &Env, dir: &DataDir) -> Next {
+    if path(dir).metadata().is_ok_and(|it| it.len() >= RESERVED_BYTES) {
+        return Next::Stop;
+    }
+    if env.disk.free_bytes(dir.root()).is_ok_and(|it| it >= FREE_BYTES_MIN_TO_RESERVE) {
+        match allocate(dir) {
+            Ok(()) => return Next::Stop,
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+            Err(error) => {
+                tracing::info!(
+                    error = %ErrorChain(&error),
+                    "failed to reserve the disk space that lets kactor start when the disk is full"
+                );
+                return Next::Stop;
+            }
+        }
+    }
+    Next::After(RETRY_INTERVAL)
 }
 
 fn allocate(dir: &DataDir) -> io::Result<()> {

@@ -69,21 +69,25 @@ impl UdpRelay {
             }))
         });
         let spec = TaskSpec::new("ingress/udp", EXECUTOR, "relays datagrams").instance(address);
-        env.start_pump(spec, async move || {
-let relay = match &*relay { Ok(relay) => relay,
-Err(error) => {
-tracing::error!(%address, %error, "failed to register a UDP listener with the event loop");
-return;
-}};
-            tokio::select! {
-                biased;
-                () = task_stopped.notified() => {}
-                () = relay.relay_requests() => {}
-            }
-            relay.sessions.lock().values().for_each(|it| it.closed.notify_one());
-        });
+        env.start_pump(spec, async move || relay_until(&relay, address, &task_stopped).await);
         Ok(Self { stopped })
     }
+}
+
+async fn relay_until(relay: &io::Result<Arc<Relay>>, address: SocketAddr, stopped: &Notify) {
+    let relay = match relay {
+        Ok(relay) => relay,
+        Err(error) => {
+            tracing::error!(%address, %error, "failed to register a UDP listener with the event loop");
+            return;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = stopped.notified() => {}
+        () = relay.relay_requests() => {}
+    }
+    relay.sessions.lock().values().for_each(|it| it.closed.notify_one());
 }
 
 impl Drop for UdpRelay {
