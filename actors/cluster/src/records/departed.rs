@@ -22,8 +22,10 @@ use super::{ClusterRecords, RecordError};
 use crate::host::{HostRecord, Hosts, KeyHash};
 use crate::join_policy::JoiningHost;
 
+/// The least backoff is below `CHECK_INTERVAL`, or the watch would not be read while a removal fails.
 const TASK: TaskSpec =
-    TaskSpec::new("departed-workers", Executor::Control, "removes workers whose Node was deleted");
+    TaskSpec::new("departed-workers", Executor::Control, "removes workers whose Node was deleted")
+        .with_backoff(Duration::ZERO, CHECK_INTERVAL);
 /// How long a worker without a Node has to show that it runs.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// How long a join waits for a dead worker's connection to time out. The joining host waits ten seconds for a response.
