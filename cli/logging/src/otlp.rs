@@ -259,7 +259,7 @@ impl Task for SpanExporter {
     }
 
     fn state(&self) -> kactor_json::Value {
-        kactor_json::json!({ "lostSpans": self.n_lost })
+        json!({ "lostSpans": self.n_lost })
     }
 }
 

@@ -18,7 +18,7 @@ use kactor_cluster::records::ClusterRecords;
 use kactor_cluster::rejoin_actor::{REJOIN, RejoinActor, RejoinCallbacks};
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{
-    ApiEndpoints, ControlPlane, ControlPlaneSettings, HostActorsConfig, bootstrap, start_hosts,
+    ApiEndpoints, ControlPlane, ControlPlaneSettings, HostActorsConfig, start_hosts,
 };
 use kactor_controllers::cluster_dns::ClusterDnsController;
 use kactor_controllers::node_ipam::CidrRange;

@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn prunes_only_objects_that_no_file_defines() {
-        let golden = include_str!("../../formats/manifest-inventory.1.json");
+        let golden = include_str!("../formats/manifest-inventory.1.json");
         let inventory: Inventory = serde_json::from_str(golden).unwrap();
         assert_eq!(serde_json::to_string(&inventory).unwrap(), golden.trim());
         let in_file = |objects: &BTreeSet<ManifestObjectId>| {

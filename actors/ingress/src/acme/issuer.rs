@@ -182,7 +182,7 @@ impl Issuer {
             self.contents.retain(|_, it| !matches!(it, SecretContent::Unreadable(_)));
         }
         if self.reading.is_none() && self.contents.len() < requests.len() {
-            let unread = requests.keys().filter(|it| !self.contents.contains_key(it));
+            let unread = requests.keys().filter(|it| !self.contents.contains_key(*it));
             plan.steps
                 .push(Step::ReadSecrets(self.reading.insert(unread.cloned().collect()).clone()));
         }

@@ -31,7 +31,7 @@ use super::step_runner::StepRunner;
 
 const NAME: &str = "acme";
 /// More than the steps that can be in flight, so the mailbox never fills up.
-const MAILBOX_CAPACITY: usize = 1024;
+const MAILBOX_CAPACITY: u32 = 1024;
 
 pub(crate) struct IssuerConfig {
     pub system: ActorSystem,

@@ -70,7 +70,6 @@ mod tests {
     use kactor_cache::fixture;
     use serde_json::{Value, json};
 
-    use super::*;
     use crate::policies::PolicyResolver;
 
     fn policy(name: &str, peers: &[Value]) -> String {

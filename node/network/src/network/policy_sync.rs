@@ -12,7 +12,7 @@ use kactor_interfaces::{PolicyName, ProtectionGap, ProtectionGapKind, Unenforced
 use kactor_json::{Value, json};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::policies as wire;
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_runtime::watch;
 use parking_lot::{Mutex, MutexGuard};

@@ -32,7 +32,8 @@ fn derive<T: DeserializeOwned>() -> Vec<(String, T)> {
     let mut examples = Vec::new();
     while let Some((label, variants)) = source.pending.pop() {
         source = ExampleSource { variants, n_enums: 0, field: "value", ..source };
-        examples.push((label, T::deserialize(&mut source).expect(type_name::<T>())));
+        let name = type_name::<T>();
+        examples.push((label, T::deserialize(&mut source).expect(name)));
     }
     examples
 }

@@ -127,8 +127,12 @@ fn invalid_settings_are_rejected() {
         ("a@example.com", "http://ca.test/dir", None, "--acme-directory"),
         ("a@example.com", "https://ca.test/dir", Some("text".to_owned()), "--acme-ca"),
     ] {
-        let settings =
-            AcmeSettings { email: email.to_owned(), directory: directory.to_owned(), ca_bundle };
+        let settings = AcmeSettings {
+            email: email.to_owned(),
+            directory: directory.to_owned(),
+            ca_bundle,
+            external_account: None,
+        };
         let error = settings.validate().err().map(|it| it.to_string()).unwrap_or_default();
         assert!(error.contains(expected) && error.is_empty() == expected.is_empty(), "{error}");
     }
