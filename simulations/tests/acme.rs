@@ -151,7 +151,8 @@ fn passing_fault_at_any_step_costs_no_order_and_retry_after_is_obeyed() {
         for index in 0..n_faults {
             test.ask(&format!("tenant{index}"), "web", &[&format!("{index}.test")]).await;
         }
-        test.expect_secrets(n_faults, 450).await;
+        // The slowest order obeys a minute's delay at six endpoints, and is polled in between.
+        test.expect_secrets(n_faults, 500).await;
         assert_eq!(test.counts(), [1, n_faults, n_faults]);
         assert_eq!(*too_early.lock(), []);
     });
@@ -191,6 +192,9 @@ fn names_that_hang_or_panic_fail_by_themselves() {
             assert_eq!((good.state, good.age_ms, good.retries), (QueueItemState::Timer, 0, 0));
             assert!(bad.last_error.as_ref().unwrap().contains("does not answer"), "{bad:?}");
             assert!(bad.age_ms > 70_000 && bad.retries > 0, "{bad:?}");
+            let work =
+                test.system().query_work(WorkQuery::Decisions { key: bad.key.to_string() }).await;
+            assert!(work.decisions.last().unwrap().decision.result.contains("does not answer"));
             test.sleep(1000).await;
             for name in ["silent", "proxy", "panic"] {
                 let failures = test.failures(name);

@@ -9,12 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_cache::events::ObjectEvent;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 
 use self::accounts::AccountWork;
-use self::reporter::{REPORT_INTERVAL, Reporter};
+use self::reporter::{CertificateReport, REPORT_INTERVAL, Reporter};
 use self::storage::Storage;
 use super::certificate::{CertificateId, SecretContent};
 use super::certificate_requests::CertificateRequests;
@@ -44,7 +43,7 @@ pub(super) struct Now {
 #[derive(Default)]
 pub(super) struct IssuerPlan {
     pub steps: Vec<Step>,
-    pub events: Vec<ObjectEvent>,
+    pub reports: Vec<(Key, CertificateReport)>,
     /// When to plan again if nothing happens before.
     pub delay: Option<Duration>,
 }
@@ -138,7 +137,7 @@ impl Issuer {
                 self.reporter.warn((secret, request), "CertificateFailed", message, now.wall);
             }
         }
-        plan.events = self.reporter.take_events();
+        plan.reports = self.reporter.take_reports();
         plan
     }
 
@@ -148,6 +147,11 @@ impl Issuer {
                 if let Some(state) = self.storage.finish_load(result, &self.settings.directory, now)
                 {
                     self.state = state;
+                    // Corrected settings are tried at once.
+                    let settings = self.settings.fingerprint();
+                    if self.state.paused_settings.take_if(|it| *it != settings).is_some() {
+                        self.state.pause = None;
+                    }
                 }
             }
             StepOutcome::SaveState(result) => self.storage.finish_save(result, now),

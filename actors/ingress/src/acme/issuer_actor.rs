@@ -18,7 +18,7 @@ use kactor_protocol::work::QueueStatus;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::work::ActorWork;
-use kactor_runtime::{ActorStartError, LocalTaskSet};
+use kactor_runtime::{ActorStartError, LocalTaskSet, current_trace};
 use parking_lot::Mutex;
 
 use super::certificate_requests::CertificateRequests;
@@ -162,7 +162,10 @@ impl IssuerActor {
                 let _ = this.tell(StepFinished { run_id, description, outcome }).await;
             });
         }
-        for event in &plan.events {
+        for (secret, report) in &plan.reports {
+            env.work.record_decision(NAME, secret.as_str(), current_trace().0, report);
+        }
+        for event in plan.reports.iter().flat_map(|it| &it.1.events) {
             if event.reason == "CertificateFailed" {
                 tracing::warn!(object = %event.object, error = ?event.message, "failed to get a certificate");
             }

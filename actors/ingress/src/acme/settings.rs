@@ -5,6 +5,7 @@ use std::fmt;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::Uri;
+use ring::digest::{SHA256, digest};
 
 use crate::tls;
 
@@ -66,6 +67,14 @@ pub enum AcmeSettingsError {
 impl AcmeSettings {
     /// The production directory of Let's Encrypt.
     pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+    /// Changes with every setting that an administrator may correct after a failure.
+    pub(super) fn fingerprint(&self) -> String {
+        let binding = self.external_account.as_ref().map(|it| (&it.key_id, &it.key));
+        let text =
+            serde_json::to_vec(&(&self.email, &self.ca_bundle, binding)).expect("text serializes");
+        hex::encode(&digest(&SHA256, &text).as_ref()[..8])
+    }
 
     /// # Errors
     /// Returns the first invalid setting.

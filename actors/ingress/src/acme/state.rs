@@ -60,6 +60,9 @@ pub(super) struct AcmeState {
     pub failures: BTreeMap<Key, OrderFailure>,
     /// Set while the CA is unavailable or refuses the shared account.
     pub pause: Option<Backoff>,
+    /// The fingerprint of the settings that led to the last pause, unless the CA itself asked for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paused_settings: Option<String>,
     pub budgets: Budgets,
 }
 

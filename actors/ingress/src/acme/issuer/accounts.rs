@@ -108,6 +108,11 @@ impl Issuer {
 
     fn back_off(&mut self, account: &str, error: &IssueError, now: Now) {
         if account == SHARED_ACCOUNT || error.kind == FailureKind::Outage {
+            if error.retry_after.is_some() {
+                self.state.paused_settings = None;
+            } else if self.state.active_pause(now.wall).is_none() {
+                self.state.paused_settings = Some(self.settings.fingerprint());
+            }
             self.state.record_pause(error, now.wall);
         } else {
             let work = self.accounts.entry(account.to_owned()).or_default();
@@ -139,5 +144,53 @@ impl Issuer {
         }
         self.back_off(account, error, now);
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use kactor_protocol::Timestamp;
+
+    use super::*;
+    use crate::acme::certificate::{new_secret, set_secret_entry};
+    use crate::acme::settings::{AcmeSettings, ExternalAccount};
+    use crate::acme::state::{STATE_ENTRY, state_key};
+    use crate::acme::step::StepOutcome;
+
+    #[test]
+    fn corrected_settings_end_a_pause_that_the_ca_did_not_ask_for() {
+        let now = Now { wall: Timestamp::from_seconds(1), monotonic: Duration::ZERO };
+        let start = |key: &str, stored| {
+            let external_account = Some(ExternalAccount::new("id", key).unwrap());
+            let mut issuer =
+                Issuer::new(&AcmeSettings { external_account, ..AcmeSettings::default() }, None);
+            issuer.finish(StepOutcome::LoadState(Ok(stored)), now);
+            issuer
+        };
+        let hour = Some(Duration::from_secs(3600));
+        for (retry_after, key, is_paused) in
+            [(None, "AAAA", true), (None, "BBBB", false), (hour, "BBBB", true)]
+        {
+            let mut issuer = start("AAAA", None);
+            let error = IssueError {
+                kind: FailureKind::BlockedAccount,
+                message: String::new(),
+                retry_after,
+            };
+            issuer.back_off(SHARED_ACCOUNT, &error, now);
+            let mut secret = new_secret(&state_key(), "Opaque");
+            set_secret_entry(
+                &mut secret,
+                STATE_ENTRY,
+                &serde_json::to_string(&issuer.state).unwrap(),
+            );
+            assert_eq!(
+                start(key, Some(secret)).state.pause.is_some(),
+                is_paused,
+                "{retry_after:?} {key}"
+            );
+        }
     }
 }

@@ -10,6 +10,7 @@ use kactor_runtime::work::clip;
 use super::{Issuer, Now};
 use crate::acme::certificate_requests::CertificateRequest;
 use crate::acme::schedule::Decision;
+use crate::acme::state::account_name;
 
 impl Issuer {
     pub fn summary(&self, now: Now) -> Value {
@@ -54,7 +55,11 @@ impl Issuer {
                 }
             }
         };
+        let account =
+            self.account_backoff(account_name(secret.namespace(), &request.private_names));
+        let outage = account.or(self.state.pause.as_ref()).filter(|_| state.is_pending());
         let retries = [
+            outage.map(|it| it.attempts),
             progress.map(|it| it.retries.n_failures()),
             failure.map(|it| it.backoff.attempts),
             failure.map(|it| it.n_temporary),

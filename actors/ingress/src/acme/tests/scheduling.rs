@@ -185,7 +185,7 @@ fn only_failures_of_the_ca_or_the_account_stop_all_orders() {
         ("unauthorized", "for deactivated.test", 403, FailureKind::Refused),
         ("unauthorized", "has status \"deactivated\"", 403, FailureKind::DeactivatedAccount),
         ("rateLimited", "too many certificates", 429, FailureKind::RateLimited),
-        ("rateLimited", "too many new orders (300)", 429, FailureKind::Outage),
+        ("rateLimited", "too many new orders (300)", 429, FailureKind::BlockedAccount),
         ("rateLimited", "Service busy; retry later.", 503, FailureKind::Temporary),
         ("serverInternal", "maintenance", 503, FailureKind::Temporary),
         ("malformed", "no such order", 404, FailureKind::Temporary),
