@@ -33,6 +33,8 @@ pub struct WorkResponse {
     /// Only for `WorkQuery::Load`.
     pub bottlenecks: Vec<Bottleneck>,
     pub unanswered: Vec<UnansweredHost>,
+    /// A worker sees only itself, so an empty report says nothing about the cluster.
+    pub is_from_worker: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -74,7 +76,9 @@ impl WorkResponse {
         report.decisions.sort_by_key(|it| it.at);
         report.steps.sort_by_key(|it| it.at);
         if let WorkQuery::Load { by, limit } = *query {
-            response.bottlenecks = bottlenecks::find(report);
+            let silent = response.unanswered.iter().filter(|it| !it.is_outdated);
+            let silent: Vec<&str> = silent.map(|it| it.host.as_str()).collect();
+            response.bottlenecks = bottlenecks::find(report, &silent);
             ActorLoad::sort(&mut report.actors, by);
             report.actors.truncate(limit.min(ROWS_MAX) as usize);
             report.links.truncate(ROWS_MAX as usize);

@@ -55,11 +55,17 @@ async fn query_or_fail(
 
 pub(super) fn report_unanswered(response: &WorkResponse) {
     response.unanswered.iter().for_each(|it| eprintln!("{}", describe_unanswered(it)));
+    if response.is_from_worker {
+        eprintln!(
+            "this host is a worker and sees only itself; ask a control host about the cluster"
+        );
+    }
 }
 
-fn describe_unanswered(UnansweredHost { host, why, .. }: &UnansweredHost) -> String {
+fn describe_unanswered(UnansweredHost { host, why, is_outdated }: &UnansweredHost) -> String {
     let host = if host == ALL_HOSTS { "the server".to_owned() } else { format!("host {host}") };
-    escape(&format!("no response from {host}: {why}")).into_owned()
+    let what = if *is_outdated { "no details" } else { "no response" };
+    escape(&format!("{what} from {host}: {why}")).into_owned()
 }
 
 fn format_wait(wait: &StageWait) -> String {

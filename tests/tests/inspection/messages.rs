@@ -112,6 +112,8 @@ fn trace_follows_a_rollout_from_the_request_to_a_node_on_another_host() {
     let mut worker = TestCluster::new_stopped(NodeRuntime::Hollow).with_node_name("host-b");
     worker.spawn_with(&join_args.split(' ').collect::<Vec<_>>());
     worker.wait_ready();
+    let top = worker.kactor(&["top"]).combined();
+    assert!(top.contains("sees only itself") && !top.contains("No bottleneck"), "{top}");
     roll_out(&control, "first"); // Once this rollout completes, the node has received its initial list of pods.
     roll_out(&control, "web");
 

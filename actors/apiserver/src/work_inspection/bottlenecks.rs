@@ -36,6 +36,7 @@ pub struct Bottleneck {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BottleneckKind {
+    SilentHost,
     SlowDisk,
     SlowLink,
     FieldFight,
@@ -53,21 +54,34 @@ impl BottleneckKind {
     }
 }
 
-pub(super) fn find(report: &WorkReport) -> Vec<Bottleneck> {
+pub(super) fn find(report: &WorkReport, silent_hosts: &[&str]) -> Vec<Bottleneck> {
     let mut stages: Vec<&StageLoad> = report.stages.iter().collect();
     stages.sort_by_key(|it| Reverse(it.wait.for_ms.max(it.finished.mean_us() / 1000)));
-    let clients = || report.clients.iter().filter(|it| !it.is_internal);
-    let by_kind: [Vec<Bottleneck>; 8] = [
+    // A load balancer spreads one client over the control hosts.
+    let mut users = BTreeMap::<&str, Vec<&ClientLoad>>::new();
+    for client in report.clients.iter().filter(|it| !it.is_internal) {
+        users.entry(&client.last_request.user).or_default().push(client);
+    }
+    let mut users: Vec<&[&ClientLoad]> = users.values().map(Vec::as_slice).collect();
+    users.sort_by(|a, b| per_second(b).total_cmp(&per_second(a)));
+    let by_kind: [Vec<Bottleneck>; 9] = [
+        silent_hosts.iter().copied().map(silent_host).collect(),
         report.disks.iter().filter_map(slow_disk).collect(),
         slow_links(&report.links),
         field_fights(&report.repeated_writes),
-        clients().filter_map(flooding_client).collect(),
+        users.iter().copied().filter_map(flooding_client).collect(),
         stages.into_iter().filter_map(slow_stage).collect(),
         report.queues.iter().filter_map(failing_work).collect(),
-        clients().filter_map(failing_client).collect(),
+        users.iter().copied().filter_map(failing_client).collect(),
         report.actors.iter().filter_map(|it| backlog(it, &report.queues)).collect(),
     ];
     by_kind.into_iter().flat_map(|it| it.into_iter().take(PER_KIND_MAX)).collect()
+}
+
+fn silent_host(host: &str) -> Bottleneck {
+    let message =
+        format!("{host} does not respond. Without a majority of the voters, nothing is written.");
+    BottleneckKind::SilentHost.with(message, &["status"])
 }
 
 fn slow_disk(DiskLoad { host, syncs }: &DiskLoad) -> Option<Bottleneck> {
@@ -123,15 +137,22 @@ fn field_fights(writes: &[RepeatedWrite]) -> Vec<Bottleneck> {
     found.collect()
 }
 
-fn flooding_client(client: &ClientLoad) -> Option<Bottleneck> {
-    let (rate, last) = (client.finished.per_second(), &client.last_request);
+fn per_second(loads: &[&ClientLoad]) -> f64 {
+    loads.iter().map(|it| it.finished.per_second()).sum()
+}
+
+/// `loads` has one user's load on each host.
+fn flooding_client(loads: &[&ClientLoad]) -> Option<Bottleneck> {
+    let (rate, last) = (per_second(loads), &loads.first()?.last_request);
     // A client whose requests mostly wait for something else is a victim.
     let is_waiting = last.waits_for.as_ref().is_some_and(|it| it.for_ms > last.age_ms / 2);
-    let is_expensive = client.finished.per_mille() >= FLOOD_PER_MILLE && !is_waiting;
-    (rate >= FLOOD_PER_SECOND || is_expensive).then(|| {
-        let (user, host, request) = (&last.user, &last.host, last.summary());
-        let message =
-            format!("{user} floods {host} with {rate:.0} requests per second, such as {request}.");
+    let per_mille: u64 = loads.iter().map(|it| it.finished.per_mille()).sum();
+    (rate >= FLOOD_PER_SECOND || (per_mille >= FLOOD_PER_MILLE && !is_waiting)).then(|| {
+        let hosts: Vec<&str> = loads.iter().map(|it| it.last_request.host.as_str()).collect();
+        let (user, hosts, request) = (&last.user, hosts.join(", "), last.summary());
+        let message = format!(
+            "{user} floods {hosts} with {rate:.0} requests per second; the last was {request}."
+        );
         BottleneckKind::FloodingClient.with(message, &["requests", "--user", user])
     })
 }
@@ -157,10 +178,12 @@ fn failing_work(queue: &QueueReport) -> Option<Bottleneck> {
     Some(BottleneckKind::FailingWork.with(message, &["queue", &format!("{actor}@{}", queue.host)]))
 }
 
-fn failing_client(client: &ClientLoad) -> Option<Bottleneck> {
-    let error = client.last_error.as_ref().filter(|_| client.failed >= CLIENT_FAILURES_MIN)?;
-    let user = &client.last_request.user;
-    let message = format!("{} recent requests of {user} failed: {error}", client.failed);
+fn failing_client(loads: &[&ClientLoad]) -> Option<Bottleneck> {
+    let n_failed: u64 = loads.iter().map(|it| it.failed).sum();
+    let worst =
+        loads.iter().max_by_key(|it| it.failed).filter(|_| n_failed >= CLIENT_FAILURES_MIN)?;
+    let (user, error) = (&worst.last_request.user, worst.last_error.as_ref()?);
+    let message = format!("{n_failed} recent requests of {user} failed: {error}");
     Some(BottleneckKind::FailingClient.with(message, &["requests", "--user", user]))
 }
 
@@ -173,4 +196,41 @@ fn backlog(actor: &ActorLoad, failing: &[QueueReport]) -> Option<Bottleneck> {
         let command = if actor.row.oldest_wait_ms >= BACKLOG_MS { "mailbox" } else { "queue" };
         BottleneckKind::Backlog.with(message, &[command, &format!("{name}@{host}")])
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::BottleneckKind::{FailingClient, FloodingClient, SilentHost};
+    use super::*;
+
+    fn client(&(user, host, rate, failed): &(&str, &str, u64, u64)) -> ClientLoad {
+        let request = json!({
+            "host": host, "at": 0, "user": user, "client": "", "verb": "list", "key": "//pods//", "subresource": "",
+            "trace": 0, "age_ms": 1,
+        });
+        let load = json!({
+            "is_internal": false, "failed": failed, "last_error": "403", "last_request": request,
+            "finished": {"window_ms": 1000, "count": rate, "total_us": 0, "max_us": 0},
+        });
+        serde_json::from_value(load).unwrap()
+    }
+
+    #[test]
+    fn users_are_judged_over_all_hosts_and_silence_comes_first() {
+        for (clients, silent, expected) in [
+            (vec![("a", "n1", 20, 3), ("b", "n2", 20, 3)], vec![], vec![]),
+            (vec![("a", "n1", 20, 0), ("a", "n2", 20, 0)], vec![], vec![FloodingClient]),
+            (vec![("a", "n1", 3, 3), ("a", "n2", 3, 3)], vec![], vec![FailingClient]),
+            (vec![("a", "n1", 30, 0)], vec!["n2"], vec![SilentHost, FloodingClient]),
+        ] {
+            let report = WorkReport {
+                clients: clients.iter().map(client).collect(),
+                ..WorkReport::default()
+            };
+            let kinds: Vec<_> = find(&report, &silent).iter().map(|it| it.kind).collect();
+            assert_eq!(kinds, expected, "{clients:?}");
+        }
+    }
 }

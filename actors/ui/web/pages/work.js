@@ -88,6 +88,7 @@ function useWork(query, render, host) {
  */
 function nextLink({ next: [command, first, second], key }) {
   if (key) return decisionsLink(key);
+  if (command === 'status') return link('overview');
   if (command === 'requests') return link('actors', { tab: 'requests', user: second });
   if (first === '--host') return link('actors', { name: command === 'raft' ? 'store' : command, host: second });
   const [name, host] = first.split('@');
@@ -107,10 +108,10 @@ const LOAD_COLUMNS = [
   { name: 'For', class: 'wrap', value: (it) => it.waits_for },
 ];
 
-export const Top = () => useWork({ Load: { by: 'Busy', limit: 50 } }, ({ actors, bottlenecks }) => html`
+export const Top = () => useWork({ Load: { by: 'Busy', limit: 50 } }, ({ actors, bottlenecks, unanswered }) => html`
   <${Card} title="Bottlenecks">
     ${bottlenecks.map((it) => html`<p class="note">${it.message} <a href=${nextLink(it)}>Details</a></p>`)}
-    ${bottlenecks.length === 0 && html`<${Empty}>No bottleneck found.<//>`}
+    ${bottlenecks.length + unanswered.length === 0 && html`<${Empty}>No bottleneck found.<//>`}
   <//>
   <${Card} title="Load" aside="the last 10 to 20 seconds">${table(actors, LOAD_COLUMNS, 'No host responded.')}<//>`);
 

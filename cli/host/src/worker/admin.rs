@@ -137,7 +137,8 @@ impl WorkerAdminHandler {
             InspectionBody::Actors(query) => kactor_json::to_value(self.system.query(query).await),
             InspectionBody::Work(query) => {
                 let report = (local_host.clone(), Ok(self.system.query_work(query.clone()).await));
-                kactor_json::to_value(WorkResponse::merge(&query, vec![report]))
+                let response = WorkResponse::merge(&query, vec![report]);
+                kactor_json::to_value(WorkResponse { is_from_worker: true, ..response })
             }
         };
         reply.map_err(|it| (500, it.to_string()))

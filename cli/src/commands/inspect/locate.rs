@@ -19,6 +19,9 @@ pub async fn locate(client: &ApiClient, actor: &ActorName) -> anyhow::Result<Opt
             let response = query_work(client, Some(ALL_HOSTS), query).await?;
             work::report_unanswered(&response);
             let working = response.report.queues.iter().find(|it| it.status < QueueStatus::Standby);
+            if working.is_none() {
+                eprintln!("{actor} is on standby here, and no host reports that it is active");
+            }
             working.iter().map(|it| it.host.to_string()).collect()
         }
         None if local.unanswered.is_empty() => hosts_with(client, actor).await?,

@@ -127,7 +127,8 @@ impl PodSteps {
     /// The time from the previous known step, or from `start`, to the end of `step`.
     pub fn duration(&self, step: usize, start: Timestamp) -> Option<Duration> {
         let previous = self.times[..step].iter().rev().find_map(|it| *it).unwrap_or(start);
-        Some(self.times[step]?.since(previous))
+        // A time that is rounded down to a second can lie before the start.
+        Some(self.times[step]?.since(previous.max(start)))
     }
 }
 

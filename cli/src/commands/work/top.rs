@@ -98,7 +98,7 @@ async fn read_load(client: &ApiClient, host: &str, by: TopSortKey) -> anyhow::Re
 }
 
 /// Each actor has the fields of `kactor actors`, and its load under `load`.
-fn to_json(WorkResponse { report, bottlenecks, unanswered }: &WorkResponse) -> Value {
+fn to_json(WorkResponse { report, bottlenecks, unanswered, .. }: &WorkResponse) -> Value {
     let actors = report.actors.iter().map(|actor| {
         let mut load = json!(actor);
         let mut row = load.as_object_mut().and_then(|it| it.remove("row")).unwrap_or_default();
@@ -135,7 +135,8 @@ fn render(response: &WorkResponse) -> String {
     for it in &response.bottlenecks {
         out += &format!("{}\n  {}", escape(&it.message), format_next(&it.next));
     }
-    if response.bottlenecks.is_empty() && response.unanswered.is_empty() {
+    if response.bottlenecks.is_empty() && response.unanswered.is_empty() && !response.is_from_worker
+    {
         out += "No bottleneck found. `why` lists the problems of workloads.\n";
     }
     out
