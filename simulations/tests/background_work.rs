@@ -26,12 +26,18 @@ async fn panic_each_actor(world: &SimWorld, system: &ActorSystem) {
     let query = InspectionQuery::Actors { prefix: String::new(), limit: ROWS_MAX };
     let InspectionReply::Actors { mut actors } = system.query(query).await else { panic!() };
     actors.sort_by_key(|it| it.parent.is_none()); // A parent's panic replaces its children.
-    for name in actors.iter().map(|it| &it.address.name) {
+    for actor in &actors {
+        // A request actor is not restarted by itself, but through its owner.
+        let name = actor
+            .parent
+            .as_ref()
+            .filter(|_| actor.kind == "Requests")
+            .unwrap_or(&actor.address.name);
         let before = inspect(system, name).await.row;
-        system.inject_panic(name);
+        system.inject_panic(&actor.address.name);
         world.sleep(Duration::from_millis(300)).await;
         let after = inspect(system, name).await;
-        assert!(after.row.restarts == 1 && after.state.is_some(), "{after:?}");
+        assert!(after.row.restarts == before.restarts + 1 && after.state.is_some(), "{after:?}");
         assert!(
             before.kind != "Task" || after.row.handled > before.handled,
             "{name} was not activated"

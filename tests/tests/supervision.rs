@@ -93,10 +93,11 @@ fn panic_actors(host: &TestHost, is_selected: impl Fn(&str) -> bool) {
 
 /// Passes a Service from the manifests through the API and the sessions to each host's kernel.
 fn add_service(hosts: &TestHosts, nth: u8) {
-    let address = |nth| format!("10.96.7.{nth}");
+    // Without endpoints, only an external address gets a rule of its own.
+    let address = |nth| format!("198.51.100.{nth}");
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": format!("s{nth}")},
-        "spec": {"clusterIP": address(nth), "ports": [{"port": 80}]},
+        "spec": {"externalIPs": [address(nth)], "ports": [{"port": 80}]},
     });
     fs::write(hosts.all()[0].dir().join(format!("manifests/{nth}.json")), service.to_string())
         .unwrap();
@@ -126,8 +127,7 @@ fn hosts_work_after_every_actor_has_panicked() {
     };
     let server = hosts.host(0).in_netns(|| TestWebhook::with_handler(record));
     let optional = optional_flags(&hosts.all()[0], &server);
-    let mut flags =
-        vec!["--manifests", manifests.to_str().unwrap(), "--service-cidr", "10.96.0.0/16"];
+    let mut flags = vec!["--manifests", manifests.to_str().unwrap()];
     flags.extend(optional.iter().map(String::as_str));
     hosts.host(0).spawn_with(&flags);
     hosts.host(0).wait_ready();

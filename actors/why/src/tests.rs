@@ -135,7 +135,7 @@ pub(crate) fn exact_error_rows() -> impl Iterator<Item = (Option<&'static str>, 
 
 #[test]
 fn a_fix_says_when_the_user_may_not_read_logs() {
-    let reader = FakeApi::new("[]");
+    let reader = FakeApi::new("");
     for (error, expected) in [("pods a is forbidden", true), ("timeout", false)] {
         let cluster = crate::cluster::Cluster::new(&reader);
         cluster.add_failed_read(format!("the output of container c in pod a: {error}"));

@@ -307,8 +307,10 @@ fn control_host_can_inspect_other_hosts_but_worker_cannot() {
             b.start_connections_actor();
             let all = b.inspect_hosts(InspectTarget::All, actors()).await;
             let rows = all["Actors"]["actors"].as_array().unwrap();
+            // The two hosts share an `Env`, so the background work of both is listed under one.
             let seen: Vec<_> = rows
                 .iter()
+                .filter(|it| it["kind"] != "Task" && it["kind"] != "Pump")
                 .map(|it| format!("{}@{}", it["address"]["name"], it["host"]).replace('"', ""))
                 .collect();
             // `links` is the registered name of the connections actor.
