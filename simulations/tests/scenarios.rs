@@ -174,9 +174,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0x61b8_2024_1c90_6e22),
-    ("lost-node", 0x7afd_c8e4_65d9_1479),
-    ("leader-lost", 0xc724_9a89_da31_8df3),
+    ("rolling-update", 0x5cad_cbf1_7751_d873),
+    ("lost-node", 0x0a2d_b678_9192_a038),
+    ("leader-lost", 0xa658_0799_23aa_8636),
 ];
 
 #[test]

@@ -16,6 +16,7 @@ const TRANSIENT: &[&str] = &[
     "load-balancer-pool",
     "policy-events",
     "policy-resolver",
+    "store-maintenance", // With the model of the log. A replica does this in the actor `store`.
 ];
 
 /// Collects the names that production code passes to `TaskSpec::new` as literals.
