@@ -1,4 +1,5 @@
-//! What the scheduler needs of a host's disk and of S3. `host_storage.rs` has the real ones, and the simulator models.
+//! The traits through which the snapshot scheduler uses a disk and S3. `host_storage.rs` implements them for real
+//! hosts, and the simulator has models of both.
 
 use std::io;
 use std::path::Path;

@@ -216,7 +216,7 @@ impl Drop for TrackedRequest {
     }
 }
 
-/// Keeps the current request for `work`, which will run on another executor.
+/// Attributes the waits of `work` to the current API request, even when it runs on another executor.
 pub fn inherit_request<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output> {
     let record = REQUEST.with_borrow(Clone::clone);
     poll_fn(move |context| {

@@ -70,7 +70,7 @@ fn show(response: &WorkResponse, output: OutputFormat) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// The actors of outdated hosts are listed too, with what their mailboxes tell.
+/// A host that runs 0.2 reports no load, so its actors are listed with only the length and age of their mailboxes.
 async fn read_load(client: &ApiClient, host: &str, by: TopSortKey) -> anyhow::Result<WorkResponse> {
     let mut response =
         query_work(client, Some(host), WorkQuery::Load { by, limit: JSON_ROWS }).await?;
