@@ -211,7 +211,8 @@ fn page_works_in_chromium() {
             "actors?name=scheduler&host=host-a".to_owned(),
             &["Mailbox", "Recent messages", "pods/test/stuck"],
         ),
-        ("actors?tab=top".to_owned(), &["Bottlenecks", "store"]),
+        // Any actor can be among the busiest of an idle cluster. The columns appear only if there are rows.
+        ("actors?tab=top".to_owned(), &["Bottlenecks", "Per second"]),
         ("actors?tab=requests".to_owned(), &["In flight", "kubernetes-admin"]),
         ("actors?tab=tree".to_owned(), &["└ requests/deployment"]),
         (format!("{stuck}&tab=decisions"), &["Filter NodeAffinity", "unschedulable"]),
