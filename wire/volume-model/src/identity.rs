@@ -1,0 +1,118 @@
+//! The identity of a copy of a volume's data, and the order between copies.
+//!
+//! ```text
+//! generation 0 ──●────●────●──► the directory on host a          ● a backup, or the copy of a move
+//!                     └─► generation 1 ──●──► the directory on host b
+//! ```
+//!
+//! A generation is the life of one writable directory. Any other copy shows it as of some point, and begins a new
+//! generation before a pod writes to it. No order depends on comparing the clocks of two hosts.
+
+use serde::{Deserialize, Serialize};
+
+/// Older ancestors are forgotten. A copy of one of those is never chosen or removed without the user.
+const ANCESTORS_MAX: usize = 64;
+
+/// Random, except that the first generation of every lineage has 0.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct GenerationId(pub u64);
+
+/// Orders the copies of one generation. It is the Unix time in milliseconds, unless the host's clock went back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Point(pub u64);
+
+impl Point {
+    pub fn next(self, now_ms: u64) -> Self {
+        Self(self.0.saturating_add(1).max(now_ms))
+    }
+}
+
+/// How many of a generation's writes a copy has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Extent {
+    UpTo(Point),
+    /// Only the generation's own directory, in its place or in the trash.
+    #[default]
+    All,
+}
+
+/// A state of a lineage's data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Version {
+    pub generation: GenerationId,
+    pub extent: Extent,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Generation {
+    pub id: GenerationId,
+    /// For people. Generations that have diverged can have the same number.
+    pub number: u64,
+    /// What this generation contains, or what the user gave up for it. Oldest first.
+    pub ancestors: Vec<Version>,
+    /// The copy that it began with. `None` for the first generation.
+    pub source: Option<Version>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CopyIdentity {
+    /// The UID of the namespace `kube-system`, which a snapshot restore keeps. `None` for a backup of 0.2.
+    pub cluster: Option<String>,
+    /// The name of the first PV that had this data.
+    pub lineage: String,
+    pub generation: Generation,
+    pub extent: Extent,
+}
+
+impl CopyIdentity {
+    /// The directory of a new volume, or of one from 0.2.
+    pub fn first(cluster: Option<String>, volume: &str) -> Self {
+        let (generation, extent) = (Generation::default(), Extent::All);
+        Self { cluster, lineage: volume.to_owned(), generation, extent }
+    }
+
+    pub fn version(&self) -> Version {
+        Version { generation: self.generation.id, extent: self.extent }
+    }
+
+    /// The identity of a copy that is made of this one.
+    pub fn copied_at(&self, point: Point) -> Self {
+        Self { extent: self.extent.min(Extent::UpTo(point)), ..self.clone() }
+    }
+
+    /// The identity that this copy gets when it becomes writable. The new generation also outdates the `replaced`
+    /// copies, so pass only the stopped source of a move, or what the user has chosen to give up.
+    pub fn succeed(&self, id: GenerationId, replaced: &[&Self]) -> Self {
+        let (mut ancestors, mut number) = (Vec::<Version>::new(), 0);
+        for copy in replaced.iter().copied().chain([self]) {
+            assert!(copy.generation.id != id, "a generation cannot follow itself");
+            number = number.max(copy.generation.number.saturating_add(1));
+            for mut version in copy.generation.ancestors.iter().copied().chain([copy.version()]) {
+                if let Some(at) =
+                    ancestors.iter().position(|it| it.generation == version.generation)
+                {
+                    version.extent = version.extent.max(ancestors.remove(at).extent);
+                }
+                ancestors.push(version);
+            }
+        }
+        ancestors.drain(..ancestors.len().saturating_sub(ANCESTORS_MAX));
+        let generation = Generation { id, number, ancestors, source: Some(self.version()) };
+        Self { generation, extent: Extent::All, ..self.clone() }
+    }
+
+    /// Whether `other` has nothing that the user wants and this copy lacks, and is not the same state.
+    pub fn outdates(&self, other: &Self) -> bool {
+        if self.lineage != other.lineage {
+            return false;
+        }
+        if self.generation.id == other.generation.id {
+            return self.extent > other.extent;
+        }
+        let mut ancestors = self.generation.ancestors.iter();
+        ancestors.any(|it| it.generation == other.generation.id && it.extent >= other.extent)
+    }
+}

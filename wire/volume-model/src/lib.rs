@@ -1,0 +1,6 @@
+//! What hosts, the control plane and the commands must agree on about the data of local volumes. It does no I/O.
+
+#![forbid(unsafe_code)]
+
+pub mod choice;
+pub mod identity;
