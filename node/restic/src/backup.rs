@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kactor_runtime::env::tree;
+use kactor_volume_model::backup::{BackupReport, BackupRequest, Event, Phase};
 use rustic_core::repofile::SnapshotFile;
 use rustic_core::{
     BackupOptions, ParentOptions, ReadSource, ReadSourceEntry, RusticResult, TreeId,
@@ -13,9 +14,8 @@ use rustic_core::{
 use crate::backend::Backend;
 use crate::capture::{Capture, Method, PreviousBackup, Scratch};
 use crate::content::FileContent;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, from_rustic};
 use crate::lock::Lock;
-use crate::operation::{BackupReport, BackupRequest, Event, Phase};
 use crate::repository::{
     CONSISTENCY_TAG, IndexedRepository, OpenRepository, describe, read_snapshots,
 };
@@ -80,7 +80,7 @@ pub(crate) fn back_up(
     let mut snapshots = read_snapshots(&repository, status)?;
     snapshots.retain(|it| it.paths.contains(&root_path().to_string_lossy()));
     let parent = snapshots.pop();
-    let mut repository = repository.to_indexed()?;
+    let mut repository = repository.to_indexed().map_err(from_rustic)?;
 
     let mut bytes = parent.as_ref().and_then(|it| describe(it).bytes).unwrap_or(0);
     status.start(Phase::Capturing, bytes);
@@ -102,8 +102,9 @@ pub(crate) fn back_up(
     // rustic stores only one of a file and a directory that have the same bytes. A second pass adds the other.
     for _ in 0..2 {
         status.start(Phase::BackingUp, bytes);
-        let mut snapshot =
-            repository.archive(&options, &source, template.clone(), &[root_path()])?;
+        let mut snapshot = repository
+            .archive(&options, &source, template.clone(), &[root_path()])
+            .map_err(from_rustic)?;
         status.check()?;
         let summary = snapshot.summary.clone().unwrap_or_default();
         if summary.total_files_processed != source.n_files.swap(0, Ordering::SeqCst) {
@@ -111,7 +112,7 @@ pub(crate) fn back_up(
         }
         added_bytes += summary.data_added_packed;
         if summary.files_new + summary.files_changed > 0 {
-            repository = repository.drop_index().to_indexed()?;
+            repository = repository.drop_index().to_indexed().map_err(from_rustic)?;
             if !is_complete(&repository, snapshot.tree)? {
                 continue;
             }
@@ -125,7 +126,7 @@ pub(crate) fn back_up(
         // If the lock was removed, a prune may have taken data that this backup refers to.
         lock.refresh()?;
         backend.accepts_snapshots.store(true, Ordering::SeqCst);
-        repository.save_snapshots(vec![snapshot.clone()])?;
+        repository.save_snapshots(vec![snapshot.clone()]).map_err(from_rustic)?;
         let Some(id) = *backend.saved_snapshot.lock() else { break };
         snapshot.id = id.into();
         return Ok(BackupReport {
@@ -160,7 +161,7 @@ fn is_complete(repository: &IndexedRepository, root: TreeId) -> Result<bool, Err
         if repository.get_index_entry(&id).is_err() {
             return Ok(false);
         }
-        for node in repository.get_tree(&id)?.nodes {
+        for node in repository.get_tree(&id).map_err(from_rustic)?.nodes {
             if node.content.iter().flatten().any(|it| repository.get_index_entry(it).is_err()) {
                 return Ok(false);
             }

@@ -6,13 +6,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use kactor_runtime::env::tree;
+use kactor_volume_model::backup::Consistency;
 use rustic_core::TreeId;
 use rustic_core::repofile::Node;
 
 use crate::btrfs;
 use crate::content::{FileContent, Origin};
 use crate::error::Error;
-use crate::operation::Consistency;
 use crate::repository::IndexedRepository;
 use crate::status::Status;
 use crate::walk::{Entry, StartTime, Walk};

@@ -1,47 +1,10 @@
-//! The error of an operation. It can be serialized, because operations run in a child process.
+//! Converts the errors of other code into that of an operation.
 
-use std::fmt::Display;
-
+pub(crate) use kactor_volume_model::backup::{Error, ErrorKind};
 use rustic_core::RusticError;
-use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ErrorKind {
-    /// There is no repository at the location.
-    NoRepository,
-    /// The repository has no backup with the given ID.
-    NoBackup,
-    WrongPassword,
-    /// Another program holds a conflicting lock. A later attempt can succeed.
-    Locked,
-    /// Verification found missing or damaged data.
-    Damaged,
-    Other,
-}
-
-/// The message can contain file names from a volume, so it must be escaped before it reaches a terminal.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{message}")]
-pub struct Error {
-    pub kind: ErrorKind,
-    pub message: String,
-}
-
-impl Error {
-    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into() }
-    }
-
-    /// Returns the error "failed to ACTION: CAUSE".
-    pub fn failed(action: &str, cause: &dyn Display) -> Self {
-        Self::new(ErrorKind::Other, format!("failed to {action}: {cause:#}"))
-    }
-}
-
-impl From<Box<RusticError>> for Error {
-    fn from(error: Box<RusticError>) -> Self {
-        // rustic's `Display` fills a page.
-        let text = error.display_log().replace('\n', " ");
-        Self::new(ErrorKind::Other, text.trim_start_matches("Error: "))
-    }
+pub(crate) fn from_rustic(error: impl AsRef<RusticError>) -> Error {
+    // rustic's `Display` fills a page.
+    let text = error.as_ref().display_log().replace('\n', " ");
+    Error::new(ErrorKind::Other, text.trim_start_matches("Error: "))
 }

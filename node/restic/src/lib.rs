@@ -13,7 +13,6 @@ mod directory;
 mod error;
 mod lock;
 mod node;
-mod operation;
 mod prune;
 mod repository;
 mod restore;
@@ -27,10 +26,6 @@ mod walk;
 
 pub use capture::remove_scratch;
 pub use directory::DirectoryStore;
-pub use error::{Error, ErrorKind};
-pub use operation::{
-    Backup, BackupReport, BackupRequest, Consistency, Event, Operation, Outcome, Phase, Progress,
-    PruneReport, RestoreReport, RestoreRequest, Verification,
-};
+pub use kactor_volume_model::backup::*;
 pub use run::{RepositoryAccess, run};
 pub use store::{Store, StoredFile};

@@ -4,14 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_volume_model::backup::{Phase, PruneReport};
 use rustic_core::repofile::{BlobType, IndexFile, IndexPack, SnapshotId};
 use rustic_core::{BlobId, FileType, Id, LimitOption, PruneOptions, ReadBackend};
 
 use crate::backend::Backend;
 use crate::cipher::Cipher;
-use crate::error::Error;
+use crate::error::{Error, from_rustic};
 use crate::lock::Lock;
-use crate::operation::{Phase, PruneReport};
 use crate::repository::OpenRepository;
 use crate::status::Status;
 
@@ -25,8 +25,9 @@ pub(crate) fn forget(
 ) -> Result<PruneReport, Error> {
     status.start(Phase::Pruning, 0);
     let is_selected = |id: &SnapshotId| ids.iter().any(|it| it == id.to_hex().as_str());
-    let selected: Vec<SnapshotId> = repository.list::<SnapshotId>()?.filter(is_selected).collect();
-    repository.delete_snapshots(&selected)?;
+    let selected: Vec<SnapshotId> =
+        repository.list::<SnapshotId>().map_err(from_rustic)?.filter(is_selected).collect();
+    repository.delete_snapshots(&selected).map_err(from_rustic)?;
     backend
         .store
         .remove_unfinished()
@@ -37,17 +38,17 @@ pub(crate) fn forget(
         let options = PruneOptions::default()
             .instant_delete(true)
             .max_repack(LimitOption::Percentage(repack_percent));
-        let plan = repository.prune_plan(&options)?;
+        let plan = repository.prune_plan(&options).map_err(from_rustic)?;
         let n_partly_used = plan.stats.packs.partly_used;
         status.check()?;
         lock.refresh()?;
         protect_ambiguous_blobs(repository, backend, cipher)?;
-        repository.prune(&options, plan)?;
+        repository.prune(&options, plan).map_err(from_rustic)?;
         if n_partly_used == 0 {
             break;
         }
     }
-    let packs = backend.list_with_size(FileType::Pack)?;
+    let packs = backend.list_with_size(FileType::Pack).map_err(from_rustic)?;
     let stored_bytes = packs.iter().map(|it| u64::from(it.1)).sum();
     Ok(PruneReport { n_removed: selected.len() as u64, stored_bytes })
 }
@@ -61,8 +62,8 @@ fn protect_ambiguous_blobs(
     cipher: &Cipher,
 ) -> Result<(), Error> {
     let mut packs: Vec<IndexPack> = Vec::new();
-    for index in repository.stream_files::<IndexFile>()? {
-        packs.extend(index?.1.packs);
+    for index in repository.stream_files::<IndexFile>().map_err(from_rustic)? {
+        packs.extend(index.map_err(from_rustic)?.1.packs);
     }
     let blobs = |kind: BlobType| {
         packs.iter().enumerate().flat_map(move |(index, pack)| {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kactor_protocol::Timestamp;
+use kactor_volume_model::backup::{Backup, Consistency};
 use rustic_core::repofile::{Chunker, ConfigFile, KeyFile, MasterKey, SnapshotFile, SnapshotId};
 use rustic_core::{
     Credentials, FileType, Id, IndexedFullStatus, KeyOptions, OpenStatus, ReadBackend, Repository,
@@ -10,8 +11,7 @@ use rustic_core::{
 };
 
 use crate::backend::Backend;
-use crate::error::{Error, ErrorKind};
-use crate::operation::{Backup, Consistency};
+use crate::error::{Error, ErrorKind, from_rustic};
 use crate::status::Status;
 
 pub(crate) type OpenRepository = Repository<OpenStatus>;
@@ -53,7 +53,7 @@ impl Opener<'_> {
         }
         let message = "the password does not open the repository";
         let mut error = Error::new(ErrorKind::WrongPassword, message);
-        for id in self.backend.list(FileType::Key)? {
+        for id in self.backend.list(FileType::Key).map_err(from_rustic)? {
             match self.unlock(&id)?.map(|key| self.open_with(key)) {
                 Some(Ok(repository)) => return Ok(repository),
                 Some(Err(cause)) => error = Error { kind: ErrorKind::Damaged, ..cause },
@@ -69,7 +69,7 @@ impl Opener<'_> {
         }
         // An interrupted attempt can have left a key. restic fails if a password opens a key that is not in use.
         let mut credentials = Credentials::Password(self.password.to_owned());
-        for id in self.backend.list(FileType::Key)? {
+        for id in self.backend.list(FileType::Key).map_err(from_rustic)? {
             if let Some(key) = self.unlock(&id)? {
                 credentials = Credentials::Masterkey(key);
                 break;
@@ -80,20 +80,21 @@ impl Opener<'_> {
             Err(_) if self.has_config()? => {
                 // Another host was faster. Its key opens the repository, so the others are not in use.
                 let repository = self.open()?;
-                for id in self.backend.list(FileType::Key)? {
+                for id in self.backend.list(FileType::Key).map_err(from_rustic)? {
                     if self.unlock(&id)?.is_some_and(|it| it.encrypt != repository.key().encrypt) {
-                        self.backend.remove(FileType::Key, &id, false)?;
+                        self.backend.remove(FileType::Key, &id, false).map_err(from_rustic)?;
                     }
                 }
                 Ok(repository)
             }
-            Err(error) => Err(error.into()),
+            Err(error) => Err(from_rustic(error)),
         }
     }
 
     /// Fails if only the configuration is missing, so that such a repository is neither replaced nor shown as empty.
     fn has_config(&self) -> Result<bool, Error> {
-        let has = |file_type| self.backend.list(file_type).map(|it| !it.is_empty());
+        let has =
+            |file_type| self.backend.list(file_type).map(|it| !it.is_empty()).map_err(from_rustic);
         if has(FileType::Config)? {
             return Ok(true);
         }
@@ -111,11 +112,11 @@ impl Opener<'_> {
         let backend: Arc<dyn WriteBackend> = self.backend.clone();
         let backends = RepositoryBackends::new(backend, None);
         let options = RepositoryOptions::default().no_cache(true);
-        Ok(Repository::new_with_progress(&options, &backends, self.status.clone())?)
+        Repository::new_with_progress(&options, &backends, self.status.clone()).map_err(from_rustic)
     }
 
     fn open_with(&self, key: MasterKey) -> Result<OpenRepository, Error> {
-        Ok(self.closed()?.open(&Credentials::Masterkey(key))?)
+        self.closed()?.open(&Credentials::Masterkey(key)).map_err(from_rustic)
     }
 
     /// Returns the master key in a key file, or `None` if the password does not open it.
@@ -143,7 +144,7 @@ pub(crate) fn read_snapshots(
     status: &Status,
 ) -> Result<Vec<SnapshotFile>, Error> {
     let mut snapshots = Vec::new();
-    for id in repository.list::<SnapshotId>()? {
+    for id in repository.list::<SnapshotId>().map_err(from_rustic)? {
         match repository.get_file::<SnapshotFile>(&id) {
             Ok(snapshot) => snapshots.push(SnapshotFile { id, ..snapshot }),
             Err(_) => {

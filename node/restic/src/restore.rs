@@ -12,14 +12,14 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use kactor_runtime::env::durable;
+use kactor_volume_model::backup::{Phase, RestoreReport, RestoreRequest};
 use rustic_core::TreeId;
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{Node, NodeType, SnapshotFile};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, from_rustic};
 use crate::node;
-use crate::operation::{Phase, RestoreReport, RestoreRequest};
 use crate::repository::{IndexedRepository, OpenRepository, describe, read_snapshots};
 use crate::status::Status;
 use crate::walk::{DEPTH_MAX, open_directory};
@@ -34,7 +34,7 @@ pub(crate) fn restore(
     status: &Status,
 ) -> Result<RestoreReport, Error> {
     let snapshot = select(read_snapshots(&repository, status)?, request.backup.as_deref())?;
-    let (backup, repository) = (describe(&snapshot), repository.to_indexed()?);
+    let (backup, repository) = (describe(&snapshot), repository.to_indexed().map_err(from_rustic)?);
     let (tree, root_node) = find_root(&repository, &snapshot)?;
     let target = request.target.as_path();
     let failed = |error: io::Error| Error::failed(&format!("restore into {target:?}"), &error);
@@ -80,7 +80,7 @@ fn find_root(
     'suffixes: for start in 0..names.len() {
         let mut found = (snapshot.tree, None);
         for name in &names[start..] {
-            let nodes = repository.get_tree(&found.0)?.nodes;
+            let nodes = repository.get_tree(&found.0).map_err(from_rustic)?.nodes;
             match &nodes[..] {
                 [node @ Node { subtree: Some(id), .. }] if *node.name() == **name => {
                     found = (*id, Some(node.clone()));
@@ -118,7 +118,7 @@ impl TreeWriter<'_> {
         let failed =
             |path: &Path, error: io::Error| Error::failed(&format!("restore {path:?}"), &error);
         let handle = self.root.try_clone().map_err(|it| failed(Path::new("."), it))?;
-        let children = self.repository.get_tree(&tree)?.nodes.into_iter();
+        let children = self.repository.get_tree(&tree).map_err(from_rustic)?.nodes.into_iter();
         let mut dirs = vec![UnfinishedDir { handle, path: PathBuf::new(), node, children }];
         while let Some(mut dir) = dirs.pop() {
             let Some(child) = dir.children.next() else {
@@ -197,7 +197,7 @@ impl TreeWriter<'_> {
 }
 
 fn to_io(error: Box<rustic_core::RusticError>) -> io::Error {
-    io::Error::other(Error::from(error))
+    io::Error::other(from_rustic(error))
 }
 
 fn is_plain_name(name: &OsStr) -> bool {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_volume_model::backup::{Event, Operation, Outcome};
+
 use crate::backend::Backend;
 use crate::backup::back_up;
 use crate::cipher::Cipher;
 use crate::clock;
 use crate::error::{Error, ErrorKind};
 use crate::lock::{Lock, LockMode};
-use crate::operation::{Event, Operation, Outcome};
 use crate::prune::forget;
 use crate::repository::{Opener, describe, read_snapshots};
 use crate::restore::restore;

@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kactor_volume_model::backup::{Phase, Progress};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use rustic_core::{ProgressBars, ProgressType, RusticProgress};
 
 use crate::clock;
 use crate::error::{Error, ErrorKind};
-use crate::operation::{Phase, Progress};
 
 /// Maximum number of changed files, and of warnings, in a report.
 const EXAMPLES_MAX: usize = 20;

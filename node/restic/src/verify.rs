@@ -1,10 +1,10 @@
 //! Checks that the backups in a repository can be restored.
 
+use kactor_volume_model::backup::{Phase, Verification};
 use rustic_core::{CheckOptions, FileType, ReadBackend, ReadSubsetOption};
 
 use crate::backend::Backend;
-use crate::error::{Error, ErrorKind};
-use crate::operation::{Phase, Verification};
+use crate::error::{Error, ErrorKind, from_rustic};
 use crate::repository::OpenRepository;
 use crate::status::Status;
 
@@ -21,7 +21,7 @@ pub(crate) fn verify(
     status.start(Phase::Verifying, 0);
     let mut options = CheckOptions::default().read_data(level != Verification::Structure);
     if let Verification::Sample { percent: percent @ ..100 } = level {
-        let packs = backend.list_with_size(FileType::Pack)?;
+        let packs = backend.list_with_size(FileType::Pack).map_err(from_rustic)?;
         let total: u64 = packs.iter().map(|it| u64::from(it.1)).sum();
         let bytes = (total / 100 * u64::from(percent)).max(SAMPLE_BYTES_MIN);
         options = options.read_data_subset(ReadSubsetOption::Size(bytes));
@@ -35,7 +35,7 @@ pub(crate) fn verify(
             let lines: Vec<String> = errors.take(FINDINGS_MAX).map(|it| it.1.to_string()).collect();
             lines.join("; ")
         }
-        Err(error) => Error::from(error).message,
+        Err(error) => from_rustic(error).message,
     };
     let findings: Vec<&str> = findings.split_whitespace().take(100).collect();
     Err(Error::new(

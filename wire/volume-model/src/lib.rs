@@ -2,5 +2,6 @@
 
 #![forbid(unsafe_code)]
 
+pub mod backup;
 pub mod choice;
 pub mod identity;

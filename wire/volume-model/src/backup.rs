@@ -1,9 +1,13 @@
-//! The operations on a repository, their progress and their results.
+//! The operations on a repository of backups, their progress and their results.
 
 use std::path::PathBuf;
 
 use kactor_protocol::Timestamp;
 use serde::{Deserialize, Serialize};
+
+pub use self::error::{Error, ErrorKind};
+
+mod error;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Operation {
