@@ -15,7 +15,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use kactor_apiserver::{system_roots_pem, tls_client_config};
 use kactor_cluster::host::KeyHash;
 use kactor_runtime::env::Env;
-use kactor_runtime::retry::retry_after;
+use kactor_runtime::retry::{is_temporary_status, retry_after};
 use kactor_text::format::error_chain;
 use kactor_text::text_file;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -25,7 +25,8 @@ use rustls::pki_types::pem::PemObject;
 use rusty_s3::Method;
 
 use self::credentials::{CredentialSource, S3Credentials};
-use self::retry::{Attempts, ErrorResponse};
+use self::retry::{Attempts, ErrorResponse, OUTAGE_PATIENCE};
+pub use self::retry::{FirstContact, error_kind};
 use crate::digest::{Hasher, read_chunk};
 use crate::listing::FileEntry;
 
@@ -115,6 +116,9 @@ pub struct S3Client {
     credentials: S3Credentials,
     http: reqwest::Client,
     has_contact: Arc<AtomicBool>,
+    is_failing: Arc<AtomicBool>,
+    /// How long a request is retried.
+    patience: Duration,
 }
 
 impl S3Client {
@@ -131,13 +135,31 @@ impl S3Client {
             config: config.clone(),
             credentials: config.credentials.load()?,
             has_contact: Arc::default(),
+            is_failing: Arc::default(),
+            patience: config.timeout,
             http: builder.build().context("failed to set up the S3 client")?,
         })
     }
 
+    /// For work of many requests, which must outlast an outage of 15 minutes.
+    pub fn outlasting_outages(self, first_contact: FirstContact) -> Self {
+        self.has_contact.store(first_contact == FirstContact::Wait, Ordering::Relaxed);
+        Self { patience: self.patience.max(OUTAGE_PATIENCE), ..self }
+    }
+
+    /// Whether the last request got no response, or a temporary error.
+    pub fn is_failing(&self) -> bool {
+        self.is_failing.load(Ordering::Relaxed)
+    }
+
     /// Returns a client that continues this one's work, with the credentials and the CA read again.
     pub fn reload(&self) -> anyhow::Result<Self> {
-        Ok(Self { has_contact: self.has_contact.clone(), ..Self::new(&self.env, &self.config)? })
+        Ok(Self {
+            has_contact: self.has_contact.clone(),
+            is_failing: self.is_failing.clone(),
+            patience: self.patience,
+            ..Self::new(&self.env, &self.config)?
+        })
     }
 
     /// Uploads a file with this SHA-256, and reads it back. If the credentials allow only the upload, returns why the
@@ -254,6 +276,10 @@ impl S3Client {
         let delete = async {
             let mut attempts = self.attempts(Some(name))?;
             while let Err(error) = self.call(Method::Delete, &attempts, &[]).await {
+                // Unlike Amazon, some services report that there was nothing to delete.
+                if objects::is_missing_object(&error) {
+                    break;
+                }
                 attempts.prepare_next(error).await?;
             }
             anyhow::Ok(())
@@ -292,7 +318,11 @@ impl S3Client {
     }
 
     async fn send(&self, request: RequestBuilder) -> anyhow::Result<Response> {
-        let response = request.send().await.map_err(redact)?;
+        let response = request.send().await.map_err(redact);
+        let is_served =
+            response.as_ref().is_ok_and(|it| !is_temporary_status(it.status().as_u16()));
+        self.is_failing.store(!is_served, Ordering::Relaxed);
+        let response = response?;
         let status = response.status();
         if status.is_success() {
             self.has_contact.store(true, Ordering::Relaxed);
@@ -315,7 +345,7 @@ impl S3Client {
         );
         let mut url = self.config.bucket_url.clone();
         url.set_path(&format!("{}{}", self.config.bucket_url.path(), encode_path(&key)));
-        Ok(Attempts::new(&self.env, url, self.config.timeout, self.has_contact.clone()))
+        Ok(Attempts::new(&self.env, url, self.patience, self.has_contact.clone()))
     }
 
     /// Sends a request without a body.

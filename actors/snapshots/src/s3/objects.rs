@@ -122,7 +122,7 @@ impl S3Client {
 }
 
 /// A missing bucket must not look like a bucket without backups.
-fn is_missing_object(error: &anyhow::Error) -> bool {
+pub(super) fn is_missing_object(error: &anyhow::Error) -> bool {
     error.downcast_ref::<ErrorResponse>().is_some_and(|response| {
         let is_bucket = response.detail.as_ref().is_some_and(|it| it.starts_with("NoSuchBucket:"));
         response.status == StatusCode::NOT_FOUND && !is_bucket

@@ -14,6 +14,36 @@ const RETRY: RetryPolicy =
     RetryPolicy { first_delay: Duration::from_millis(200), delay_max: Duration::from_secs(10) };
 /// Until a request has succeeded, no work is at stake, and the likely cause is a wrong setting.
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const OUTAGE_PATIENCE: Duration = Duration::from_secs(16 * 60);
+
+/// What a client does if its first request meets an outage.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum FirstContact {
+    #[default]
+    FailFast,
+    Wait,
+}
+
+/// The context of a temporary error that has lasted too long, with the number of attempts.
+#[derive(Debug)]
+struct RetriesExhausted(u32);
+
+impl std::fmt::Display for RetriesExhausted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "gave up after attempt {}", self.0)
+    }
+}
+
+/// Tells an outage (`TimedOut`) and a refusal (`PermissionDenied`) from the client's other errors.
+pub fn error_kind(error: &anyhow::Error) -> std::io::ErrorKind {
+    if error.is::<RetriesExhausted>() {
+        std::io::ErrorKind::TimedOut
+    } else if matches!(status_of(error).map(|it| it.as_u16()), Some(401 | 403 | 405)) {
+        std::io::ErrorKind::PermissionDenied
+    } else {
+        std::io::ErrorKind::Other
+    }
+}
 
 /// A response that is not a success.
 #[derive(Debug)]
@@ -121,9 +151,7 @@ impl Attempts {
         let Some(delay) =
             self.next_delay(self.env.monotonic(), response.and_then(|it| it.retry_after))
         else {
-            return Err(
-                error.context(format!("gave up after attempt {}", self.retries.n_failures()))
-            );
+            return Err(error.context(RetriesExhausted(self.retries.n_failures())));
         };
         tracing::info!(error = format!("{error:#}"), "S3 request failed; will retry");
         self.env.sleep(delay).await;
@@ -138,12 +166,15 @@ mod tests {
     #[test]
     fn outlasts_an_outage_once_the_bucket_has_answered_or_asks_to_wait() {
         let (runtime, seconds) = (kactor_runtime::env::HostRuntime::start(), Duration::from_secs);
-        for (has_contact, retry_after, expected) in
-            [(false, None, 6), (true, None, 292), (false, Some(seconds(60)), 300)]
-        {
+        for (has_contact, retry_after, patience, expected) in [
+            (false, None, OUTAGE_PATIENCE, 6),
+            (true, None, OUTAGE_PATIENCE, 952),
+            (true, None, seconds(300), 292),
+            (false, Some(seconds(60)), seconds(300), 300),
+        ] {
             let (url, has_contact) =
                 ("http://s3.test".parse().unwrap(), Arc::new(has_contact.into()));
-            let mut attempts = Attempts::new(runtime.env(), url, seconds(300), has_contact);
+            let mut attempts = Attempts::new(runtime.env(), url, patience, has_contact);
             let mut now = Duration::ZERO;
             while let Some(delay) = attempts.next_delay(now, retry_after) {
                 now += delay;
