@@ -12,8 +12,8 @@ use kactor_drivers::features::{Features, wants_recursive_read_only};
 use kactor_drivers::{
     AttachSpec, CgroupLimits, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet,
     Driver, DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession,
-    ExecSpec, ExitReason, Image, OnDrop, RegistryAuth, SandboxId, SandboxSpec, SandboxStatus,
-    validation,
+    ExecSpec, ExitReason, FreezeGate, Image, OnDrop, PodAccess, RegistryAuth, SandboxId,
+    SandboxSpec, SandboxStatus, validation,
 };
 use kactor_plugins::GrpcCallError;
 use kactor_runtime::env::{Env, durable};
@@ -56,6 +56,7 @@ pub(crate) struct CriDriverInner {
     pub env: Env,
     pub events: DriverEventPublisher,
     pub hierarchy: Hierarchy,
+    freeze_gate: FreezeGate,
 }
 
 /// Returns the recorded socket of the runtime that runs this node's pods, or `None` if the node never used a CRI
@@ -122,6 +123,7 @@ impl CriDriver {
             env: env.clone(),
             events,
             hierarchy,
+            freeze_gate: FreezeGate::default(),
         });
         relist::start(inner.clone());
         Ok(Self { inner })
@@ -427,6 +429,7 @@ impl Driver for CriDriver {
 
     async fn remove_sandbox(&self, id: &SandboxId) -> Result<(), DriverError> {
         validation::validate_ids(id, None)?;
+        let _pass = self.inner.freeze_gate.enter(id, PodAccess::Stop).await;
         self.inner.remove_pod(id).await
     }
 
@@ -448,22 +451,35 @@ impl Driver for CriDriver {
         self.inner.resize_pod(id, limits).await
     }
 
+    fn freeze_gate(&self) -> Option<&FreezeGate> {
+        Some(&self.inner.freeze_gate)
+    }
+
+    fn freezer_cgroups(&self, sandbox: &SandboxSpec) -> Vec<PathBuf> {
+        let cgroup = pod_path(&self.inner.node_id, sandbox.qos, &sandbox.id);
+        Vec::from_iter(self.inner.hierarchy.dir("freezer", &cgroup))
+    }
+
     async fn create_container(&self, spec: &ContainerSpec) -> Result<(), DriverError> {
+        let _pass = self.inner.freeze_gate.enter(&spec.id.sandbox, PodAccess::Call).await;
         self.inner.create_container(spec).await
     }
 
     async fn start_container(&self, id: &ContainerId) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Call).await;
         self.inner.start_container(id).await
     }
 
     async fn stop_container(&self, id: &ContainerId, grace: Duration) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Stop).await;
         self.inner.stop(id, grace).await
     }
 
     async fn remove_container(&self, id: &ContainerId) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Call).await;
         self.inner.stop(id, Duration::ZERO).await?;
         self.inner.remove_container(id).await
     }
@@ -474,6 +490,7 @@ impl Driver for CriDriver {
         limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Call).await;
         self.inner.resize_container(id, limits).await
     }
 
@@ -483,6 +500,7 @@ impl Driver for CriDriver {
         cpus: &CpuSet,
     ) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Call).await;
         self.inner.set_cpuset(id, cpus).await
     }
 
@@ -504,6 +522,7 @@ impl Driver for CriDriver {
 
     async fn exec(&self, id: &ContainerId, spec: &ExecSpec) -> Result<ExecSession, DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Call).await;
         match spec.on_drop {
             OnDrop::Detach => self.inner.exec(id, spec).await,
             OnDrop::Kill => self.inner.exec_sync(id, spec).await,

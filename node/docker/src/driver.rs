@@ -19,8 +19,8 @@ use kactor_drivers::usage_counters::{IoUnit, UsageCounters};
 use kactor_drivers::{
     AttachSpec, CgroupLimits, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet,
     Driver, DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession,
-    ExecSpec, Features, Image, QosCgroup, RegistryAuth, SandboxId, SandboxSpec, SandboxStatus,
-    Seccomp, capabilities, devices, validation,
+    ExecSpec, Features, FreezeGate, Image, PodAccess, QosCgroup, RegistryAuth, SandboxId,
+    SandboxSpec, SandboxStatus, Seccomp, capabilities, devices, validation,
 };
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::task::TaskSpec;
@@ -84,6 +84,7 @@ pub(crate) struct DockerDriverInner {
     pub pause_image_lock: Mutex<()>,
     pub hierarchy: Hierarchy,
     events: DriverEventPublisher,
+    freeze_gate: FreezeGate,
 }
 
 impl DockerDriver {
@@ -118,6 +119,7 @@ impl DockerDriver {
             env: env.clone(),
             pause_image_lock: Mutex::new(()),
             hierarchy,
+            freeze_gate: FreezeGate::default(),
             events: DriverEventPublisher::default(),
         });
         inner.recover().await?;
@@ -544,6 +546,7 @@ impl Driver for DockerDriver {
 
     async fn remove_sandbox(&self, id: &SandboxId) -> Result<(), DriverError> {
         validation::validate_ids(id, None)?;
+        let _pass = self.inner.freeze_gate.enter(id, PodAccess::Stop).await;
         self.inner.remove_pod(id).await
     }
 
@@ -556,22 +559,37 @@ impl Driver for DockerDriver {
         self.inner.sandbox_status(id).await
     }
 
+    fn freeze_gate(&self) -> Option<&FreezeGate> {
+        Some(&self.inner.freeze_gate)
+    }
+
+    fn freezer_cgroups(&self, sandbox: &SandboxSpec) -> Vec<PathBuf> {
+        let inner = &self.inner;
+        let cgroup =
+            pod_cgroup(inner.engine.cgroup_driver, &inner.node_id, sandbox.qos, &sandbox.id);
+        Vec::from_iter(inner.hierarchy.dir("freezer", &cgroup.path))
+    }
+
     async fn create_container(&self, spec: &ContainerSpec) -> Result<(), DriverError> {
+        let _pass = self.inner.freeze_gate.enter(&spec.id.sandbox, PodAccess::Call).await;
         self.inner.create_container(spec, &StartFallbacks::default()).await
     }
 
     async fn start_container(&self, id: &ContainerId) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Call).await;
         self.inner.start_container(id).await
     }
 
     async fn stop_container(&self, id: &ContainerId, grace: Duration) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Stop).await;
         self.inner.stop(id, grace).await
     }
 
     async fn remove_container(&self, id: &ContainerId) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Call).await;
         let Some(container) = self.inner.find_container(id).await? else {
             return Ok(());
         };
@@ -588,6 +606,7 @@ impl Driver for DockerDriver {
         limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Call).await;
         let container = self.inner.require_container(id).await?;
         let shares = limits.cpu_shares.and_then(|it| i64::try_from(it).ok());
         let period = limits.cpu_period_us.and_then(|it| i64::try_from(it).ok());
@@ -611,6 +630,7 @@ impl Driver for DockerDriver {
         cpus: &CpuSet,
     ) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Call).await;
         let container = self.inner.require_container(id).await?;
         let body = ContainerUpdateBody {
             cpuset_cpus: Some(cpus.to_string()),
@@ -641,6 +661,7 @@ impl Driver for DockerDriver {
 
     async fn exec(&self, id: &ContainerId, spec: &ExecSpec) -> Result<ExecSession, DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Call).await;
         self.inner.exec(id, spec).await
     }
 

@@ -17,6 +17,7 @@ use crate::status::ContainerStats;
 use crate::usage_counters::{IoUnit, UsageCounters};
 
 mod container;
+pub mod freezer;
 
 pub use container::tracking_dirs;
 
@@ -404,7 +405,7 @@ fn pids_below(dir: &Path) -> Vec<i32> {
     pids
 }
 
-fn child_dirs(dir: &Path) -> Vec<PathBuf> {
+pub fn child_dirs(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter(|it| it.file_type().is_ok_and(|it| it.is_dir())).map(|it| it.path()).collect()
 }

@@ -17,6 +17,7 @@ use crate::cpu_set::CpuSet;
 use crate::error::DriverError;
 use crate::event::DriverEventReceiver;
 use crate::features::Features;
+use crate::freeze_gate::FreezeGate;
 use crate::image::{Image, RegistryAuth};
 use crate::session::{
     AttachSpec, EXEC_OUTPUT_BYTES_MAX, ExecOutput, ExecSession, ExecSpec, OnDrop,
@@ -145,6 +146,17 @@ pub trait Driver: Send + Sync {
             field: "volumes[].image",
             reason: "image volumes are not implemented".to_owned(),
         })
+    }
+
+    /// The gate that this driver's calls pass before they start, change or stop a process. `None` if its pods cannot
+    /// be frozen.
+    fn freeze_gate(&self) -> Option<&FreezeGate> {
+        None
+    }
+
+    /// The directories of the cgroups that hold all of a pod's containers, in the freezer's hierarchy.
+    fn freezer_cgroups(&self, _sandbox: &SandboxSpec) -> Vec<PathBuf> {
+        Vec::new()
     }
 
     // --- containers

@@ -16,6 +16,7 @@ pub mod driver;
 pub mod error;
 pub mod event;
 pub mod features;
+pub mod freeze_gate;
 pub mod hollow;
 pub mod image;
 pub mod interned;
@@ -33,6 +34,7 @@ pub use driver::Driver;
 pub use error::DriverError;
 pub use event::{DriverEvent, DriverEventPublisher, DriverEventReceiver};
 pub use features::Features;
+pub use freeze_gate::{FreezeGate, PodAccess};
 pub use image::{Image, ImageConfig, RegistryAuth};
 pub use session::{
     AttachSpec, ExecExit, ExecOutput, ExecSession, ExecSpec, OnDrop, SessionWindow, WindowSize,

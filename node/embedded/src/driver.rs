@@ -18,7 +18,8 @@ use kactor_drivers::validation;
 use kactor_drivers::{
     AttachSpec, CgroupLimits, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet,
     Driver, DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession,
-    ExecSpec, Image, OnDrop, RegistryAuth, SandboxId, SandboxSpec, SandboxStatus, Stdin, Terminal,
+    ExecSpec, FreezeGate, Image, OnDrop, PodAccess, RegistryAuth, SandboxId, SandboxSpec,
+    SandboxStatus, Stdin, Terminal,
 };
 use kactor_images::ImageStore;
 use kactor_images::error::driver_error;
@@ -30,7 +31,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 
 use crate::apparmor;
-use crate::cgroups::{Hierarchy, pod_path};
+use crate::cgroups::{Hierarchy, child_dirs, pod_path};
 use crate::config_json::RUNTIME_NAME;
 use crate::layout::{NodeLayout, container_dir_name, parse_container_dir_name};
 use crate::protocol::{KillScope, ShimErrorKind, ShimReply, ShimRequest};
@@ -140,6 +141,7 @@ struct EmbeddedDriverInner {
     /// The names of the pods that had the shim of an earlier revision when the driver started.
     unsafe_pods: Mutex<BTreeMap<SandboxId, String>>,
     apparmor_update: tokio::sync::OnceCell<()>,
+    freeze_gate: FreezeGate,
 }
 
 impl EmbeddedDriver {
@@ -436,6 +438,7 @@ impl Driver for EmbeddedDriver {
 
     async fn remove_sandbox(&self, id: &SandboxId) -> Result<(), DriverError> {
         validation::validate_ids(id, None)?;
+        let _pass = self.inner.freeze_gate.enter(id, PodAccess::Stop).await;
         let id = id.clone();
         self.blocking(move |inner| inner.remove_sandbox(&id)).await
     }
@@ -477,6 +480,16 @@ impl Driver for EmbeddedDriver {
         self.with_image_space(mount).await
     }
 
+    fn freeze_gate(&self) -> Option<&FreezeGate> {
+        Some(&self.inner.freeze_gate)
+    }
+
+    fn freezer_cgroups(&self, sandbox: &SandboxSpec) -> Vec<PathBuf> {
+        let pod = self.inner.hierarchy.dir("freezer", &self.inner.cgroup(sandbox));
+        // The shim must keep answering.
+        pod.iter().flat_map(|it| child_dirs(it)).filter(|it| !it.ends_with("shim")).collect()
+    }
+
     async fn create_container(&self, spec: &ContainerSpec) -> Result<(), DriverError> {
         validation::validate_ids(&spec.id.sandbox, Some(&spec.id))?;
         let create = || async {
@@ -489,6 +502,7 @@ impl Driver for EmbeddedDriver {
 
     async fn start_container(&self, id: &ContainerId) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Call).await;
         match self.state(id).await? {
             None => return Err(DriverError::ContainerNotFound(id.clone())),
             Some(ContainerState::Created) => {}
@@ -509,6 +523,7 @@ impl Driver for EmbeddedDriver {
         if !matches!(self.state(id).await?, Some(ContainerState::Running { .. })) {
             return Ok(());
         }
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Stop).await;
         let container = container_dir_name(id);
         if !grace.is_zero() {
             let container_id = id.clone();
@@ -593,6 +608,7 @@ impl Driver for EmbeddedDriver {
 
     async fn exec(&self, id: &ContainerId, spec: &ExecSpec) -> Result<ExecSession, DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
+        let _pass = self.inner.freeze_gate.enter(&id.sandbox, PodAccess::Call).await;
         spec.program()?;
         let size = spec.size.unwrap_or(kactor_drivers::WindowSize { columns: 0, rows: 0 });
         let request = ShimRequest::Exec {

@@ -113,6 +113,7 @@ pub const CASES: &[SuiteCase] = &[
     SuiteCase { name: "image not present", run: |it| lifecycle::no_image(it).boxed_local() },
     SuiteCase { name: "stop within grace", run: |it| lifecycle::stop_gracefully(it).boxed_local() },
     SuiteCase { name: "kill after grace", run: |it| lifecycle::kill_after_grace(it).boxed_local() },
+    SuiteCase { name: "freeze", run: |it| lifecycle::freeze(it).boxed_local() },
     SuiteCase { name: "out of memory", run: |it| lifecycle::out_of_memory(it).boxed_local() },
     SuiteCase {
         name: "repeated requests",

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kactor_drivers::cgroups::freezer;
+use kactor_drivers::driver::exec_sync;
 use kactor_drivers::event::DriverEvent;
 use kactor_drivers::status::ExitReason;
 use kactor_protocol::Timestamp;
@@ -230,4 +232,48 @@ pub(super) async fn remove_all(ctx: &CaseContext<'_>) -> CaseResult {
     ensure(read_log(&ignores_sigterm.log_path).contains("ready"), || {
         "the log was removed with the sandbox".to_owned()
     })
+}
+
+/// A frozen container still counts as running, an exec waits for the thaw, and a stop asks for it.
+pub(super) async fn freeze(ctx: &CaseContext<'_>) -> CaseResult {
+    let (pod, spec) = (ctx.sandbox_spec(), ctx.shell_container("main", "exec sleep 1000"));
+    ctx.create_pod(&pod).await?;
+    ctx.start(&spec).await?;
+    let gate = ctx.driver().freeze_gate().ok_or("the driver has no gate")?;
+    let (closed, dirs) = (gate.close(&pod.id), ctx.driver().freezer_cgroups(&pod));
+    let below = |dir: &PathBuf| cgroups::Hierarchy::V2(dir.clone()).pids("");
+    let is_main = |pid: i32| {
+        std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.contains("1000"))
+    };
+    ctx.wait_until("the container is in one of the cgroups", async || {
+        Ok(dirs.iter().flat_map(below).any(is_main).then_some(()))
+    })
+    .await?;
+    let while_frozen = async {
+        let frozen = ctx.wait_until("the pod is frozen", async || {
+            dirs.iter().try_for_each(|it| freezer::freeze(it)).map_err(|it| it.to_string())?;
+            Ok(dirs.iter().all(|it| freezer::is_frozen(it)).then_some(()))
+        });
+        let status = frozen.await.and(ctx.status(&spec.id).await);
+        dirs.iter().try_for_each(|it| freezer::thaw(it)).map_err(|it| it.to_string())?;
+        drop(closed);
+        status
+    };
+    let exec =
+        exec_sync(ctx.driver(), &spec.id, ["/bin/sh", "-c", ":"].map(str::to_owned).to_vec());
+    let (status, exec) = futures::join!(while_frozen, exec);
+    let (state, code) = (status?.state, exec.map_err(error_message)?.code);
+    ensure(matches!(state, ContainerState::Running { .. }) && code == 0, || {
+        format!("the frozen container was {state:?}, and the exec exited with {code}")
+    })?;
+
+    let closed = gate.close(&pod.id).ok_or("the gate does not close again")?;
+    let mut stop = ctx.driver().stop_container(&spec.id, Duration::ZERO);
+    tokio::select! {
+        biased;
+        _ = &mut stop => return Err("the stop did not wait for the gate".to_owned()),
+        () = closed.interrupted() => {}
+    }
+    drop(closed);
+    stop.await.map_err(error_message)
 }

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use kactor_drivers::error::DriverError;
+use kactor_drivers::freeze_gate::PodAccess;
 use kactor_drivers::spec::{ContainerId, SandboxId};
 use kactor_interfaces::RuntimeOperation;
 use kactor_pod::action_outcome::ActionOutcome;
@@ -40,6 +41,11 @@ pub async fn stop_container(
     };
     let Some(id) = id else {
         return ActionOutcome::ContainerStopped { container: name.to_owned() };
+    };
+    // A freeze must not use up the hook's time.
+    let _pass = match ctx.driver.freeze_gate() {
+        Some(gate) => Some(gate.enter(&id.sandbox, PodAccess::Stop).await),
+        None => None,
     };
     events.push(normal("Killing", killing_message(task, name)));
     if let Some(container) = task.pod.spec.find_container(name)

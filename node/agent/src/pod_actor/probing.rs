@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_drivers::spec::ContainerId;
+use kactor_drivers::freeze_gate::{FreezeGate, PodAccess};
+use kactor_drivers::spec::{ContainerId, SandboxId};
 use kactor_drivers::status::SandboxStatus;
 use kactor_pod::event::PodEvent;
 use kactor_pod::observe;
@@ -14,10 +15,31 @@ use kactor_pod::state_machine::{
 };
 use kactor_pod::status::recovery::reported_status;
 use kactor_protocol::work::RolloutStep;
+use kactor_runtime::env::Env;
 use kactor_runtime::prelude::*;
 
 use super::PodActor;
 use crate::lifecycle::hooks;
+
+/// How long a thawed application gets to catch up before a failed probe is repeated.
+const RECOVERY_TIME: Duration = Duration::from_secs(1);
+
+/// A failure counts only if no backup has frozen the pod meanwhile.
+async fn probe_unfrozen<F: Future<Output = ProbeOutcome>>(
+    env: &Env,
+    gate: &FreezeGate,
+    pod: &SandboxId,
+    mut probe: impl FnMut() -> F,
+) -> ProbeOutcome {
+    loop {
+        let pass = gate.enter(pod, PodAccess::Probe).await;
+        let outcome = probe().await;
+        if outcome.is_success() || !pass.has_met_freeze() {
+            return outcome;
+        }
+        env.sleep(RECOVERY_TIME).await;
+    }
+}
 
 impl PodActor {
     /// Creates the probe state of each running container: fresh for a new attempt, or restored from the pod's status
@@ -74,8 +96,11 @@ impl PodActor {
             let run = async move {
                 match kind.probe_spec(&container) {
                     Some(probe) => {
-                        let outcome =
-                            deps.prober.probe(&id, &container, probe, address.as_deref()).await;
+                        let run = || deps.prober.probe(&id, &container, probe, address.as_deref());
+                        let outcome = match deps.driver.freeze_gate() {
+                            Some(gate) => probe_unfrozen(&deps.env, gate, &id.sandbox, run).await,
+                            None => run().await,
+                        };
                         deps.probe_counts.count(&id, kind, &outcome);
                         outcome
                     }
@@ -143,5 +168,27 @@ impl PodActor {
         if !self.is_syncing_new_spec(&pod) {
             self.run_state_machine(&pod, ctx);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_runtime::env::HostRuntime;
+
+    use super::*;
+
+    #[test]
+    fn only_a_failure_during_a_freeze_is_repeated() {
+        let (runtime, gate) = (HostRuntime::start(), FreezeGate::default());
+        let (pod, mut n_runs) = (SandboxId("a".to_owned()), 0);
+        let probe = || {
+            n_runs += 1;
+            if n_runs == 1 {
+                drop(gate.close(&pod));
+            }
+            std::future::ready(ProbeOutcome::Failure(format!("run {n_runs}")))
+        };
+        let outcome = runtime.block_on(probe_unfrozen(runtime.env(), &gate, &pod, probe));
+        assert_eq!(outcome.unwrap(), ProbeOutcome::Failure("run 2".to_owned()));
     }
 }

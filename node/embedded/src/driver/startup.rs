@@ -60,6 +60,7 @@ impl EmbeddedDriver {
                 images: config.images,
                 registries: config.registries,
                 hierarchy,
+                freeze_gate: kactor_drivers::FreezeGate::default(),
                 shim: config.shim,
                 shim_executable,
                 launcher: Mutex::default(),
