@@ -36,6 +36,9 @@ fn main() -> ExitCode {
         Some("pause") => return kactor_docker::pause_main(),
         Some(kactor_dataplane::COMMAND) => return dataplane::main(&argv[1..]),
         Some(kactor_backups::engine::COMMAND) => return kactor_backups::engine::child_main(),
+        Some(kactor_backups::freezer::GUARD_COMMAND) => {
+            return kactor_backups::freezer::guard_main(&argv[1..]);
+        }
         Some(upgrade_trial::COMMAND) => return upgrade_trial::supervisor_main(&argv[1..]),
         Some(child::COMMAND) => return child::launcher_main(&argv[1..]),
         Some(kactor_chaos::WORKER_COMMAND) => return commands::chaos::worker_main(&argv[1..]),

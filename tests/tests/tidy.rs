@@ -20,7 +20,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire/metrics", &["wire/protocol"]),
     ("wire/quic", &["wire/protocol"]),
     ("wire/text", &["wire/protocol"]),
-    ("wire/volume-model", &["wire/protocol", "wire/quantity"]),
+    ("wire/volume-model", &["wire/json", "wire/protocol", "wire/quantity"]),
     ("actors/runtime", &["wire"]),
     ("raft", &["actors/runtime", "wire", "raft"]),
     ("actors/cache", &["actors/runtime", "raft/store", "wire"]),
@@ -289,6 +289,7 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
         ],
         allowed_in: &[
             "actors/runtime/src/env",
+            "node/backups/src/freezer/guard.rs",
             "node/embedded/src/shim",
             "node/restic/src/clock.rs",
             "simulations/world/src/world.rs",

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::{BackupCall, BackupContext, BackupReply};
+use kactor_restic::FREEZE_LIMIT_DEFAULT;
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use kactor_snapshots::schedule::SnapshotSchedule;
@@ -17,10 +18,12 @@ use kactor_volumes::local_dir::describe_missing;
 
 use crate::commands::{JobResult, JobStatus};
 use crate::engine::{
-    Backup, BackupReport, BackupRequest, EngineError, EngineErrorKind, Event, Progress, Repository,
-    Verification,
+    self, Backup, BackupGroup, BackupReport, BackupRequest, EngineError, EngineErrorKind, Event,
+    FirstContact, Progress, Repository, Verification,
 };
+use crate::freezer::{FrozenPods, PodFreezer};
 use crate::service::{VolumeBackups, WRONG_REPLY};
+use crate::volume_users::pods_using;
 
 const TASK: TaskSpec =
     TaskSpec::new("volumes/backups", Executor::Node, "backs up this host's volumes on schedule")
@@ -52,11 +55,7 @@ fn describe_changes(n_changed: u64, names: &[String]) -> String {
     if n_changed > names.len() as u64 {
         names.push("...".to_owned());
     }
-    format!(
-        "the backup does not show one instant; pause the application with a backup hook. Files that changed \
-         meanwhile ({n_changed}): {}",
-        names.join(", ")
-    )
+    format!("files that changed meanwhile ({n_changed}): {}", names.join(", "))
 }
 
 /// Returns the IDs that retention deletes. It considers only backups with the cluster's tag and one of the volume's,
@@ -87,14 +86,16 @@ fn has_unverified(backups: &[Backup], newest: &str, last_success: Option<Timesta
     since_success.count() > usize::from(last_success.is_some())
 }
 
-/// Returns the directory to read, and the path for a temporary copy of it.
-fn source_and_scratch(dir: &Path, volume: &str) -> anyhow::Result<(PathBuf, Option<PathBuf>)> {
+/// Returns a request with the directory to read, and the place for a temporary copy.
+fn request_for(dir: &Path, volume: &str) -> anyhow::Result<BackupRequest> {
     // An administrator may have moved the data and left a symlink. No pod can do that.
     let source = dir.canonicalize().with_context(|| describe_missing(dir))?;
     let parent = source.with_file_name(SCRATCH_DIR);
     // A full disk must not prevent a backup.
     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&parent);
-    Ok((source, created.ok().map(|()| parent.join(volume))))
+    let scratch = created.ok().map(|()| parent.join(volume));
+    let free = rustix::fs::statvfs(&parent).map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize));
+    Ok(BackupRequest { source, scratch, scratch_bytes_max: free / 4, ..BackupRequest::default() })
 }
 
 impl VolumeBackups {
@@ -236,9 +237,9 @@ impl VolumeBackups {
         let volume = &context.volume;
         let repository = self.writable_repository(&volume.claim).await?;
         let (dir, name) = (self.volume_dir(volume), volume.name.clone());
-        let paths = async move { source_and_scratch(&dir, &name) };
-        let (source, scratch) = self.env.run_on(Executor::Blocking, paths).await?;
-        if let Some(scratch) = &scratch {
+        let request = async move { request_for(&dir, &name) };
+        let request = self.env.run_on(Executor::Blocking, request).await?;
+        if let Some(scratch) = &request.scratch {
             self.remember_scratch(scratch).await;
         }
         let cluster_tag = format!("{CLUSTER_TAG}{}", context.cluster);
@@ -246,24 +247,47 @@ impl VolumeBackups {
         let mut tags = volume_tags.to_vec();
         tags.push(cluster_tag.clone());
         let description = Some(context.description.clone());
-        let request =
-            BackupRequest { source, scratch, hostname: self.host.clone(), tags, description };
+        let request = BackupRequest { hostname: self.host.clone(), tags, description, ..request };
         let started = self.env.wall();
         let (report, post_hooks) =
             self.back_up_between_hooks(&repository, request, context, job).await;
-        let BackupReport { backup, consistency, n_changed, changed, mut warnings, .. } = report?;
+        let BackupReport {
+            backup,
+            n_changed,
+            changed,
+            mut warnings,
+            capture_failure,
+            pause,
+            needs_pruning,
+            problem,
+            ..
+        } = report?;
         self.stored_but_failed.lock().insert(volume.name.clone(), started);
-        if !consistency.is_crash_consistent() {
-            warnings.push(describe_changes(n_changed, &changed));
+        if let Some(pause) = pause {
+            tracing::info!(
+                volume = volume.name,
+                ?pause,
+                "froze the pods of a volume for its backup"
+            );
         }
+        if let Some(cause) = capture_failure {
+            let changes = describe_changes(n_changed, &changed);
+            warnings.push(format!("the backup does not show one instant: {cause}; {changes}"));
+        }
+        warnings.extend(problem.map(|it| it.to_string()));
 
-        let backups = repository.list().await?;
+        let backups = repository.list_with(FirstContact::Wait).await?;
         let verify_all =
             verify_all || has_unverified(&backups, &backup.id, volume.record().last_success);
         let level = match if verify_all { 100 } else { self.config.verify_percent } {
             0 => Verification::Structure,
             100.. => Verification::AllData,
-            percent => Verification::Sample { percent },
+            percent => {
+                let earlier =
+                    backups.iter().rfind(|it| it.id != backup.id && it.consistency.is_some());
+                let since = earlier.map(|it| it.id.clone());
+                Verification::Added { backup: backup.id.clone(), since, percent }
+            }
         };
         let mut on_event = |event: Event| self.report_event(job, event);
         let verified = repository.verify(level, &mut on_event).await;
@@ -272,8 +296,10 @@ impl VolumeBackups {
         let ids =
             expired(&backups, (&cluster_tag, &volume_tags), &backup.id, self.config.retention);
         // Credentials that cannot delete are a sensible protection for backups, so this is not a failure.
-        if !ids.is_empty()
+        let has_expired = !ids.is_empty();
+        if (has_expired || needs_pruning)
             && let Err(error) = repository.forget(ids, &mut on_event).await
+            && (has_expired || error.kind != EngineErrorKind::DeleteDenied)
         {
             warnings.push(format!("failed to delete old backups: {error}"));
         }
@@ -283,6 +309,12 @@ impl VolumeBackups {
             tracing::warn!(volume = volume.name, %warning, "a volume's backup has a warning");
         }
         Ok(JobResult { backup: Some(backup), warnings })
+    }
+
+    async fn freeze_users(&self, dir: PathBuf) -> anyhow::Result<FrozenPods> {
+        let pods = pods_using(self.driver.as_ref(), &dir).await?;
+        let freezer = PodFreezer::new(&self.env, self.driver.clone(), &self.data_dir);
+        freezer.freeze(&pods, FREEZE_LIMIT_DEFAULT).await
     }
 
     /// The post hooks run as soon as the backup no longer reads the volume, or has failed. Their result is the second.
@@ -303,7 +335,16 @@ impl VolumeBackups {
                 Event::Captured => drop(reading.take()),
                 other => self.report_event(job, other),
             };
-            let mut report = repository.backup(request, &mut on_event).await?;
+            let group =
+                BackupGroup { volumes: vec![request], freeze_limit: Some(FREEZE_LIMIT_DEFAULT) };
+            let freeze = Box::pin(self.freeze_users(self.volume_dir(&context.volume)));
+            // The schedule tries again, and a hook may have paused the application.
+            let may_wait = job != NO_JOB && context.pods.is_empty();
+            let first_contact = if may_wait { FirstContact::Wait } else { FirstContact::FailFast };
+            let repositories = std::slice::from_ref(repository);
+            let results =
+                engine::back_up(repositories, group, first_contact, freeze, &mut on_event).await;
+            let mut report = results?.pop().context("the backup process reported nothing")??;
             report.warnings.extend(warnings);
             anyhow::Ok(report)
         };

@@ -4,33 +4,43 @@
 //! it ends. Dropping an operation's future kills the process, which damages neither the volume nor the repository.
 
 use std::path::PathBuf;
-use std::process::Stdio;
 
 pub use kactor_restic::{
-    Backup, BackupReport, BackupRequest, Consistency, Error as EngineError,
+    Backup, BackupGroup, BackupReport, BackupRequest, Consistency, Error as EngineError,
     ErrorKind as EngineErrorKind, Event, Phase, Progress, PruneReport, RestoreReport,
-    RestoreRequest, Verification, remove_scratch,
+    RestoreRequest, RestoreSize, Verification, remove_scratch,
 };
 use kactor_restic::{Operation, Outcome};
 use kactor_runtime::env::Env;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-
-pub use self::child::child_main;
+pub use kactor_snapshots::s3::FirstContact;
 use kactor_snapshots::s3::{S3Client, S3Config};
 
-use self::job::{ChildMessage, Job, JobLocation};
+pub use self::child::child_main;
+use self::job::{Job, JobLocation, JobRepository};
+use self::process::run_job;
+pub use self::process::{COMMAND, EventHandler, FreezeFuture};
 
 mod bucket;
 mod child;
 mod job;
+mod process;
 
-/// The hidden command of the binary that runs one operation.
-pub const COMMAND: &str = "backup-engine";
-/// Maximum size of one message of the child. The largest is a list of backups.
-const MESSAGE_BYTES_MAX: u64 = 64 << 20;
-
-/// Receives the events of an operation.
-pub type EventHandler<'a> = &'a mut (dyn FnMut(Event) + Send);
+/// Backs up volumes as of one instant, each into the repository at its position, and returns the result of each. A file
+/// that cannot be read fails its volume's backup. The pods are thawed before this returns or is dropped.
+pub async fn back_up(
+    repositories: &[Repository],
+    group: BackupGroup,
+    first_contact: FirstContact,
+    freeze: FreezeFuture<'_>,
+    on_event: EventHandler<'_>,
+) -> Result<Vec<Result<BackupReport, EngineError>>, EngineError> {
+    let repositories = repositories.iter().map(Repository::for_job).collect::<Result<_, _>>()?;
+    let job = Job { repositories, operation: Operation::Backup(group), first_contact };
+    match run_job(&job, Some(freeze), on_event).await? {
+        Outcome::Backup(results) => Ok(results),
+        _ => Err(unexpected_outcome()),
+    }
+}
 
 /// A directory or a bucket's folder that holds repositories.
 #[derive(Clone)]
@@ -103,19 +113,15 @@ impl Repository {
         }
     }
 
-    /// Backs up a volume, and creates the repository if there is none. A file that cannot be read fails the backup.
-    pub async fn backup(
-        &self,
-        request: BackupRequest,
-        on_event: EventHandler<'_>,
-    ) -> Result<BackupReport, EngineError> {
-        match self.run(Operation::Backup(request), on_event).await? {
-            Outcome::Backup(report) => Ok(report),
+    /// Returns the disk space that restoring a backup takes. Needs no write access to the repository.
+    pub async fn measure(&self, backup: String) -> Result<RestoreSize, EngineError> {
+        match self.run(Operation::Measure(backup), &mut |_| ()).await? {
+            Outcome::Measure(size) => Ok(size),
             _ => Err(unexpected_outcome()),
         }
     }
 
-    /// Fills an empty directory from a backup. Needs no write access to the repository.
+    /// Fills a directory from a backup. Needs no write access to the repository.
     pub async fn restore(
         &self,
         request: RestoreRequest,
@@ -129,7 +135,14 @@ impl Repository {
 
     /// Returns the backups, oldest first. A repository that does not exist has none.
     pub async fn list(&self) -> Result<Vec<Backup>, EngineError> {
-        match self.run(Operation::List, &mut |_| ()).await {
+        self.list_with(FirstContact::FailFast).await
+    }
+
+    /// Like `list`. As a step of a backup or a restore, it should wait for the bucket, as the other operations do.
+    pub async fn list_with(&self, first_contact: FirstContact) -> Result<Vec<Backup>, EngineError> {
+        let job =
+            Job { repositories: vec![self.for_job()?], operation: Operation::List, first_contact };
+        match run_job(&job, None, &mut |_| ()).await {
             Ok(Outcome::List(backups)) => Ok(backups),
             Ok(_) => Err(unexpected_outcome()),
             Err(error) if error.kind == EngineErrorKind::NoRepository => Ok(Vec::new()),
@@ -164,15 +177,18 @@ impl Repository {
         operation: Operation,
         on_event: EventHandler<'_>,
     ) -> Result<Outcome, EngineError> {
+        let first_contact = FirstContact::Wait;
+        let job = Job { repositories: vec![self.for_job()?], operation, first_contact };
+        run_job(&job, None, on_event).await
+    }
+
+    fn for_job(&self) -> Result<JobRepository, EngineError> {
         let path = checked(&self.path)?;
         let location = match &self.store {
             BackupStore::Directory(dir) => JobLocation::Directory(dir.join(path)),
             BackupStore::S3(config) => JobLocation::in_bucket(config, path),
         };
-        let job = Job { location, password: self.password.clone(), operation };
-        run_child(&job, on_event)
-            .await
-            .unwrap_or_else(|error| Err(EngineError::failed("run the backup process", &error)))
+        Ok(JobRepository { location, password: self.password.clone() })
     }
 }
 
@@ -187,43 +203,6 @@ fn checked(path: &str) -> Result<&str, EngineError> {
 
 fn unexpected_outcome() -> EngineError {
     EngineError::new(EngineErrorKind::Other, "the backup process answered another request")
-}
-
-/// The job goes through a pipe, because other users can read a process's arguments.
-async fn run_child(
-    job: &Job,
-    on_event: EventHandler<'_>,
-) -> anyhow::Result<Result<Outcome, EngineError>> {
-    let input = serde_json::to_vec(job)?;
-    // This is the running binary even after an upgrade has replaced its file, so both ends have the same messages.
-    let mut child = tokio::process::Command::new("/proc/self/exe")
-        .arg0("kactor")
-        .arg(COMMAND)
-        .env("TZ", "UTC0") // Times are stored with the zone's offset, which should not differ between hosts.
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()?;
-    let (Some(mut stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
-        anyhow::bail!("it has no pipes");
-    };
-    stdin.write_all(&input).await?;
-    drop(stdin);
-    let (mut stdout, mut line) = (BufReader::new(stdout), Vec::new());
-    loop {
-        line.clear();
-        (&mut stdout).take(MESSAGE_BYTES_MAX).read_until(b'\n', &mut line).await?;
-        if line.is_empty() {
-            anyhow::bail!("it ended without a result ({})", child.wait().await?);
-        }
-        match serde_json::from_slice(&line)? {
-            ChildMessage::Event(event) => on_event(event),
-            ChildMessage::Finished(result) => {
-                child.wait().await?;
-                return Ok(*result);
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use kactor_volumes::local_dir::LocalVolume;
 use kactor_volumes::staging::Staging;
 
 use crate::commands::{JobResult, JobStatus};
-use crate::engine::{EngineError, Event, Progress, RestoreRequest};
+use crate::engine::{EngineError, EngineErrorKind, Event, FirstContact, Progress, RestoreRequest};
 use crate::service::{VolumeBackups, WRONG_REPLY};
 use crate::unfinished::{StagedCopy, UnfinishedWork};
 
@@ -152,7 +152,8 @@ impl VolumeBackups {
             Err(error) => {
                 // The cause may be damage that the samples have missed, and that new backups would share.
                 let is_own = volume.host == self.host && order.source == volume.claim;
-                if is_own && error.is::<EngineError>() {
+                let kind = error.downcast_ref::<EngineError>().map(|it| it.kind);
+                if is_own && kind.is_some_and(|it| it != EngineErrorKind::Unavailable) {
                     self.mark_damaged(volume).await;
                 }
                 let error = error_chain(error);
@@ -258,7 +259,7 @@ impl VolumeBackups {
             None => {
                 // An earlier PVC of this name may have belonged to somebody else.
                 let tags = identity_tags(&volume.name, &volume.claim_uid);
-                let backups = repository.list().await?;
+                let backups = repository.list_with(FirstContact::Wait).await?;
                 let newest =
                     backups.iter().rfind(|it| tags.iter().any(|tag| it.tags.contains(tag)));
                 let location = repository.location();
@@ -274,12 +275,15 @@ impl VolumeBackups {
         };
         self.update_unfinished(&remember).await?;
         let (staging, quota_bytes) = (staging_of(copy)?, volume.capacity_bytes);
-        let create = async move { staging.create(quota_bytes) };
+        let create = async move {
+            let partial = staging.partial_dir();
+            if partial.is_dir() { Ok(partial) } else { staging.create(quota_bytes) }
+        };
         let target = self.env.run_on(Executor::Blocking, create).await;
         let target = target.context("failed to create a directory for the restored data")?;
         let job = order.job(&volume.name);
         let mut on_event = |event: Event| self.report_event(&job, event);
-        let request = RestoreRequest { backup: Some(backup), target };
+        let request = RestoreRequest { backup: Some(backup), target, resume: true };
         let report = repository.restore(request, &mut on_event).await?;
         let staging = staging_of(copy)?;
         let sealed = self.env.run_on(Executor::Blocking, async move { staging.seal() }).await;

@@ -44,7 +44,7 @@ pub struct VolumeBackups {
     pub(super) config: VolumeBackupConfig,
     pub(super) driver: Arc<dyn Driver>,
     pub(super) volumes: Arc<dyn VolumeBackend>,
-    data_dir: DataDir,
+    pub(super) data_dir: DataDir,
     control_plane: Arc<dyn SessionClient>,
     /// Held during a backup, because each takes a process with its memory.
     pub(super) backup_turn: tokio::sync::Mutex<()>,
@@ -221,6 +221,8 @@ impl VolumeBackups {
     pub(super) fn report_event(&self, job: &str, event: Event) {
         if let Event::Progress(progress) = event {
             self.update_job(job, JobStatus::Running(progress));
+        } else if event == Event::WaitingForStore {
+            self.update_job(job, JobStatus::Waiting("the bucket to respond".to_owned()));
         }
     }
 

@@ -3,13 +3,13 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustic_core::{BytesList, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 
-use crate::error::Error;
+use crate::cipher::hash;
+use crate::error::{Error, from_rustic, from_store};
 use crate::status::Status;
 use crate::store::Store;
 
@@ -35,10 +35,7 @@ impl Window {
 
 pub(crate) struct Backend {
     pub store: Arc<dyn Store>,
-    status: Status,
-    /// rustic saves a snapshot even if it failed to read files, so its own write is dropped until this is set.
-    pub accepts_snapshots: AtomicBool,
-    pub saved_snapshot: Mutex<Option<Id>>,
+    pub status: Status,
     /// Packs that are kept even if rustic removes them.
     pub protected_packs: Mutex<BTreeSet<Id>>,
     windows: Mutex<VecDeque<Window>>,
@@ -46,14 +43,17 @@ pub(crate) struct Backend {
 
 impl Backend {
     pub fn new(store: Arc<dyn Store>, status: Status) -> Self {
-        Self {
-            store,
-            status,
-            accepts_snapshots: AtomicBool::new(false),
-            saved_snapshot: Mutex::default(),
-            protected_packs: Mutex::default(),
-            windows: Mutex::default(),
-        }
+        Self { store, status, protected_packs: Mutex::default(), windows: Mutex::default() }
+    }
+
+    /// Stores an encrypted file, and returns its name.
+    pub fn save(&self, kind: FileType, file: Vec<u8>) -> Result<Id, Error> {
+        let id = hash(&file);
+        self.write_bytes(kind, &id, false, file.into()).map(|()| id).map_err(from_rustic)
+    }
+
+    pub fn clear_windows(&self) {
+        self.windows.lock().clear();
     }
 
     /// Ends the operation with this error, whatever rustic does with it.
@@ -62,9 +62,9 @@ impl Backend {
         to_rustic(&error)
     }
 
-    fn read(&self, path: &str, range: Option<std::ops::Range<u64>>) -> RusticResult<Bytes> {
+    pub fn read(&self, path: &str, range: Option<std::ops::Range<u64>>) -> RusticResult<Bytes> {
         self.store.read(path, range).map(Bytes::from).map_err(|cause| {
-            let error = Error::failed(&format!("read {path} in the repository"), &cause);
+            let error = from_store(&format!("read {path} in the repository"), &cause);
             // A missing file is damage, which the caller may be able to handle.
             if cause.kind() == io::ErrorKind::NotFound {
                 to_rustic(&error)
@@ -107,7 +107,7 @@ impl ReadBackend for Backend {
             }),
         };
         let action = format!("read {} in the repository", tpe.dirname());
-        listing.map_err(|it| self.fail(Error::failed(&action, &it)))
+        listing.map_err(|it| self.fail(from_store(&action, &it)))
     }
 
     fn read_full(&self, tpe: FileType, id: &Id) -> RusticResult<Bytes> {
@@ -155,13 +155,12 @@ impl WriteBackend for Backend {
     ) -> RusticResult<()> {
         let _writing = self.status.begin_write().map_err(|it| self.fail(it))?;
         let path = path_of(tpe, id);
-        let failed = |it: io::Error| Error::failed(&format!("write {path} in the repository"), &it);
+        let failed = |it: io::Error| from_store(&format!("write {path} in the repository"), &it);
         match tpe {
             // If another host has created the repository first, the operation continues with that one.
             FileType::Config => {
                 self.store.write_new(&path, content.slice()).map_err(|it| to_rustic(&failed(it)))
             }
-            FileType::Snapshot if !self.accepts_snapshots.load(Ordering::SeqCst) => Ok(()),
             _ => {
                 if let Err(error) = self.store.write(&path, content.slice()) {
                     let is_full = error.kind() == io::ErrorKind::StorageFull;
@@ -170,9 +169,6 @@ impl WriteBackend for Backend {
                         self.status.fail_lastingly(error.clone());
                     }
                     return Err(self.fail(error));
-                }
-                if tpe == FileType::Snapshot {
-                    *self.saved_snapshot.lock() = Some(*id);
                 }
                 Ok(())
             }
@@ -185,8 +181,8 @@ impl WriteBackend for Backend {
             return Ok(());
         }
         let path = path_of(tpe, id);
-        self.store.remove(&path).map_err(|it| {
-            self.fail(Error::failed(&format!("remove {path} in the repository"), &it))
-        })
+        self.store
+            .remove(&path)
+            .map_err(|it| self.fail(from_store(&format!("remove {path} in the repository"), &it)))
     }
 }

@@ -1,172 +1,193 @@
-//! Makes a backup. Its snapshot file is written last, and only if every file was read and all data is stored.
+//! Backs up a group of volumes. A snapshot file is written last, once every file was read and all data is stored.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use kactor_runtime::env::tree;
-use kactor_volume_model::backup::{BackupReport, BackupRequest, Event, Phase};
-use rustic_core::repofile::SnapshotFile;
-use rustic_core::{
-    BackupOptions, ParentOptions, ReadSource, ReadSourceEntry, RusticResult, TreeId,
+use kactor_volume_model::backup::{
+    BackupGroup, BackupReport, BackupRequest, CaptureFailure, Consistency, Phase, RepositoryProblem,
 };
+use rustic_core::FileType;
+use rustic_core::jiff::Timestamp;
+use rustic_core::jiff::tz::TimeZone;
+use rustic_core::repofile::{SnapshotFile, SnapshotId};
 
-use crate::backend::Backend;
-use crate::capture::{Capture, Method, PreviousBackup, Scratch};
-use crate::content::FileContent;
-use crate::error::{Error, ErrorKind, from_rustic};
-use crate::lock::Lock;
-use crate::repository::{
-    CONSISTENCY_TAG, IndexedRepository, OpenRepository, describe, read_snapshots,
-};
+use crate::blobs::BlobStore;
+use crate::capture::{Capture, CaptureInput, VolumeRoot};
+use crate::error::Error;
+use crate::instant::{Caller, GroupCapture};
+use crate::lock::{Lock, LockMode};
+use crate::repository::read_snapshots;
+use crate::session::{IfMissing, RepositoryAccess, RepositorySession};
+use crate::snapshot::{ROOT_PATH, describe, new_snapshot};
 use crate::status::Status;
-use crate::walk::{ROOT_NAME, open_directory};
+use crate::{archive, clock, measure, scratch};
 
-/// The path of the volume in a backup, which is the same on every host.
-fn root_path() -> PathBuf {
-    Path::new("/").join(ROOT_NAME)
+/// Interrupted backups may leave this much, and three times the volume's size. More is mostly outdated.
+const LEFTOVER_BYTES_BASE: u64 = 64 << 20;
+
+/// A volume whose repository is open and locked.
+struct GroupMember<'a> {
+    request: &'a BackupRequest,
+    input: CaptureInput,
+    parent: Option<SnapshotId>,
+    lock: Lock,
 }
 
-struct Source {
-    capture: Capture,
-    /// The expected total size; 0 if it has to be measured.
-    bytes: u64,
-    /// The number of entries other than directories that rustic was given.
-    n_files: Arc<AtomicU64>,
-    status: Status,
-}
-
-type SourceEntry = RusticResult<ReadSourceEntry<FileContent>>;
-
-impl ReadSource for Source {
-    type Open = FileContent;
-    type Iter = Box<dyn Iterator<Item = SourceEntry> + Send>;
-
-    fn size(&self) -> RusticResult<Option<u64>> {
-        let mut bytes = self.bytes;
-        if bytes == 0 {
-            // The size only serves to show progress.
-            let _ = tree::walk(&self.capture.dir, |_, entry| {
-                let file = entry.metadata().ok().filter(|it| it.is_file());
-                bytes = bytes.saturating_add(file.map_or(0, |it| it.len()));
-            });
-        }
-        Ok(Some(bytes))
-    }
-
-    fn entries(&self) -> Self::Iter {
-        let (status, n_files, root) = (self.status.clone(), self.n_files.clone(), root_path());
-        Box::new(self.capture.entries().map_while(move |entry| -> Option<SourceEntry> {
-            let entry = status.check().and(entry).map_err(|it| status.fail_lastingly(it)).ok()?;
-            n_files.fetch_add(u64::from(!entry.node.is_dir()), Ordering::SeqCst);
-            let is_root = entry.path.as_os_str().is_empty();
-            let path = if is_root { root.clone() } else { root.join(&entry.path) };
-            Some(Ok(ReadSourceEntry { path, node: entry.node, open: entry.content }))
-        }))
-    }
+/// What the backups of a group have in common.
+struct GroupOutcome {
+    consistency: Result<Consistency, CaptureFailure>,
+    time: Timestamp,
+    pause: Option<Duration>,
 }
 
 pub(crate) fn back_up(
-    repository: OpenRepository,
-    request: &BackupRequest,
-    backend: &Backend,
-    lock: &Lock<'_>,
+    repositories: &[RepositoryAccess],
+    statuses: &[Status],
+    group: &BackupGroup,
+    caller: &dyn Caller,
+) -> Result<Vec<Result<BackupReport, Error>>, Error> {
+    scratch::check_paths(&group.volumes)?;
+    let volumes = group.volumes.iter().zip(repositories.iter().zip(statuses));
+    let members: Vec<Result<GroupMember<'_>, Error>> =
+        volumes.map(|(request, (access, status))| prepare(request, access, status)).collect();
+    let locks: Vec<&Lock> = members.iter().flatten().map(|it| &it.lock).collect();
+    let results = Lock::hold_all(&locks, || capture_and_publish(&members, group, caller));
+    drop(members);
+    for (access, status) in repositories.iter().zip(statuses) {
+        // Each retry would add to what this backup has written. After other failures, the next attempt reuses it.
+        if status.is_failure_lasting() {
+            remove_unused_data(access);
+        }
+    }
+    let results = results.into_iter().zip(statuses);
+    Ok(results.map(|(result, status)| result.map_err(|it| status.cause_of(it))).collect())
+}
+
+fn remove_unused_data(access: &RepositoryAccess) {
+    let session = RepositorySession::open(access, &Status::default(), IfMissing::Fail);
+    let _ = session.and_then(|it| it.forget(&[])); // The next successful backup reports what is left.
+}
+
+fn prepare<'a>(
+    request: &'a BackupRequest,
+    access: &RepositoryAccess,
     status: &Status,
-    on_event: &(dyn Fn(Event) + Sync),
-) -> Result<BackupReport, Error> {
-    let volume = request.source.as_path();
-    open_directory(volume).map_err(|it| Error::failed(&format!("open {volume:?}"), &it))?;
-    let scratch = request.scratch.as_deref().map(|it| Scratch::new(it, volume)).transpose()?;
-    let mut snapshots = read_snapshots(&repository, status)?;
-    snapshots.retain(|it| it.paths.contains(&root_path().to_string_lossy()));
-    let parent = snapshots.pop();
-    let mut repository = repository.to_indexed().map_err(from_rustic)?;
-
-    let mut bytes = parent.as_ref().and_then(|it| describe(it).bytes).unwrap_or(0);
-    status.start(Phase::Capturing, bytes);
-    let previous = PreviousBackup::new(&repository, parent.as_ref().map(|it| it.tree));
-    let template = new_snapshot(request);
-    let capture = Capture::take(volume, scratch.as_ref(), previous, status);
-    if capture.method == Method::Reflinks {
-        bytes = status.progress().done_bytes;
+) -> Result<GroupMember<'a>, Error> {
+    let member = GroupMember::open(request, access, status)?;
+    let excess = member.input.blobs.leftover_bytes.saturating_sub(LEFTOVER_BYTES_BASE);
+    if excess == 0 || excess / 3 <= volume_bytes(&request.source) {
+        return Ok(member);
     }
-    if capture.method != Method::Live {
-        on_event(Event::Captured);
-    }
+    drop(member);
+    remove_unused_data(access);
+    GroupMember::open(request, access, status)
+}
 
-    let parents: Vec<String> = parent.iter().map(|it| it.id.to_hex().as_str().to_owned()).collect();
-    let parent_options = ParentOptions::default().force(parents.is_empty()).parents(parents);
-    let options = BackupOptions::default().parent_opts(parent_options);
-    let source = Source { capture, bytes, n_files: Arc::default(), status: status.clone() };
-    let mut added_bytes = 0;
-    // rustic stores only one of a file and a directory that have the same bytes. A second pass adds the other.
-    for _ in 0..2 {
-        status.start(Phase::BackingUp, bytes);
-        let mut snapshot = repository
-            .archive(&options, &source, template.clone(), &[root_path()])
-            .map_err(from_rustic)?;
-        status.check()?;
-        let summary = snapshot.summary.clone().unwrap_or_default();
-        if summary.total_files_processed != source.n_files.swap(0, Ordering::SeqCst) {
-            break;
-        }
-        added_bytes += summary.data_added_packed;
-        if summary.files_new + summary.files_changed > 0 {
-            repository = repository.drop_index().to_indexed().map_err(from_rustic)?;
-            if !is_complete(&repository, snapshot.tree)? {
-                continue;
-            }
-        }
-        if source.capture.method == Method::Live {
-            on_event(Event::Captured);
-        }
-        let findings = status.take_findings();
-        let consistency = source.capture.consistency(findings.n_changed);
-        snapshot.tags.add(format!("{CONSISTENCY_TAG}{}", consistency.name()));
-        // If the lock was removed, a prune may have taken data that this backup refers to.
-        lock.refresh()?;
-        backend.accepts_snapshots.store(true, Ordering::SeqCst);
-        repository.save_snapshots(vec![snapshot.clone()]).map_err(from_rustic)?;
-        let Some(id) = *backend.saved_snapshot.lock() else { break };
-        snapshot.id = id.into();
-        return Ok(BackupReport {
-            backup: describe(&snapshot),
-            consistency,
-            added_bytes,
-            n_changed: findings.n_changed,
-            changed: findings.changed,
-            warnings: findings.warnings,
+fn volume_bytes(dir: &Path) -> u64 {
+    let mut bytes = 0_u64;
+    // An estimate is enough.
+    let _ = tree::walk(dir, |_, entry| {
+        let file = entry.metadata().ok().filter(|it| it.is_file());
+        bytes = bytes.saturating_add(file.map_or(0, |it| it.len()));
+    });
+    bytes
+}
+
+fn capture_and_publish(
+    members: &[Result<GroupMember<'_>, Error>],
+    group: &BackupGroup,
+    caller: &dyn Caller,
+) -> Vec<Result<BackupReport, Error>> {
+    let mut captures: Vec<Capture<'_>> =
+        members.iter().flatten().map(|it| Capture::new(&it.input, it.request)).collect();
+    let (start, freeze_limit) = (clock::now(), group.freeze_limit);
+    let mut capture = GroupCapture { captures: &mut captures, freeze_limit, caller, pause: None };
+    let consistency = capture.run();
+    let time = if consistency == Ok(Consistency::Frozen) { clock::now() } else { start };
+    let outcome = GroupOutcome { consistency, time, pause: capture.pause };
+    let (mut captures, mut results) = (captures.into_iter(), Vec::new());
+    for member in members {
+        results.push(match member {
+            Ok(member) => member.publish(captures.next().expect("each member has one"), &outcome),
+            Err(error) => Err(error.clone()),
         });
     }
-    Err(Error::new(ErrorKind::Other, "the backup is incomplete and was discarded"))
+    results
 }
 
-fn new_snapshot(request: &BackupRequest) -> SnapshotFile {
-    let mut snapshot = SnapshotFile {
-        program_version: concat!("kactor ", env!("CARGO_PKG_VERSION")).to_owned(),
-        hostname: request.hostname.clone(),
-        description: request.description.clone(),
-        ..SnapshotFile::default()
-    };
-    for tag in request.tags.iter().filter(|it| !it.starts_with(CONSISTENCY_TAG)) {
-        snapshot.tags.add(tag.clone());
+impl<'a> GroupMember<'a> {
+    fn open(
+        request: &'a BackupRequest,
+        access: &RepositoryAccess,
+        status: &Status,
+    ) -> Result<Self, Error> {
+        let root = VolumeRoot::open(&request.source)?;
+        let if_missing =
+            if request.requires_repository { IfMissing::Fail } else { IfMissing::Create };
+        let session = RepositorySession::open(access, status, if_missing)?;
+        let lock = session.lock(LockMode::Shared)?;
+        let (snapshots, blobs) = Lock::hold_all(&[&lock], || -> Result<_, Error> {
+            let snapshots = read_snapshots(&session.repository, status)?;
+            Ok((snapshots, BlobStore::load(&session.repository, session.backend.clone())?))
+        })?;
+        let parent = snapshots.iter().rfind(|it| it.paths.contains(ROOT_PATH));
+        let parent_bytes = parent.and_then(|it| describe(it).bytes);
+        let input = CaptureInput {
+            root,
+            blobs,
+            parent: parent.map(|it| it.tree),
+            expected_bytes: parent_bytes.unwrap_or_else(|| volume_bytes(&request.source)),
+            status: status.clone(),
+        };
+        Ok(Self { request, input, parent: parent.map(|it| it.id), lock })
     }
-    snapshot
-}
 
-/// Whether the stored index has every directory and every piece of data below `root`.
-fn is_complete(repository: &IndexedRepository, root: TreeId) -> Result<bool, Error> {
-    let mut pending = vec![root];
-    while let Some(id) = pending.pop() {
-        if repository.get_index_entry(&id).is_err() {
-            return Ok(false);
+    fn publish(
+        &self,
+        mut capture: Capture<'_>,
+        group: &GroupOutcome,
+    ) -> Result<BackupReport, Error> {
+        let CaptureInput { root, blobs, status, .. } = &self.input;
+        status.check()?;
+        let (listing, consistency) = match group.consistency {
+            Ok(consistency) => (capture.scanner.listing.clone(), consistency),
+            Err(_) => capture.fallback(),
+        };
+        status.start(Phase::BackingUp, 0);
+        let reader = &mut capture.scanner.reader;
+        let mut snapshot = SnapshotFile {
+            tree: blobs.upload(|put| archive::store(&listing, reader, put))?,
+            time: group.time.to_zoned(TimeZone::UTC),
+            parent: self.parent,
+            ..new_snapshot(self.request, consistency, &measure::totals(&listing, &root.path))
+        };
+        // An index that lists pruned packs would damage later backups too.
+        self.check_not_pruned()?;
+        blobs.save_index()?;
+        self.lock.refresh()?;
+        root.check()?;
+        snapshot.id = blobs.save_json(FileType::Snapshot, &snapshot)?.into();
+        if !self.lock.has_file() {
+            self.check_not_pruned()?; // A prune that begins after this sees the snapshot.
         }
-        for node in repository.get_tree(&id).map_err(from_rustic)?.nodes {
-            if node.content.iter().flatten().any(|it| repository.get_index_entry(it).is_err()) {
-                return Ok(false);
-            }
-            pending.extend(node.subtree);
-        }
+        Ok(BackupReport {
+            backup: describe(&snapshot),
+            consistency,
+            capture_failure: group.consistency.clone().err(),
+            pause: group.pause,
+            added_bytes: blobs.added_bytes.load(Ordering::Relaxed),
+            needs_pruning: blobs.leftover_bytes > 0 || capture.changes.count > 0,
+            problem: (!self.lock.has_file()).then_some(RepositoryProblem::CannotDeleteLocks),
+            n_changed: capture.changes.count,
+            changed: capture.changes.examples,
+            warnings: status.take_warnings(),
+        })
     }
-    Ok(true)
+
+    fn check_not_pruned(&self) -> Result<(), Error> {
+        self.lock.refresh()?;
+        if self.lock.has_file() { Ok(()) } else { self.input.blobs.check_not_pruned() }
+    }
 }

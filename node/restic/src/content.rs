@@ -1,90 +1,234 @@
-//! Reads the content of one regular file, and notices if it changes meanwhile.
+//! Reads regular files in blocks, and keeps only the blocks that differ from those of the last reading.
 
 use std::fs::File;
-use std::io::{self, Read};
-use std::path::PathBuf;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::time::Instant;
 
-use rustic_core::jiff::Timestamp;
-use rustix::fs::{Mode, OFlags};
-use rustix::io::Errno;
+use ring::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use rustic_core::repofile::BlobType;
+use rustic_core::{DataId, Id};
 
-use crate::error::Error;
-use crate::node::{change_time, path_of};
+use crate::blobs::PutBlob;
+use crate::cipher::{hash, random_bytes};
+use crate::clock;
+use crate::scratch::{Scratch, SpoolSlot, buffer_of};
 use crate::status::Status;
 
-pub(crate) enum Origin {
-    /// An `O_PATH` handle of a regular file, and its change time if a later change is to be reported.
-    Volume(File, Option<Timestamp>),
-    /// A reflinked copy, which only root can reach.
-    Copy(PathBuf),
+pub(crate) const BLOCK_BYTES: usize = 1 << 20;
+
+/// Where new content goes.
+#[derive(Clone, Copy)]
+pub(crate) enum ContentSink<'a> {
+    Repository(PutBlob<'a>),
+    Spool,
+    Reflinks,
 }
 
-/// The file is opened by the first read, because most files of a repeated backup are never read.
-pub(crate) struct FileContent {
-    origin: Origin,
-    file: Option<File>,
-    /// Reading ends at the size in the node, so a growing file cannot keep a backup running.
-    remaining: u64,
-    /// Relative to the volume.
-    path: PathBuf,
+pub(crate) enum Content {
+    Blocks(Box<[Block]>),
+    /// The number of a copy in the scratch directory.
+    Reflink(u64),
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Block {
+    /// `None` if the block is known only from the previous backup.
+    fingerprint: Option<[u8; 16]>,
+    location: BlockLocation,
+}
+
+#[derive(Clone, Copy)]
+enum BlockLocation {
+    Repository(Id),
+    /// A whole block of zeros.
+    Hole,
+    Spool(SpoolSlot),
+    /// The spool was full.
+    Nowhere,
+}
+
+impl Block {
+    fn is_uploaded(&self) -> bool {
+        matches!(self.location, BlockLocation::Repository(_) | BlockLocation::Hole)
+    }
+}
+
+impl Content {
+    pub fn of_blobs(ids: &[DataId]) -> Self {
+        let locations = ids.iter().map(|it| BlockLocation::Repository(it.into_inner()));
+        Self::Blocks(locations.map(|location| Block { fingerprint: None, location }).collect())
+    }
+
+    pub fn is_uploaded(&self) -> bool {
+        matches!(self, Self::Blocks(blocks) if blocks.iter().all(Block::is_uploaded))
+    }
+
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        let (Self::Blocks(a), Self::Blocks(b)) = (self, other) else { return false };
+        a.iter().map(|it| it.fingerprint).eq(b.iter().map(|it| it.fingerprint))
+    }
+}
+
+/// AES-GCM's tag is much quicker than SHA-256. Neither the key nor a tag leaves the process, so a tenant cannot
+/// find a collision, and the nonce can be fixed.
+struct Fingerprinter {
+    key: LessSafeKey,
+    buffer: Vec<u8>,
+}
+
+impl Fingerprinter {
+    fn of(&mut self, data: &[u8]) -> [u8; 16] {
+        // ring's fast code is for the message, and not for associated data.
+        let copy = buffer_of(&mut self.buffer, data.len());
+        copy.copy_from_slice(data);
+        let nonce = Nonce::assume_unique_for_key([0; 12]);
+        let tag = self.key.seal_in_place_separate_tag(nonce, Aad::empty(), copy);
+        let mut fingerprint = [0; 16];
+        fingerprint.copy_from_slice(tag.expect("a block is not too long").as_ref());
+        fingerprint
+    }
+}
+
+pub(crate) struct ContentReader {
+    pub scratch: Scratch,
+    /// Set while the pods are frozen.
+    pub deadline: Option<Instant>,
+    fingerprinter: Fingerprinter,
+    buffer: Vec<u8>,
+    zeros: Option<Id>,
     status: Status,
 }
 
-impl FileContent {
-    pub fn new(origin: Origin, size: u64, path: PathBuf, status: Status) -> Self {
-        Self { origin, file: None, remaining: size, path, status }
+impl ContentReader {
+    pub fn new(scratch: Scratch, status: Status) -> Self {
+        let key = UnboundKey::new(&AES_128_GCM, &random_bytes()).expect("the key has 16 bytes");
+        let fingerprinter = Fingerprinter { key: LessSafeKey::new(key), buffer: Vec::new() };
+        Self { scratch, deadline: None, fingerprinter, buffer: Vec::new(), zeros: None, status }
     }
 
-    pub fn open(&self) -> io::Result<File> {
-        let path = match &self.origin {
-            Origin::Volume(handle, _) => path_of(handle),
-            Origin::Copy(path) => path.clone(),
+    /// Fails if reading on is in vain.
+    pub fn check(&self) -> io::Result<()> {
+        if self.deadline.is_some_and(|it| self.scratch.has_overflowed || it < clock::instant()) {
+            return Err(io::Error::other("out of time or space"));
+        }
+        self.status.check().map_err(io::Error::other)
+    }
+
+    /// Returns the content and its size. Reading ends at `size`, so a growing file cannot keep a backup running.
+    /// What `earlier` has in the spool gets overwritten.
+    pub fn read(
+        &mut self,
+        file: &File,
+        mut size: u64,
+        earlier: Option<&Content>,
+        sink: ContentSink<'_>,
+    ) -> io::Result<(Content, u64)> {
+        let put = match sink {
+            ContentSink::Repository(put) => Some(put),
+            ContentSink::Spool => None,
+            ContentSink::Reflinks => {
+                let (number, size) = self.scratch.add_reflink(file)?;
+                self.status.advance(size);
+                return Ok((Content::Reflink(number), size));
+            }
         };
-        let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-        match rustix::fs::open(&path, flags | OFlags::NOATIME, Mode::empty()) {
-            Err(Errno::PERM) => File::open(&path),
-            opened => Ok(File::from(opened?)),
-        }
-    }
-
-    /// Reports the file if it has changed since it was described.
-    pub fn check_unchanged(&mut self) -> io::Result<()> {
-        if let Origin::Volume(handle, expected) = &mut self.origin
-            && let Some(expected) = expected.take()
-            && change_time(&handle.metadata()?) != expected
-        {
-            self.status.note_change(&self.path);
-        }
-        Ok(())
-    }
-
-    fn read_next(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.remaining == 0 || buffer.is_empty() {
-            return Ok(0);
-        }
-        self.status.check().map_err(io::Error::other)?;
-        let file = match self.file.take() {
-            Some(file) => file,
-            None => self.open()?,
+        let earlier: &[Block] = match earlier {
+            Some(Content::Blocks(blocks)) => blocks,
+            _ => &[],
         };
-        let len = self.remaining.min(buffer.len() as u64) as usize;
-        let n_read = self.file.insert(file).read(&mut buffer[..len])?;
-        self.remaining = if n_read == 0 { 0 } else { self.remaining - n_read as u64 };
-        if self.remaining == 0 {
-            self.check_unchanged()?;
+        let (mut blocks, mut offset) = (Vec::<Block>::new(), 0);
+        while offset < size {
+            self.check()?;
+            let wanted = (size - offset).min(BLOCK_BYTES as u64) as usize;
+            let len = read_at(file, buffer_of(&mut self.buffer, wanted), offset)?;
+            if len > 0 {
+                let earlier = earlier.get(blocks.len()).copied();
+                blocks.push(self.keep_block(len, earlier, put));
+            }
+            offset += len as u64;
+            self.status.advance(len as u64);
+            if len < wanted {
+                size = offset; // It was truncated.
+            }
         }
-        Ok(n_read)
+        Ok((Content::Blocks(blocks.into()), size))
+    }
+
+    fn keep_block(
+        &mut self,
+        len: usize,
+        earlier: Option<Block>,
+        put: Option<PutBlob<'_>>,
+    ) -> Block {
+        let data = &self.buffer[..len];
+        if len == BLOCK_BYTES && data[0] == 0 && data[1..] == data[..len - 1] {
+            return Block { fingerprint: Some([0; 16]), location: BlockLocation::Hole };
+        }
+        let fingerprint = Some(self.fingerprinter.of(data));
+        let earlier = earlier.filter(|it| put.is_none() || it.is_uploaded());
+        let mut spool = |slot: Option<SpoolSlot>| {
+            self.scratch
+                .write_block(data, slot)
+                .map_or(BlockLocation::Nowhere, BlockLocation::Spool)
+        };
+        let location = match (earlier.map(|it| (it.fingerprint, it.location)), put) {
+            (Some((known, location)), _) if known == fingerprint => location,
+            (_, Some(put)) => BlockLocation::Repository(put(BlobType::Data, data)),
+            (Some((None, BlockLocation::Repository(id))), None) if id == hash(data) => {
+                BlockLocation::Repository(id)
+            }
+            (Some((_, BlockLocation::Spool(slot))), None) => spool(Some(slot)),
+            (_, None) => spool(None),
+        };
+        Block { fingerprint, location }
+    }
+
+    /// Uploads what is only local, and returns the file's blobs.
+    pub fn upload(&mut self, content: &Content, put: PutBlob<'_>) -> io::Result<Vec<DataId>> {
+        match content {
+            Content::Blocks(blocks) => {
+                blocks.iter().map(|it| self.upload_block(it, put).map(DataId::from)).collect()
+            }
+            Content::Reflink(number) => {
+                let copy = self.scratch.open_reflink(*number)?;
+                let size = copy.metadata()?.len();
+                let (content, _) = self.read(&copy, size, None, ContentSink::Repository(put))?;
+                self.upload(&content, put)
+            }
+        }
+    }
+
+    fn upload_block(&mut self, block: &Block, put: PutBlob<'_>) -> io::Result<Id> {
+        match block.location {
+            BlockLocation::Repository(id) => Ok(id),
+            BlockLocation::Hole => {
+                Ok(*self.zeros.get_or_insert_with(|| put(BlobType::Data, &vec![0; BLOCK_BYTES])))
+            }
+            BlockLocation::Spool(slot) => {
+                self.check()?;
+                let data = self.scratch.read_block(slot)?;
+                if block.fingerprint != Some(self.fingerprinter.of(data)) {
+                    return Err(io::Error::other("its local copy is damaged"));
+                }
+                self.status.advance(data.len() as u64);
+                Ok(put(BlobType::Data, data))
+            }
+            BlockLocation::Nowhere => Err(io::Error::other("its local copy is incomplete")),
+        }
     }
 }
 
-impl Read for FileContent {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let result = self.read_next(buffer);
-        if let Err(error) = &result
-            && error.kind() != io::ErrorKind::Interrupted
-        {
-            self.status.fail_lastingly(Error::failed(&format!("read {:?}", self.path), error));
+/// Fills the buffer unless the file ends, and returns the number of bytes.
+fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    let mut len = 0;
+    while len < buffer.len() {
+        match file.read_at(&mut buffer[len..], offset + len as u64) {
+            Ok(0) => break,
+            Ok(n_read) => len += n_read,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
         }
-        result
     }
+    Ok(len)
 }

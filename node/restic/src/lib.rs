@@ -2,8 +2,10 @@
 
 #![forbid(unsafe_code)]
 
+mod archive;
 mod backend;
 mod backup;
+mod blobs;
 mod btrfs;
 mod capture;
 mod cipher;
@@ -11,12 +13,21 @@ mod clock;
 mod content;
 mod directory;
 mod error;
+mod instant;
 mod lock;
+mod measure;
 mod node;
+mod pack;
+mod parent;
 mod prune;
 mod repository;
 mod restore;
+mod resume;
 mod run;
+mod scan;
+mod scratch;
+mod session;
+mod snapshot;
 mod status;
 mod store;
 #[cfg(test)]
@@ -24,8 +35,10 @@ mod tests;
 mod verify;
 mod walk;
 
-pub use capture::remove_scratch;
 pub use directory::DirectoryStore;
+pub use instant::Caller;
 pub use kactor_volume_model::backup::*;
-pub use run::{RepositoryAccess, run};
+pub use run::run;
+pub use scratch::remove_scratch;
+pub use session::RepositoryAccess;
 pub use store::{Store, StoredFile};

@@ -1,11 +1,15 @@
 //! restic's lock files, which rustic neither writes nor honors.
 //!
 //! A process writes its lock and then lists the others, so of two that conflict at least one sees the other. Pruning
-//! takes an exclusive lock, and everything else a shared one.
+//! takes an exclusive lock, and everything else a shared one. Credentials that could not remove a lock write none. They
+//! still honor those of others, and cannot prune.
 
+use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_volume_model::backup::RepositoryProblem;
 use parking_lot::Mutex;
 use rustic_core::Id;
 use rustic_core::jiff::Timestamp;
@@ -15,16 +19,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::cipher::Cipher;
 use crate::clock;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, from_store};
 use crate::status::Status;
-use crate::store::Store;
+use crate::store::{Store, may_remove_in};
 
 const DIR: &str = "locks";
 /// restic's age of a stale lock.
 const STALE_SECONDS: i64 = 30 * 60;
-/// How long the holder relies on its lock. The rest of the time allows for clock skew and slow requests.
-const VALID_SECONDS: i64 = 20 * 60;
-const REFRESH_INTERVAL: Duration = Duration::from_secs(4 * 60);
+/// How long the holder relies on its lock: an outage of 15 minutes, a request that hangs for 5, and some refreshes. The
+/// rest of the time allows for clock skew.
+const VALID_SECONDS: i64 = 23 * 60;
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LockMode {
@@ -80,30 +85,46 @@ fn pid_scope() -> Option<String> {
 }
 
 /// Dropping it removes the file.
-pub(crate) struct Lock<'a> {
-    store: &'a dyn Store,
-    cipher: &'a Cipher,
-    status: &'a Status,
+pub(crate) struct Lock {
+    store: Arc<dyn Store>,
+    cipher: Cipher,
+    status: Status,
     mode: LockMode,
-    name: Mutex<String>,
+    /// `None` if no file was written.
+    name: Option<Mutex<String>>,
+    /// The files of others that need not be read again.
+    harmless: Mutex<BTreeSet<String>>,
 }
 
-impl<'a> Lock<'a> {
+impl Lock {
     /// Waits about as long as `wait` for conflicting locks to go away.
     pub fn acquire(
-        store: &'a dyn Store,
-        cipher: &'a Cipher,
-        status: &'a Status,
+        store: &Arc<dyn Store>,
+        cipher: &Cipher,
+        status: &Status,
         mode: LockMode,
         mut wait: Duration,
     ) -> Result<Self, Error> {
+        let may_remove = may_remove_in(&**store, DIR)?;
+        if !may_remove && mode == LockMode::Exclusive {
+            let message = RepositoryProblem::CannotDeleteLocks.to_string();
+            return Err(Error::new(ErrorKind::DeleteDenied, message));
+        }
         loop {
             let file = LockFile::of_this_process(mode);
-            let name = Mutex::new(file.save(store, cipher)?);
-            let lock = Self { store, cipher, status, mode, name };
+            let name = may_remove.then(|| file.save(&**store, cipher)).transpose()?;
+            let lock = Self {
+                store: store.clone(),
+                cipher: cipher.clone(),
+                status: status.clone(),
+                mode,
+                name: name.map(Mutex::new),
+                harmless: Mutex::default(),
+            };
             match lock.check_others() {
                 Ok(()) => {
-                    status.set_lock_expiry(file.time.as_second() + VALID_SECONDS);
+                    let expiry = file.time.as_second() + VALID_SECONDS;
+                    status.set_lock_expiry(if may_remove { expiry } else { i64::MAX });
                     return Ok(lock);
                 }
                 Err(error) if error.kind != ErrorKind::Locked || wait.is_zero() => {
@@ -118,10 +139,21 @@ impl<'a> Lock<'a> {
         }
     }
 
-    /// Runs `work` and keeps the lock fresh.
-    pub fn hold<T>(&self, work: impl FnOnce() -> T) -> T {
+    /// Whether others can see this lock.
+    pub fn has_file(&self) -> bool {
+        self.name.is_some()
+    }
+
+    /// Runs `work` and keeps the locks fresh.
+    pub fn hold_all<T>(locks: &[&Self], work: impl FnOnce() -> T) -> T {
         // After a failure the old file is still valid for several more attempts.
-        let result = clock::repeat_during(REFRESH_INTERVAL, &|| drop(self.refresh()), work);
+        let refresh = || locks.iter().for_each(|it| drop(it.refresh()));
+        clock::repeat_during(REFRESH_INTERVAL, &refresh, work)
+    }
+
+    /// Like `hold_all`, for all that the operation does.
+    pub fn hold<T>(&self, work: impl FnOnce() -> T) -> T {
+        let result = Self::hold_all(&[self], work);
         // rustic leaves threads running after an error, and those must not write without the lock.
         self.status.end_writes();
         result
@@ -129,15 +161,16 @@ impl<'a> Lock<'a> {
 
     /// Replaces the lock file. Fails if it has expired or was removed, because others may have written since.
     pub fn refresh(&self) -> Result<(), Error> {
-        let mut name = self.name.lock();
+        let Some(name) = &self.name else { return self.check_others() };
+        let mut name = name.lock();
         let (file, old_path) = (LockFile::of_this_process(self.mode), format!("{DIR}/{name}"));
         self.status.check_lock()?;
-        let new_name = file.save(self.store, self.cipher)?;
+        let new_name = file.save(&*self.store, &self.cipher)?;
         let old_file = self.store.read(&old_path, None);
         *name = new_name;
         match old_file {
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.status.set_lock_expiry(0),
-            Err(error) => return Err(Error::failed("read the repository's lock", &error)),
+            Err(error) => return Err(from_store("read the repository's lock", &error)),
             Ok(_) => {
                 self.status.check_lock()?;
                 self.status.set_lock_expiry(file.time.as_second() + VALID_SECONDS);
@@ -149,28 +182,29 @@ impl<'a> Lock<'a> {
 
     /// Fails if another lock conflicts with this one. Removes the stale ones, which would block restic.
     fn check_others(&self) -> Result<(), Error> {
-        let failed = |error: io::Error| Error::failed("read the repository's locks", &error);
+        let failed = |error: io::Error| from_store("read the repository's locks", &error);
         let locked = |message: String| Err(Error::new(ErrorKind::Locked, message));
-        let own_name = self.name.lock().clone();
-        let mut seen: Vec<String> = Vec::new();
+        let own_name = self.name.as_ref().map(|it| it.lock().clone());
+        let mut harmless = self.harmless.lock();
+        harmless.extend(own_name.clone());
         // A lock that vanishes may have been replaced by a fresh one, which only another listing shows.
         for _ in 0..5 {
             let files = self.store.list(DIR).map_err(failed)?;
-            if !files.iter().any(|it| it.name == own_name) {
+            if own_name.as_ref().is_some_and(|own| files.iter().all(|it| it.name != *own)) {
                 let message = "the repository's storage does not list a file that it has accepted";
                 return Err(Error::new(ErrorKind::Other, message));
             }
             let mut has_vanished = false;
             for file in files {
                 let is_lock = file.bytes > 0 && file.name.parse::<Id>().is_ok();
-                if !is_lock || file.name == own_name || seen.contains(&file.name) {
+                if !is_lock || harmless.contains(&file.name) {
                     continue;
                 }
                 let path = format!("{DIR}/{}", file.name);
-                seen.push(file.name);
                 let data = match self.store.read(&path, None) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {
                         has_vanished = true;
+                        harmless.insert(file.name);
                         continue;
                     }
                     data => data.map_err(failed)?,
@@ -182,13 +216,16 @@ impl<'a> Lock<'a> {
                     ));
                 };
                 if other.is_stale() {
-                    let _ = self.store.remove(&path); // The next operation tries again.
+                    if self.has_file() {
+                        let _ = self.store.remove(&path); // The next operation tries again.
+                    }
                 } else if other.exclusive || self.mode == LockMode::Exclusive {
                     return locked(format!(
                         "the repository is locked by PID {} on {:?} since {:.0}; an abandoned lock expires after 30 minutes",
                         other.pid, other.hostname, other.time
                     ));
                 }
+                harmless.insert(file.name);
             }
             if !has_vanished {
                 return Ok(());
@@ -198,9 +235,10 @@ impl<'a> Lock<'a> {
     }
 }
 
-impl Drop for Lock<'_> {
+impl Drop for Lock {
     fn drop(&mut self) {
-        let path = format!("{DIR}/{}", self.name.get_mut());
+        let Some(name) = &mut self.name else { return };
+        let path = format!("{DIR}/{}", name.get_mut());
         let _ = self.store.remove(&path); // Otherwise it becomes stale.
     }
 }

@@ -14,6 +14,7 @@ use rustix::fs::{AtFlags, FileType, Gid, Mode, Timespec, Timestamps, Uid, XattrF
 use rustix::io::Errno;
 
 use crate::status::Status;
+use crate::walk::Entry;
 
 /// restic stores Go's `os.FileMode`. These are Unix's and Go's bits for setuid, setgid and sticky.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
@@ -27,80 +28,138 @@ pub(crate) fn path_of(handle: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd()))
 }
 
-fn timestamp(seconds: i64, nanoseconds: i64) -> Timestamp {
+fn timestamp((seconds, nanoseconds): (i64, i64)) -> Timestamp {
     let seconds = seconds.clamp(SECONDS_RANGE.0, SECONDS_RANGE.1);
     Timestamp::new(seconds, nanoseconds as i32).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
-pub(crate) fn change_time(stat: &fs::Metadata) -> Timestamp {
-    timestamp(stat.ctime(), stat.ctime_nsec())
+/// The metadata of a file that `stat` returns and that only a change of the file alters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    pub device: u64,
+    pub inode: u64,
+    /// 0 unless it is a regular file.
+    pub size: u64,
+    pub links: u64,
+    special_device: u64,
+    mode: u32,
+    owner: (u32, u32),
+    mtime: (i64, i64),
+    ctime: (i64, i64),
 }
 
-/// Describes the file behind an `O_PATH` handle, without its extended attributes.
-pub(crate) fn describe(name: &OsStr, handle: &File, stat: &fs::Metadata) -> io::Result<Node> {
-    let (node_type, type_bits): (NodeType, u32) = match FileType::from_raw_mode(stat.mode()) {
-        FileType::RegularFile => (NodeType::File, 0),
-        FileType::Directory => (NodeType::Dir, 1 << 31),
-        FileType::Symlink => {
-            let target = rustix::fs::readlinkat(handle, "", Vec::<u8>::new())?;
-            (NodeType::from_link(Path::new(OsStr::from_bytes(target.as_bytes()))), 1 << 27)
-        }
-        FileType::BlockDevice => (NodeType::Dev { device: stat.rdev() }, 1 << 26),
-        FileType::CharacterDevice => {
-            (NodeType::Chardev { device: stat.rdev() }, (1 << 26) | (1 << 21))
-        }
-        FileType::Fifo => (NodeType::Fifo, 1 << 25),
-        FileType::Socket => (NodeType::Socket, 1 << 24),
-        FileType::Unknown => return Err(io::Error::other("unknown file type")),
-    };
-    let special = SPECIAL_BITS.iter().filter(|it| stat.mode() & it.0 != 0).map(|it| it.1);
-    let mtime = Some(timestamp(stat.mtime(), stat.mtime_nsec()));
-    let meta = Metadata {
-        mode: Some(type_bits | special.sum::<u32>() | (stat.mode() & 0o777)),
-        mtime,
-        atime: mtime, // Otherwise each read would change the next backup.
-        ctime: Some(change_time(stat)),
-        uid: Some(stat.uid()),
-        gid: Some(stat.gid()),
-        inode: stat.ino(),
-        size: if stat.is_file() { stat.len() } else { 0 },
-        links: if stat.is_dir() { 0 } else { stat.nlink() },
-        ..Metadata::default()
-    };
-    Ok(Node::new_node(name, node_type, meta))
-}
-
-/// Adds a file's extended attributes to its node. Returns `false` if a name is not UTF-8, which restic cannot store.
-pub(crate) fn read_attributes(
-    handle: &File,
-    node: &mut Node,
-    buffer: &mut [u8],
-) -> io::Result<bool> {
-    let path = path_of(handle);
-    let names = match rustix::fs::listxattr(&path, &mut *buffer) {
-        Err(Errno::NOTSUP) => return Ok(true),
-        len => buffer[..len?].to_vec(),
-    };
-    let mut names: Vec<&[u8]> = names.split(|it| *it == 0).filter(|it| !it.is_empty()).collect();
-    names.sort_unstable();
-    let mut is_complete = true;
-    for name in names {
-        let Ok(name) = std::str::from_utf8(name) else {
-            is_complete = false;
-            continue;
-        };
-        let value = match rustix::fs::getxattr(&path, name, &mut *buffer) {
-            Err(Errno::NODATA) => continue,
-            len => buffer[..len?].to_vec(),
-        };
-        // rustic does not export the attribute's type, so only deserializing can create one.
-        let attributes = &mut node.meta.extended_attributes;
-        attributes.push(serde_json::from_str(r#"{"name":"","value":null}"#)?);
-        if let Some(attribute) = attributes.last_mut() {
-            (attribute.name, attribute.value) = (name.to_owned(), Some(value));
+impl Stamp {
+    pub fn of(stat: &fs::Metadata) -> Self {
+        Self {
+            device: stat.dev(),
+            inode: stat.ino(),
+            size: if stat.is_file() { stat.len() } else { 0 },
+            links: if stat.is_dir() { 0 } else { stat.nlink() },
+            special_device: stat.rdev(),
+            mode: stat.mode(),
+            owner: (stat.uid(), stat.gid()),
+            mtime: (stat.mtime(), stat.mtime_nsec()),
+            ctime: (stat.ctime(), stat.ctime_nsec()),
         }
     }
-    Ok(is_complete)
+
+    pub fn is_dir(&self) -> bool {
+        FileType::from_raw_mode(self.mode) == FileType::Directory
+    }
+
+    pub fn change_time(&self) -> Timestamp {
+        timestamp(self.ctime)
+    }
+
+    /// The inode tells apart files that were written in one tick, and whose directories were then swapped.
+    pub fn is_same_file(&self, node: &Node) -> bool {
+        let meta = &node.meta;
+        node.is_file()
+            && (meta.inode, meta.size) == (self.inode, self.size)
+            && (meta.mtime, meta.ctime) == (Some(timestamp(self.mtime)), Some(self.change_time()))
+    }
+
+    /// Returns the node without its content.
+    pub fn describe(&self, name: &OsStr, details: Option<&NodeDetails>) -> io::Result<Node> {
+        let device = self.special_device;
+        let (node_type, type_bits): (NodeType, u32) = match FileType::from_raw_mode(self.mode) {
+            FileType::RegularFile => (NodeType::File, 0),
+            FileType::Directory => (NodeType::Dir, 1 << 31),
+            FileType::Symlink => (
+                NodeType::from_link(details.map_or(Path::new(""), |it| it.target.as_path())),
+                1 << 27,
+            ),
+            FileType::BlockDevice => (NodeType::Dev { device }, 1 << 26),
+            FileType::CharacterDevice => (NodeType::Chardev { device }, (1 << 26) | (1 << 21)),
+            FileType::Fifo => (NodeType::Fifo, 1 << 25),
+            FileType::Socket => (NodeType::Socket, 1 << 24),
+            FileType::Unknown => return Err(io::Error::other("unknown file type")),
+        };
+        let special = SPECIAL_BITS.iter().filter(|it| self.mode & it.0 != 0).map(|it| it.1);
+        let mtime = Some(timestamp(self.mtime));
+        let mut meta = Metadata {
+            mode: Some(type_bits | special.sum::<u32>() | (self.mode & 0o777)),
+            mtime,
+            atime: mtime, // Otherwise each read would change the next backup.
+            ctime: Some(self.change_time()),
+            uid: Some(self.owner.0),
+            gid: Some(self.owner.1),
+            inode: self.inode,
+            size: self.size,
+            links: self.links,
+            ..Metadata::default()
+        };
+        for (name, value) in details.iter().flat_map(|it| &it.attributes) {
+            // rustic does not export the attribute's type, so only deserializing can create one.
+            meta.extended_attributes.push(serde_json::from_str(r#"{"name":"","value":null}"#)?);
+            if let Some(attribute) = meta.extended_attributes.last_mut() {
+                (attribute.name, attribute.value) = (name.clone(), Some(value.clone()));
+            }
+        }
+        Ok(Node::new_node(name, node_type, meta))
+    }
+}
+
+/// The metadata that most files lack.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct NodeDetails {
+    /// Of a symbolic link.
+    target: PathBuf,
+    attributes: Vec<(String, Vec<u8>)>,
+}
+
+impl NodeDetails {
+    pub fn read(
+        entry: &Entry,
+        buffer: &mut [u8],
+        status: &Status,
+    ) -> io::Result<Option<Box<Self>>> {
+        let (mut details, path) = (Self::default(), path_of(&entry.handle));
+        if entry.stat.is_symlink() {
+            let target = rustix::fs::readlinkat(&entry.handle, "", Vec::<u8>::new())?;
+            details.target = OsStr::from_bytes(target.as_bytes()).into();
+        }
+        let names = match rustix::fs::listxattr(&path, &mut *buffer) {
+            Err(Errno::NOTSUP) => Vec::new(),
+            len => buffer[..len?].to_vec(),
+        };
+        let mut names: Vec<&[u8]> =
+            names.split(|it| *it == 0).filter(|it| !it.is_empty()).collect();
+        names.sort_unstable();
+        details.attributes.reserve_exact(names.len());
+        for name in names {
+            let Ok(name) = std::str::from_utf8(name) else {
+                let path = &entry.path;
+                status.warn(&format!("skipped an attribute of {path:?}: its name is not UTF-8"));
+                continue;
+            };
+            match rustix::fs::getxattr(&path, name, &mut *buffer) {
+                Err(Errno::NODATA) => {}
+                len => details.attributes.push((name.to_owned(), buffer[..len?].to_vec())),
+            }
+        }
+        Ok((details != Self::default()).then(|| Box::new(details)))
+    }
 }
 
 /// Sets the metadata of an entry that this process has just created from `node`. `path` is for warnings.

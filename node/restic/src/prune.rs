@@ -10,17 +10,29 @@ use rustic_core::{BlobId, FileType, Id, LimitOption, PruneOptions, ReadBackend};
 
 use crate::backend::Backend;
 use crate::cipher::Cipher;
-use crate::error::{Error, from_rustic};
+use crate::error::{Error, ErrorKind, from_rustic};
 use crate::lock::Lock;
 use crate::repository::OpenRepository;
 use crate::status::Status;
+use crate::store::{Store, may_remove_in};
+
+/// A prune that cannot remove files would only add some.
+pub(crate) fn check_permissions(store: &dyn Store) -> Result<(), Error> {
+    for dir in [FileType::Snapshot, FileType::Index, FileType::Pack].map(|it| it.dirname()) {
+        if !may_remove_in(store, dir)? {
+            let message = format!("the credentials may not delete below {dir}/ in the repository");
+            return Err(Error::new(ErrorKind::DeleteDenied, message));
+        }
+    }
+    Ok(())
+}
 
 pub(crate) fn forget(
     repository: &OpenRepository,
     ids: &[String],
     backend: &Backend,
     cipher: &Cipher,
-    lock: &Lock<'_>,
+    lock: &Lock,
     status: &Status,
 ) -> Result<PruneReport, Error> {
     status.start(Phase::Pruning, 0);

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use kactor_protocol::Timestamp;
-use kactor_volume_model::backup::{Backup, Consistency};
-use rustic_core::repofile::{Chunker, ConfigFile, KeyFile, MasterKey, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{
+    Chunker, ConfigFile, KeyFile, MasterKey, Node, SnapshotFile, SnapshotId,
+};
 use rustic_core::{
     Credentials, FileType, Id, IndexedFullStatus, KeyOptions, OpenStatus, ReadBackend, Repository,
-    RepositoryBackends, RepositoryOptions, WriteBackend,
+    RepositoryBackends, RepositoryOptions, TreeId, WriteBackend,
 };
 
 use crate::backend::Backend;
@@ -17,8 +17,6 @@ use crate::status::Status;
 pub(crate) type OpenRepository = Repository<OpenStatus>;
 pub(crate) type IndexedRepository = Repository<IndexedFullStatus>;
 
-/// Starts the tag that records a backup's [`Consistency`].
-pub(crate) const CONSISTENCY_TAG: &str = "consistency=";
 /// The format requires an irreducible polynomial, but only restic's own backups use it.
 const POLYNOMIAL: u64 = 0x003D_A335_8B4D_C173;
 /// Limits scrypt's `N * r`, and so its memory to 1 GiB.
@@ -157,18 +155,32 @@ pub(crate) fn read_snapshots(
     Ok(snapshots)
 }
 
-pub(crate) fn describe(snapshot: &SnapshotFile) -> Backup {
-    let has_tag =
-        |it: &Consistency| snapshot.tags.contains(&format!("{CONSISTENCY_TAG}{}", it.name()));
-    let summary = snapshot.summary.as_ref();
-    Backup {
-        id: snapshot.id.to_hex().as_str().to_owned(),
-        time: Timestamp(snapshot.time.timestamp().as_millisecond().max(0).cast_unsigned()),
-        hostname: snapshot.hostname.clone(),
-        tags: snapshot.tags.iter().filter(|it| !it.starts_with(CONSISTENCY_TAG)).cloned().collect(),
-        description: snapshot.description.clone(),
-        bytes: summary.map(|it| it.total_bytes_processed),
-        files: summary.map_or(0, |it| it.total_files_processed),
-        consistency: Consistency::ALL.into_iter().find(has_tag),
+/// Takes an ID or a unique prefix of one. `None` selects the newest backup.
+pub(crate) fn select(snapshots: &[SnapshotFile], id: Option<&str>) -> Result<SnapshotFile, Error> {
+    let missing = |message: String| Error::new(ErrorKind::NoBackup, message);
+    let Some(id) = id else {
+        let newest = snapshots.last().cloned();
+        return newest.ok_or_else(|| missing("the repository has no backup".to_owned()));
+    };
+    let mut found = snapshots.iter().filter(|it| !id.is_empty() && it.id.to_hex().starts_with(id));
+    match (found.next(), found.next()) {
+        (Some(snapshot), None) => Ok(snapshot.clone()),
+        (Some(_), _) => Err(missing(format!("several backups have an ID that starts with {id:?}"))),
+        (None, _) => Err(missing(format!("there is no backup with the ID {id:?}"))),
     }
+}
+
+pub(crate) fn for_each_node(
+    repository: &IndexedRepository,
+    root: TreeId,
+    mut visit: impl FnMut(&Node) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut pending = vec![root];
+    while let Some(id) = pending.pop() {
+        for node in repository.get_tree(&id).map_err(from_rustic)?.nodes {
+            visit(&node)?;
+            pending.extend(node.subtree);
+        }
+    }
+    Ok(())
 }

@@ -1,9 +1,9 @@
-//! Fills an empty directory from a backup.
+//! Fills a directory from a backup.
 //!
-//! Each entry is created under a single name in a directory that this process has created, and creation fails if the
-//! name exists. So no content of a backup can lead a write through a link.
+//! Each entry is created under a single name in an open directory, and only a regular file or a directory of an earlier
+//! attempt may have that name already. So no content of a backup can lead a write through a link.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -17,10 +17,13 @@ use rustic_core::TreeId;
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{Node, NodeType, SnapshotFile};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
+use rustix::io::Errno;
 
-use crate::error::{Error, ErrorKind, from_rustic};
+use crate::error::{Error, from_rustic};
 use crate::node;
-use crate::repository::{IndexedRepository, OpenRepository, describe, read_snapshots};
+use crate::repository::{IndexedRepository, OpenRepository, read_snapshots, select};
+use crate::resume::EarlierAttempt;
+use crate::snapshot::describe;
 use crate::status::Status;
 use crate::walk::{DEPTH_MAX, open_directory};
 
@@ -33,13 +36,14 @@ pub(crate) fn restore(
     request: &RestoreRequest,
     status: &Status,
 ) -> Result<RestoreReport, Error> {
-    let snapshot = select(read_snapshots(&repository, status)?, request.backup.as_deref())?;
+    let snapshot = select(&read_snapshots(&repository, status)?, request.backup.as_deref())?;
     let (backup, repository) = (describe(&snapshot), repository.to_indexed().map_err(from_rustic)?);
     let (tree, root_node) = find_root(&repository, &snapshot)?;
     let target = request.target.as_path();
     let failed = |error: io::Error| Error::failed(&format!("restore into {target:?}"), &error);
     let root = open_directory(target).map_err(failed)?;
-    if fs::read_dir(node::path_of(&root)).map_err(failed)?.next().is_some() {
+    let has_entries = fs::read_dir(node::path_of(&root)).map_err(failed)?.next().is_some();
+    if has_entries && !request.resume {
         return Err(failed(io::ErrorKind::DirectoryNotEmpty.into()));
     }
     status.start(Phase::Restoring, backup.bytes.unwrap_or(0));
@@ -47,25 +51,14 @@ pub(crate) fn restore(
         repository: &repository,
         root: &root,
         links: BTreeMap::new(),
+        earlier: has_entries.then(EarlierAttempt::default),
         files: 0,
         status,
     };
     writer.write_tree(tree, root_node)?;
     durable::sync_file_system(target).map_err(failed)?;
-    let (bytes, warnings) = (status.progress().done_bytes, status.take_findings().warnings);
+    let (bytes, warnings) = (status.progress().done_bytes, status.take_warnings());
     Ok(RestoreReport { backup, files: writer.files, bytes, warnings })
-}
-
-fn select(mut snapshots: Vec<SnapshotFile>, id: Option<&str>) -> Result<SnapshotFile, Error> {
-    let missing = |message: String| Error::new(ErrorKind::NoBackup, message);
-    let Some(id) = id else {
-        return snapshots.pop().ok_or_else(|| missing("the repository has no backup".to_owned()));
-    };
-    snapshots.retain(|it| !id.is_empty() && it.id.to_hex().starts_with(id));
-    if snapshots.len() > 1 {
-        return Err(missing(format!("several backups have an ID that starts with {id:?}")));
-    }
-    snapshots.pop().ok_or_else(|| missing(format!("there is no backup with the ID {id:?}")))
 }
 
 /// Returns the tree of the directory that was backed up, and its node if there is one. restic stores the directory
@@ -109,6 +102,8 @@ struct TreeWriter<'a> {
     root: &'a File,
     /// The first path of each file with several hard links.
     links: BTreeMap<LinkKey, PathBuf>,
+    /// `None` if the target was empty.
+    earlier: Option<EarlierAttempt>,
     files: u64,
     status: &'a Status,
 }
@@ -118,7 +113,7 @@ impl TreeWriter<'_> {
         let failed =
             |path: &Path, error: io::Error| Error::failed(&format!("restore {path:?}"), &error);
         let handle = self.root.try_clone().map_err(|it| failed(Path::new("."), it))?;
-        let children = self.repository.get_tree(&tree).map_err(from_rustic)?.nodes.into_iter();
+        let children = self.enter(&handle, tree).map_err(|it| failed(Path::new("."), it))?;
         let mut dirs = vec![UnfinishedDir { handle, path: PathBuf::new(), node, children }];
         while let Some(mut dir) = dirs.pop() {
             let Some(child) = dir.children.next() else {
@@ -139,6 +134,35 @@ impl TreeWriter<'_> {
         Ok(())
     }
 
+    /// Returns what the directory is to be filled with.
+    fn enter(&mut self, dir: &File, tree: TreeId) -> io::Result<std::vec::IntoIter<Node>> {
+        let nodes = self.repository.get_tree(&tree).map_err(to_io)?.nodes;
+        if let Some(earlier) = &mut self.earlier {
+            // A second node of one name would find what the first has created, such as a device.
+            if nodes.iter().map(Node::name).collect::<BTreeSet<_>>().len() < nodes.len() {
+                return Err(io::Error::other("a name occurs twice"));
+            }
+            earlier.clean_directory(dir, &nodes)?;
+        }
+        Ok(nodes.into_iter())
+    }
+
+    fn write_file(&mut self, dir: &File, name: &OsStr, mut node: Node) -> io::Result<()> {
+        let mut flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        flags.set(OFlags::EXCL, self.earlier.is_none());
+        let file = File::from(rustix::fs::openat(dir, name, flags, Mode::RUSR | Mode::WUSR)?);
+        let mut writer = SparseWriter { file, offset: 0, status: self.status };
+        if let Some(earlier) = &mut self.earlier {
+            let blobs = node.content.get_or_insert_default();
+            let (n_kept, size) = earlier.keep_prefix(self.repository, &writer.file, blobs)?;
+            blobs.drain(..n_kept);
+            writer.offset = size;
+            self.status.advance(size);
+        }
+        self.repository.dump(&node, &mut writer).map_err(to_io)?;
+        writer.file.set_len(writer.offset)
+    }
+
     fn create(&mut self, dir: &File, node: Node, path: &Path) -> io::Result<Option<UnfinishedDir>> {
         let name = node.name().into_owned();
         let name = name.as_os_str();
@@ -147,9 +171,12 @@ impl TreeWriter<'_> {
         }
         if node.is_dir() {
             let id = node.subtree.ok_or_else(|| io::Error::other("its content is missing"))?;
-            let children = self.repository.get_tree(&id).map_err(to_io)?.nodes.into_iter();
-            rustix::fs::mkdirat(dir, name, Mode::RWXU)?;
+            match rustix::fs::mkdirat(dir, name, Mode::RWXU) {
+                Err(Errno::EXIST) if self.earlier.is_some() => {}
+                result => result?,
+            }
             let (handle, path) = (open_subdirectory(dir, name)?, path.to_owned());
+            let children = self.enter(&handle, id)?;
             return Ok(Some(UnfinishedDir { handle, path, node: Some(node), children }));
         }
         self.files += 1;
@@ -167,13 +194,7 @@ impl TreeWriter<'_> {
         let special =
             |kind: FileType, device: u64| rustix::fs::mknodat(dir, name, kind, private, device);
         match &node.node_type {
-            NodeType::File | NodeType::Dir => {
-                let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-                let file = File::from(rustix::fs::openat(dir, name, flags, private)?);
-                let mut writer = SparseWriter { file, offset: 0, status: self.status };
-                self.repository.dump(&node, &mut writer).map_err(to_io)?;
-                writer.file.set_len(writer.offset)?;
-            }
+            NodeType::File | NodeType::Dir => self.write_file(dir, name, node.clone())?,
             NodeType::Symlink { .. } => rustix::fs::symlinkat(node.node_type.to_link(), dir, name)?,
             NodeType::Dev { device } => special(FileType::BlockDevice, *device)?,
             NodeType::Chardev { device } => special(FileType::CharacterDevice, *device)?,
@@ -192,6 +213,9 @@ impl TreeWriter<'_> {
             first_dir = open_subdirectory(&first_dir, name)?;
         }
         let first_name = first_name.unwrap_or_default();
+        if self.earlier.is_some() {
+            let _ = rustix::fs::unlinkat(dir, name, AtFlags::empty()); // It need not exist.
+        }
         Ok(rustix::fs::linkat(&first_dir, first_name, dir, name, AtFlags::empty())?)
     }
 }

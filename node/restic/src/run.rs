@@ -1,98 +1,82 @@
 //! Runs one operation: opens the repository, takes the lock that the operation needs, and reports progress.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_volume_model::backup::{Event, Operation, Outcome};
+use kactor_volume_model::backup::{Event, Operation, Outcome, Progress};
 
-use crate::backend::Backend;
 use crate::backup::back_up;
-use crate::cipher::Cipher;
 use crate::clock;
 use crate::error::{Error, ErrorKind};
-use crate::lock::{Lock, LockMode};
-use crate::prune::forget;
-use crate::repository::{Opener, describe, read_snapshots};
+use crate::instant::Caller;
+use crate::lock::LockMode;
+use crate::measure::measure;
+use crate::repository::read_snapshots;
 use crate::restore::restore;
+use crate::session::{IfMissing, RepositoryAccess, RepositorySession};
+use crate::snapshot::describe;
 use crate::status::Status;
-use crate::store::Store;
 use crate::verify::verify;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Has no `Debug`, because of the password.
-pub struct RepositoryAccess {
-    pub store: Arc<dyn Store>,
-    pub password: String,
-    /// How long to wait for a conflicting lock to go away.
-    pub lock_wait: Duration,
-}
-
 /// Blocks until the operation has ended. It starts threads that can outlive it, so it belongs in a process of its own.
+/// A backup takes one repository for each volume, and any other operation one.
 pub fn run(
-    access: &RepositoryAccess,
+    repositories: &[RepositoryAccess],
     operation: &Operation,
-    on_event: &(dyn Fn(Event) + Sync),
+    caller: &dyn Caller,
 ) -> Result<Outcome, Error> {
-    if access.password.is_empty() {
-        return Err(Error::new(ErrorKind::WrongPassword, "the repository's password is empty"));
+    let n_needed = if let Operation::Backup(group) = operation { group.volumes.len() } else { 1 };
+    if repositories.is_empty() || repositories.len() != n_needed {
+        return Err(Error::new(
+            ErrorKind::Other,
+            "the operation has the wrong number of repositories",
+        ));
     }
-    let status = Status::default();
-    let report_progress = || on_event(Event::Progress(status.progress()));
-    let result = clock::repeat_during(PROGRESS_INTERVAL, &report_progress, || {
-        dispatch(access, operation, &status, on_event)
-    });
-    if matches!(operation, Operation::Backup(_)) && result.is_err() && status.is_failure_lasting() {
-        // Each retry would add to what this backup has written. After other failures, the next attempt reuses it.
-        on_event(Event::Captured);
-        let _ = dispatch(access, &Operation::Forget(Vec::new()), &Status::default(), on_event);
-    }
-    // A recorded failure is the cause of whatever rustic has returned.
-    result.map_err(|error| status.check().err().unwrap_or(error))
+    let statuses: Vec<Status> = repositories.iter().map(|_| Status::default()).collect();
+    let report_progress = || {
+        let total = statuses.iter().map(Status::progress).reduce(|a, b| Progress {
+            done_bytes: a.done_bytes.saturating_add(b.done_bytes),
+            total_bytes: a.total_bytes.saturating_add(b.total_bytes),
+            ..a
+        });
+        caller.on_event(Event::Progress(total.unwrap_or_default()));
+    };
+    let work = || dispatch(repositories, &statuses, operation, caller);
+    clock::repeat_during(PROGRESS_INTERVAL, &report_progress, work)
+        .map_err(|it| statuses[0].cause_of(it))
 }
 
 fn dispatch(
-    access: &RepositoryAccess,
+    repositories: &[RepositoryAccess],
+    statuses: &[Status],
     operation: &Operation,
-    status: &Status,
-    on_event: &(dyn Fn(Event) + Sync),
+    caller: &dyn Caller,
 ) -> Result<Outcome, Error> {
-    let backend = Arc::new(Backend::new(access.store.clone(), status.clone()));
-    let opener = Opener { backend: &backend, status, password: &access.password };
-    let repository = match operation {
-        Operation::Backup(_) => opener.open_or_create()?,
-        _ => opener.open()?,
-    };
-    let cipher = Cipher::new(&repository.key());
-    let acquire =
-        |mode: LockMode| Lock::acquire(&*access.store, &cipher, status, mode, access.lock_wait);
+    let status = &statuses[0];
+    let open = || RepositorySession::open(&repositories[0], status, IfMissing::Fail);
     match operation {
+        Operation::Backup(group) => {
+            back_up(repositories, statuses, group, caller).map(Outcome::Backup)
+        }
         Operation::List => {
-            Ok(Outcome::List(read_snapshots(&repository, status)?.iter().map(describe).collect()))
+            let snapshots = read_snapshots(&open()?.repository, status)?;
+            Ok(Outcome::List(snapshots.iter().map(describe).collect()))
         }
-        Operation::Backup(request) => {
-            let lock = acquire(LockMode::Shared)?;
-            lock.hold(|| back_up(repository, request, &backend, &lock, status, on_event))
-                .map(Outcome::Backup)
-        }
+        Operation::Measure(id) => measure(open()?.repository, id, status).map(Outcome::Measure),
         Operation::Restore(request) => {
             // Read-only storage, a full disk or the lock of a lost host must not prevent a restore. Without a lock, a
             // concurrent prune can make it fail, but cannot make it write wrong data.
-            let work = || restore(repository, request, status);
-            let report = match acquire(LockMode::Shared) {
+            let session = open()?;
+            let lock = session.lock(LockMode::Shared);
+            let work = || restore(session.repository, request, status);
+            let report = match lock {
                 Ok(lock) => lock.hold(work),
                 Err(_) => work(),
             };
             report.map(Outcome::Restore)
         }
-        Operation::Forget(ids) => {
-            let lock = acquire(LockMode::Exclusive)?;
-            lock.hold(|| forget(&repository, ids, &backend, &cipher, &lock, status))
-                .map(Outcome::Forget)
-        }
-        Operation::Verify(level) => {
-            let lock = acquire(LockMode::Shared)?;
-            lock.hold(|| verify(&repository, *level, &backend, status)).map(|()| Outcome::Verify)
-        }
+        Operation::Forget(ids) => open()?.forget(ids).map(Outcome::Forget),
+        Operation::Verify(level) => verify(open()?, level).map(|()| Outcome::Verify),
     }
 }

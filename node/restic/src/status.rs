@@ -1,6 +1,5 @@
-//! What the threads of one operation share: its progress, its findings, and whether it may still write.
+//! What the threads of one operation share: its progress, its warnings, and whether it may still write.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use kactor_volume_model::backup::{Phase, Progress};
@@ -14,17 +13,10 @@ use crate::error::{Error, ErrorKind};
 const EXAMPLES_MAX: usize = 20;
 const EXAMPLE_CHARS_MAX: usize = 500;
 
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Findings {
-    pub n_changed: u64,
-    pub changed: Vec<String>,
-    pub warnings: Vec<String>,
-}
-
 #[derive(Debug, Default)]
 struct State {
     progress: Progress,
-    findings: Findings,
+    warnings: Vec<String>,
     failure: Option<Error>,
     is_failure_lasting: bool,
     /// In seconds since the epoch; `None` without a lock.
@@ -46,6 +38,11 @@ impl Status {
 
     pub fn check(&self) -> Result<(), Error> {
         self.state.lock().failure.clone().map_or(Ok(()), Err)
+    }
+
+    /// A recorded failure is the cause of whatever error follows it.
+    pub fn cause_of(&self, error: Error) -> Error {
+        self.check().err().unwrap_or(error)
     }
 
     pub fn set_lock_expiry(&self, seconds: i64) {
@@ -104,24 +101,21 @@ impl Status {
         progress
     }
 
-    pub fn note_change(&self, path: &Path) {
-        let findings = &mut self.state.lock().findings;
-        findings.n_changed += 1;
-        add_example(&mut findings.changed, &path.to_string_lossy());
-    }
-
     pub fn warn(&self, text: &str) {
-        add_example(&mut self.state.lock().findings.warnings, text);
+        add_example(&mut self.state.lock().warnings, text);
     }
 
-    pub fn take_findings(&self) -> Findings {
-        std::mem::take(&mut self.state.lock().findings)
+    pub fn take_warnings(&self) -> Vec<String> {
+        std::mem::take(&mut self.state.lock().warnings)
     }
 }
 
-fn add_example(examples: &mut Vec<String>, text: &str) {
+pub(crate) fn add_example(examples: &mut Vec<String>, text: &str) {
     if examples.len() < EXAMPLES_MAX {
-        examples.push(text.chars().take(EXAMPLE_CHARS_MAX).collect());
+        let text: String = text.chars().take(EXAMPLE_CHARS_MAX).collect();
+        if !examples.contains(&text) {
+            examples.push(text);
+        }
     }
 }
 

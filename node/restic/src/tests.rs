@@ -1,8 +1,10 @@
 //! Tests of whole operations on temporary directories, and what those tests share.
 
 mod faults;
+mod freeze;
 mod interop;
 mod round_trip;
+mod traffic;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -22,8 +24,8 @@ use tempfile::TempDir;
 use crate::cipher::{Cipher, file_name};
 use crate::repository::master_key;
 use crate::{
-    Backup, BackupReport, BackupRequest, DirectoryStore, Error, Operation, Outcome,
-    RepositoryAccess, RestoreRequest, Store, Verification, run,
+    Backup, BackupGroup, BackupReport, BackupRequest, Caller, DirectoryStore, Error, Event,
+    Operation, Outcome, Pause, RepositoryAccess, RestoreRequest, Store, Verification, run,
 };
 
 const PASSWORD: &str = "tulip mania";
@@ -72,21 +74,23 @@ impl Fixture {
         run_on(self.store.clone(), operation)
     }
 
-    fn backup_operation(&self) -> Operation {
-        Operation::Backup(BackupRequest {
+    fn request(&self) -> BackupRequest {
+        BackupRequest {
             source: self.volume.clone(),
             scratch: Some(self.dir.path().join("scratch")),
             hostname: "one".to_owned(),
             tags: vec!["claim=db".to_owned()],
-            description: Some("{}".to_owned()),
-        })
+            description: Some(r#"{"a": 1, "b": "%"}"#.to_owned()),
+            ..BackupRequest::default()
+        }
+    }
+
+    fn backup_operation(&self) -> Operation {
+        backup_of(self.request())
     }
 
     fn back_up(&self) -> BackupReport {
-        match self.run(&self.backup_operation()).unwrap() {
-            Outcome::Backup(report) => report,
-            other => panic!("{other:?}"),
-        }
+        report_of(self.run(&self.backup_operation()).unwrap())
     }
 
     fn list(&self) -> Vec<Backup> {
@@ -100,7 +104,8 @@ impl Fixture {
     fn restore(&self, id: Option<&str>) -> Result<PathBuf, Error> {
         let target = self.dir.path().join(format!("restored-{}", Id::random()));
         fs::create_dir(&target).unwrap();
-        let request = RestoreRequest { backup: id.map(str::to_owned), target: target.clone() };
+        let request =
+            RestoreRequest { backup: id.map(str::to_owned), target: target.clone(), resume: false };
         self.run(&Operation::Restore(request)).map(|_| target)
     }
 
@@ -109,10 +114,49 @@ impl Fixture {
     }
 }
 
+/// A caller whose volumes do not change.
+struct IdleCaller;
+
+impl Caller for IdleCaller {
+    fn on_event(&self, _: Event) {}
+
+    fn freeze(&self) -> Result<(), String> {
+        panic!("no freeze is needed")
+    }
+
+    fn thaw(&self) -> Pause {
+        panic!("nothing is frozen")
+    }
+}
+
+fn backup_of(request: BackupRequest) -> Operation {
+    Operation::Backup(BackupGroup { volumes: vec![request], freeze_limit: Some(Duration::MAX) })
+}
+
+fn report_of(outcome: Outcome) -> BackupReport {
+    match outcome {
+        Outcome::Backup(mut results) => results.remove(0).unwrap(),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn access_to(store: Arc<dyn Store>) -> RepositoryAccess {
+    RepositoryAccess { store, password: PASSWORD.to_owned(), lock_wait: Duration::ZERO }
+}
+
 fn run_on(store: Arc<dyn Store>, operation: &Operation) -> Result<Outcome, Error> {
-    let access =
-        RepositoryAccess { store, password: PASSWORD.to_owned(), lock_wait: Duration::ZERO };
-    run(&access, operation, &|_| ())
+    run_with(access_to(store), operation)
+}
+
+/// The failure of a backup's only volume is that of the operation.
+fn run_with(access: RepositoryAccess, operation: &Operation) -> Result<Outcome, Error> {
+    let outcome = run(&[access], operation, &IdleCaller)?;
+    if let Outcome::Backup(results) = &outcome
+        && let Err(error) = &results[0]
+    {
+        return Err(error.clone());
+    }
+    Ok(outcome)
 }
 
 /// Returns bytes that do not compress.

@@ -1,7 +1,7 @@
 //! The process that backs up volumes: killed, on a full disk, on XFS and Btrfs, and with a real S3 server.
 
 use std::fs;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -13,11 +13,24 @@ use super::s3_server::{ACCESS_KEY, BUCKET, S3Server, SECRET_KEY};
 const PASSWORD: &str = "tulip mania";
 
 fn job(location: &Value, operation: &Value) -> String {
-    json!({"location": location, "password": PASSWORD, "operation": operation}).to_string()
+    let repositories = [json!({"location": location, "password": PASSWORD})];
+    json!({"repositories": repositories, "operation": operation}).to_string()
 }
 
-fn backup_of(volume: &Path) -> Value {
-    json!({"Backup": {"source": volume, "hostname": "one", "tags": []}})
+pub(super) fn backup_of(volume: &Path) -> Value {
+    json!({"Backup": {"volumes": [{"source": volume}]}})
+}
+
+pub(super) fn bucket_location(url: &str) -> Value {
+    json!({"S3": {
+        "bucket_url": url,
+        "bucket": BUCKET,
+        "folder": "volumes/db/",
+        "region": "us-east-1",
+        "credentials": {"Static": {"access_key": ACCESS_KEY, "secret_key": SECRET_KEY}},
+        "skip_verification": false,
+        "timeout": {"secs": 60, "nanos": 0},
+    }})
 }
 
 fn engine() -> Command {
@@ -33,7 +46,7 @@ fn result_of(output: &str) -> Value {
 }
 
 #[track_caller]
-fn succeed(location: &Value, operation: &Value) -> Value {
+pub(super) fn succeed(location: &Value, operation: &Value) -> Value {
     let output = process::run(&mut engine(), &job(location, operation));
     assert!(output.is_ok(), "{}", output.combined());
     result_of(&output.stdout)["Ok"].clone()
@@ -65,7 +78,7 @@ fn check_file_system(kind: &str, consistency: &str) {
     let path = |name: &str| dir.path().join(name);
     let location = json!({"Directory": path("repository")});
     let mut backup = backup_of(&path("disk/volume"));
-    backup["Backup"]["scratch"] = json!(path("disk/scratch"));
+    backup["Backup"]["volumes"][0]["scratch"] = json!(path("disk/scratch"));
     let restore = json!({"Restore": {"target": path("restored")}});
     // The first scratch directory stands for what a killed backup has left.
     let script = r#"set -e; run() { printf %s "$1" | "$0" backup-engine | tail -n 1; }
@@ -78,7 +91,7 @@ fn check_file_system(kind: &str, consistency: &str) {
     let output = process::run(&mut shell, "");
     assert!(output.is_ok(), "{kind}: {}", output.combined());
     for result in output.stdout.lines().take(2).map(result_of) {
-        let report = &result["Ok"]["Backup"];
+        let report = &result["Ok"]["Backup"][0]["Ok"];
         assert!(
             report["consistency"] == consistency && report["warnings"] == json!([]),
             "{result}"
@@ -127,7 +140,11 @@ fn check_kill_and_full_disk() {
     let output = process::run(shell.args(operations.map(|it| job(&location, &it))), "");
     let results: Vec<Value> = output.stdout.lines().map(result_of).collect();
     assert_eq!(results.len(), 3, "{}", output.combined());
-    assert!(results[0]["Err"].to_string().contains("no space left"), "{}", results[0]);
+    assert!(
+        results[0]["Ok"]["Backup"][0]["Err"].to_string().contains("no space left"),
+        "{}",
+        results[0]
+    );
     let used_kib = output.stderr.split_whitespace().next().and_then(|it| it.parse::<u64>().ok());
     assert!(used_kib.is_some_and(|it| it < 1000), "the failed backup has left {}", output.stderr);
     let stored = results[1]["Ok"]["Forget"]["stored_bytes"].as_u64();
@@ -150,18 +167,10 @@ fn restic_reads_a_volume_backup_in_s3() {
         fs::create_dir(path).unwrap();
     }
     let url = format!("http://{}/{BUCKET}/", server.http_endpoint());
-    let location = json!({"S3": {
-        "bucket_url": url,
-        "bucket": BUCKET,
-        "folder": "volumes/db/",
-        "region": "us-east-1",
-        "credentials": {"Static": {"access_key": ACCESS_KEY, "secret_key": SECRET_KEY}},
-        "skip_verification": false,
-        "timeout": {"secs": 60, "nanos": 0},
-    }});
+    let location = bucket_location(&url);
     random_file(&volume.join("large"), 2);
     fs::write(volume.join("rows"), "first").unwrap();
-    let first = succeed(&location, &backup_of(&volume))["Backup"]["backup"]["id"].clone();
+    let first = succeed(&location, &backup_of(&volume))["Backup"][0]["Ok"]["backup"]["id"].clone();
     fs::write(volume.join("rows"), "second").unwrap();
     succeed(&location, &backup_of(&volume));
     assert_eq!(succeed(&location, &json!({"Forget": [first]}))["Forget"]["n_removed"], 1);
@@ -175,4 +184,53 @@ fn restic_reads_a_volume_backup_in_s3() {
     restic.env("RESTIC_PASSWORD", PASSWORD).env("HOME", dir.path()).env("NO_PROXY", "127.0.0.1");
     let output = process::run(&mut restic, "");
     assert_eq!(output.stdout, "second", "{}", output.stderr);
+}
+
+#[test]
+fn next_backup_has_a_write_through_a_memory_map() {
+    if Command::new("python3").arg("-V").output().is_err() {
+        return skip("python3 is not in PATH");
+    }
+    // The second write goes to a page that the first has made writable. The wait lets the file count as settled.
+    let script = "
+import mmap, os, subprocess, sys, time
+kactor, path, job = sys.argv[1:]
+data = mmap.mmap(os.open(path, os.O_RDWR), 0)
+for text, seconds in (b'one', 3.5), (b'two', 0):
+    data[:] = text
+    time.sleep(seconds)
+    subprocess.run([kactor, 'backup-engine'], input=job.encode(), check=True)";
+    for parent in [std::env::temp_dir(), "/dev/shm".into()] {
+        let [volume, repository, restored] =
+            [(); 3].map(|()| tempfile::tempdir_in(&parent).unwrap());
+        let (file, location) =
+            (volume.path().join("file"), json!({"Directory": repository.path()}));
+        fs::write(&file, "old").unwrap();
+        let mut python = Command::new("python3");
+        python.args(["-c", script]).arg(binary::kactor()).arg(&file);
+        let output = process::run(python.arg(job(&location, &backup_of(volume.path()))), "");
+        assert!(output.is_ok(), "{}", output.combined());
+        succeed(&location, &json!({"Restore": {"target": restored.path()}}));
+        assert_eq!(fs::read_to_string(restored.path().join("file")).unwrap(), "two", "{parent:?}");
+    }
+}
+
+#[test]
+fn freeze_guard_survives_a_signal_and_thaws_when_its_host_is_gone_or_silent() {
+    for (limit_ms, is_host_killed) in [("600000", true), ("100", false)] {
+        let cgroup = tempfile::tempdir().unwrap();
+        let state = cgroup.path().join("freezer.state");
+        fs::write(&state, "").unwrap();
+        let mut command = Command::new(binary::kactor());
+        command.args(["freeze-guard", limit_ms, ""]).arg(cgroup.path());
+        let mut guard = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let (stdin, mut line) = (guard.stdin.take(), String::new());
+        BufReader::new(guard.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        let pid = nix::unistd::Pid::from_raw(guard.id().cast_signed());
+        nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
+        let _open = stdin.filter(|_| !is_host_killed);
+        assert!(guard.wait().unwrap().success());
+        assert_eq!(line.trim(), r#""Frozen""#);
+        assert_eq!(fs::read_to_string(&state).unwrap(), "THAWED");
+    }
 }

@@ -1,4 +1,5 @@
-//! Snapshots and an S3 endpoint that misbehaves: it stores nothing, changes data, denies reads, or fails for a moment.
+//! Snapshots, backups of volumes, and an S3 endpoint that misbehaves: it stores nothing, changes data, denies reads or
+//! deletions, or fails for a moment.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -7,7 +8,9 @@ use std::sync::Arc;
 
 use kactor_tests::harness::{NodeRuntime, TestCluster, process, wait_until};
 use parking_lot::Mutex;
+use serde_json::json;
 
+use super::engine::{backup_of, bucket_location, succeed};
 use super::{stdout_of, wait_status};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,21 +35,29 @@ struct Bucket {
 }
 
 impl Bucket {
-    fn listing(&self) -> String {
+    fn listing(&self, prefix: &str) -> String {
         let details = "<Size>1</Size><LastModified>1970-01-01T00:00:02.000Z</LastModified>";
         let entry = |name: &String| format!("<Contents><Key>{name}</Key>{details}</Contents>");
-        let entries: Vec<String> = self.objects.keys().map(entry).collect();
+        let entries: Vec<String> =
+            self.objects.keys().filter(|it| it.starts_with(prefix)).map(entry).collect();
         format!("<ListBucketResult>{}</ListBucketResult>", entries.concat())
     }
 }
 
-fn serve(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
-    let mut reader = BufReader::new(stream.try_clone()?);
+/// Returns the lines of the head, and the body.
+fn read_request(stream: &TcpStream) -> io::Result<(Vec<String>, Vec<u8>)> {
+    let mut reader = BufReader::new(stream);
     let lines = reader.by_ref().lines().map_while(Result::ok);
     let head: Vec<String> = lines.take_while(|it| !it.is_empty()).collect();
     let header = |name: &str| head.iter().find_map(|it| it.strip_prefix(name));
     let mut body = vec![0; header("content-length: ").map_or(0, |it| it.parse().unwrap())];
     reader.read_exact(&mut body)?;
+    Ok((head, body))
+}
+
+fn serve(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
+    let (head, body) = read_request(&stream)?;
+    let header = |name: &str| head.iter().find_map(|it| it.strip_prefix(name));
     let mut words = head.first().ok_or(io::ErrorKind::UnexpectedEof)?.split([' ', '?']);
     let (method, path) = (words.next().unwrap(), words.next().unwrap());
     let name = path.rsplit('/').next().unwrap().to_owned();
@@ -74,7 +85,7 @@ fn serve(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
                 ("206 Partial Content".to_owned(), data[start..].to_vec())
             }
             (Some(data), _) => ("200 OK".to_owned(), data.clone()),
-            (None, _) => ("200 OK".to_owned(), bucket.listing().into_bytes()),
+            (None, _) => ("200 OK".to_owned(), bucket.listing("").into_bytes()),
         },
     };
     write!(
@@ -158,4 +169,53 @@ fn upload_counts_once_it_is_read_back_and_downloads_survive_temporary_errors() {
         let output = stdout_of(process::run(inspect.env("NO_PROXY", "127.0.0.1"), ""));
         assert!(output.contains("complete and intact"), "{faults:?}: {output}");
     }
+}
+
+/// Serves a repository to credentials that cannot delete. Only requests for packs meet `next_faults`.
+fn serve_repository(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
+    let (head, body) = read_request(&stream)?;
+    let line = head.first().ok_or(io::ErrorKind::UnexpectedEof)?.replace("%2F", "/");
+    let words: Vec<&str> = line.split([' ', '?', '&']).collect();
+    let key = words[1].trim_start_matches("/backups/");
+    let mut bucket = bucket.lock();
+    let is_down = key.contains("/data/") && bucket.next_faults.pop().is_some();
+    let (status, data) = match (words[0], words.iter().find_map(|it| it.strip_prefix("prefix="))) {
+        _ if is_down => ([503, 520][bucket.next_faults.len() % 2], Vec::new()),
+        ("DELETE", _) => (403, Vec::new()),
+        ("PUT", _) => {
+            bucket.objects.insert(key.to_owned(), body);
+            (200, Vec::new())
+        }
+        (_, Some(prefix)) => (200, bucket.listing(prefix).into_bytes()),
+        _ => bucket.objects.get(key).map_or((404, Vec::new()), |it| (200, it.clone())),
+    };
+    let headers = format!("etag: 1\r\nconnection: close\r\ncontent-length: {}", data.len());
+    write!(stream, "HTTP/1.1 {status} Status\r\n{headers}\r\n\r\n")?;
+    stream.write_all(&data)
+}
+
+#[test]
+fn volume_backup_outlasts_an_outage_and_leaves_no_lock_that_it_cannot_delete() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let location = bucket_location(&format!("http://{}/backups/", listener.local_addr().unwrap()));
+    let bucket = Arc::new(Mutex::new(Bucket::default()));
+    let served = bucket.clone();
+    std::thread::Builder::new()
+        .spawn(move || {
+            listener.incoming().flatten().for_each(|it| drop(serve_repository(it, &served)))
+        })
+        .unwrap();
+    let [volume, restored] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    std::fs::write(volume.path().join("rows"), "saved").unwrap();
+
+    // These take longer than the client waits for a bucket that has never answered.
+    bucket.lock().next_faults = vec![Fault::SlowDown; 6];
+    let outcome = succeed(&location, &backup_of(volume.path()));
+    assert_eq!(outcome["Backup"][0]["Ok"]["problem"], "CannotDeleteLocks");
+    bucket.lock().next_faults.extend([Fault::SlowDown; 2]);
+    succeed(&location, &json!({"Restore": {"target": restored.path()}}));
+    assert_eq!(std::fs::read_to_string(restored.path().join("rows")).unwrap(), "saved");
+    let bucket = bucket.lock();
+    assert!(bucket.next_faults.is_empty());
+    assert_eq!(bucket.objects.keys().find(|it| it.contains("/locks/")), None);
 }

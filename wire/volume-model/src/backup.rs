@@ -1,17 +1,26 @@
 //! The operations on a repository of backups, their progress and their results.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use self::error::{Error, ErrorKind};
+pub use self::freeze::{
+    CaptureFailure, FREEZE_ANNOTATION, FREEZE_LIMIT_DEFAULT, InvalidFreezeLimit, Pause,
+    parse_freeze_limit,
+};
 
+mod consistency_json;
 mod error;
+mod freeze;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Operation {
-    Backup(BackupRequest),
+    Backup(BackupGroup),
+    /// Finds the space that restoring the backup with this ID takes. Writes nothing.
+    Measure(String),
     Restore(RestoreRequest),
     List,
     /// Removes the backups with these full IDs, and then all data that no backup uses.
@@ -22,7 +31,9 @@ pub enum Operation {
 /// The result of the [`Operation`] with the same name.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Outcome {
-    Backup(BackupReport),
+    /// In the order of the volumes.
+    Backup(Vec<Result<BackupReport, Error>>),
+    Measure(RestoreSize),
     Restore(RestoreReport),
     /// Oldest first.
     List(Vec<Backup>),
@@ -30,14 +41,27 @@ pub enum Outcome {
     Verify,
 }
 
+/// Volumes that are captured at one instant. Each has its own repository, and can fail alone.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct BackupGroup {
+    pub volumes: Vec<BackupRequest>,
+    /// How long their pods may be frozen; `None` if not at all.
+    pub freeze_limit: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct BackupRequest {
     /// The volume's directory.
     pub source: PathBuf,
-    /// Where a file system snapshot or reflinked copy may be made: a path on the volume's file system, in a directory
+    /// Where a snapshot, reflinks or changed blocks may be kept: a path on the volume's file system, in a directory
     /// that only root can enter. Whatever is at this path is removed, so use the same one for each backup of a volume,
-    /// and another for each volume. With `None`, the live files are read.
+    /// and another for each volume. With `None`, content that changes cannot be captured.
     pub scratch: Option<PathBuf>,
+    /// The limit for the changed blocks.
+    pub scratch_bytes_max: u64,
+    /// Fails with [`ErrorKind::NoRepository`] instead of creating a repository.
+    pub requires_repository: bool,
     /// Shown by `restic snapshots`.
     pub hostname: String,
     /// Stored encrypted with the backup. A tag cannot contain a comma.
@@ -51,19 +75,30 @@ pub struct RestoreRequest {
     /// An ID or a unique prefix of one. `None` selects the newest backup.
     pub backup: Option<String>,
     /// An empty directory that no container can reach. It gets the owner and mode of the volume's root. It is synced
-    /// on success; after a failure, the caller removes it.
+    /// on success; after a failure, the caller removes it or resumes.
     pub target: PathBuf,
+    /// The target may hold an earlier attempt. What matches the backup is kept, and all else in it is removed.
+    #[serde(default)]
+    pub resume: bool,
 }
 
-/// Each level includes the ones before it.
+/// For a file system with holes and blocks of 4 KiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreSize {
+    pub bytes: u64,
+    pub inodes: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verification {
     /// Every backup's directories can be read, and all data that they refer to exists with the right size.
     Structure,
-    /// Also downloads and authenticates a random part of the data.
-    Sample { percent: u8 },
-    /// Also downloads and authenticates all data.
+    /// Also reads the data of `backup` that the verified backup `since` lacks, and a random part of the rest.
+    Added { backup: String, since: Option<String>, percent: u8 },
+    /// Checks the structure, and reads the data of all backups.
     AllData,
+    /// Reads all that restoring this backup needs, and nothing of others. Writes nothing, not even a lock.
+    OneBackup(String),
 }
 
 /// What restic calls a snapshot.
@@ -79,6 +114,7 @@ pub struct Backup {
     pub bytes: Option<u64>,
     pub files: u64,
     /// `None` if another program made the backup.
+    #[serde(flatten, with = "consistency_json")]
     pub consistency: Option<Consistency>,
 }
 
@@ -87,6 +123,8 @@ pub struct Backup {
 pub enum Consistency {
     /// Read from an atomic file system snapshot: the volume as after a power cut.
     Snapshot,
+    /// Captured while the pods were frozen: the volume as after a power cut.
+    Frozen,
     /// No file changed while the volume was copied or read: the volume as after a power cut.
     Unchanged,
     /// Read from reflinked copies. Each file is as it was at one instant, but not all at the same instant.
@@ -96,17 +134,19 @@ pub enum Consistency {
 }
 
 impl Consistency {
-    pub const ALL: [Self; 4] = [Self::Snapshot, Self::Unchanged, Self::PerFile, Self::Live];
+    pub const ALL: [Self; 5] =
+        [Self::Snapshot, Self::Frozen, Self::Unchanged, Self::PerFile, Self::Live];
 
     /// Whether the backup holds a state that a power cut could have left.
     pub fn is_crash_consistent(self) -> bool {
-        matches!(self, Self::Snapshot | Self::Unchanged)
+        matches!(self, Self::Snapshot | Self::Frozen | Self::Unchanged)
     }
 
     /// This name is stored in a tag of each backup, so it must not change.
     pub fn name(self) -> &'static str {
         match self {
             Self::Snapshot => "snapshot",
+            Self::Frozen => "frozen",
             Self::Unchanged => "unchanged",
             Self::PerFile => "per-file",
             Self::Live => "live",
@@ -118,14 +158,31 @@ impl Consistency {
 pub struct BackupReport {
     pub backup: Backup,
     pub consistency: Consistency,
+    /// Why the group is not from one instant. A volume of it that did not change is still consistent in itself.
+    pub capture_failure: Option<CaptureFailure>,
+    /// How long the pods were frozen, if they were.
+    pub pause: Option<Duration>,
     /// What the repository grew by.
     pub added_bytes: u64,
-    /// The number of files and directories that changed during the backup.
+    /// The repository may have data that no backup uses, so [`Operation::Forget`] should follow even without IDs.
+    pub needs_pruning: bool,
+    pub problem: Option<RepositoryProblem>,
+    /// The number of files and directories that were last seen to change during the backup.
     pub n_changed: u64,
     /// The first 20 of them, relative to the volume. The names are untrusted text.
     pub changed: Vec<String>,
     /// Up to 20 things that were left out, such as mount points. The text is untrusted.
     pub warnings: Vec<String>,
+}
+
+/// What an administrator should correct, although backups succeed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum RepositoryProblem {
+    #[error(
+        "the credentials may not delete below locks/ in the repository, so backups run without a lock and old ones \
+         are kept; grant s3:DeleteObject there"
+    )]
+    CannotDeleteLocks,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -148,8 +205,12 @@ pub struct PruneReport {
 pub enum Event {
     /// Sent about once a second.
     Progress(Progress),
-    /// The backup no longer reads the live volume, so the application may write again. It is sent before every
-    /// success, and before the data of a failed backup is removed.
+    /// Sent in place of the progress while requests to the store fail and are retried.
+    WaitingForStore,
+    /// The backup begins a round in which it looks for changes, while the pods run.
+    CatchingUp,
+    /// The backup no longer reads the live volume, so the application may write again. It is sent after the thaw,
+    /// before every success, and before the data of a failed backup is removed.
     Captured,
 }
 

@@ -12,6 +12,7 @@ use kactor_agent::host_volumes::{
     HostVolumes, remove_kubelet_bind_mounts, unmount_csi_volumes, unmount_inside,
 };
 use kactor_agent::start::NodeBackends;
+use kactor_backups::freezer::thaw_leftovers;
 use kactor_client::blocking::block_on;
 use kactor_control::cidrs;
 use kactor_cri::{CriConfig, CriDriver};
@@ -184,6 +185,7 @@ fn with_host_services(
     runtime: Arc<dyn Driver>,
     config: NetworkConfig,
 ) -> anyhow::Result<(NodeBackends, Arc<NodeNetwork>)> {
+    thaw_leftovers(dirs.data);
     restrict_to_owner(dirs.data)?;
     let path = images_dir.join("pulled.json");
     let pull_records =
@@ -247,6 +249,7 @@ fn run_dir(node_id: &str) -> PathBuf {
 pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
     let node_id = data_dir_id(dir);
     if nix::unistd::geteuid().is_root() {
+        thaw_leftovers(dir); // Under cgroup v1, a frozen process cannot be killed.
         let run_path = run_dir(&node_id);
         let runtime_dirs =
             [dir.images(), dir.docker(), dir.cri(), network_choice::network_dir(dir)];

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kactor_restic::{Store, StoredFile};
 use kactor_runtime::env::Env;
 use kactor_snapshots::listing::FileEntry;
-use kactor_snapshots::s3::{S3Client, S3Config};
+use kactor_snapshots::s3::{FirstContact, S3Client, S3Config, error_kind};
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 
@@ -25,12 +25,30 @@ pub(super) struct BucketStore {
 }
 
 impl BucketStore {
-    pub fn new(config: S3Config) -> anyhow::Result<Self> {
-        let env = Env::host();
+    pub fn new(env: &Env, config: &S3Config, first_contact: FirstContact) -> anyhow::Result<Self> {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let client = Mutex::new((Arc::new(S3Client::new(&env, &config)?), env.monotonic()));
-        Ok(Self { env, client, runtime })
+        let client = S3Client::new(env, config)?.outlasting_outages(first_contact);
+        Ok(Self {
+            env: env.clone(),
+            client: Mutex::new((Arc::new(client), env.monotonic())),
+            runtime,
+        })
+    }
+
+    pub fn is_failing(&self) -> bool {
+        self.client.lock().0.is_failing()
+    }
+
+    fn call<T>(&self, request: impl Fn(&S3Client) -> anyhow::Result<T>) -> io::Result<T> {
+        let client = self.client();
+        let result = request(&client).or_else(|error| {
+            // The credentials may have expired while the request waited for the end of an outage.
+            let is_outage = error_kind(&error) == io::ErrorKind::TimedOut;
+            let current = self.client();
+            if is_outage || Arc::ptr_eq(&client, &current) { Err(error) } else { request(&current) }
+        });
+        result.map_err(|it| io::Error::new(error_kind(&it), format!("{it:#}")))
     }
 
     fn client(&self) -> Arc<S3Client> {
@@ -46,26 +64,22 @@ impl BucketStore {
 
     fn put(&self, path: &str, parts: &[Bytes], is_new: bool) -> io::Result<()> {
         let body = Bytes::from(parts.iter().map(|it| &it[..]).collect::<Vec<&[u8]>>().concat());
-        self.runtime.block_on(self.client().put_bytes(path, body, is_new)).map_err(to_io)
+        self.call(|it| self.runtime.block_on(it.put_bytes(path, body.clone(), is_new)))
     }
-}
-
-fn to_io(error: anyhow::Error) -> io::Error {
-    io::Error::other(format!("{error:#}"))
 }
 
 impl Store for BucketStore {
     fn list(&self, dir: &str) -> io::Result<Vec<StoredFile>> {
-        let entries = self.runtime.block_on(self.client().list_all(&format!("{dir}/")));
+        let entries = self.call(|it| self.runtime.block_on(it.list_all(&format!("{dir}/"))));
         let to_file = |entry: FileEntry| StoredFile {
             name: entry.name.rsplit('/').next().unwrap_or_default().to_owned(),
             bytes: entry.bytes,
         };
-        Ok(entries.map_err(to_io)?.into_iter().map(to_file).collect())
+        Ok(entries?.into_iter().map(to_file).collect())
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Vec<u8>> {
-        let body = self.runtime.block_on(self.client().get_bytes(path, range)).map_err(to_io)?;
+        let body = self.call(|it| self.runtime.block_on(it.get_bytes(path, range.clone())))?;
         body.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
@@ -78,6 +92,6 @@ impl Store for BucketStore {
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        self.runtime.block_on(self.client().delete(path)).map_err(to_io)
+        self.call(|it| self.runtime.block_on(it.delete(path)))
     }
 }

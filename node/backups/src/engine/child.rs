@@ -1,23 +1,27 @@
 //! The child process: reads one job from standard input, and writes events and the result to standard output.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_restic::{DirectoryStore, Error, Event, Outcome, RepositoryAccess, Store};
+use kactor_restic::{
+    Caller, DirectoryStore, Error, Event, Outcome, Pause, RepositoryAccess, Store,
+};
+use kactor_runtime::env::Env;
 use rustix::process::Signal;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use serde::de::DeserializeOwned;
 
 use super::bucket::BucketStore;
-use super::job::{ChildMessage, Job, JobLocation};
+use super::job::{ChildMessage, Job, JobLocation, JobRepository};
 
 /// The application may be paused by a hook meanwhile, so this is short.
 const LOCK_WAIT: Duration = Duration::from_secs(30);
 /// rustic starts several threads with buffers for each core that it may use.
 const CORES_MAX: usize = 4;
-/// A directory's entries are all in memory at once, and a tenant decides how many there are.
-const RESIDENT_BYTES_MAX: usize = 2 << 30;
+/// Each file takes memory, and a tenant decides how many there are. The limit is a quarter of the host's, or this.
+const MEMORY_LIMIT_MIN: usize = 2 << 30;
 
 /// The entry point of [`COMMAND`](super::COMMAND). It must run before any thread is started.
 pub fn child_main() -> ExitCode {
@@ -25,7 +29,11 @@ pub fn child_main() -> ExitCode {
     // Other threads of rustic would wait forever for one that has panicked.
     std::panic::set_hook(Box::new(|panic| abort(&panic.to_string())));
     let result = run_job();
-    let code = if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    let has_succeeded = match &result {
+        Ok(Outcome::Backup(results)) => results.iter().all(Result::is_ok),
+        other => other.is_ok(),
+    };
+    let code = if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     send(&ChildMessage::Finished(Box::new(result)));
     code
 }
@@ -49,24 +57,62 @@ fn limit_resources() {
 }
 
 fn run_job() -> Result<Outcome, Error> {
-    let mut input = Vec::new();
-    std::io::stdin().read_to_end(&mut input).map_err(|it| Error::failed("read the job", &it))?;
-    let job: Job =
-        serde_json::from_slice(&input).map_err(|it| Error::failed("read the job", &it))?;
-    let store: Arc<dyn Store> = match job.location {
-        JobLocation::Directory(dir) => Arc::new(DirectoryStore::new(dir)),
-        JobLocation::S3(location) => {
-            let store = location.into_config().and_then(BucketStore::new);
-            Arc::new(store.map_err(|it| Error::failed("set up the S3 client", &it))?)
+    let job: Job = receive().map_err(|it| Error::failed("read the job", &it))?;
+    let (mut repositories, mut buckets, mut env) = (Vec::new(), Vec::new(), None::<Env>);
+    for JobRepository { location, password } in job.repositories {
+        let store: Arc<dyn Store> = match location {
+            JobLocation::Directory(dir) => Arc::new(DirectoryStore::new(dir)),
+            JobLocation::S3(location) => {
+                let env: &Env = env.get_or_insert_with(Env::host);
+                let store = location
+                    .into_config()
+                    .and_then(|it| BucketStore::new(env, &it, job.first_contact));
+                let store =
+                    Arc::new(store.map_err(|it| Error::failed("set up the S3 client", &it))?);
+                buckets.push(store.clone());
+                store
+            }
+        };
+        repositories.push(RepositoryAccess { store, password, lock_wait: LOCK_WAIT });
+    }
+    kactor_restic::run(&repositories, &job.operation, &HostPipes { buckets })
+}
+
+struct HostPipes {
+    buckets: Vec<Arc<BucketStore>>,
+}
+
+impl Caller for HostPipes {
+    fn on_event(&self, event: Event) {
+        let host = rustix::system::sysinfo();
+        let quarter = (host.totalram as usize / 4).saturating_mul(host.mem_unit as usize);
+        let limit = quarter.max(MEMORY_LIMIT_MIN);
+        if resident_bytes().is_some_and(|it| it > limit) {
+            let gib = limit >> 30;
+            abort(&format!(
+                "it needs more than {gib} GiB of memory; the volume has too many files"
+            ));
         }
-    };
-    let access = RepositoryAccess { store, password: job.password, lock_wait: LOCK_WAIT };
-    kactor_restic::run(&access, &job.operation, &|event: Event| {
-        if resident_bytes().is_some_and(|it| it > RESIDENT_BYTES_MAX) {
-            abort("it needs more than 2 GiB of memory; a directory may have too many entries");
-        }
-        send(&ChildMessage::Event(event));
-    })
+        let is_waiting =
+            matches!(event, Event::Progress(_)) && self.buckets.iter().any(|it| it.is_failing());
+        send(&ChildMessage::Event(if is_waiting { Event::WaitingForStore } else { event }));
+    }
+
+    fn freeze(&self) -> Result<(), String> {
+        send(&ChildMessage::Freeze);
+        receive::<Result<(), String>>().map_err(|it| it.to_string())?
+    }
+
+    fn thaw(&self) -> Pause {
+        send(&ChildMessage::Thaw);
+        receive().unwrap_or_default()
+    }
+}
+
+fn receive<T: DeserializeOwned>() -> std::io::Result<T> {
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    Ok(serde_json::from_str(&line)?)
 }
 
 fn resident_bytes() -> Option<usize> {

@@ -4,22 +4,33 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kactor_restic::{Error, Event, Operation, Outcome};
-use kactor_snapshots::s3::S3Config;
 use kactor_snapshots::s3::credentials::CredentialSource;
+use kactor_snapshots::s3::{FirstContact, S3Config};
 use serde::{Deserialize, Serialize};
 
-/// The child's standard input.
+/// The first line of the child's standard input.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Job {
+    pub repositories: Vec<JobRepository>,
+    pub operation: Operation,
+    #[serde(default)]
+    pub first_contact: FirstContact,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct JobRepository {
     pub location: JobLocation,
     pub password: String,
-    pub operation: Operation,
 }
 
 /// A line of the child's standard output.
 #[derive(Serialize, Deserialize)]
 pub(super) enum ChildMessage {
     Event(Event),
+    /// The host answers with a line that holds a `Result<(), String>`.
+    Freeze,
+    /// The host answers with a `Pause`, or has done so when the freeze ended.
+    Thaw,
     Finished(Box<Result<Outcome, Error>>),
 }
 

@@ -13,44 +13,57 @@ use crate::lock::{LockFile, LockMode};
 use crate::walk::DEPTH_MAX;
 use crate::{ErrorKind, Operation, Store, StoredFile};
 
-/// Calls a function before each write or removal, with the path. An error prevents the change.
-struct HookedStore {
-    inner: Arc<dyn Store>,
-    before_change: Hook,
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StoreCall {
+    Read,
+    Write,
+    Remove,
 }
 
-type Hook = Box<dyn Fn(&str) -> io::Result<()> + Send + Sync>;
+struct HookedStore<F> {
+    inner: Arc<dyn Store>,
+    hook: F,
+}
 
-impl Store for HookedStore {
+/// Calls `hook` before each call of the store, with the path. An error prevents the call.
+pub(super) fn hooked(
+    fixture: &Fixture,
+    hook: impl Fn(StoreCall, &str) -> io::Result<()> + Send + Sync + 'static,
+) -> Arc<dyn Store> {
+    Arc::new(HookedStore { inner: fixture.store.clone(), hook })
+}
+
+impl<F: Fn(StoreCall, &str) -> io::Result<()> + Send + Sync> Store for HookedStore<F> {
     fn list(&self, dir: &str) -> io::Result<Vec<StoredFile>> {
-        self.inner.list(dir)
+        (self.hook)(StoreCall::Read, dir).and_then(|()| self.inner.list(dir))
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Vec<u8>> {
-        self.inner.read(path, range)
+        (self.hook)(StoreCall::Read, path).and_then(|()| self.inner.read(path, range))
     }
 
     fn write(&self, path: &str, parts: &[Bytes]) -> io::Result<()> {
-        (self.before_change)(path).and_then(|()| self.inner.write(path, parts))
+        (self.hook)(StoreCall::Write, path).and_then(|()| self.inner.write(path, parts))
     }
 
     fn write_new(&self, path: &str, parts: &[Bytes]) -> io::Result<()> {
-        (self.before_change)(path).and_then(|()| self.inner.write_new(path, parts))
+        (self.hook)(StoreCall::Write, path).and_then(|()| self.inner.write_new(path, parts))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        (self.before_change)(path).and_then(|()| self.inner.remove(path))
+        (self.hook)(StoreCall::Remove, path).and_then(|()| self.inner.remove(path))
     }
 }
 
 /// Allows `n_changes` changes besides those to locks. It leaves what a kill or a full disk would leave at that point.
 fn failing_after(fixture: &Fixture, n_changes: i64) -> Arc<dyn Store> {
     let remaining = AtomicI64::new(n_changes);
-    let before_change: Hook = Box::new(move |path: &str| {
-        let is_allowed = path.starts_with("locks/") || remaining.fetch_sub(1, Ordering::SeqCst) > 0;
+    hooked(fixture, move |call, path| {
+        let is_allowed = call == StoreCall::Read
+            || path.starts_with("locks/")
+            || remaining.fetch_sub(1, Ordering::SeqCst) > 0;
         if is_allowed { Ok(()) } else { Err(io::Error::other("the disk is full")) }
-    });
-    Arc::new(HookedStore { inner: fixture.store.clone(), before_change })
+    })
 }
 
 #[test]
@@ -152,15 +165,14 @@ fn honors_live_locks_and_removes_stale_ones() {
 fn discards_a_backup_whose_lock_was_removed() {
     let fixture = Fixture::new();
     let store = fixture.store.clone();
-    let before_change: Hook = Box::new(move |path: &str| {
-        if path.starts_with("index/") {
+    let hooked = hooked(&fixture, move |call, path| {
+        if call == StoreCall::Write && path.starts_with("index/") {
             for lock in store.list("locks")? {
                 store.remove(&format!("locks/{}", lock.name))?;
             }
         }
         Ok(())
     });
-    let hooked = Arc::new(HookedStore { inner: fixture.store.clone(), before_change });
     assert_eq!(run_on(hooked, &fixture.backup_operation()).unwrap_err().kind, ErrorKind::Locked);
     assert!(fixture.list().is_empty());
 }

@@ -98,3 +98,25 @@ fn restic_and_kactor_honor_the_locks_of_each_other() {
     assert_eq!(error.kind, ErrorKind::Locked);
     assert!(error.message.contains(&format!("PID {}", backup.id())), "{error}");
 }
+
+#[test]
+fn description_and_size_survive_restic_copy_and_tag() {
+    if !has_restic() {
+        return skip("restic is not in PATH");
+    }
+    let (source, target) = (Fixture::new(), Fixture::new());
+    for fixture in [&source, &target] {
+        fs::remove_dir_all(&fixture.repository).unwrap();
+    }
+    source.write("file", b"data");
+    let original = source.back_up().backup;
+    let (dir, from) = (target.dir.path(), source.repository.to_str().unwrap());
+    fs::write(dir.join("password"), PASSWORD).unwrap();
+    run_restic(&target, dir, &["init"]);
+    run_restic(&target, dir, &["copy", "--from-repo", from, "--from-password-file=password"]);
+    run_restic(&target, dir, &["tag", "--add=copied"]);
+    let copy = target.list().remove(0);
+    assert_eq!(copy.tags, ["claim=db", "copied"]);
+    assert_eq!((&copy.description, copy.bytes), (&source.request().description, Some(4)));
+    assert_eq!(copy, crate::Backup { id: copy.id.clone(), tags: copy.tags.clone(), ..original });
+}

@@ -1,17 +1,18 @@
 //! What a backup keeps, and what it reports about a volume that changes.
 
 use std::fs;
-use std::io::Read;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::Path;
 use std::time::Duration;
 
 use rustix::fs::{CWD, FileType, Mode};
 
-use super::{Fixture, inventory, noise, populate};
+use super::{Fixture, backup_of, inventory, noise, populate, run_with};
+use crate::node::path_of;
+use crate::scan::SETTLE_TIME;
 use crate::status::Status;
-use crate::walk::{DEPTH_MAX, StartTime, Walk};
-use crate::{ErrorKind, Operation, RepositoryAccess, RestoreRequest, run};
+use crate::walk::{DEPTH_MAX, Walk};
+use crate::{BackupRequest, ErrorKind, Operation, RepositoryAccess, RestoreRequest};
 
 #[test]
 fn restores_every_kind_of_file_and_stores_only_changes() {
@@ -19,6 +20,7 @@ fn restores_every_kind_of_file_and_stores_only_changes() {
     populate(&fixture.volume);
     rustix::fs::mknodat(CWD, fixture.volume.join("socket"), FileType::Socket, Mode::RUSR, 0)
         .unwrap();
+    std::thread::sleep(SETTLE_TIME);
     let (before, first) = (inventory(&fixture.volume), fixture.back_up());
     assert!(first.consistency.is_crash_consistent(), "{first:?}");
     assert_eq!((first.backup.files, first.n_changed), (9, 0));
@@ -40,7 +42,7 @@ fn restores_every_kind_of_file_and_stores_only_changes() {
 }
 
 #[test]
-fn walk_stays_in_a_volume_that_changes_and_reports_the_changes() {
+fn walk_stays_in_a_volume_that_changes() {
     let fixture = Fixture::new();
     let (path, outside) =
         (|name: &str| fixture.volume.join(name), fixture.dir.path().join("outside"));
@@ -53,10 +55,8 @@ fn walk_stays_in_a_volume_that_changes_and_reports_the_changes() {
     for name in ["c", "d", "e", "f"] {
         fixture.write(name, b"own");
     }
-    let status = Status::default();
-    let start = StartTime::take(&fixture.volume, &status);
     let mut read = Vec::new();
-    for entry in Walk::new(&fixture.volume, start, false, status.clone()) {
+    for entry in Walk::new(&fixture.volume, Status::default()) {
         let entry = entry.unwrap();
         if entry.path == Path::new("a") {
             // One directory is swapped after it was opened, and one before.
@@ -71,14 +71,12 @@ fn walk_stays_in_a_volume_that_changes_and_reports_the_changes() {
         } else if entry.path == Path::new("e") {
             fixture.write("e", b"new and longer");
         }
-        if let Some(mut content) = entry.content {
-            let mut text = String::new();
-            content.read_to_string(&mut text).unwrap();
+        if entry.stat.is_file() {
+            let text = fs::read_to_string(path_of(&entry.handle)).unwrap();
             read.push(format!("{}={text}", entry.path.display()));
         }
     }
-    assert_eq!(read, ["a/file=own", "c=own", "e=new", "f=own"]);
-    assert_eq!(status.take_findings().changed, ["b", "c", "d", "e"]);
+    assert_eq!(read, ["a/file=own", "c=own", "e=new and longer", "f=own"]);
 }
 
 #[test]
@@ -99,18 +97,23 @@ fn keeps_a_file_that_equals_the_description_of_a_directory() {
 #[test]
 fn rejects_what_it_cannot_do() {
     let fixture = Fixture::new();
+    let backup = backup_of(BackupRequest { requires_repository: true, ..fixture.request() });
+    assert_eq!(fixture.run(&backup).unwrap_err().kind, ErrorKind::NoRepository);
+    let backup =
+        backup_of(BackupRequest { scratch: Some(fixture.volume.join("a")), ..fixture.request() });
+    assert!(fixture.run(&backup).unwrap_err().message.contains("outside the volumes"));
     assert_eq!(fixture.run(&Operation::List).unwrap_err().kind, ErrorKind::NoRepository);
     fixture.write("file", b"kept");
     fixture.back_up();
     for id in ["", "g"] {
         assert_eq!(fixture.restore(Some(id)).unwrap_err().kind, ErrorKind::NoBackup);
     }
-    let in_use = RestoreRequest { backup: None, target: fixture.volume.clone() };
+    let in_use = RestoreRequest { backup: None, target: fixture.volume.clone(), resume: false };
     assert!(fixture.run(&Operation::Restore(in_use)).unwrap_err().message.contains("not empty"));
     for password in ["", "other"] {
         let (store, password) = (fixture.store.clone(), password.to_owned());
         let access = RepositoryAccess { store, password, lock_wait: Duration::ZERO };
-        let error = run(&access, &fixture.backup_operation(), &|_| ()).unwrap_err();
+        let error = run_with(access, &fixture.backup_operation()).unwrap_err();
         assert_eq!(error.kind, ErrorKind::WrongPassword);
     }
 

@@ -15,6 +15,10 @@ pub enum ErrorKind {
     Locked,
     /// Verification found missing or damaged data.
     Damaged,
+    /// The store did not answer for too long. That says nothing about the data, and a later attempt continues the work.
+    Unavailable,
+    /// The credentials may not delete, so nothing was changed.
+    DeleteDenied,
     Other,
 }
 
