@@ -271,12 +271,16 @@ pub struct DownArgs {
     /// Data directory of the kactor process to stop.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Also remove all pods, networks, firewall rules, mounts and data.
+    /// Also remove all pods, networks, firewall rules, mounts and data, including volumes. On a terminal, asks before
+    /// it deletes a volume.
     #[arg(long)]
     pub purge: bool,
-    /// With --purge: keep the cluster state and keys; the next `kactor up` recreates the pods.
+    /// With --purge: keep the cluster state, keys and volumes; the next `kactor up` recreates the pods.
     #[arg(long, requires = "purge")]
     pub keep_data: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Clone, Args)]

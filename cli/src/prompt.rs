@@ -3,6 +3,13 @@
 use std::io::{BufRead, IsTerminal, Write};
 
 use anyhow::bail;
+use nix::unistd::{getpgrp, tcgetpgrp};
+
+/// Whether somebody sees the output and can answer. A script may have a terminal but redirect the output, or run the
+/// command in the background, where reading would suspend it.
+pub fn is_interactive() -> bool {
+    std::io::stdout().is_terminal() && tcgetpgrp(std::io::stdin()) == Ok(getpgrp())
+}
 
 /// Asks for confirmation on the terminal. `operation` is named in the error if there is no terminal.
 pub fn confirm(operation: &str) -> anyhow::Result<bool> {

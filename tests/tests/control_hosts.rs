@@ -14,6 +14,7 @@ mod identity;
 mod key_rotation;
 mod recovery;
 mod rejected_entries;
+mod returning_hosts;
 mod stale_state;
 
 use kactor_tests::harness::cluster::TestCluster;
@@ -46,7 +47,7 @@ pub(crate) fn run_cluster_command(host: &TestCluster, args: &[&str]) -> ProcessO
 }
 
 /// Returns the `kactor up` arguments that `kactor token create` prints.
-fn create_join_args(host: &TestCluster, flags: &[&str]) -> Vec<String> {
+pub(crate) fn create_join_args(host: &TestCluster, flags: &[&str]) -> Vec<String> {
     let result = run_cluster_command(host, &[&["token", "create", "-o", "json"], flags].concat());
     let token: Value = serde_json::from_str(&result.stdout).unwrap();
     // The field `line` holds the join command.

@@ -457,8 +457,8 @@ impl ClusterRecords {
         let others = hosts.iter().filter(|(name, it)| *name != host && is_control(it)).count();
         if hosts.get(host).is_some_and(is_control) && others == 0 {
             let message = format!(
-                "{host} is the only control host and cannot leave; run `kactor down --purge` to delete \
-                     the cluster"
+                "{host} is the only control host and cannot leave; `kactor down --purge` deletes the cluster \
+                 and its volumes"
             );
             return Err(RecordError::Invalid { message });
         }

@@ -37,6 +37,7 @@ use rustls::pki_types::pem::PemObject;
 use crate::imported_settings::{IMPORTED_FIELD, ImportedSettings};
 use crate::network::nat::{self, Nat};
 use crate::network::node_ip::{self, NodeIp};
+use crate::purge_advice::advise_starting_over;
 use crate::{host_facts, release};
 
 /// Maximum number of join attempts while the control host responds with 503.
@@ -76,27 +77,32 @@ impl JoinTarget {
     }
 }
 
+pub fn check_has_not_left(dir: &DataDir) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !dir.left_marker().exists(),
+        "the host in {} has left its cluster; to return, run `kactor recover --join-again`, which keeps its \
+         volumes, and join with a new token. {}",
+        dir.root().display(),
+        advise_starting_over(dir)
+    );
+    Ok(())
+}
+
 /// Rejects a start that would create a second cluster or join twice. Changes nothing.
 pub fn check_can_start(
     dir: &DataDir,
     host_identity: Option<&HostIdentity>,
     target: Option<&JoinTarget>,
 ) -> anyhow::Result<()> {
-    if dir.left_marker().exists() {
-        bail!(
-            "the host in {} has left its cluster; run `kactor down --purge` to clear the directory before \
-                 joining again",
-            dir.root().display()
-        );
-    }
+    check_has_not_left(dir)?;
     let member = host_identity.filter(|it| it.joined);
     // The identity file is written last. If it exists, the join completed and only the marker was not removed.
     let was_interrupted = member.is_none() && dir.joining_marker().exists();
     match (member, target) {
         _ if was_interrupted && target.is_none() => bail!(
-            "joining a cluster was interrupted in {}; pass the same --join and --token again, or run \
-                 `kactor down --purge` to start over",
-            dir.root().display()
+            "joining a cluster was interrupted in {}; pass --join and --token again. {}",
+            dir.root().display(),
+            advise_starting_over(dir)
         ),
         (Some(host_identity), Some(target)) => {
             // The token often remains in the service's configuration, long after its CA was revoked.
@@ -122,9 +128,9 @@ pub fn check_can_start(
             )
         }
         (None, Some(_)) if !was_interrupted && dir.store().exists() => bail!(
-            "{} already contains another cluster; use another --data-dir to join, or delete that cluster \
-                 with `kactor down --purge`",
-            dir.root().display()
+            "{} already contains another cluster. {}",
+            dir.root().display(),
+            advise_starting_over(dir)
         ),
         _ => Ok(()),
     }

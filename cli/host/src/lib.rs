@@ -13,6 +13,7 @@ pub mod join;
 pub mod network;
 pub mod node;
 mod peers;
+mod purge_advice;
 pub mod rejoin;
 pub mod release;
 pub mod replica;

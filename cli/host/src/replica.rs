@@ -24,6 +24,7 @@ use kactor_store::{MembershipControl, MembershipError, Store};
 use kactor_text::format::error_chain;
 
 use self::rebuild::PLACEHOLDER_REPLICA;
+use crate::purge_advice::advise_starting_over;
 use crate::release;
 
 pub mod rebuild;
@@ -81,9 +82,10 @@ pub fn identity(env: &Env, dir: &DataDir) -> anyhow::Result<Option<ReplicaIdenti
         (None, Some(expected)) => bail!(
             "{} contains the keys of cluster {expected}, but its store is missing from {}; nothing was \
                  changed. Mount or restore the store directory, or restore a snapshot (`kactor snapshot \
-                 restore FILE --force`); to create a new cluster, clear the directory (`kactor down --purge`)",
+                 restore FILE --force`). {}",
             root.display(),
-            store.display()
+            store.display(),
+            advise_starting_over(dir)
         ),
         _ => Ok(identity),
     }

@@ -12,16 +12,22 @@ use kactor_data_dir::reserved_space::FILE_NAME;
 use kactor_data_dir::{DataDir, LockHolder, copies, is_backup_dir_name};
 use kactor_host::node::components;
 use kactor_runtime::env::Env;
+use kactor_text::terminal::escape;
+use kactor_volumes::inventory::{self, StoredVolume};
 
 use crate::flags::DownArgs;
-use crate::kubeconfig_file;
 use crate::progress::Progress;
+use crate::{kubeconfig_file, prompt};
 
 /// How long `down` waits for the process to exit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn run(args: &DownArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
+    if args.purge && !args.keep_data && dir.is_owned_by_kactor() && !confirm_volumes(&dir, args)? {
+        println!("nothing was changed");
+        return Ok(ExitCode::FAILURE);
+    }
     match dir.lock_holder()? {
         Some(holder) => {
             stop(&dir, &holder)?;
@@ -33,7 +39,7 @@ pub fn run(args: &DownArgs) -> anyhow::Result<ExitCode> {
             println!("stopped kactor with pid {}{hint}", holder.pid);
             if !args.purge && kactor_dataplane::is_running(&dir) {
                 println!(
-                    "cluster DNS and Ingresses keep being served; `kactor down --purge` also stops them"
+                    "cluster DNS and Ingresses keep being served; `kactor down --purge --keep-data` also stops them"
                 );
             }
         }
@@ -47,6 +53,22 @@ pub fn run(args: &DownArgs) -> anyhow::Result<ExitCode> {
         purge(&dir, args.keep_data)?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Names the volumes that a purge deletes. Returns whether to go on.
+fn confirm_volumes(dir: &DataDir, args: &DownArgs) -> anyhow::Result<bool> {
+    let volumes = inventory::list(&dir.kubelet());
+    let volumes = volumes.context("failed to list this host's volumes, so nothing was removed")?;
+    if volumes.is_empty() {
+        return Ok(true);
+    }
+    println!("this deletes the data of these volumes, which --keep-data would keep:");
+    for StoredVolume { is_trashed, dir, claim } in volumes {
+        let claim = claim.map(|it| format!(" (PVC {it})")).unwrap_or_default();
+        let place = if is_trashed { ", in the trash" } else { "" };
+        println!("  - {}", escape(&format!("{}{claim}{place}", dir.display())));
+    }
+    Ok(args.yes || !prompt::is_interactive() || prompt::confirm("a purge")?)
 }
 
 /// Sends SIGTERM to the process that holds the directory and waits for it to exit.

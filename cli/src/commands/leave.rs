@@ -88,14 +88,16 @@ pub fn run(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
         kactor_host::node::offline::remove(&dir, None)?;
         kactor_dataplane::purge(&dir)?;
         println!(
-            "stopped kactor with pid {}; run `kactor down --purge` to remove its remaining data, \
-                 including the cluster's keys",
+            "stopped kactor with pid {}; this host still has its volumes and the cluster's keys. To return with \
+             them, run `kactor recover --join-again`. Once you need none of its volumes, `kactor down --purge` \
+             deletes everything",
             running_kactor.pid
         );
     } else {
         println!(
-            "unless it will join again, run `kactor down --purge` on that host to stop it and remove its data, \
-                 including its volumes; until then, a former control host still has the cluster's keys"
+            "that host keeps its volumes and, if it was a control host, the cluster's keys; unless it will join \
+             again (`kactor recover --join-again`) or you need its volumes, delete both there with `kactor down \
+             --purge`"
         );
     }
     Ok(ExitCode::SUCCESS)
@@ -142,7 +144,7 @@ async fn other_control_host_addresses(
         .collect();
     if other_control_hosts.is_empty() {
         bail!(
-            "cannot remove {name}, the only control host; to delete the cluster, run `kactor down --purge`"
+            "cannot remove {name}, the only control host; `kactor down --purge` deletes the cluster and its volumes"
         );
     }
     other_control_hosts.sort_by_key(|it| !it.is_leader);

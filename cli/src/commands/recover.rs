@@ -95,11 +95,7 @@ fn check_preconditions(dir: &DataDir) -> anyhow::Result<HostIdentity> {
             "a restore or a join was interrupted in {root}; finish that first (`kactor up` shows how)"
         );
     }
-    if dir.left_marker().exists() {
-        bail!(
-            "the host in {root} has left its cluster; run `kactor down --purge` to clear the directory"
-        );
-    }
+    kactor_host::join::check_has_not_left(dir)?;
     let Some(host_identity) = HostIdentity::read(dir)? else {
         if dir.store().exists() {
             bail!(

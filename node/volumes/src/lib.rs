@@ -13,6 +13,7 @@ pub mod content;
 pub mod csi;
 pub mod file_system;
 pub mod host;
+pub mod inventory;
 pub mod iscsi;
 pub mod kubelet_mounts;
 pub mod local_dir;

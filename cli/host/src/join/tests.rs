@@ -85,6 +85,18 @@ fn interrupted_join_requires_joining_again() {
     );
 }
 
+#[test]
+fn no_refusal_suggests_a_purge_that_would_delete_a_volume() {
+    for (entry, target) in [("left", None), ("joining", None), ("store", Some(target([0; 32])))] {
+        let (_temp, dir) = dir();
+        std::fs::write(dir.root().join(entry), "").unwrap();
+        assert!(start_error(&dir, None, target.as_ref()).contains("--purge"), "{entry}");
+        std::fs::create_dir_all(dir.kubelet().join("volumes/pvc-1")).unwrap();
+        let error = start_error(&dir, None, target.as_ref());
+        assert!(error.contains("data of volumes") && !error.contains("--purge"), "{error}");
+    }
+}
+
 fn request() -> JoinRequest {
     JoinRequest {
         format: FORMAT_MAX,

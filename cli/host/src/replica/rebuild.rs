@@ -31,7 +31,8 @@ pub const WAITING_MESSAGE: &str = "this host is rebuilding its store and is wait
 
 /// The advice for a host that has no other control host to copy from.
 pub const SINGLE_HOST_ADVICE: &str = "No other control host has a copy. Restore a snapshot with `kactor snapshot restore FILE --force`, which \
-     keeps volumes, images and pods. Without a snapshot, `kactor down --purge` deletes the cluster and its volumes";
+     keeps volumes, images and pods. Without a snapshot, first copy the volumes out of kubelet/volumes, because \
+     `kactor down --purge` deletes the cluster and its volumes";
 
 /// Whether opening the store failed because its content is damaged.
 pub fn is_corruption(error: &anyhow::Error) -> bool {

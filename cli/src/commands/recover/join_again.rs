@@ -1,4 +1,4 @@
-//! `kactor recover --join-again`: makes a host that has lost its identity ready to join its cluster again.
+//! `kactor recover --join-again`: makes a host that has left, or has lost its identity, ready to join its cluster again.
 //! Unlike a purge, it keeps volumes, images and pods.
 
 use std::process::ExitCode;
@@ -15,9 +15,17 @@ use kactor_runtime::env::Env;
 
 use crate::prompt::confirm;
 
-/// The entries of the data directory that make the host a member. The copies go first, or they would restore the rest.
-const MEMBERSHIP_ENTRIES: [&str; 7] =
-    [copies::DIR_NAME, "rejoining", "store", "pki", "host", "admin.kubeconfig", "hosts.json"];
+/// The entries of the data directory about its membership. The copies go first, or they would restore the rest.
+const MEMBERSHIP_ENTRIES: [&str; 8] = [
+    copies::DIR_NAME,
+    "rejoining",
+    "store",
+    "pki",
+    "host",
+    "admin.kubeconfig",
+    "hosts.json",
+    "left",
+];
 
 pub fn run(dir: &DataDir, yes: bool) -> anyhow::Result<ExitCode> {
     let root = dir.root();

@@ -95,15 +95,14 @@ fn check_ip_families(args: &UpArgs, pods: &str, services: &str) -> anyhow::Resul
         if is_dual_stack && requested != default_value && requested != existing {
             bail!(
                 "{flag} {requested}: this dual-stack cluster was created with {existing}, and its nodes \
-                     and Services have addresses from that range; omit the flag, or create a new cluster (use \
-                     another --data-dir, or `kactor down --purge`, which deletes this one)"
+                     and Services have addresses from that range; omit the flag, or create a new cluster in \
+                     another --data-dir"
             );
         }
         if !is_dual_stack && requested.contains(':') {
             bail!(
                 "{flag} {requested}: this cluster was created as IPv4-only, and its nodes cannot get a \
-                     second range; omit the IPv6 range, or create a new cluster (use another --data-dir, or \
-                     `kactor down --purge`, which deletes this one)"
+                     second range; omit the IPv6 range, or create a new cluster in another --data-dir"
             );
         }
     }
