@@ -88,8 +88,9 @@ pub enum JoinRejection {
     )]
     WrongRole { token: String, wanted: HostRole },
     #[error(
-        "the name {host} belongs to a host with a different key; choose another with --node-name, or \
-             first remove that host with `kactor leave --host {host}` on a control host"
+        "the name {host} belongs to a host with a different key; if this machine replaces that host, as after a \
+         snapshot restore, run `kactor leave --host {host}` on a control host and join again, which keeps the \
+         volumes that wait for {host}. Otherwise choose another name with --node-name"
     )]
     NameTaken { host: HostId },
     #[error("{host} is leaving the cluster; join again when `kactor status` no longer lists it")]
@@ -100,7 +101,10 @@ pub enum JoinRejection {
     )]
     #[serde(rename = "LearnersWait")]
     TooManyLearners { waiting: String },
-    #[error("the address {address} is already used by host {host}; choose another with --listen")]
+    #[error(
+        "the address {address} is already used by host {host}; choose another with --listen or, if that host \
+         is gone, run `kactor leave --host {host}` on a control host"
+    )]
     AddressTaken { address: SocketAddr, host: HostId },
     #[error(
         "the cluster is at feature level {cluster}, but this kactor ({version}) only supports up to \

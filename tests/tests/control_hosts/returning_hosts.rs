@@ -4,7 +4,7 @@ use kactor_tests::harness::process;
 use kactor_tests::harness::terminal::Terminal;
 
 use super::*;
-use crate::backup::{assert_fails, stdout_of};
+use crate::backup::{assert_fails, create, send, stdout_of};
 
 fn join_with(host: &mut TestCluster, join_args: &[String]) {
     host.spawn_with(&join_args.iter().map(String::as_str).collect::<Vec<_>>());
@@ -39,4 +39,44 @@ fn host_that_left_returns_with_its_volume_and_a_purge_names_it() {
 
     let output = stdout_of(b.kactor(&["down", "--purge"]));
     assert!(output.contains("volumes/pvc-1") && !volume.exists(), "{output}");
+}
+
+#[test]
+fn blank_host_gets_a_lost_hosts_name_and_volumes_after_the_step_that_the_refusal_names() {
+    let mut a = TestCluster::start(NodeRuntime::None);
+    let new_host = || TestCluster::new_stopped(NodeRuntime::Hollow).with_node_name("host-b");
+    let (mut lost, mut blank) = (new_host(), new_host());
+    join_with(&mut lost, &create_join_args(&a, &[]));
+    wait_node_schedulable(&a, "host-b");
+    let claims = "/api/v1/namespaces/default/persistentvolumeclaims";
+    let claim = json!({
+        "metadata": {"name": "data", "annotations": {"volume.kubernetes.io/selected-node": "host-b"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}},
+    });
+    create(&a, claims, &claim);
+    let bound_volume = |host: &TestCluster| {
+        wait_until("the volume is bound", || {
+            let list = send(host, &RestRequest::get("/api/v1/persistentvolumes")).json();
+            let volume = &list["items"][0];
+            match volume["status"]["phase"] == "Bound" {
+                true => Ok((volume["metadata"]["uid"].clone(), volume["spec"].clone())),
+                false => Err(list.to_string()),
+            }
+        })
+    };
+    let volume = bound_volume(&a);
+    let file = a.dir().join("snapshot").display().to_string();
+    stdout_of(a.kactor(&["snapshot", "save", &file]));
+    lost.kill();
+    a.kill();
+    stdout_of(a.kactor(&["snapshot", "restore", &file, "--force", "--yes"]));
+    a.restart();
+
+    let join_args = create_join_args(&a, &[]);
+    let refused = process::run(blank.up_command().args(&join_args), "");
+    assert_fails(&refused, "`kactor leave --host host-b`");
+    run_cluster_command(&a, &["leave", "--host", "host-b", "--yes"]);
+    join_with(&mut blank, &join_args);
+    wait_node_schedulable(&a, "host-b");
+    assert_eq!(bound_volume(&a), volume);
 }

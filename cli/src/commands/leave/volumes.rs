@@ -94,8 +94,8 @@ fn describe(host: &str, volumes: &[Value]) -> String {
         return String::new();
     }
     format!(
-        "{host} holds the data of these volumes, which is not moved; their pods will wait until it is \
-         restored or the PVCs are recreated:\n{}",
+        "{host} holds the data of these volumes, which is not moved; they stay assigned to that name, and their \
+         pods will wait until the host joins again, the data is restored or the PVCs are recreated:\n{}",
         volumes.iter().map(describe_volume).collect::<String>()
     )
 }

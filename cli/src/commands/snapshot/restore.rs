@@ -79,6 +79,9 @@ pub fn run(args: &SnapshotRestoreArgs) -> anyhow::Result<ExitCode> {
         "  - hosts that joined or changed their role after the snapshot do not, and may keep the old cluster \
          running: stop them first, and run `kactor recover --join-again` on each"
     );
+    println!(
+        "  - a blank machine can join under a lost host's name after `kactor leave --host NAME`"
+    );
     println!("  - no host rejoins while this one lacks a CA that was rotated after the snapshot");
     let saved_by = saved_setting(&snapshot, "node");
     let volumes = super::volumes::plan(&dir, &state, saved_by, &args.volume_host)?;
