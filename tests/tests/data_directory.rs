@@ -6,6 +6,7 @@
 mod compatibility;
 mod formats;
 mod released;
+mod unmounted;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -7,6 +7,7 @@
 mod actor_problems;
 pub mod config;
 pub mod control;
+pub mod data_disk;
 pub mod host_facts;
 pub mod imported_settings;
 pub mod join;

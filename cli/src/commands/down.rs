@@ -210,7 +210,7 @@ fn purge(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
             root.display()
         ),
     }
-    Ok(())
+    kactor_host::data_disk::forget(dir)
 }
 
 #[cfg(test)]

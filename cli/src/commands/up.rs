@@ -16,7 +16,7 @@ use kactor_host::network::pod_encryption::{self, PodEncryption};
 use kactor_host::network::pod_network::needs_network;
 use kactor_host::network::{free_port, nat};
 use kactor_host::upgrade::installer::UpgradeRestart;
-use kactor_host::{rejoin, replica};
+use kactor_host::{data_disk, rejoin, replica};
 use kactor_logging::otlp;
 use kactor_runtime::env::{Env, HostRuntime};
 use nix::errno::Errno;
@@ -48,6 +48,7 @@ const INHERITED_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
+    data_disk::check_mounted(&dir)?;
     wait_for_inherited_lock(&dir);
     dir.check_not_interrupted()?;
     let check_env = Env::host();
@@ -98,6 +99,7 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     reserved_space::release_if_disk_is_full(&check_env, &dir);
     let lock = dir.lock(&holder)?;
     dir.check_not_interrupted()?;
+    data_disk::remember(&dir);
     if dir.has_given_keys() {
         for finding in given_keys::install(&check_env, &dir)? {
             let line = format!("{}: {}", finding.subject, finding.message);

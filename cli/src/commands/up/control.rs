@@ -37,6 +37,9 @@ pub(super) async fn serve(
     ));
     args.config_files.iter().for_each(|it| reporter.line("config", &it.display().to_string()));
     reporter.line("data", &config.dir.root().display().to_string());
+    if !config.dir.store().exists() && !config.dir.cluster_name_file().exists() {
+        reporter.line("cluster", "creating a new cluster, because the data directory holds none");
+    }
     let host = ControlHost::start(env, config).await?;
     let address = host.listener.address();
     reporter.line("API", &format!("https://{address} ({})", reporter.elapsed()));
