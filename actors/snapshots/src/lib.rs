@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 pub mod age;
+pub mod backup_dir;
 pub mod config;
 mod digest;
 pub mod encode;

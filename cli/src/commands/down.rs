@@ -121,6 +121,8 @@ const OWNED_FILES: &[&str] = &[
     "scheduled-snapshots",
     "last-snapshot.json",
     "s3-uploads.json",
+    kactor_snapshots::backup_dir::SNAPSHOTS_RECORD,
+    kactor_snapshots::backup_dir::VOLUMES_RECORD,
     "volume-backups.json",
     "restore-volumes.json",
     kactor_dataplane::DIR_NAME,

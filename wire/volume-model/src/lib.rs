@@ -4,4 +4,5 @@
 
 pub mod backup;
 pub mod choice;
+pub mod disk_marker;
 pub mod identity;
