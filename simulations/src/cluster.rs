@@ -20,6 +20,7 @@ use kactor_cluster::token::{Token, TokenRole, USES_MAX};
 use kactor_protocol::HostId;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::watch;
+use kactor_snapshots::settings::BackupSetting;
 use kactor_state::ClusterState;
 use parking_lot::Mutex;
 
@@ -108,6 +109,8 @@ pub struct SimInstruments {
     pub egress: MockEgress,
     /// Where scheduled snapshots go.
     pub bucket: Arc<Mutex<SimBucket>>,
+    /// Replaces the backup flags of these control hosts at their next start.
+    pub backup_flags: Arc<Mutex<BTreeMap<String, Vec<BackupSetting>>>>,
     /// The `--manifests` of every control host.
     pub manifests: Option<Arc<SimManifestDir>>,
     /// With a CA, the control hosts also run the ingress controller and ACME.
@@ -124,6 +127,7 @@ impl Default for SimInstruments {
             hooks: Rc::new(NoHooks),
             egress,
             bucket: Arc::default(),
+            backup_flags: Arc::default(),
             load_balancer_pool: None,
             manifests: None,
             ca: None,

@@ -11,6 +11,7 @@ use kactor_simulations::{SimCluster, SimClusterSpec, SimWorld};
 
 /// Simulated tasks that end at once, or that start only with a certain input.
 const TRANSIENT: &[&str] = &[
+    "backup-settings",
     "ingress-class",
     "load-balancer-owners",
     "load-balancer-pool",

@@ -15,7 +15,7 @@ use kactor_tests::harness::webhook::TestWebhook;
 use serde_json::{Value, json};
 
 /// These leave the registry when their work is complete.
-const ONE_SHOT_TASKS: &[&str] = &["ingress-class", "reserved-space", "volumes/backup-key"];
+const ONE_SHOT_TASKS: &[&str] = &["backup-settings", "ingress-class", "reserved-space"];
 /// These run only with the flags of `optional_flags`.
 const OPTIONAL_ACTORS: &[&str] =
     &["acme", "admission-files", "audit-log", "audit-webhook", "trace-export", "volumes/backups"];

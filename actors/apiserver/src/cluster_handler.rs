@@ -44,6 +44,8 @@ pub enum ClusterRequest {
     },
     /// Checks whether all control hosts hold the same state.
     CompareStates,
+    /// Makes this host save and upload a snapshot now. That can displace older ones.
+    SaveSnapshot,
     /// Performs one step of a key rotation.
     RotateKey {
         step: RotationStep,

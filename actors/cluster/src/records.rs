@@ -512,6 +512,35 @@ impl ClusterRecords {
         Ok(())
     }
 
+    /// Reads another crate's record, as known to this replica. A missing record is the default.
+    pub fn read_record<T: DeserializeOwned + Default>(&self, key: &Key) -> Result<T, RecordError> {
+        Ok(self.find::<T>(key)?.map(|it| it.record).unwrap_or_default())
+    }
+
+    /// Writes such a record if `change` modifies it.
+    pub async fn update_record<T: Serialize + DeserializeOwned + Default + Clone + PartialEq>(
+        &self,
+        key: Key,
+        change: impl Fn(T) -> T,
+        deadline: Deadline,
+    ) -> Result<(), RecordError> {
+        for _ in 0..ATTEMPTS_MAX {
+            self.store.read_index(deadline).await?;
+            let existing = self.find::<T>(&key)?;
+            let old = existing.as_ref().map(|it| it.record.clone()).unwrap_or_default();
+            let new = change(old.clone());
+            if new == old {
+                return Ok(());
+            }
+            let write = self.put(key.clone(), existing.as_ref(), &new);
+            if self.try_commit(Vec::new(), vec![write], deadline).await?.is_some() {
+                self.store.read_index(deadline).await?; // So that `read_record` sees the write.
+                return Ok(());
+            }
+        }
+        Err(RecordError::Contended)
+    }
+
     fn put<T: Serialize>(
         &self,
         key: Key,

@@ -4,6 +4,7 @@ use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, bail};
 use kactor_data_dir::{DataDir, stored_file};
@@ -26,12 +27,13 @@ struct MarkerRecord {
     marker: DiskMarker,
 }
 
-/// All methods but `path` block.
+/// All methods but `path` and `was_missing` block.
 pub struct BackupDir {
     record: MarkerRecord,
     record_file: PathBuf,
     contents: &'static str,
     history: Mutex<DirHistory>,
+    was_missing: AtomicBool,
 }
 
 impl BackupDir {
@@ -60,11 +62,22 @@ impl BackupDir {
             Err(_) => (marker, DirHistory::Used),
         };
         let record = MarkerRecord { dir: dir.to_owned(), marker };
-        Self { record, record_file, contents, history: Mutex::new(history) }
+        Self {
+            record,
+            record_file,
+            contents,
+            history: Mutex::new(history),
+            was_missing: AtomicBool::new(false),
+        }
     }
 
     pub fn path(&self) -> &Path {
         &self.record.dir
+    }
+
+    /// Whether the last check found the disk missing.
+    pub fn was_missing(&self) -> bool {
+        self.was_missing.load(Ordering::Relaxed)
     }
 
     /// Fails if the disk is missing. Adopts a directory that has data.
@@ -86,6 +99,7 @@ impl BackupDir {
         let entries =
             entry_names(dir).with_context(|| format!("failed to list {}", dir.display()))?;
         let state = marker.judge(history, &entries);
+        self.was_missing.store(state == DiskState::Missing, Ordering::Relaxed);
         match state {
             DiskState::Missing => bail!(marker.describe_missing(dir, self.contents)),
             DiskState::Mounted | DiskState::Unmarked => self.mark(state),

@@ -9,14 +9,14 @@ use async_trait::async_trait;
 use kactor_client::admin_api::status::HostSummary;
 use kactor_cluster::host::KeyHash;
 use kactor_data_dir::copies::remove_durably;
-use kactor_data_dir::store_swap::create_private_dir;
 use kactor_data_dir::{DataDir, integrity};
 use kactor_protocol::Timestamp;
-use kactor_runtime::env::durable;
 use kactor_store::Store;
 use kactor_text::format::{error_chain, format_bytes};
 
-use crate::config::SnapshotConfig;
+use crate::age::AgeRecipient;
+use crate::backup_dir::{BackupDir, create_private};
+use crate::cluster_settings::ClusterBackupSettings;
 use crate::digest::hash_from_disk;
 use crate::encode::{encode_snapshot, host_flags};
 use crate::last_success::LastSnapshot;
@@ -24,6 +24,7 @@ use crate::listing::list_dir;
 use crate::names::SnapshotSeries;
 use crate::s3::S3Client;
 use crate::scheduler::{SchedulerSetup, SnapshotScheduler};
+use crate::settings::Bucket;
 use crate::storage::{SnapshotBucket, SnapshotStorage};
 use crate::uploads::UploadRecord;
 use crate::writer::SnapshotFileWriter;
@@ -34,15 +35,15 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 /// Fails if this host's keys are unfit for a snapshot. Such snapshots would displace those that can be restored.
 pub type KeyCheck = Box<dyn Fn() -> anyhow::Result<()> + Send + Sync>;
 
-/// Reads the records of earlier runs, and starts the scheduler.
+/// Reads the records of earlier runs, and starts the scheduler. `dir` is the value of `--snapshot-dir`.
 pub fn start_scheduler(
-    store: &Store,
+    settings: &Arc<ClusterBackupSettings>,
     data_dir: &DataDir,
-    cluster: &str,
     host: HostSummary,
-    config: &SnapshotConfig,
+    dir: Option<&Path>,
     check_keys: KeyCheck,
 ) -> Arc<SnapshotScheduler> {
+    let (store, cluster) = (settings.records().store(), settings.records().cluster());
     let env = store.env();
     let last_success = LastSnapshot::read(data_dir).unwrap_or_else(|error| {
         tracing::warn!(
@@ -51,12 +52,6 @@ pub fn start_scheduler(
         );
         None
     });
-    if config.s3.is_some() && config.recipients.is_empty() {
-        tracing::warn!(
-            "snapshots are uploaded unencrypted, so anyone who can read the bucket controls the \
-                 cluster; set --snapshot-age-recipient"
-        );
-    }
     let created_at = modified_at(&data_dir.cluster_name_file()).unwrap_or(env.wall());
     let series = SnapshotSeries::new(&host.node, cluster);
     let uploads = UploadRecord::read(data_dir, &series).unwrap_or_else(|error| {
@@ -66,13 +61,12 @@ pub fn start_scheduler(
         );
         UploadRecord::default()
     });
-    let (store, cluster, config) = (store.clone(), cluster.to_owned(), config.clone());
+    let (store, cluster) = (store.clone(), cluster.to_owned());
+    let own_dir = dir.map(|it| BackupDir::of_snapshots(it, &host.node, data_dir));
     SnapshotScheduler::start(SchedulerSetup {
-        store: store.clone(),
-        cluster: cluster.clone(),
         node: host.node.clone(),
-        config: config.clone(),
-        dir: config.dir.clone().unwrap_or_else(|| data_dir.scheduled_snapshots()),
+        settings: settings.clone(),
+        dir: dir.map_or_else(|| data_dir.scheduled_snapshots(), Path::to_owned),
         created_at,
         last_success,
         uploads,
@@ -81,7 +75,7 @@ pub fn start_scheduler(
             data_dir: data_dir.clone(),
             cluster,
             host,
-            config,
+            own_dir,
             check_keys,
         }),
     })
@@ -97,28 +91,29 @@ struct HostStorage {
     data_dir: DataDir,
     cluster: String,
     host: HostSummary,
-    config: SnapshotConfig,
+    /// `None` for the default directory, which is in the data directory.
+    own_dir: Option<BackupDir>,
     check_keys: KeyCheck,
 }
 
 #[async_trait(?Send)]
 impl SnapshotStorage for HostStorage {
+    fn check_disk(&self) -> anyhow::Result<()> {
+        self.own_dir.as_ref().map_or(Ok(()), BackupDir::prepare)
+    }
+
     fn list(&self, dir: &Path) -> anyhow::Result<Vec<String>> {
-        if !dir.is_dir() {
-            let created = dir.parent().map_or(Ok(()), durable::create_dir_all);
-            created.with_context(|| format!("failed to create {}", dir.display()))?;
-            create_private_dir(&std::path::absolute(dir)?)?;
-        }
+        self.own_dir.as_ref().map_or_else(|| create_private(dir), BackupDir::prepare)?;
         Ok(list_dir(dir)?.into_iter().map(|it| it.name).collect())
     }
 
-    async fn save(&self, path: &Path) -> anyhow::Result<KeyHash> {
+    async fn save(&self, path: &Path, recipients: &[AgeRecipient]) -> anyhow::Result<KeyHash> {
         let (env, dir) = (self.store.env(), path.parent().unwrap_or(path));
         integrity::ensure_intact(env, &self.data_dir)?;
         (self.check_keys)()?;
         let mut writer = SnapshotFileWriter::create(path)?;
-        if !self.config.recipients.is_empty() {
-            writer.encrypt_to(&self.config.recipients)?;
+        if !recipients.is_empty() {
+            writer.encrypt_to(recipients)?;
         }
         let flags = host_flags(&self.host);
         for chunk in encode_snapshot(&self.store, &self.cluster, &self.data_dir, flags, true)? {
@@ -151,9 +146,9 @@ impl SnapshotStorage for HostStorage {
         uploads.write(&self.data_dir)
     }
 
-    fn bucket(&self) -> anyhow::Result<Option<Box<dyn SnapshotBucket>>> {
-        let Some(config) = &self.config.s3 else { return Ok(None) };
-        Ok(Some(Box::new(S3Client::new(self.store.env(), config)?)))
+    fn open_bucket(&self, bucket: &Bucket) -> anyhow::Result<Box<dyn SnapshotBucket>> {
+        let client = S3Client::new(self.store.env(), &bucket.config()?);
+        Ok(Box::new(client.with_context(|| format!("cannot use {}", bucket.location()))?))
     }
 }
 

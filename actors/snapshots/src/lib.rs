@@ -9,7 +9,7 @@
 
 pub mod age;
 pub mod backup_dir;
-pub mod config;
+pub mod cluster_settings;
 mod digest;
 pub mod encode;
 pub mod host_storage;
@@ -19,6 +19,7 @@ mod names;
 pub mod s3;
 pub mod schedule;
 pub mod scheduler;
+pub mod settings;
 pub mod storage;
 #[cfg(debug_assertions)]
 mod test_hooks;

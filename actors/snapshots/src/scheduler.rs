@@ -1,4 +1,4 @@
-//! Saves a control host's scheduled snapshots, and reports on them in `kactor status` and `/metrics`.
+//! Saves a control host's snapshots, on schedule and on request, and reports on them in `kactor status` and `/metrics`.
 //!
 //! Each control host saves its own snapshots, so that losing a host loses only its copies. Old snapshots are deleted
 //! only after a new one has been read back from the same directory or S3 bucket.
@@ -8,21 +8,25 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use kactor_client::admin_api::status::SnapshotStatus;
 use kactor_cluster::host::KeyHash;
 use kactor_metrics::{MetricType, MetricsPage};
 use kactor_protocol::Timestamp;
-use kactor_protocol::time::Deadline;
+use kactor_protocol::ids::Revision;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
-use kactor_store::Store;
 use kactor_text::format::{error_chain, format_duration};
 use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, oneshot};
 
-use crate::config::SnapshotConfig;
+use crate::age::AgeRecipient;
+use crate::cluster_settings::ClusterBackupSettings;
 use crate::last_success::LastSnapshot;
 use crate::names::SnapshotSeries;
+use crate::schedule::SnapshotSchedule;
+use crate::settings::{BackupSettings, Bucket, SnapshotPolicy};
 use crate::storage::{SnapshotBucket, SnapshotStorage};
 use crate::uploads::UploadRecord;
 use crate::writer::TEMP_SUFFIX;
@@ -31,37 +35,51 @@ pub const SNAPSHOTS: &str = "snapshots";
 const TASK: TaskSpec =
     TaskSpec::new(SNAPSHOTS, Executor::Blocking, "saves and uploads scheduled snapshots")
         .without_time_limit();
-/// How long to wait for the leader to confirm that the store is current.
-const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a missing disk or missing credentials are looked for again.
+const OBSTACLE_INTERVAL: Duration = Duration::from_secs(10);
+/// How many requests may wait for the next snapshot.
+const REQUESTS_MAX: usize = 16;
 /// How often the last snapshot is read again, to find damage before a restore needs the file.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The inputs of [`SnapshotScheduler::start`].
 pub struct SchedulerSetup {
-    pub store: Store,
+    pub settings: Arc<ClusterBackupSettings>,
     pub storage: Box<dyn SnapshotStorage>,
-    pub cluster: String,
     pub node: String,
-    pub config: SnapshotConfig,
     pub dir: PathBuf,
     pub created_at: Timestamp,
     pub last_success: Option<LastSnapshot>,
     pub uploads: UploadRecord,
 }
 
+/// What became of a snapshot. This is also the JSON output of `kactor snapshot save` without a file.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SnapshotOutcome {
+    pub file: String,
+    pub sha256: KeyHash,
+    pub encrypted: bool,
+    /// `s3://…`, if it was uploaded.
+    pub object: Option<String>,
+    /// Why the cluster's bucket has no verified copy.
+    pub problem: Option<String>,
+}
+
+type SnapshotRequest = oneshot::Sender<Result<SnapshotOutcome, String>>;
+
 pub struct SnapshotScheduler {
     env: Env,
-    store: Store,
+    settings: Arc<ClusterBackupSettings>,
     storage: Box<dyn SnapshotStorage>,
-    cluster: String,
     node: String,
-    config: SnapshotConfig,
     dir: PathBuf,
     series: SnapshotSeries,
     /// When this host got the cluster's keys. The first snapshot is due at the next scheduled time after that.
     created_at: Timestamp,
     history: Mutex<SnapshotHistory>,
     uploads: Mutex<UploadRecord>,
+    requests: Mutex<Vec<SnapshotRequest>>,
+    requested: Notify,
 }
 
 #[derive(Clone, Default)]
@@ -69,56 +87,69 @@ struct SnapshotHistory {
     last_success: Option<LastSnapshot>,
     /// Why the latest attempt failed; `None` if it succeeded.
     last_error: Option<String>,
+    /// Why the next attempt will fail, if that is known.
+    obstacle: Option<String>,
     n_failures: u64,
-    /// The time and hash of the last file that was saved, whether or not its upload succeeded.
-    last_file: Option<(Timestamp, KeyHash)>,
+    /// The time, hash and recipients of the last file that was saved, whether or not its upload succeeded.
+    last_file: Option<(Timestamp, KeyHash, Vec<AgeRecipient>)>,
 }
 
 impl SnapshotScheduler {
     pub fn start(setup: SchedulerSetup) -> Arc<Self> {
-        let SchedulerSetup {
-            store,
-            storage,
-            cluster,
-            node,
-            config,
-            dir,
-            created_at,
-            last_success,
-            uploads,
-        } = setup;
-        let (env, series) = (store.env().clone(), SnapshotSeries::new(&node, &cluster));
+        let SchedulerSetup { settings, storage, node, dir, created_at, last_success, uploads } =
+            setup;
+        let (env, cluster) =
+            (settings.records().store().env().clone(), settings.records().cluster());
+        let (series, started_at) = (SnapshotSeries::new(&node, cluster), env.monotonic());
         // An earlier version's snapshot was not read back, so a new one is due.
         let last_success = last_success.filter(|it| it.cluster == cluster && it.sha256.is_some());
-        let spec = TASK.with_start_delay(config.schedule.delay(env.wall()));
         let scheduler = Arc::new(Self {
             env,
-            store,
+            settings,
             storage,
-            cluster,
             series,
             node,
-            config,
             dir,
             created_at,
             history: Mutex::new(SnapshotHistory { last_success, ..Default::default() }),
             uploads: Mutex::new(uploads),
+            requests: Mutex::default(),
+            requested: Notify::new(),
         });
         let shared = scheduler.clone();
-        scheduler.env.start_task(spec, move || SnapshotTask {
+        scheduler.env.start_task(TASK, move || SnapshotTask {
             scheduler: shared.clone(),
+            delayed_since: Some(started_at),
             recheck_at: Duration::ZERO,
+            checked: None,
+            revision: Revision(0),
         });
         scheduler
+    }
+
+    /// Waits for a snapshot that begins after this call. It is completed even if the caller stops waiting.
+    pub async fn save_now(&self) -> anyhow::Result<SnapshotOutcome> {
+        let (request, reply) = oneshot::channel();
+        {
+            let mut requests = self.requests.lock();
+            ensure!(requests.len() < REQUESTS_MAX, "too many requests are waiting for a snapshot");
+            requests.push(request);
+        }
+        self.requested.notify_one();
+        reply.await.context("the snapshot was interrupted; try again")?.map_err(anyhow::Error::msg)
     }
 
     fn history(&self) -> MutexGuard<'_, SnapshotHistory> {
         self.history.lock()
     }
 
+    fn last_success_at(&self) -> Option<Timestamp> {
+        self.history().last_success.as_ref().map(|it| it.saved_at)
+    }
+
     /// The time from which the next snapshot is scheduled.
     fn schedule_start(&self) -> Timestamp {
-        self.history().last_success.as_ref().map_or(self.created_at, |it| it.saved_at)
+        self.last_success_at().unwrap_or(self.created_at)
     }
 
     /// Makes a new snapshot due if the last one is damaged. A missing file is not an error: users move snapshots away.
@@ -141,7 +172,43 @@ impl SnapshotScheduler {
         history.last_error = Some(error);
     }
 
-    async fn take_snapshot(&self) -> anyhow::Result<LastSnapshot> {
+    /// Finds what would make the next snapshot fail, without contacting the bucket.
+    fn check(&self, settings: &BackupSettings) -> anyhow::Result<()> {
+        self.storage.check_disk()?;
+        let Some(bucket) = settings.writable_bucket() else { return Ok(()) };
+        self.storage.open_bucket(bucket).map(drop)
+    }
+
+    async fn take_snapshot(&self) -> anyhow::Result<SnapshotOutcome> {
+        let settings = self.settings.confirm().await?;
+        let (policy, bucket) = (&settings.snapshots, settings.writable_bucket());
+        let (saved_at, sha256) = self.save_and_prune(policy).await?;
+        let (name, encrypted) = (self.name(policy, saved_at), !policy.recipients.is_empty());
+        let unverified = match bucket {
+            Some(bucket) => self.upload(bucket, policy, &name, sha256).await?,
+            None => None,
+        };
+        let (cluster, file) = (self.settings.records().cluster().to_owned(), self.dir.join(&name));
+        let pause = settings.bucket.as_ref().and_then(|it| it.ensure_writable().err());
+        let outcome = SnapshotOutcome {
+            file: file.display().to_string(),
+            sha256,
+            encrypted,
+            object: bucket.map(|it| format!("{}{name}", it.location())),
+            problem: pause.map(|it| it.to_string()).or(unverified.clone()),
+        };
+        let snapshot = LastSnapshot { cluster, file, saved_at, sha256: Some(sha256), unverified };
+        self.storage.record_success(&snapshot)?;
+        let mut history = self.history();
+        (history.last_success, history.last_error) = (Some(snapshot), None);
+        Ok(outcome)
+    }
+
+    /// Leaves a current snapshot in the directory, and returns its time and hash.
+    async fn save_and_prune(
+        &self,
+        policy: &SnapshotPolicy,
+    ) -> anyhow::Result<(Timestamp, KeyHash)> {
         let mut files = self.storage.list(&self.dir)?;
         for file in &files {
             let target = file.strip_suffix(TEMP_SUFFIX);
@@ -149,71 +216,71 @@ impl SnapshotScheduler {
                 self.remove(file)?; // Left by a crash.
             }
         }
-        let superseded = self.find_current(&files);
-        let (saved_at, sha256) = match self.reusable_file(superseded).await {
+        let superseded = self.find_current(policy, &files);
+        let saved = match self.reusable_file(policy, superseded).await {
             Some(file) => file,
             None => {
                 // Prune before saving, so that lowering the retention frees space even if the disk is full.
                 let names = files.iter().map(String::as_str);
-                let excess =
-                    self.series.expired(names, "", self.config.retention.saturating_add(1));
-                for name in &excess {
+                for name in self.series.expired(names, "", policy.retention.saturating_add(1)) {
                     self.remove(name)?;
                 }
-                let saved = self.save().await?;
-                self.history().last_file = Some(saved);
+                let saved = self.save(policy).await?;
                 if let Some(time) = superseded.filter(|it| *it != saved.0) {
-                    self.remove(&self.name(time))?;
+                    self.remove(&self.name(policy, time))?;
                 }
                 files = self.storage.list(&self.dir)?;
                 saved
             }
         };
-        let name = self.name(saved_at);
-        let names = files.iter().map(String::as_str);
-        for expired in self.series.expired(names, &name, self.config.retention) {
+        let (names, name) = (files.iter().map(String::as_str), self.name(policy, saved.0));
+        for expired in self.series.expired(names, &name, policy.retention) {
             self.remove(expired)?;
         }
-        let unverified = match self.storage.bucket()? {
-            Some(bucket) => self.upload(&*bucket, &name, sha256).await?,
-            None => None,
-        };
-        let (cluster, file) = (self.cluster.clone(), self.dir.join(name));
-        let snapshot = LastSnapshot { cluster, file, saved_at, sha256: Some(sha256), unverified };
-        self.storage.record_success(&snapshot)?;
-        Ok(snapshot)
+        Ok(saved)
     }
 
-    fn name(&self, saved_at: Timestamp) -> String {
-        self.series.name(saved_at, !self.config.recipients.is_empty())
+    fn name(&self, policy: &SnapshotPolicy, saved_at: Timestamp) -> String {
+        self.series.name(saved_at, !policy.recipients.is_empty())
     }
 
-    /// Returns the time and hash of the file saved at `time` if it is known to be intact.
-    async fn reusable_file(&self, time: Option<Timestamp>) -> Option<(Timestamp, KeyHash)> {
-        let last_file = self.history().last_file;
-        let (time, sha256) = last_file.filter(|it| Some(it.0) == time)?;
-        let stored = self.storage.hash(&self.dir.join(self.name(time))).await.ok()?;
+    /// Returns the time and hash of the file saved at `time` if it is known to be intact and has the right recipients.
+    async fn reusable_file(
+        &self,
+        policy: &SnapshotPolicy,
+        time: Option<Timestamp>,
+    ) -> Option<(Timestamp, KeyHash)> {
+        let last_file = self.history().last_file.clone();
+        let (time, sha256, _) =
+            last_file.filter(|it| Some(it.0) == time && it.2 == policy.recipients)?;
+        let stored = self.storage.hash(&self.dir.join(self.name(policy, time))).await.ok()?;
         (stored == sha256).then_some((time, sha256))
     }
 
-    /// Finds the snapshot that an earlier attempt saved for the current scheduled time. It is reused or replaced:
+    /// Finds the snapshot that a failed attempt saved for the current scheduled time. It is reused or replaced:
     /// keeping one for each retry of an upload would displace all local snapshots within minutes.
-    fn find_current(&self, files: &[String]) -> Option<Timestamp> {
+    fn find_current(&self, policy: &SnapshotPolicy, files: &[String]) -> Option<Timestamp> {
         let now = self.env.wall();
-        files.iter().find_map(|file| {
+        let last_success = self.last_success_at().filter(|it| *it <= now);
+        let current = files.iter().filter_map(|file| {
             let time = self.series.time_of(file)?;
-            let is_current = !self.config.schedule.is_due(time, now);
-            (is_current && *file == self.name(time)).then_some(time)
-        })
+            let is_current = Some(time) > last_success && !policy.schedule.is_due(time, now);
+            (is_current && *file == self.name(policy, time)).then_some(time)
+        });
+        current.max()
     }
 
     /// Saves a snapshot in the directory and returns its time and hash.
-    async fn save(&self) -> anyhow::Result<(Timestamp, KeyHash)> {
-        let deadline = Deadline::after(self.env.monotonic(), READ_INDEX_TIMEOUT);
-        let confirmed = self.store.read_index(deadline).await;
-        confirmed.context("no leader confirmed that this host's store is current")?;
-        let saved_at = Timestamp::from_seconds(self.env.wall().seconds());
-        Ok((saved_at, self.storage.save(&self.dir.join(self.name(saved_at))).await?))
+    async fn save(&self, policy: &SnapshotPolicy) -> anyhow::Result<(Timestamp, KeyHash)> {
+        let this_second = || Timestamp::from_seconds(self.env.wall().seconds());
+        if self.last_success_at() == Some(this_second()) {
+            self.env.sleep(Duration::from_secs(1)).await; // It would overwrite that snapshot.
+        }
+        let saved_at = this_second();
+        let path = self.dir.join(self.name(policy, saved_at));
+        let sha256 = self.storage.save(&path, &policy.recipients).await?;
+        self.history().last_file = Some((saved_at, sha256, policy.recipients.clone()));
+        Ok((saved_at, sha256))
     }
 
     fn remove(&self, name: &str) -> anyhow::Result<()> {
@@ -224,26 +291,38 @@ impl SnapshotScheduler {
     /// Returns why the upload could not be read back, if the credentials do not allow that.
     async fn upload(
         &self,
-        client: &dyn SnapshotBucket,
+        bucket: &Bucket,
+        policy: &SnapshotPolicy,
         name: &str,
         sha256: KeyHash,
     ) -> anyhow::Result<Option<String>> {
+        let (client, retention) = (self.storage.open_bucket(bucket)?, policy.bucket_retention());
+        if policy.recipients.is_empty() {
+            ensure!(
+                self.settings.last_known().snapshots.recipients.is_empty(),
+                "the cluster got age recipients while this unencrypted snapshot was saved"
+            );
+        }
         self.update_uploads(|it| it.record_unverified(name, sha256));
         let unverified = client.upload(name, &self.dir.join(name), sha256).await?;
         if unverified.is_some() {
             return Ok(unverified); // The older objects may be the only intact ones.
         }
-        self.update_uploads(|it| it.record_verified(name, self.config.s3_retention));
+        self.update_uploads(|it| it.record_verified(name, retention));
         // Write-only credentials are a sensible protection for backups, so this is not a failure.
-        if let Err(error) = self.prune_bucket(client, name).await {
+        if let Err(error) = self.prune_bucket(&*client, name, retention).await {
             tracing::warn!(error = %error_chain(&error), "failed to delete old snapshots from S3");
         }
         Ok(None)
     }
 
     /// Reads the unverified uploads again, and deletes those that retention no longer keeps.
-    async fn prune_bucket(&self, client: &dyn SnapshotBucket, latest: &str) -> anyhow::Result<()> {
-        let retention = self.config.s3_retention;
+    async fn prune_bucket(
+        &self,
+        client: &dyn SnapshotBucket,
+        latest: &str,
+        retention: usize,
+    ) -> anyhow::Result<()> {
         let objects = client.list(self.series.prefix()).await?;
         let listed: Vec<&str> = objects.iter().map(String::as_str).collect();
         let existing: BTreeSet<&str> = listed.iter().copied().chain([latest]).collect();
@@ -259,21 +338,23 @@ impl SnapshotScheduler {
         let expired = self.uploads.lock().expired(&self.series, &listed, (latest, retention));
         for name in expired {
             client.delete(name).await?;
+            self.update_uploads(|record| record.retain(|it| it != name));
         }
         Ok(())
     }
 
     /// A full data directory must not stop the uploads, and an outdated file only delays deletions.
     fn update_uploads(&self, change: impl FnOnce(&mut UploadRecord)) {
-        let mut uploads = self.uploads.lock();
-        change(&mut uploads);
+        change(&mut self.uploads.lock());
+        let uploads = self.uploads.lock().clone(); // The status must not wait for the disk.
         if let Err(error) = self.storage.record_uploads(&uploads) {
             tracing::warn!(error = %error_chain(&error), "failed to save the record of uploads");
         }
     }
 
     pub fn status(&self) -> SnapshotStatus {
-        let (now, schedule, start) = (self.env.wall(), self.config.schedule, self.schedule_start());
+        let schedule = self.settings.last_known().snapshots.schedule;
+        let (now, start) = (self.env.wall(), self.schedule_start());
         let SnapshotHistory { last_success, last_error, n_failures, .. } = self.history().clone();
         SnapshotStatus {
             last_success_at: last_success.as_ref().map(|it| it.saved_at.rfc3339()),
@@ -287,8 +368,21 @@ impl SnapshotScheduler {
         }
     }
 
-    pub fn problem(&self) -> Option<String> {
-        describe_problem(&self.node, &self.status())
+    pub fn problems(&self) -> Vec<String> {
+        let (node, status, settings) = (&self.node, self.status(), self.settings.last_known());
+        let mut problems = Vec::from_iter(describe_problem(node, &status));
+        let obstacle = self.history().obstacle.clone().filter(|_| status.last_error.is_none());
+        problems.extend(obstacle.map(|it| format!("the next snapshot of {node} will fail: {it}")));
+        let bucket =
+            settings.writable_bucket().filter(|_| !settings.snapshots.recipients.is_empty());
+        if let Some((bucket, name)) = bucket.zip(self.uploads.lock().last_unencrypted()) {
+            problems.push(format!(
+                "{} still holds unencrypted snapshots of {node}, up to {name}; wait for retention, or delete \
+                 them and run `kactor snapshot save`",
+                bucket.location()
+            ));
+        }
+        problems
     }
 
     pub fn metrics(&self) -> String {
@@ -314,30 +408,89 @@ impl SnapshotScheduler {
 
 struct SnapshotTask {
     scheduler: Arc<SnapshotScheduler>,
+    /// The start or the failure after which the schedule's delay applies.
+    delayed_since: Option<Duration>,
     recheck_at: Duration,
+    /// The settings with which the last check found no obstacle.
+    checked: Option<BackupSettings>,
+    /// The store's revision before the settings were last read.
+    revision: Revision,
+}
+
+impl SnapshotTask {
+    /// Returns `None` if a snapshot is due.
+    async fn time_to_wait(&mut self, schedule: SnapshotSchedule) -> Option<Duration> {
+        let (scheduler, env) = (&self.scheduler, &self.scheduler.env);
+        let (now, delay) = (env.monotonic(), schedule.delay(env.wall()));
+        self.delayed_since = self.delayed_since.filter(|it| now < *it + delay);
+        if let Some(since) = self.delayed_since {
+            return Some((since + delay).saturating_sub(now));
+        }
+        if now >= self.recheck_at {
+            (self.recheck_at, self.checked) = (now + RECHECK_INTERVAL, None);
+            scheduler.recheck_last_snapshot().await;
+        }
+        let has_failed = scheduler.history().last_error.is_some();
+        schedule.wait(scheduler.schedule_start(), env.wall()).filter(|_| !has_failed)
+    }
+
+    /// Ends an activation without a snapshot. Errors reach the status of the other hosts.
+    fn check_and_wait(&mut self, settings: BackupSettings, wait: Duration) -> TaskResult {
+        let scheduler = &self.scheduler;
+        if self.checked.as_ref() != Some(&settings) {
+            let obstacle = scheduler.check(&settings).err().map(|it| error_chain(&it));
+            scheduler.history().obstacle.clone_from(&obstacle);
+            self.checked = obstacle.is_none().then_some(settings);
+            if let Some(obstacle) = obstacle {
+                return Err(TaskError::new(obstacle).retry_after(wait.min(OBSTACLE_INTERVAL)));
+            }
+        }
+        let last_error = scheduler.history().last_error.clone();
+        last_error.map_or(Ok(Next::After(wait)), |it| Err(task_error(&it, wait)))
+    }
+}
+
+fn task_error(cause: &str, delay: Duration) -> TaskError {
+    TaskError::new(format!("scheduled snapshot failed: {cause}")).retry_after(delay)
 }
 
 impl Task for SnapshotTask {
     async fn activate(&mut self) -> TaskResult {
-        let scheduler = &self.scheduler;
-        let (env, schedule) = (&scheduler.env, scheduler.config.schedule);
-        if env.monotonic() >= self.recheck_at {
-            self.recheck_at = env.monotonic() + RECHECK_INTERVAL;
-            scheduler.recheck_last_snapshot().await;
+        let scheduler = self.scheduler.clone();
+        self.revision = scheduler.settings.records().store().revision();
+        let settings = scheduler.settings.last_known();
+        let (env, schedule) = (&scheduler.env, settings.snapshots.schedule);
+        let requests = std::mem::take(&mut *scheduler.requests.lock());
+        if !requests.is_empty() {
+            scheduler.history().last_file = None; // It lacks the latest writes.
+        } else if let Some(wait) = self.time_to_wait(schedule).await {
+            return self.check_and_wait(settings, wait);
         }
-        if let Some(wait) = schedule.wait(scheduler.schedule_start(), env.wall()) {
-            return Ok(Next::After(wait));
+        let result = scheduler.take_snapshot().await.map_err(|it| error_chain(&it));
+        scheduler.history().obstacle = None;
+        self.delayed_since = result.is_err().then(|| env.monotonic());
+        match &result {
+            Ok(it) if it.object.is_some() && !it.encrypted => tracing::warn!(
+                file = %it.file,
+                "a snapshot was uploaded unencrypted, so anyone who can read the bucket controls the cluster; set \
+                 --snapshot-age-recipient"
+            ),
+            Ok(it) => tracing::info!(file = %it.file, "saved a scheduled snapshot"),
+            Err(cause) => scheduler.record_failure(cause.clone()),
         }
-        let snapshot = scheduler.take_snapshot().await.map_err(|error| {
-            let cause = error_chain(&error);
-            scheduler.record_failure(cause.clone());
-            TaskError::new(format!("scheduled snapshot failed: {cause}"))
-                .retry_after(schedule.delay(env.wall()))
-        })?;
-        tracing::info!(file = %snapshot.file.display(), "saved a scheduled snapshot");
-        let mut history = scheduler.history();
-        (history.last_success, history.last_error) = (Some(snapshot), None);
+        for request in requests {
+            let _ = request.send(result.clone()); // The client may have disconnected.
+        }
+        result.map_err(|it| task_error(&it, schedule.delay(env.wall())))?;
         Ok(Next::After(Duration::ZERO))
+    }
+
+    async fn changed(&mut self) {
+        tokio::select! {
+            biased;
+            () = self.scheduler.requested.notified() => {}
+            () = self.scheduler.settings.changed_after(self.revision) => {}
+        }
     }
 
     fn state(&self) -> Value {

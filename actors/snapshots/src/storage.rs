@@ -7,22 +7,26 @@ use std::path::Path;
 use async_trait::async_trait;
 use kactor_cluster::host::KeyHash;
 
+use crate::age::AgeRecipient;
 use crate::last_success::LastSnapshot;
+use crate::settings::Bucket;
 use crate::uploads::UploadRecord;
 
 /// The directory of snapshots, and the scheduler's records. All methods may block.
 #[async_trait(?Send)]
 pub trait SnapshotStorage: Send + Sync {
-    /// Returns the names of the files. Creates the directory if it is missing.
+    /// Fails if the directory's disk is not mounted.
+    fn check_disk(&self) -> anyhow::Result<()>;
+    /// Returns the names of the files. Creates a new directory, and fails like `check_disk`.
     fn list(&self, dir: &Path) -> anyhow::Result<Vec<String>>;
     /// Writes the store's current state, reads it back, and returns its hash.
-    async fn save(&self, path: &Path) -> anyhow::Result<KeyHash>;
+    async fn save(&self, path: &Path, recipients: &[AgeRecipient]) -> anyhow::Result<KeyHash>;
     async fn hash(&self, path: &Path) -> io::Result<KeyHash>;
     fn remove(&self, path: &Path) -> anyhow::Result<()>;
     fn record_success(&self, snapshot: &LastSnapshot) -> anyhow::Result<()>;
     fn record_uploads(&self, uploads: &UploadRecord) -> anyhow::Result<()>;
-    /// Returns `None` if snapshots are not uploaded.
-    fn bucket(&self) -> anyhow::Result<Option<Box<dyn SnapshotBucket>>>;
+    /// Fails if this host lacks the credentials. Sends no request.
+    fn open_bucket(&self, bucket: &Bucket) -> anyhow::Result<Box<dyn SnapshotBucket>>;
 }
 
 #[async_trait(?Send)]

@@ -9,7 +9,7 @@ use kactor_cluster::host::KeyHash;
 use kactor_data_dir::{DataDir, stored_file};
 use serde::{Deserialize, Serialize};
 
-use crate::names::SnapshotSeries;
+use crate::names::{PLAIN_SUFFIX, SnapshotSeries};
 
 /// How many unverified uploads are remembered. With write-only credentials, no upload is ever verified.
 const UNVERIFIED_MAX: usize = 32;
@@ -38,6 +38,11 @@ impl UploadRecord {
 
     pub(crate) fn unverified(&self) -> BTreeMap<String, KeyHash> {
         self.unverified.clone()
+    }
+
+    /// The newest upload that is known to be in the bucket without encryption.
+    pub(crate) fn last_unencrypted(&self) -> Option<String> {
+        self.verified.iter().rfind(|it| it.ends_with(PLAIN_SUFFIX)).cloned()
     }
 
     pub(crate) fn record_unverified(&mut self, name: &str, sha256: KeyHash) {

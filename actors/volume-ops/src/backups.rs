@@ -23,6 +23,7 @@ use kactor_protocol::node_calls::{
     VolumeAssignment,
 };
 use kactor_sessions::internal_calls::InternalCallFn;
+use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_text::format::error_chain;
 
 use crate::hook_annotations::pod_hooks;
@@ -33,9 +34,11 @@ use crate::records::{
 use crate::settings;
 
 mod key;
+mod publisher;
 mod startup;
 mod status;
 
+pub use self::publisher::SettingsPublisher;
 pub use self::startup::{BackupStartup, prepare};
 pub use self::status::{problems, write_metrics};
 
@@ -102,8 +105,11 @@ fn describe(volume: &Value, is_selected: bool) -> VolumeAssignment {
 }
 
 /// Answers the nodes' calls about backups.
-pub fn handler(api: &Api, cluster: &str) -> InternalCallFn<BackupCall, BackupReply> {
-    let calls = Arc::new(NodeCalls { client: client(api), cluster: cluster.to_owned() });
+pub fn handler(
+    api: &Api,
+    settings: Arc<ClusterBackupSettings>,
+) -> InternalCallFn<BackupCall, BackupReply> {
+    let calls = Arc::new(NodeCalls { client: client(api), settings });
     Box::new(move |node, call| {
         let (calls, node) = (calls.clone(), node.to_owned());
         Box::pin(async move {
@@ -114,7 +120,7 @@ pub fn handler(api: &Api, cluster: &str) -> InternalCallFn<BackupCall, BackupRep
 
 struct NodeCalls {
     client: InternalClient,
-    cluster: String,
+    settings: Arc<ClusterBackupSettings>,
 }
 
 impl NodeCalls {
@@ -122,6 +128,10 @@ impl NodeCalls {
         match call {
             BackupCall::ListVolumes { selection } => self.list_volumes(node, &selection).await,
             BackupCall::ReadKey => Ok(BackupReply::Key(key::read(&self.client).await?)),
+            BackupCall::ReadSettings => {
+                let shared = self.settings.confirm_shared().await?;
+                Ok(BackupReply::Settings(Some(serde_json::to_string(&shared)?)))
+            }
             BackupCall::PrepareBackup { volume } => self.prepare_backup(node, &volume).await,
             BackupCall::SaveRecord { volume, record } => {
                 let volume = self.own_volume(node, &volume).await?;
@@ -241,7 +251,7 @@ impl NodeCalls {
         });
         let context = BackupContext {
             volume: describe(&volume, true),
-            cluster: self.cluster.clone(),
+            cluster: self.settings.records().cluster().to_owned(),
             description: serde_json::to_string(&ClaimDescription::of(&claim))?,
             pods: running.filter_map(pod_hooks).collect(),
         };

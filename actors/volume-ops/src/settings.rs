@@ -11,7 +11,8 @@ use kactor_text::text_file;
 
 /// On a PVC. `true` matches the default selector, and `false` excludes the PVC from every selection.
 pub const BACKUP_LABEL: &str = "kactor.dev/backup";
-pub const DEFAULT_SELECTOR: &str = "kactor.dev/backup=true";
+/// On a Node. A change tells its host to read the cluster's backup settings again.
+pub const SETTINGS_ANNOTATION: &str = "kactor.dev/backup-settings";
 const KEY_BYTES: std::ops::RangeInclusive<usize> = 16..=4096;
 
 pub(crate) fn is_selected(selection: &ClaimSelection, claim: &Value) -> bool {
@@ -39,6 +40,7 @@ pub fn read_key(path: &Path) -> anyhow::Result<String> {
 #[cfg(test)]
 mod tests {
     use kactor_json::json;
+    use kactor_snapshots::settings::DEFAULT_SELECTOR;
 
     use super::*;
 

@@ -26,8 +26,6 @@ use kactor_data_dir::saved_settings::SavedSettings;
 use kactor_model::components::DisabledComponents;
 use kactor_runtime::LocalDelivery;
 use kactor_runtime::env::Env;
-use kactor_snapshots::config::SnapshotConfig;
-use kactor_volume_ops::backups::BackupStartup;
 
 use crate::network::nat::Nat;
 use crate::network::node_ip::{self, NodeIp};
@@ -97,8 +95,10 @@ pub struct HostConfig {
     pub acme: Option<kactor_ingress::AcmeSettings>,
     /// Authentication, authorization and audit.
     pub access: AccessConfig,
-    /// `None` if scheduled snapshots are disabled.
-    pub snapshots: Option<SnapshotConfig>,
+    pub disable_snapshots: bool,
+    /// `None` selects the default directory.
+    pub snapshot_dir: Option<PathBuf>,
+    /// Its flags include those of snapshots.
     pub volume_backups: VolumeBackupConfig,
     /// `None` if the history of objects is disabled.
     pub history: Option<kactor_history::Limits>,
@@ -127,15 +127,6 @@ impl HostConfig {
             serves_ingress: self.ingress.is_some(),
             ingress_memory_bytes: self.ingress_memory_bytes,
             resolv_conf: self.resolv_conf.as_deref(),
-        }
-    }
-
-    pub(crate) fn backup_startup(&self) -> BackupStartup<'_> {
-        BackupStartup {
-            dir: &self.dir,
-            node_name: &self.node_name,
-            selection: &self.volume_backups.selection,
-            key_file: self.volume_backups.key_file.clone(),
         }
     }
 

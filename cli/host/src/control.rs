@@ -40,6 +40,7 @@ mod old_cluster;
 mod post_bootstrap;
 pub mod scheduler_config;
 mod serving;
+mod snapshot_requests;
 mod start;
 
 /// The running components of a control host.

@@ -66,6 +66,7 @@ fn to_row(setting: &Setting) -> Vec<String> {
         SettingSource::Flag => "flag",
         SettingSource::File => setting.location.as_deref().unwrap_or("file"),
         SettingSource::Saved => "saved",
+        SettingSource::Cluster => "cluster",
         SettingSource::Other(name) => name,
     };
     vec![

@@ -6,14 +6,18 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use kactor_api::parse_go_duration;
 use kactor_runtime::env::Env;
-use kactor_snapshots::config::SnapshotConfig;
 use kactor_snapshots::s3::credentials::{CredentialSource, S3Credentials};
 use kactor_snapshots::s3::{BucketLookup, S3Client, S3Config, bucket_url};
+use kactor_snapshots::settings::{
+    BackupSetting, BucketAccess, BucketSetting, DEFAULT_SNAPSHOT_RETENTION,
+    DEFAULT_SNAPSHOT_SCHEDULE,
+};
 
 use super::OutputFormat;
 use super::remote::RemoteArgs;
 
-const SNAPSHOT_HEADING: &str = "Scheduled snapshots (on each control host)";
+const SNAPSHOT_HEADING: &str =
+    "Scheduled snapshots (other hosts inherit schedule, retention, recipients and bucket)";
 const S3_HEADING: &str = "Snapshots in S3";
 const RETENTION_MAX: i64 = 10_000;
 
@@ -23,15 +27,16 @@ pub struct SnapshotScheduleArgs {
     #[arg(long, alias = "etcd-disable-snapshots", help_heading = SNAPSHOT_HEADING)]
     pub disable_snapshots: bool,
     /// When to save a snapshot: a cron schedule in UTC, or an interval such as "@every 6h".
-    #[arg(long, alias = "etcd-snapshot-schedule-cron", value_name = "CRON", default_value = "0 */12 * * *", help_heading = SNAPSHOT_HEADING)]
+    #[arg(long, alias = "etcd-snapshot-schedule-cron", value_name = "CRON", default_value = DEFAULT_SNAPSHOT_SCHEDULE, help_heading = SNAPSHOT_HEADING)]
     pub snapshot_schedule: String,
     /// How many of this host's scheduled snapshots to keep.
-    #[arg(long, alias = "etcd-snapshot-retention", value_name = "N", default_value = "5", value_parser = clap::value_parser!(u16).range(1..=RETENTION_MAX), help_heading = SNAPSHOT_HEADING)]
+    #[arg(long, alias = "etcd-snapshot-retention", value_name = "N", default_value_t = DEFAULT_SNAPSHOT_RETENTION, value_parser = clap::value_parser!(u16).range(1..=RETENTION_MAX), help_heading = SNAPSHOT_HEADING)]
     pub snapshot_retention: u16,
     /// Directory for scheduled snapshots. Default: scheduled-snapshots in the data directory.
     #[arg(long, alias = "etcd-snapshot-dir", value_name = "DIR", help_heading = SNAPSHOT_HEADING)]
     pub snapshot_dir: Option<PathBuf>,
-    /// Encrypt scheduled snapshots to this age public key (age1…). Can be repeated.
+    /// Encrypt scheduled snapshots to this age public key (age1…). Can be repeated. The cluster keeps the keys until
+    /// they are replaced, or removed with `none`.
     #[arg(long, value_name = "KEY", help_heading = SNAPSHOT_HEADING)]
     pub snapshot_age_recipient: Vec<String>,
     #[command(flatten)]
@@ -42,34 +47,35 @@ pub struct SnapshotScheduleArgs {
 }
 
 impl SnapshotScheduleArgs {
-    /// Returns `None` if scheduled snapshots are disabled. Reads no files.
-    pub fn to_config(&self) -> anyhow::Result<Option<SnapshotConfig>> {
-        let text = &self.snapshot_schedule;
-        // The error does not include the invalid recipient, because it may be a private key that was given by mistake.
-        let recipients: anyhow::Result<_> =
-            self.snapshot_age_recipient.iter().map(|it| it.parse()).collect();
-        let dir = self.snapshot_dir.as_ref().map(std::path::absolute).transpose();
-        let config = SnapshotConfig {
-            schedule: text
-                .parse()
-                .with_context(|| format!("invalid --snapshot-schedule {text:?}"))?,
-            retention: self.snapshot_retention.into(),
-            dir: dir.context("invalid --snapshot-dir")?,
-            recipients: recipients.context("invalid --snapshot-age-recipient")?,
-            s3: self.s3.to_config()?,
-            s3_retention: self.s3_retention.unwrap_or(self.snapshot_retention).into(),
-        };
-        Ok((!self.disable_snapshots).then_some(config))
+    /// The settings, including those that have their defaults. Reads no files.
+    pub fn to_settings(&self) -> anyhow::Result<Vec<BackupSetting>> {
+        let mut settings = vec![
+            BackupSetting::SnapshotSchedule(self.snapshot_schedule.clone()),
+            BackupSetting::SnapshotRetention(self.snapshot_retention),
+        ];
+        settings.extend(match self.snapshot_age_recipient.as_slice() {
+            [] => None,
+            [only] if only == "none" => Some(BackupSetting::NO_RECIPIENTS),
+            keys => Some(BackupSetting::Recipients(keys.to_vec())),
+        });
+        settings.extend(self.s3_retention.map(BackupSetting::BucketRetention));
+        let bucket = self.s3.to_config()?.map(|it| Box::new(BucketSetting::of(&it)));
+        settings.extend(bucket.map(BackupSetting::Bucket));
+        Ok(settings)
     }
 
-    /// Checks the flags and the files that they name. An unreachable S3 server must not prevent a start, so it is not
-    /// contacted.
+    /// Returns `None` for the default directory, and if scheduled snapshots are disabled.
+    pub fn dir(&self) -> anyhow::Result<Option<PathBuf>> {
+        let dir = self.snapshot_dir.as_ref().filter(|_| !self.disable_snapshots);
+        dir.map(std::path::absolute).transpose().context("invalid --snapshot-dir")
+    }
+
+    /// Checks the files that the flags name. An unreachable S3 server must not prevent a start, so it is not contacted.
     pub fn validate(&self) -> anyhow::Result<()> {
-        let Some(config) = self.to_config()? else { return Ok(()) };
-        if let Some(dir) = config.dir.filter(|it| it.exists() && !it.is_dir()) {
+        if let Some(dir) = self.dir()?.filter(|it| it.exists() && !it.is_dir()) {
             bail!("--snapshot-dir {} is not a directory", dir.display());
         }
-        config.s3.map_or(Ok(()), |it| S3Client::new(&Env::host(), &it).map(drop))
+        if self.disable_snapshots { Ok(()) } else { self.s3.validate() }
     }
 }
 
@@ -158,6 +164,16 @@ impl S3Args {
                 format!("invalid --s3-timeout {:?}: expected a value such as 5m", self.s3_timeout)
             })?,
         }))
+    }
+
+    /// A host without `--s3` needs credentials only if its cluster has a bucket.
+    pub fn access(&self) -> BucketAccess {
+        BucketAccess { credentials: self.credentials().ok(), ca_file: self.s3_endpoint_ca.clone() }
+    }
+
+    /// Reads the credentials and the CA.
+    pub fn validate(&self) -> anyhow::Result<()> {
+        self.to_config()?.map_or(Ok(()), |it| S3Client::new(&Env::host(), &it).map(drop))
     }
 
     /// Flags take precedence over the environment, and keys over a file.

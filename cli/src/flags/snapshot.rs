@@ -10,9 +10,9 @@ use super::remote::RemoteArgs;
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum SnapshotCommand {
-    /// Write all objects and the cluster's keys to a file. Works whether kactor is running or stopped.
+    /// Save all objects and the cluster's keys now. With FILE, kactor may be stopped.
     #[command(
-        after_help = "The file contains the cluster's private keys: anyone who can read it has full control of the cluster.\nIt is written with mode 0600; encrypt it before it leaves the host (age, gpg).\n\nExample: kactor snapshot save /backup/kactor-$(date +%F).snapshot"
+        after_help = "FILE contains the cluster's private keys: anyone who can read it has full control of the cluster.\nIt is written with mode 0600; encrypt it before it leaves the host (age, gpg).\n\nExamples:\n  kactor snapshot save\n  kactor snapshot save /backup/kactor-$(date +%F).snapshot"
     )]
     Save(SnapshotSaveArgs),
     /// Restore a snapshot into an empty data directory. kactor must be stopped.
@@ -42,16 +42,16 @@ pub enum SnapshotCommand {
 
 #[derive(Debug, Clone, Args)]
 pub struct SnapshotSaveArgs {
-    /// The file to create.
+    /// The file to create. Default: the running host saves, encrypts and uploads a snapshot as it does on schedule.
     #[arg(value_name = "FILE")]
-    pub file: PathBuf,
+    pub file: Option<PathBuf>,
     /// Data directory of the cluster to save.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     #[command(flatten)]
     pub remote: RemoteArgs,
     /// Replace FILE if it exists.
-    #[arg(long)]
+    #[arg(long, requires = "file")]
     pub force: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value = "text")]

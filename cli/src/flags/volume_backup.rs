@@ -5,18 +5,20 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use clap::Args;
 use kactor_backups::config::VolumeBackupConfig;
-use kactor_backups::engine::BackupStore;
+use kactor_client::admin_api::settings::{Setting, SettingSource};
 use kactor_model::labels::LabelSelector;
 use kactor_protocol::node_calls::ClaimSelection;
-use kactor_runtime::env::Env;
-use kactor_snapshots::s3::S3Client;
-use kactor_snapshots::schedule::SnapshotSchedule;
-use kactor_volume_ops::settings::{DEFAULT_SELECTOR, read_key};
+use kactor_snapshots::settings::{
+    BackupSetting, DEFAULT_SELECTOR, DEFAULT_VERIFY_PERCENT, DEFAULT_VOLUME_RETENTION,
+    HostBackupFlags,
+};
+use kactor_volume_ops::settings::read_key;
 
 use super::ConnectArgs;
-use super::backup::S3Args;
+use super::backup::SnapshotScheduleArgs;
 
-const HEADING: &str = "Backups of volumes (on each host that has volumes)";
+const HEADING: &str =
+    "Backups of volumes (other hosts inherit a control host's flags, except the directory)";
 
 #[derive(Debug, Clone, Args)]
 pub struct VolumeBackupFlags {
@@ -37,59 +39,58 @@ pub struct VolumeBackupFlags {
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     pub volume_backup_class: Vec<String>,
     /// How many backups of each PVC to keep.
-    #[arg(long, value_name = "N", default_value = "14", value_parser = clap::value_parser!(u16).range(1..=10_000), help_heading = HEADING)]
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_VOLUME_RETENTION, value_parser = clap::value_parser!(u16).range(1..=10_000), help_heading = HEADING)]
     pub volume_backup_retention: u16,
     /// How much of a PVC's stored data is read back after each backup. The structure is always checked.
-    #[arg(long, value_name = "PERCENT", default_value = "5", value_parser = clap::value_parser!(u8).range(0..=100), help_heading = HEADING)]
+    #[arg(long, value_name = "PERCENT", default_value_t = DEFAULT_VERIFY_PERCENT, value_parser = clap::value_parser!(u8).range(0..=100), help_heading = HEADING)]
     pub volume_backup_verify: u8,
 }
 
 impl VolumeBackupFlags {
-    /// Reads no files.
-    pub fn to_config(&self, s3: &S3Args) -> anyhow::Result<VolumeBackupConfig> {
-        let store = match &self.volume_backup_dir {
-            Some(dir) => {
-                let dir = std::path::absolute(dir).context("invalid --volume-backup-dir")?;
-                Some(BackupStore::Directory(dir))
-            }
-            None => s3.to_config()?.map(|it| BackupStore::S3(Box::new(it))),
-        };
-        let schedule = self.volume_backup_schedule.as_ref().map(|text| {
-            text.parse::<SnapshotSchedule>()
-                .with_context(|| format!("invalid --volume-backup-schedule {text:?}"))
-        });
-        let schedule = schedule.transpose()?;
-        ensure!(
-            schedule.is_none() || store.is_some(),
-            "--volume-backup-schedule requires --s3 or --volume-backup-dir"
-        );
-        let selector = self.volume_backup_selector.clone();
+    /// `sources` tells which flags only have their defaults, and so give way to the cluster's. Reads no files.
+    pub fn to_config(
+        &self,
+        snapshots: &SnapshotScheduleArgs,
+        sources: &[Setting],
+    ) -> anyhow::Result<VolumeBackupConfig> {
+        let (selector, classes) =
+            (self.volume_backup_selector.clone(), self.volume_backup_class.clone());
         LabelSelector::parse(&selector)
             .with_context(|| format!("invalid --volume-backup-selector {selector:?}"))?;
-        Ok(VolumeBackupConfig {
-            store,
-            schedule,
-            selection: ClaimSelection { selector, classes: self.volume_backup_class.clone() },
-            retention: self.volume_backup_retention.into(),
-            verify_percent: self.volume_backup_verify,
-            key_file: self.volume_backup_key_file.clone(),
-        })
+        let mut given = snapshots.to_settings()?;
+        given.extend(self.volume_backup_schedule.clone().map(BackupSetting::VolumeSchedule));
+        given.extend([
+            BackupSetting::VolumeSelection(ClaimSelection { selector, classes }),
+            BackupSetting::VolumeRetention(self.volume_backup_retention),
+            BackupSetting::VolumeVerification(self.volume_backup_verify),
+        ]);
+        let is_default = |name: &str| {
+            sources.iter().any(|it| it.name == name && it.source == SettingSource::Default)
+        };
+        given.retain(|setting| !setting.flags().iter().all(|it| is_default(it.0)));
+        let flags = HostBackupFlags::new(given, snapshots.s3.access())?;
+        let dir = self.volume_backup_dir.as_ref().map(std::path::absolute).transpose();
+        let dir = dir.context("invalid --volume-backup-dir")?;
+        ensure!(
+            self.volume_backup_schedule.is_none() || dir.is_some() || snapshots.s3.s3,
+            "--volume-backup-schedule requires --s3 or --volume-backup-dir"
+        );
+        Ok(VolumeBackupConfig::new(flags, dir, self.volume_backup_key_file.clone()))
     }
 
-    /// Checks the flags and the files that they name, without contacting a server.
-    pub fn validate(&self, s3: &S3Args) -> anyhow::Result<()> {
-        let config = self.to_config(s3)?;
+    /// Checks the flags, also those of snapshots, and the files that they name, without contacting a server.
+    pub fn validate(&self, snapshots: &SnapshotScheduleArgs) -> anyhow::Result<()> {
+        let config = self.to_config(snapshots, &[])?;
+        snapshots.validate()?;
         config.key_file.as_deref().map(read_key).transpose()?;
-        match &config.store {
-            Some(BackupStore::Directory(dir)) => {
+        match &config.dir {
+            Some(dir) => {
                 let is_usable = dir.is_dir() || !dir.exists();
                 ensure!(is_usable, "--volume-backup-dir {} is not a directory", dir.display());
                 Ok(())
             }
-            Some(BackupStore::S3(s3)) if config.schedule.is_some() => {
-                S3Client::new(&Env::host(), s3).map(drop)
-            }
-            _ => Ok(()),
+            None if self.volume_backup_schedule.is_some() => snapshots.s3.validate(),
+            None => Ok(()),
         }
     }
 }
@@ -170,7 +171,7 @@ mod tests {
         #[command(flatten)]
         backups: VolumeBackupFlags,
         #[command(flatten)]
-        s3: S3Args,
+        snapshots: SnapshotScheduleArgs,
     }
 
     #[test]
@@ -183,7 +184,7 @@ mod tests {
             ("--volume-backup-key-file=/dev/null", "must contain 16 to"),
         ] {
             let flags = Flags::parse_from(["kactor", flag]);
-            let error = flags.backups.validate(&flags.s3).unwrap_err().to_string();
+            let error = flags.backups.validate(&flags.snapshots).unwrap_err().to_string();
             assert!(error.contains(expected), "{flag}: {error}");
         }
     }

@@ -473,6 +473,7 @@ impl AgentActor {
         self.needs_status_resend |= is_this_node && self.node_state.stored.observe(object.as_ref());
         if let (true, Some(node)) = (is_this_node, &object) {
             self.pending_admission.constraints = Some(NodeConstraints::from_node(node));
+            self.deps.node_observer.iter().for_each(|observe| observe(node));
             if let Some(cidrs) = node_object::pod_cidrs(node) {
                 self.set_up_network(&cidrs);
             }

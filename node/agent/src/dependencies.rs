@@ -46,6 +46,9 @@ use crate::volumes::pod_certificates::PodCertificates;
 /// Returns the pod change that the agent should apply in place of the given change, or `None` to ignore it.
 pub type PodFilter = Arc<dyn Fn(NodeWatchChange) -> Option<NodeWatchChange> + Send + Sync>;
 
+/// Is called with each version of this node's Node. It must not block.
+pub type NodeObserver = Arc<dyn Fn(&kactor_json::Value) + Send + Sync>;
+
 /// The dependencies that all pod actors of a node share.
 #[derive(Clone)]
 pub struct AgentDependencies {
@@ -89,6 +92,7 @@ pub struct AgentDependencies {
     /// Set on the hollow nodes of a cluster copy made by `kactor fork`, so that they do not modify the pods copied from
     /// the original cluster.
     pub pod_filter: Option<PodFilter>,
+    pub node_observer: Option<NodeObserver>,
     /// Shared by the additional nodes that `--hollow-nodes` creates. `None` on all other nodes.
     pub start_limiter: Option<PodStartLimiter>,
 }

@@ -167,6 +167,9 @@ impl RemoteSessionClient {
         if let Some((_, reply)) = self.ask(call.clone(), select_sender, policy).await? {
             return reply;
         }
+        if let Some(output) = call.output_if_unknown() {
+            return Ok(output);
+        }
         let reply = self.ask(v0_2::call_to_api(&call)?, |it| &it.call, policy).await?;
         let (_, reply) = reply.ok_or(NodeCallError::NotServed)?;
         v0_2::reply_from_api(&call, reply.map_err(no_response)?)

@@ -126,6 +126,7 @@ impl NodeBackends {
             static_pod_source: None,
             offline: None,
             pod_filter: None,
+            node_observer: None,
             start_limiter: self.start_limiter.clone(),
         }
     }

@@ -15,6 +15,11 @@ use kactor_model::names;
 use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::{BackupCall, BackupReply, ClaimName, VolumeAssignment};
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
+use kactor_runtime::watch;
+use kactor_snapshots::backup_dir::BackupDir;
+use kactor_snapshots::s3::S3Client;
+use kactor_snapshots::settings::{BackupSettings, Bucket};
 use kactor_text::format::error_chain;
 use kactor_volume_ops::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE, VolumeRecords};
 use kactor_volume_ops::report::{BackupReporter, VolumeState};
@@ -24,7 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::commands::{JobResult, JobStatus};
-use crate::config::VolumeBackupConfig;
+use crate::config::{SettingsFeed, VolumeBackupConfig};
 use crate::engine::{BackupStore, Event, Repository};
 use crate::unfinished::UnfinishedWork;
 
@@ -36,12 +41,20 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many jobs are remembered, and how many may be unfinished.
 const JOBS_MAX: usize = 256;
+pub const STORE_CHECK: &str = "volumes/backup-store";
+const CHECK_TASK: TaskSpec =
+    TaskSpec::new(STORE_CHECK, Executor::Node, "checks the disk or the credentials for backups");
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// How often a host that cannot use the bucket looks for a volume that needs it.
+const NEED_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Backs up and restores the volumes of this host.
 pub struct VolumeBackups {
     pub(super) env: Env,
     pub(super) host: String,
     pub(super) config: VolumeBackupConfig,
+    pub settings: Arc<SettingsFeed>,
+    dir: Option<Arc<BackupDir>>,
     pub(super) driver: Arc<dyn Driver>,
     pub(super) volumes: Arc<dyn VolumeBackend>,
     pub(super) data_dir: DataDir,
@@ -86,6 +99,8 @@ impl VolumeBackups {
             env: env.clone(),
             host: host.to_owned(),
             config: config.clone(),
+            settings: SettingsFeed::new(config.flags.clone(), control_plane.clone()),
+            dir: config.dir.as_ref().map(|it| Arc::new(BackupDir::of_volumes(it, host, data_dir))),
             driver: node.driver.clone(),
             volumes: node.volumes.clone(),
             data_dir: data_dir.clone(),
@@ -100,6 +115,12 @@ impl VolumeBackups {
     }
 
     pub fn start(self: &Arc<Self>) {
+        self.settings.start(&self.env);
+        let backups = self.clone();
+        self.env.start_task(CHECK_TASK, move || StoreCheck {
+            settings: backups.settings.subscribe(),
+            backups: backups.clone(),
+        });
         self.start_pending_work();
         if let Some(schedule) = self.config.schedule {
             self.start_schedule(schedule);
@@ -115,7 +136,8 @@ impl VolumeBackups {
     }
 
     pub(super) async fn list_volumes(&self) -> anyhow::Result<Vec<VolumeAssignment>> {
-        let call = BackupCall::ListVolumes { selection: self.config.selection.clone() };
+        let call =
+            BackupCall::ListVolumes { selection: self.settings.last_known().volumes.selection };
         let BackupReply::Volumes(volumes) = self.call(call).await? else { bail!(WRONG_REPLY) };
         Ok(volumes)
     }
@@ -129,11 +151,45 @@ impl VolumeBackups {
             .local_volume_dir(&LocalVolume { name: volume.name.clone(), path: volume.path.clone() })
     }
 
-    pub(super) fn store(&self) -> anyhow::Result<&BackupStore> {
-        self.config.store.as_ref().with_context(|| {
+    /// This host's directory, or else the bucket. Fails if there is none, or if its disk or credentials are missing.
+    pub(super) fn store(&self) -> anyhow::Result<BackupStore> {
+        if let Some(dir) = &self.dir {
+            // Otherwise this would touch a network file system, which can hang.
+            if dir.was_missing() {
+                dir.check()?;
+            }
+            return Ok(BackupStore::Directory(dir.path().to_owned()));
+        }
+        Ok(BackupStore::S3(Box::new(self.bucket(self.settings.last_known())?.config()?)))
+    }
+
+    fn bucket(&self, settings: BackupSettings) -> anyhow::Result<Bucket> {
+        settings.bucket.with_context(|| {
             let host = &self.host;
             format!("{host} has no place for backups; start it with --s3 or --volume-backup-dir")
         })
+    }
+
+    async fn check_disk(&self) -> anyhow::Result<()> {
+        let Some(dir) = self.dir.clone() else { return Ok(()) };
+        self.env.run_on(Executor::Blocking, async move { dir.check() }).await
+    }
+
+    /// Checks all that a backup needs, without contacting the bucket.
+    async fn writable_store(&self, settings: BackupSettings) -> anyhow::Result<BackupStore> {
+        let (dir, bucket, env) = (self.dir.clone(), self.bucket(settings), self.env.clone());
+        let open = async move {
+            if let Some(dir) = dir {
+                dir.prepare()?;
+                return anyhow::Ok(BackupStore::Directory(dir.path().to_owned()));
+            }
+            let bucket = bucket?;
+            bucket.ensure_writable()?;
+            let config = bucket.config()?;
+            S3Client::new(&env, &config)?;
+            Ok(BackupStore::S3(Box::new(config)))
+        };
+        self.env.run_on(Executor::Blocking, open).await
     }
 
     /// For reading, this host's key file takes precedence over the cluster's key.
@@ -141,10 +197,13 @@ impl VolumeBackups {
         &self,
         claim: &ClaimName,
     ) -> anyhow::Result<Repository> {
-        match &self.config.key_file {
-            Some(path) => self.repository(claim, read_key(path)?),
-            None => self.writable_repository(claim).await,
-        }
+        self.check_disk().await?;
+        let store = self.store()?;
+        let key = match &self.config.key_file {
+            Some(path) => read_key(path)?,
+            None => self.cluster_key().await?,
+        };
+        Self::repository(store, claim, key)
     }
 
     /// Backups are written only with the key that the cluster's snapshots contain.
@@ -152,7 +211,11 @@ impl VolumeBackups {
         &self,
         claim: &ClaimName,
     ) -> anyhow::Result<Repository> {
-        self.store()?;
+        let store = self.writable_store(self.settings.confirm().await?).await?;
+        Self::repository(store, claim, self.cluster_key().await?)
+    }
+
+    async fn cluster_key(&self) -> anyhow::Result<String> {
         let BackupReply::Key(key) = self.call(BackupCall::ReadKey).await? else {
             bail!(WRONG_REPLY)
         };
@@ -166,10 +229,14 @@ impl VolumeBackups {
                 path.display()
             );
         }
-        self.repository(claim, key)
+        Ok(key)
     }
 
-    fn repository(&self, claim: &ClaimName, password: String) -> anyhow::Result<Repository> {
+    fn repository(
+        store: BackupStore,
+        claim: &ClaimName,
+        password: String,
+    ) -> anyhow::Result<Repository> {
         ensure!(
             names::dns1123_label(&claim.namespace).is_empty()
                 && names::dns1123_subdomain(&claim.name).is_empty(),
@@ -177,7 +244,7 @@ impl VolumeBackups {
             claim.to_string()
         );
         let path = format!("{REPOSITORIES_DIR}/{claim}");
-        Ok(Repository { store: self.store()?.clone(), path, password })
+        Ok(Repository { store, path, password })
     }
 
     /// Returns `None` while the volume is being backed up or restored.
@@ -238,7 +305,7 @@ impl VolumeBackups {
 
     /// Returns the problems of this host's volumes, for the status of a worker.
     pub async fn problems(&self) -> Vec<String> {
-        if self.config.store.is_none() {
+        if self.dir.is_none() && self.settings.last_known().bucket.is_none() {
             return Vec::new();
         }
         let volumes = tokio::select! {
@@ -253,5 +320,37 @@ impl VolumeBackups {
             reporter.problem(&VolumeState { volume: name, claim, host, record, order })
         };
         volumes.into_iter().filter_map(problem).collect()
+    }
+}
+
+/// Reports a missing disk or missing credentials before a backup fails for them.
+struct StoreCheck {
+    backups: Arc<VolumeBackups>,
+    settings: watch::Receiver<BackupSettings>,
+}
+
+impl Task for StoreCheck {
+    async fn activate(&mut self) -> TaskResult {
+        let (backups, settings) = (&self.backups, self.settings.borrow_and_update().clone());
+        let checked = match settings.volumes.schedule.is_some() {
+            true => backups.writable_store(settings).await.map(drop),
+            false => backups.check_disk().await,
+        };
+        let has_dir = backups.dir.is_some();
+        let Err(error) = checked else {
+            return Ok(if has_dir { Next::After(DISK_CHECK_INTERVAL) } else { Next::OnChange });
+        };
+        if !has_dir {
+            let volumes = backups.list_volumes().await.unwrap_or_default();
+            if !volumes.iter().any(|it| it.is_selected) {
+                return Ok(Next::After(NEED_CHECK_INTERVAL));
+            }
+        }
+        Err(TaskError::new(error.context(format!("{} cannot back up volumes", backups.host))))
+    }
+
+    async fn changed(&mut self) {
+        self.settings.next_change().await;
+        self.backups.work_available.notify_one(); // An order may have waited for a bucket.
     }
 }

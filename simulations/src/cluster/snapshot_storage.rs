@@ -9,9 +9,11 @@ use std::time::Duration;
 use anyhow::ensure;
 use async_trait::async_trait;
 use kactor_cluster::host::KeyHash;
-use kactor_snapshots::config::SnapshotConfig;
+use kactor_snapshots::age::AgeRecipient;
+use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_snapshots::last_success::LastSnapshot;
 use kactor_snapshots::scheduler::{SchedulerSetup, SnapshotScheduler};
+use kactor_snapshots::settings::{BackupSetting, Bucket, BucketAccess, HostBackupFlags};
 use kactor_snapshots::storage::{SnapshotBucket, SnapshotStorage};
 use kactor_snapshots::uploads::UploadRecord;
 use kactor_store::Store;
@@ -19,9 +21,21 @@ use parking_lot::Mutex;
 
 /// Frequent, so that a run of a few minutes exercises retention.
 const SCHEDULE: &str = "@every 1m";
-const RETENTION: usize = 2;
+const RETENTION: u16 = 2;
 /// Gives a crash the chance to come between two requests.
 const REQUEST_TIME: Duration = Duration::from_millis(200);
+
+/// The flags of a control host. By default, each uploads to the bucket.
+pub(super) fn backup_flags(given: Option<Vec<BackupSetting>>) -> HostBackupFlags {
+    let given = given.unwrap_or_else(|| {
+        vec![
+            BackupSetting::Bucket(Box::default()),
+            BackupSetting::SnapshotSchedule(SCHEDULE.to_owned()),
+            BackupSetting::SnapshotRetention(RETENTION),
+        ]
+    });
+    HostBackupFlags::new(given, BucketAccess::default()).expect("a simulation's flags are valid")
+}
 
 /// The bucket that all control hosts upload to.
 #[derive(Default)]
@@ -54,24 +68,15 @@ pub(super) struct SimSnapshotStorage {
 }
 
 impl SimSnapshotStorage {
-    pub fn start_scheduler(&self, node: &str, cluster: &str) {
-        let mut dir = self.dir.lock();
+    pub fn start_scheduler(&self, node: &str, settings: &Arc<ClusterBackupSettings>) {
+        let (mut dir, cluster) = (self.dir.lock(), settings.records().cluster());
         if dir.cluster != cluster {
             (dir.cluster, dir.uploads) = (cluster.to_owned(), UploadRecord::default());
         }
         SnapshotScheduler::start(SchedulerSetup {
-            store: self.store.clone(),
+            settings: settings.clone(),
             storage: Box::new(self.clone()),
-            cluster: cluster.to_owned(),
             node: node.to_owned(),
-            config: SnapshotConfig {
-                schedule: SCHEDULE.parse().expect("the schedule is a constant"),
-                retention: RETENTION,
-                dir: None,
-                recipients: Vec::new(),
-                s3: None,
-                s3_retention: RETENTION,
-            },
             dir: "/snapshots".into(),
             created_at: self.store.env().wall(),
             last_success: dir.last_success.clone(),
@@ -89,6 +94,10 @@ impl SimSnapshotStorage {
 
 #[async_trait(?Send)]
 impl SnapshotStorage for SimSnapshotStorage {
+    fn check_disk(&self) -> anyhow::Result<()> {
+        Ok(())
+    }
+
     fn list(&self, _: &Path) -> anyhow::Result<Vec<String>> {
         Ok(self
             .dir
@@ -99,7 +108,7 @@ impl SnapshotStorage for SimSnapshotStorage {
             .collect())
     }
 
-    async fn save(&self, path: &Path) -> anyhow::Result<KeyHash> {
+    async fn save(&self, path: &Path, _: &[AgeRecipient]) -> anyhow::Result<KeyHash> {
         let hash = KeyHash::of(&self.store.revision().0.to_be_bytes());
         self.dir.lock().files.insert(path.to_owned(), hash);
         Ok(hash)
@@ -124,8 +133,8 @@ impl SnapshotStorage for SimSnapshotStorage {
         Ok(())
     }
 
-    fn bucket(&self) -> anyhow::Result<Option<Box<dyn SnapshotBucket>>> {
-        Ok(Some(Box::new(self.clone())))
+    fn open_bucket(&self, _: &Bucket) -> anyhow::Result<Box<dyn SnapshotBucket>> {
+        Ok(Box::new(self.clone()))
     }
 }
 

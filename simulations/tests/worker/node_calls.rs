@@ -46,6 +46,7 @@ fn calls_arrive_in_either_form_and_keep_their_session() {
             cluster.control_hosts.send_replace(vec![host("c1")]);
             let (env, inner) =
                 (cluster.world.host("w1").env().clone(), cluster.net.transport(&host("w1")));
+            let is_0_2 = unknown.contains(&BackupCall::ID);
             let (boot, transport) =
                 (Incarnation(1), Arc::new(RejectingTransport { inner, unknown }));
             let system = ActorSystem::with_transport(
@@ -73,6 +74,8 @@ fn calls_arrive_in_either_form_and_keep_their_session() {
             });
             let reply = session.call_backups(BackupCall::ReadKey).await;
             assert_eq!(reply, Ok(BackupReply::Key(Some("w1".to_owned()))));
+            let reply = session.call_backups(BackupCall::ReadSettings).await;
+            assert_eq!(reply == Ok(BackupReply::Settings(None)), is_0_2);
             let reply = session.poll_ingress(PollIngress { poll: "{}".into() }).await;
             assert_eq!(reply.unwrap(), "{}");
             assert!(

@@ -68,24 +68,20 @@ fn keeps_newest_snapshots_and_reports_failures() {
     create_secret(&host, "kept");
     wait_for_snapshots(&host, 1);
 
-    // A file in place of the directory makes every attempt fail. A snapshot may recreate the directory before the file
-    // is written, so retry.
+    // Without the directory, every attempt fails.
     let moved = host.dir().join("moved");
-    wait_until("the directory is replaced", || {
-        let _ = std::fs::remove_dir_all(&moved);
-        let replaced = std::fs::rename(&dir, &moved).and_then(|()| std::fs::write(&dir, ""));
-        replaced.map_err(|it| it.to_string())
-    });
+    std::fs::rename(&dir, &moved).unwrap();
     wait_status(&host, "the failure is reported", |status| {
         let mut problems = status["problems"].as_array().into_iter().flatten();
-        problems.any(|it| it["kind"] == "Snapshot" && it.to_string().contains("failed to create"))
+        problems.any(|it| it["kind"] == "Snapshot" && it.to_string().contains("are missing"))
+            && status["snapshots"]["failures"] != 0
     });
     assert!(metric(&host, FAILURES).unwrap() >= 1.0);
     wait_status(&host, "the snapshot is reported as overdue", |status| {
         let is_reported = status["problems"].to_string().contains("is overdue (the last good one");
         is_reported && status["snapshots"]["overdue"] == true
     });
-    std::fs::remove_file(&dir).unwrap();
+    std::fs::rename(&moved, &dir).unwrap();
     wait_for_snapshots(&host, 1);
     let other_cluster = dir.join("kactor-host-a-00000000-20000101T000000Z.snapshot");
     std::fs::write(&other_cluster, "").unwrap();

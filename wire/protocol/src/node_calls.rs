@@ -50,6 +50,8 @@ pub enum BackupCall {
     UpdateOrder { volume: String, attempt: u64, error: Option<String> },
     /// Removes the order and its hold. A volume of another host becomes this node's, with this directory.
     FinishOrder { volume: String, attempt: u64, dir: PathBuf },
+    /// Returns [`BackupReply::Settings`].
+    ReadSettings,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +63,8 @@ pub enum BackupReply {
     Context(Box<BackupContext>),
     /// The number of the volume's pods that are still on the node.
     PodsLeft(u64),
+    /// The snapshots crate's `SharedBackupSettings` as JSON. `None` for a control host of 0.2, which cannot tell.
+    Settings(Option<String>),
 }
 
 /// The PVCs that are backed up on schedule: those that match the selector, and those of the classes.

@@ -35,7 +35,7 @@ pub enum ProblemKind {
     Store,
     /// A problem with the membership or the certificates of hosts.
     Hosts,
-    /// The control hosts differ in a setting that must be equal.
+    /// The control hosts differ in a setting that must be equal, or a backup setting is not in force.
     Settings,
     /// A file of `--manifests` cannot be applied, or an object cannot be pruned.
     Manifests,

@@ -30,6 +30,8 @@ pub enum SettingSource {
     File,
     /// The data directory, from an earlier start or from the cluster that the host joined.
     Saved,
+    /// A backup setting that this host inherits from the cluster.
+    Cluster,
     /// A source that only a newer kactor knows.
     #[serde(untagged)]
     Other(String),

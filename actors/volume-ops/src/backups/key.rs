@@ -1,22 +1,18 @@
 //! The cluster's copy of the key of volume backups, in a Secret.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use anyhow::Context;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use kactor_api::Resource;
 use kactor_api::internal_client::InternalClient;
-use kactor_api::{Api, Resource};
 use kactor_json::json;
 use kactor_model::json;
-use kactor_runtime::env::Executor;
-use kactor_runtime::task::{Next, TaskError, TaskSpec};
 
 use super::core;
 use crate::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
 use crate::settings::read_key;
 
-const TASK: TaskSpec =
-    TaskSpec::new("volumes/backup-key", Executor::Control, "stores the key of volume backups");
 const KEY_FIELD: &str = "password";
 
 fn secrets() -> Resource {
@@ -32,15 +28,7 @@ pub(super) async fn read(client: &InternalClient) -> anyhow::Result<Option<Strin
 }
 
 /// Stores the file's key unless the cluster has one. It never replaces a key, which existing backups need.
-pub(super) fn store(api: Api, file: PathBuf) {
-    api.env().clone().start_task_fn(TASK, async move || {
-        let stored = try_store(&super::client(&api), &file).await;
-        stored.context("failed to store the key of volume backups").map_err(TaskError::new)?;
-        Ok(Next::Stop)
-    });
-}
-
-async fn try_store(client: &InternalClient, file: &std::path::Path) -> anyhow::Result<()> {
+pub(super) async fn store(client: &InternalClient, file: &Path) -> anyhow::Result<()> {
     if read(client).await?.is_some() {
         return Ok(());
     }

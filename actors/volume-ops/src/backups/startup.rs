@@ -1,7 +1,5 @@
 //! What a control host does for backups of volumes before it starts any pod.
 
-use std::path::PathBuf;
-
 use kactor_api::Api;
 use kactor_data_dir::DataDir;
 use kactor_json::{Value, json};
@@ -10,7 +8,7 @@ use kactor_model::{json, meta};
 use kactor_protocol::node_calls::ClaimSelection;
 use kactor_text::format::error_chain;
 
-use super::{claimed_volumes, client, core, host_of, key};
+use super::{claimed_volumes, client, core, host_of};
 use crate::records::{BackupRecord, RestoreOrder};
 use crate::recovery_marker::RecoveryMarker;
 use crate::settings::is_selected;
@@ -19,14 +17,10 @@ use crate::settings::is_selected;
 pub struct BackupStartup<'a> {
     pub dir: &'a DataDir,
     pub node_name: &'a str,
-    pub selection: &'a ClaimSelection,
-    pub key_file: Option<PathBuf>,
+    pub selection: ClaimSelection,
 }
 
 pub async fn prepare(api: &Api, config: &BackupStartup<'_>) {
-    if let Some(file) = config.key_file.clone() {
-        key::store(api.clone(), file);
-    }
     // The pods of a lost volume wait in any case, so the rest of the cluster may start.
     if let Err(error) = order_restores(api, config).await {
         tracing::error!(
@@ -45,7 +39,7 @@ async fn order_restores(api: &Api, config: &BackupStartup<'_>) -> anyhow::Result
         // The first backup may be later than the snapshot.
         let may_have_backup = BackupRecord::of(&volume).is_some()
             || unfinished.is_some()
-            || is_selected(config.selection, &claim);
+            || is_selected(&config.selection, &claim);
         if !may_have_backup || json::text(&volume, "status.phase") == "Released" {
             continue;
         }

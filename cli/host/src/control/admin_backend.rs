@@ -31,6 +31,7 @@ use kactor_protocol::work::WorkQuery;
 use kactor_registries::requests::run_image_command;
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Executor;
+use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_snapshots::encode::{encode_snapshot, host_flags};
 use kactor_snapshots::listing::SnapshotListing;
 use kactor_snapshots::scheduler::SnapshotScheduler;
@@ -59,6 +60,7 @@ pub(super) struct ControlAdminBackend {
     pub dir: DataDir,
     /// `None` if scheduled snapshots are disabled.
     pub snapshots: Option<Arc<SnapshotScheduler>>,
+    pub backup_settings: Arc<ClusterBackupSettings>,
     pub config: HostSummary,
     pub ingress_problems: kactor_ingress::IngressProblems,
     pub pki: SharedPki,
@@ -279,8 +281,10 @@ impl AdminBackend for ControlAdminBackend {
                 snapshots: self.snapshots.as_ref().map(|it| it.status()),
                 store: kactor_replica::build_report(&self.store),
             };
+            let mut host = self.config.clone();
+            self.backup_settings.report_inherited(&mut host.settings);
             json!(HostStatus {
-                host: self.config.clone(),
+                host,
                 is_serving,
                 is_node_starting: self.is_node_starting(),
                 summary: problems.summary(),

@@ -91,7 +91,8 @@ impl ControlAdminBackend {
         problems.push(ProblemKind::Keys, kactor_keys::key_rotation::problems(&self.api));
         problems.push(ProblemKind::Keys, kactor_keys::ca_rotation::problem(&self.store, &self.pki));
         problems.push(ProblemKind::DamagedFile, self.history.as_ref().and_then(|it| it.problem()));
-        problems.push(ProblemKind::Snapshot, self.snapshots.as_ref().and_then(|it| it.problem()));
+        problems.push(ProblemKind::Snapshot, self.snapshots.iter().flat_map(|it| it.problems()));
+        problems.push(ProblemKind::Settings, self.backup_settings.problems());
         let backups =
             kactor_volume_ops::backups::problems(self.system.env(), self.observer.cache().as_ref());
         problems.push(ProblemKind::VolumeBackup, backups);

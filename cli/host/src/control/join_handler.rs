@@ -42,6 +42,7 @@ use kactor_store::MembershipControl;
 use kactor_streams::BoxFuture;
 
 use super::kubelet_names;
+use super::snapshot_requests::SnapshotRequests;
 use crate::imported_settings::{IMPORTED_FIELD, ImportedSettings};
 
 /// Maximum length of a host's explanation of why it cannot be a worker.
@@ -63,6 +64,7 @@ pub(super) struct JoinHandler {
     pub settings: SavedSettings,
     pub imported_settings: Option<ImportedSettings>,
     pub is_api_only: bool,
+    pub snapshots: SnapshotRequests,
 }
 
 impl ClusterHandler for JoinHandler {
@@ -157,6 +159,7 @@ impl ClusterHandler for JoinHandler {
                 ClusterRequest::RotateCa { revoke_old, force } => {
                     Ok(json!(self.ca_rotation.advance(revoke_old, force, deadline).await?))
                 }
+                ClusterRequest::SaveSnapshot => Ok(json!(self.snapshots.save().await?)),
                 ClusterRequest::CompareStates => {
                     let comparison = self.replica.check_consistency_via_leader(deadline).await;
                     Ok(json!(ChecksumReport::from(&comparison.map_err(unavailable)?)))

@@ -27,6 +27,7 @@ use kactor_runtime::ActorSystem;
 use kactor_sessions::internal_calls::InternalCalls;
 use kactor_sessions::streams::SessionStreams;
 use kactor_store::MembershipControl;
+use kactor_volume_ops::backups::{BackupStartup, SettingsPublisher};
 
 use super::scheduler_config;
 use crate::config::HostConfig;
@@ -57,6 +58,7 @@ pub(super) struct PostBootstrap {
     pub quorum: QuorumProbe,
     pub observer: ControlPlaneObserver,
     pub dataplane: Dataplane,
+    pub backups: SettingsPublisher,
     /// The node's components and its kubelet API server.
     pub node: Option<(NodeBackends, KubeletServer)>,
     /// The node, if it was started before the control plane.
@@ -73,6 +75,11 @@ impl PostBootstrap {
             self.early_node = Some(started.context("failed to start the node")?);
         }
         Ok(())
+    }
+
+    pub fn backup_startup(&self) -> BackupStartup<'_> {
+        let selection = self.backups.settings.last_known().volumes.selection;
+        BackupStartup { dir: &self.config.dir, node_name: &self.config.node_name, selection }
     }
 
     fn node_context(&self, server: &KubeletServer) -> NodeStartContext<'_> {
@@ -106,8 +113,7 @@ impl PostBootstrap {
         let workers =
             self.start_ingress().transpose().context("failed to start the ingress controller")?;
         let ingress_polls = ingress_polls::handler(self.api.store().clone(), workers);
-        let cluster = self.endpoints.records.cluster();
-        let backups = kactor_volume_ops::backups::handler(&self.api, cluster);
+        let backups = kactor_volume_ops::backups::handler(&self.api, self.backups.settings.clone());
         let calls = InternalCalls { backups, ingress_polls };
         let _ = sessions.internal_calls.set(calls); // The control plane starts only once.
         let quorum = self.quorum.clone();

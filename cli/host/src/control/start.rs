@@ -39,7 +39,9 @@ use kactor_pki::CERTIFICATE_LIFETIME;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
 use kactor_sessions::streams::SessionStreams;
+use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_snapshots::host_storage;
+use kactor_volume_ops::backups::SettingsPublisher;
 
 use super::admin_backend::ControlAdminBackend;
 use super::ipv6_listener::Ipv6Listener;
@@ -47,6 +49,7 @@ use super::join_handler::JoinHandler;
 use super::membership::LocalControlHost;
 use super::post_bootstrap::PostBootstrap;
 use super::serving::{AdminKubeconfigIssuer, listen, load_encryption_key, readiness_checks};
+use super::snapshot_requests::SnapshotRequests;
 use super::{ControlHost, component_status};
 use crate::config::{HostConfig, config_summary};
 use crate::imported_settings::ImportedSettings;
@@ -122,6 +125,7 @@ impl ControlHost {
             observer: services.observer,
             node: services.node.zip(kubelet_server),
             early_node: None,
+            backups: services.backups,
         };
         startup.start_node_early()?;
         let startup_error = spawn_bootstrap(env, startup, services.key_proof, services.ready);
@@ -186,6 +190,7 @@ struct Services {
     admission_files: AdmissionFiles,
     ready: Arc<AtomicBool>,
     observer: ControlPlaneObserver,
+    backups: SettingsPublisher,
 }
 
 impl Services {
@@ -282,6 +287,7 @@ impl<'a> OpenHost<'a> {
         let dataplane = Dataplane::new(env, &config.dataplane());
         let node = create_node_dependencies(env, config, &dataplane).await?;
         Ok(Services {
+            backups: self.settings_publisher(&api),
             api,
             audit,
             egress,
@@ -298,6 +304,16 @@ impl<'a> OpenHost<'a> {
             ready: Arc::new(AtomicBool::new(false)),
             observer: ControlPlaneObserver::default(),
         })
+    }
+
+    fn settings_publisher(&self, api: &Api) -> SettingsPublisher {
+        let config = &self.config.volume_backups;
+        let settings = ClusterBackupSettings::new(
+            self.records.clone(),
+            self.replica.id(),
+            config.flags.clone(),
+        );
+        SettingsPublisher { api: api.clone(), settings, key_file: config.key_file.clone() }
     }
 
     fn node_router(&self, hosts: Arc<SessionStreams>) -> anyhow::Result<Arc<NodeRouter>> {
@@ -365,11 +381,17 @@ impl<'a> OpenHost<'a> {
                 tracing::warn!("hosts that join will not get the imported settings: {error:#}");
                 None
             });
+        let admin_backend = self.admin_backend(services);
+        let snapshots = SnapshotRequests {
+            scheduler: admin_backend.snapshots.clone(),
+            publisher: services.backups.clone(),
+            ready: services.ready.clone(),
+        };
         let api_server = ApiServer::new(ApiServerConfig {
             api: services.api.clone(),
             env: env.clone(),
             node_streams: services.node_router.clone(),
-            admin_backend: Arc::new(self.admin_backend(services)),
+            admin_backend: Arc::new(admin_backend),
             cluster_handler: Arc::new(JoinHandler {
                 api: services.api.clone(),
                 env: env.clone(),
@@ -386,6 +408,7 @@ impl<'a> OpenHost<'a> {
                 settings: config.saved.clone(),
                 imported_settings,
                 is_api_only: config.controllers.omits_scheduler,
+                snapshots,
             }),
             health_checks: readiness_checks(records, quorum, &services.ready),
             limits: ApiServerLimits::default(),
@@ -403,16 +426,15 @@ impl<'a> OpenHost<'a> {
         let (env, config) = (self.env, self.config);
         let Self { pki, local_host, replica, records, .. } = self;
         let store = replica.store();
-        let snapshots = config.snapshots.as_ref().map(|it| {
-            let host = config_summary(config);
+        let snapshots = (!config.disable_snapshots).then(|| {
+            let (host, dir) = (config_summary(config), config.snapshot_dir.as_deref());
             let key_proof = services.key_proof.clone();
             let check_keys = Box::new(move || key_proof.ensure_restorable());
             host_storage::start_scheduler(
-                store,
+                &services.backups.settings,
                 &config.dir,
-                replica.cluster(),
                 host,
-                it,
+                dir,
                 check_keys,
             )
         });
@@ -421,6 +443,7 @@ impl<'a> OpenHost<'a> {
             store: store.clone(),
             dir: config.dir.clone(),
             snapshots,
+            backup_settings: services.backups.settings.clone(),
             config: config_summary(config),
             ingress_problems: services.ingress_problems.clone(),
             pki: pki.clone(),
@@ -506,8 +529,9 @@ fn spawn_bootstrap(
             )
             .await;
             ready.store(true, Ordering::Release);
-            kactor_volume_ops::backups::prepare(&startup.api, &startup.config.backup_startup())
-                .await;
+            startup.backups.clone().start();
+            let backups = startup.backup_startup();
+            kactor_volume_ops::backups::prepare(&startup.api, &backups).await;
             startup.start()?;
             key_proof.maintain(startup_error_sender.clone());
             anyhow::Ok(())

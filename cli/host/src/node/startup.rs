@@ -166,6 +166,9 @@ pub fn start_node(
             session.clone(),
         )
     });
+    if let Some(feed) = backups.as_ref().map(|it| it.settings.clone()) {
+        agent_deps.node_observer = Some(Arc::new(move |node: &Value| feed.observe_node(node)));
+    }
     let kubelet = kubelet::new_kubelet(
         (system, &name),
         &config.dir,

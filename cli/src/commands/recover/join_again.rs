@@ -1,4 +1,4 @@
-//! `kactor recover --join-again`: makes a host that has left, or has lost its identity, ready to join its cluster again.
+//! `kactor recover --join-again`: makes a host that has left or lost its identity ready to join its cluster again.
 //! Unlike a purge, it keeps volumes, images and pods.
 
 use std::process::ExitCode;

@@ -29,6 +29,7 @@ use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::snapshot_file::{self, KeyFile, SnapshotFileInfo};
 use kactor_replica::state_db::SledStateDb;
 use kactor_runtime::env::{Env, HostRuntime};
+use kactor_snapshots::cluster_settings::SettingsRecord;
 use kactor_snapshots::encode::{
     CLUSTER_DOMAIN_SETTING, SHARED_FLAG_PREFIX, TLS_SAN_SETTING, check_keys,
 };
@@ -83,6 +84,12 @@ pub fn run(args: &SnapshotRestoreArgs) -> anyhow::Result<ExitCode> {
         "  - a blank machine can join under a lost host's name after `kactor leave --host NAME`"
     );
     println!("  - no host rejoins while this one lacks a CA that was rotated after the snapshot");
+    if state.get(&SettingsRecord::key()).is_some() {
+        println!(
+            "  - the backup settings are restored, but uploads and scheduled backups of volumes pause until a \
+             control host is started with the --s3 flags and --volume-backup-schedule again"
+        );
+    }
     let saved_by = saved_setting(&snapshot, "node");
     let volumes = super::volumes::plan(&dir, &state, saved_by, &args.volume_host)?;
     volumes.iter().for_each(super::volumes::announce);

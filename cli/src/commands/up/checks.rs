@@ -134,8 +134,7 @@ pub fn check_values(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
         kactor_text::text_file::read(file).map_err(anyhow::Error::msg).context("--resolv-conf")?;
     }
     args.access.to_config().validate()?;
-    args.snapshots.validate()?;
-    args.volume_backups.validate(&args.snapshots.s3)?;
+    args.volume_backups.validate(&args.snapshots)?;
     if args.acme.to_settings()?.is_some() && args.disable.contains(&BuiltInComponent::Ingress) {
         bail!("--acme-email needs the built-in ingress controller; remove --disable ingress");
     }
@@ -165,7 +164,7 @@ fn check_output_paths(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()>
     let has_containers = pod_network::needs_network(runtime);
     // A directory that is only read-only for now must not keep the host from starting.
     for (flag, path) in [
-        ("--snapshot-dir", args.snapshots.to_config()?.and_then(|it| it.dir).as_ref()),
+        ("--snapshot-dir", args.snapshots.dir()?.as_ref()),
         ("--kubelet-dir", Some(&args.kubelet_dir).filter(|_| has_containers)),
         ("--local-volume-dir", args.local_volume_dir.as_ref().filter(|_| has_containers)),
         ("--host-log-dir", args.kubelet.host_log_dir.as_ref().filter(|_| has_containers)),

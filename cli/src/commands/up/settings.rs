@@ -217,10 +217,11 @@ pub(super) fn host_config(
             ..args.access.to_config()
         },
         node_grace_period: args.failover.grace_period(),
-        snapshots: args.snapshots.to_config().expect("the flags were validated earlier"),
+        disable_snapshots: args.snapshots.disable_snapshots,
+        snapshot_dir: args.snapshots.dir().expect("the flags were validated earlier"),
         volume_backups: args
             .volume_backups
-            .to_config(&args.snapshots.s3)
+            .to_config(&args.snapshots, &args.settings)
             .expect("the flags were validated earlier"),
         history: args.history.to_limits(),
         scheduler_config_file: args.scheduler_config.clone(),

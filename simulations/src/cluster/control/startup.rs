@@ -9,9 +9,11 @@ use kactor_control::{ControlPlane, HostTasks, QuorumProbe, bootstrap, ingress_po
 use kactor_protocol::HostId;
 use kactor_runtime::env::Executor;
 use kactor_sessions::internal_calls::InternalCalls;
+use kactor_snapshots::cluster_settings::ClusterBackupSettings;
+use kactor_volume_ops::backups::SettingsPublisher;
 
 use super::SimControlHost;
-use crate::cluster::snapshot_storage::SimSnapshotStorage;
+use crate::cluster::snapshot_storage::{SimSnapshotStorage, backup_flags};
 
 impl SimControlHost {
     pub(super) fn start_control_plane(
@@ -26,7 +28,13 @@ impl SimControlHost {
             dir: self.snapshot_dir.clone(),
             bucket: self.instruments.bucket.clone(),
         };
-        storage.start_scheduler(self.id.as_str(), records.cluster());
+        let given = self.instruments.backup_flags.lock().get(self.id.as_str()).cloned();
+        let settings = ClusterBackupSettings::new(
+            records.clone(),
+            self.location().replica,
+            backup_flags(given),
+        );
+        storage.start_scheduler(self.id.as_str(), &settings);
         let connected = control_plane.endpoints.connected_hosts.clone();
         let is_connected = move |host: &HostId| connected.borrow().contains(host);
         DepartedWorkers::new(records.clone(), Arc::new(is_connected)).start();
@@ -37,7 +45,9 @@ impl SimControlHost {
             serve_at: Box::new(|_, _| {}),
         };
         api_address.start();
-        let backups = kactor_volume_ops::backups::handler(&control_plane.api, records.cluster());
+        let backups = kactor_volume_ops::backups::handler(&control_plane.api, settings.clone());
+        let publisher =
+            SettingsPublisher { api: control_plane.api.clone(), settings, key_file: None };
         let tasks = HostTasks {
             has_node: false,
             manifests: self.instruments.manifests.clone().map(|it| it as _),
@@ -51,6 +61,7 @@ impl SimControlHost {
         let start_ingress = crate::cluster::ingress::prepare(ca, &control_plane, &self.network);
         system.env().spawn(Executor::Control, async move {
             bootstrap(&control_plane.api, &control_plane.endpoints).await;
+            publisher.start();
             tasks.start(&control_plane);
             let sessions =
                 control_plane.start_with(failover).expect("a host's actors are started only once");

@@ -25,6 +25,11 @@ pub trait JsonCall: Message {
     fn output_to_json(output: Self::Output) -> serde_json::Result<Bytes>;
     /// The JSON does not say what it is, so that depends on the call.
     fn output_from_json(&self, body: Bytes) -> serde_json::Result<Self::Output>;
+
+    /// The result of a call that 0.2 does not have, and that is therefore not sent.
+    fn output_if_unknown(&self) -> Option<Self::Output> {
+        None
+    }
 }
 
 pub fn call_to_api<C: JsonCall>(call: &C) -> Result<CallApi, NodeCallError> {
@@ -116,7 +121,7 @@ impl JsonCall for BackupCall {
         match output {
             BackupReply::Done => write(&Value::Null),
             BackupReply::Volumes(it) => write(&it),
-            BackupReply::Key(it) => write(&it),
+            BackupReply::Key(it) | BackupReply::Settings(it) => write(&it),
             BackupReply::Context(it) => write(&it),
             BackupReply::PodsLeft(it) => write(&it),
         }
@@ -126,6 +131,7 @@ impl JsonCall for BackupCall {
         match self {
             Self::ListVolumes { .. } => read(&body).map(BackupReply::Volumes),
             Self::ReadKey => read(&body).map(BackupReply::Key),
+            Self::ReadSettings => read(&body).map(BackupReply::Settings),
             Self::PrepareBackup { .. } => read(&body).map(BackupReply::Context),
             Self::StopPods { .. } => read(&body).map(BackupReply::PodsLeft),
             Self::SaveRecord { .. }
@@ -133,6 +139,10 @@ impl JsonCall for BackupCall {
             | Self::UpdateOrder { .. }
             | Self::FinishOrder { .. } => Ok(BackupReply::Done),
         }
+    }
+
+    fn output_if_unknown(&self) -> Option<BackupReply> {
+        (*self == Self::ReadSettings).then_some(BackupReply::Settings(None))
     }
 }
 

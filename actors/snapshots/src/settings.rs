@@ -1,0 +1,254 @@
+//! The settings of snapshots and of backups of volumes: a host's own flags, else the cluster's, else the defaults.
+//! No I/O.
+
+use anyhow::Context;
+use kactor_protocol::node_calls::ClaimSelection;
+use serde::{Deserialize, Serialize};
+
+pub use self::bucket::{Bucket, BucketAccess, BucketSetting};
+use crate::age::AgeRecipient;
+use crate::schedule::SnapshotSchedule;
+
+mod bucket;
+
+pub const DEFAULT_SNAPSHOT_SCHEDULE: &str = "0 */12 * * *";
+pub const DEFAULT_SNAPSHOT_RETENTION: u16 = 5;
+pub const DEFAULT_SELECTOR: &str = "kactor.dev/backup=true";
+pub const DEFAULT_VOLUME_RETENTION: u16 = 14;
+pub const DEFAULT_VERIFY_PERCENT: u8 = 5;
+
+/// The flags that are inherited together, as they are stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum BackupSetting {
+    Bucket(Box<BucketSetting>),
+    /// Empty for `none`, which is never stored.
+    Recipients(Vec<String>),
+    SnapshotSchedule(String),
+    SnapshotRetention(u16),
+    BucketRetention(u16),
+    VolumeSchedule(String),
+    VolumeSelection(ClaimSelection),
+    VolumeRetention(u16),
+    VolumeVerification(u8),
+}
+
+impl BackupSetting {
+    pub const NO_RECIPIENTS: Self = Self::Recipients(Vec::new());
+
+    pub(crate) fn is_same_kind(&self, other: &Self) -> bool {
+        std::mem::discriminant(self) == std::mem::discriminant(other)
+    }
+
+    /// Whether it would make a trial restore write among the real cluster's backups.
+    pub(crate) fn is_paused_by_restore(&self) -> bool {
+        matches!(self, Self::Bucket(_) | Self::VolumeSchedule(_))
+    }
+
+    /// The names and values of its flags; at least one.
+    pub fn flags(&self) -> Vec<(&'static str, String)> {
+        match self {
+            Self::Bucket(it) => it.flags(),
+            Self::Recipients(it) => vec![("snapshot-age-recipient", it.join(","))],
+            Self::SnapshotSchedule(it) => vec![("snapshot-schedule", it.clone())],
+            Self::SnapshotRetention(it) => vec![("snapshot-retention", it.to_string())],
+            Self::BucketRetention(it) => vec![("s3-retention", it.to_string())],
+            Self::VolumeSchedule(it) => vec![("volume-backup-schedule", it.clone())],
+            Self::VolumeSelection(it) => vec![
+                ("volume-backup-selector", it.selector.clone()),
+                ("volume-backup-class", it.classes.join(",")),
+            ],
+            Self::VolumeRetention(it) => vec![("volume-backup-retention", it.to_string())],
+            Self::VolumeVerification(it) => vec![("volume-backup-verify", it.to_string())],
+        }
+    }
+}
+
+/// The cluster's settings, at most one of each kind. Nodes receive this as JSON.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedBackupSettings {
+    pub active: Vec<BackupSetting>,
+    /// From before a restore or recovery, and not given again since.
+    pub paused: Vec<BackupSetting>,
+}
+
+/// What a host works with.
+#[derive(Clone, PartialEq, Eq)]
+pub struct BackupSettings {
+    pub bucket: Option<Bucket>,
+    pub snapshots: SnapshotPolicy,
+    pub volumes: VolumePolicy,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct SnapshotPolicy {
+    pub schedule: SnapshotSchedule,
+    /// The number of snapshots that are kept in the directory; at least 1.
+    pub retention: usize,
+    bucket_retention: Option<usize>,
+    /// If empty, snapshots are not encrypted.
+    pub recipients: Vec<AgeRecipient>,
+}
+
+impl SnapshotPolicy {
+    pub fn bucket_retention(&self) -> usize {
+        self.bucket_retention.unwrap_or(self.retention)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumePolicy {
+    /// Without one, backups are made only on demand.
+    pub schedule: Option<SnapshotSchedule>,
+    pub selection: ClaimSelection,
+    /// The number of backups that are kept of each PVC; at least 1.
+    pub retention: usize,
+    /// How much of a repository's data is read back after each backup.
+    pub verify_percent: u8,
+}
+
+impl Default for BackupSettings {
+    fn default() -> Self {
+        let snapshots = SnapshotPolicy {
+            schedule: DEFAULT_SNAPSHOT_SCHEDULE.parse().expect("the schedule is a constant"),
+            retention: DEFAULT_SNAPSHOT_RETENTION.into(),
+            bucket_retention: None,
+            recipients: Vec::new(),
+        };
+        let volumes = VolumePolicy {
+            schedule: None,
+            selection: ClaimSelection {
+                selector: DEFAULT_SELECTOR.to_owned(),
+                classes: Vec::new(),
+            },
+            retention: DEFAULT_VOLUME_RETENTION.into(),
+            verify_percent: DEFAULT_VERIFY_PERCENT,
+        };
+        Self { bucket: None, snapshots, volumes }
+    }
+}
+
+impl BackupSettings {
+    pub fn writable_bucket(&self) -> Option<&Bucket> {
+        self.bucket.as_ref().filter(|it| !it.is_paused)
+    }
+
+    fn apply(&mut self, setting: &BackupSetting, access: &BucketAccess) -> anyhow::Result<()> {
+        let Self { bucket, snapshots, volumes } = self;
+        let schedule = |text: &str| {
+            let parsed = text.parse::<SnapshotSchedule>();
+            parsed.with_context(|| format!("invalid --{} {text:?}", setting.flags()[0].0))
+        };
+        match setting {
+            BackupSetting::Bucket(it) => *bucket = Some(Bucket::new(it, access)),
+            BackupSetting::Recipients(keys) => {
+                // The error does not quote the key, which may be a private one that was given by mistake.
+                let keys: anyhow::Result<Vec<AgeRecipient>> =
+                    keys.iter().map(|it| it.parse()).collect();
+                snapshots.recipients = keys.context("invalid --snapshot-age-recipient")?;
+            }
+            BackupSetting::SnapshotSchedule(it) => snapshots.schedule = schedule(it)?,
+            BackupSetting::SnapshotRetention(it) => snapshots.retention = usize::from(*it),
+            BackupSetting::BucketRetention(it) => {
+                snapshots.bucket_retention = Some(usize::from(*it))
+            }
+            BackupSetting::VolumeSchedule(it) => volumes.schedule = Some(schedule(it)?),
+            BackupSetting::VolumeSelection(it) => volumes.selection = it.clone(),
+            BackupSetting::VolumeRetention(it) => volumes.retention = usize::from(*it),
+            BackupSetting::VolumeVerification(it) => volumes.verify_percent = *it,
+        }
+        Ok(())
+    }
+}
+
+/// The valid flags that a host was given.
+#[derive(Clone, Default)]
+pub struct HostBackupFlags {
+    given: Vec<BackupSetting>,
+    access: BucketAccess,
+}
+
+impl HostBackupFlags {
+    pub fn new(given: Vec<BackupSetting>, access: BucketAccess) -> anyhow::Result<Self> {
+        let flags = Self { given, access };
+        flags.resolve(&SharedBackupSettings::default())?;
+        Ok(flags)
+    }
+
+    pub(crate) fn given(&self) -> &[BackupSetting] {
+        &self.given
+    }
+
+    /// The settings while the cluster's are not known.
+    pub fn without_cluster(&self) -> BackupSettings {
+        self.resolve(&SharedBackupSettings::default()).expect("`new` has validated the flags")
+    }
+
+    /// No host can opt out of the cluster's encryption.
+    fn overrides(&self) -> impl Iterator<Item = &BackupSetting> {
+        self.given.iter().filter(|it| **it != BackupSetting::NO_RECIPIENTS)
+    }
+
+    pub(crate) fn inherits(&self, shared: &BackupSetting) -> bool {
+        use BackupSetting::{BucketRetention, SnapshotRetention};
+        !self.overrides().any(|own| {
+            own.is_same_kind(shared)
+                || matches!((own, shared), (SnapshotRetention(_), BucketRetention(_)))
+        })
+    }
+
+    pub fn resolve(&self, cluster: &SharedBackupSettings) -> anyhow::Result<BackupSettings> {
+        let bucket = cluster.paused.iter().find_map(|setting| match setting {
+            BackupSetting::Bucket(it) => {
+                Some(Bucket { is_paused: true, ..Bucket::new(it, &self.access) })
+            }
+            _ => None,
+        });
+        let mut settings = BackupSettings { bucket, ..BackupSettings::default() };
+        for setting in cluster.active.iter().filter(|it| self.inherits(it)).chain(self.overrides())
+        {
+            settings.apply(setting, &self.access)?;
+        }
+        Ok(settings)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::BackupSetting::{BucketRetention, Recipients, SnapshotRetention, VolumeSchedule};
+    use super::*;
+
+    fn resolve(own: Vec<BackupSetting>, cluster: &SharedBackupSettings) -> BackupSettings {
+        HostBackupFlags::new(own, BucketAccess::default()).unwrap().resolve(cluster).unwrap()
+    }
+
+    #[test]
+    fn own_flags_come_before_the_clusters_but_cannot_end_encryption() {
+        let key = || age::x25519::Identity::generate().to_public().to_string();
+        let active = vec![BucketRetention(2), SnapshotRetention(3), Recipients(vec![key()])];
+        let cluster = SharedBackupSettings { active, paused: Vec::new() };
+        for (own, expected) in [
+            (vec![], (3, 2, 1)),
+            (vec![SnapshotRetention(30)], (30, 30, 1)),
+            (vec![BucketRetention(9), Recipients(vec![key(), key()])], (3, 9, 2)),
+            (vec![BackupSetting::NO_RECIPIENTS], (3, 2, 1)),
+        ] {
+            let it = resolve(own, &cluster).snapshots;
+            assert_eq!((it.retention, it.bucket_retention(), it.recipients.len()), expected);
+        }
+    }
+
+    #[test]
+    fn paused_bucket_is_only_read_and_paused_schedule_does_not_run() {
+        let bucket = BackupSetting::Bucket(Box::default());
+        let paused = vec![bucket.clone(), VolumeSchedule("@daily".to_owned())];
+        let cluster = SharedBackupSettings { active: Vec::new(), paused: paused.clone() };
+        for (own, expected) in
+            [(vec![], (false, false)), (vec![bucket], (true, false)), (paused, (true, true))]
+        {
+            let it = resolve(own, &cluster);
+            assert!(it.bucket.is_some());
+            assert_eq!((it.writable_bucket().is_some(), it.volumes.schedule.is_some()), expected);
+        }
+    }
+}
