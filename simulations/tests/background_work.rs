@@ -10,7 +10,10 @@ use kactor_protocol::ActorName;
 use kactor_protocol::inspection::{ActorReport, InspectionQuery, InspectionReply, ROWS_MAX};
 use kactor_runtime::ActorSystem;
 use kactor_simulations::cluster::{BucketFault, Consensus, SimInstruments, SimManifestDir};
+use kactor_simulations::faults::FaultInjectable;
 use kactor_simulations::{SimCluster, SimClusterSpec, SimWorld};
+use kactor_snapshots::settings::BackupSetting;
+use kactor_volume_ops::settings::SETTINGS_ANNOTATION;
 
 use crate::full_cluster::{deployment, n_available};
 
@@ -96,5 +99,46 @@ fn failing_bucket_is_reported_to_other_hosts_and_loses_no_snapshot() {
             let n_intact = bucket.lock().objects.values().flatten().count();
             assert_eq!(n_intact, 3 * 2, "{fault:?}");
         }
+    });
+}
+
+#[test]
+fn hosts_follow_the_backup_flags_of_another_until_a_restore() {
+    const RECIPIENT: &str = "age1x7v8gvxy50wg3s4qh7hpsq0f9t43ck69edhvmyhh0gw0ycr26uzqss92n0";
+    SimWorld::run(3, |world| async move {
+        let instruments = SimInstruments::default();
+        let (bucket, flags) = (instruments.bucket.clone(), instruments.backup_flags.clone());
+        flags.lock().extend(["c1", "c2"].map(|it| (it.to_owned(), Vec::new())));
+        let spec = SimClusterSpec::new(2, 1);
+        let cluster = SimCluster::start_with(world.clone(), &spec, instruments).await.unwrap();
+        let (c1, c2) = (cluster.control_host("c1").unwrap(), cluster.control_host("c2").unwrap());
+        let given = [
+            BackupSetting::Bucket(Box::default()),
+            BackupSetting::SnapshotSchedule("@every 5s".to_owned()),
+            BackupSetting::Recipients(vec![RECIPIENT.to_owned()]),
+        ];
+        // The second start forgets the recipients.
+        for n_flags in [3, 2] {
+            flags.lock().insert("c2".to_owned(), given[..n_flags].to_vec());
+            c2.kill().await;
+            c2.restart().await;
+            bucket.lock().objects.clear();
+            let has_uploaded =
+                |host: &str| bucket.lock().objects.keys().any(|it| it.contains(host));
+            let uploads =
+                cluster.wait_until("both upload", || has_uploaded("-c1-") && has_uploaded("-c2-"));
+            uploads.await.unwrap();
+            assert!(bucket.lock().objects.keys().all(|it| it.ends_with(".age")));
+        }
+        assert!(c1.objects("", "nodes")[0].to_string().contains(SETTINGS_ANNOTATION));
+
+        cluster.save_snapshot();
+        c2.crash().await;
+        cluster.restore_snapshot("c1").await;
+        let before = bucket.lock().objects.clone();
+        c1.restart().await;
+        cluster.wait_until("the restored host is ready", || c1.is_ready()).await.unwrap();
+        world.sleep(Duration::from_secs(20)).await;
+        assert_eq!(bucket.lock().objects, before);
     });
 }

@@ -6,6 +6,7 @@ mod engine;
 mod s3_faults;
 pub(crate) mod s3_server;
 mod scheduled;
+mod settings;
 
 use kactor_tests::harness::process::ProcessOutput;
 use kactor_tests::harness::rest::RestResponse;

@@ -24,8 +24,8 @@ enum Fault {
 }
 
 #[derive(Default)]
-struct Bucket {
-    objects: BTreeMap<String, Vec<u8>>,
+pub(super) struct Bucket {
+    pub objects: BTreeMap<String, Vec<u8>>,
     /// Applies to every request.
     fault: Option<Fault>,
     /// Each applies to one request, the last one first.
@@ -101,15 +101,22 @@ fn serve(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
     stream.write_all(&data)
 }
 
-#[test]
-fn upload_counts_once_it_is_read_back_and_downloads_survive_temporary_errors() {
+/// Serves an empty bucket on loopback, and returns it with its `--s3-endpoint`.
+pub(super) fn start_bucket() -> (String, Arc<Mutex<Bucket>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("--s3-endpoint={}", listener.local_addr().unwrap());
-    let bucket = Arc::new(Mutex::new(Bucket { fault: Some(Fault::WebPage), ..Bucket::default() }));
+    let bucket = Arc::new(Mutex::new(Bucket::default()));
     let served = bucket.clone();
     std::thread::Builder::new()
         .spawn(move || listener.incoming().flatten().for_each(|it| drop(serve(it, &served))))
         .unwrap();
+    (endpoint, bucket)
+}
+
+#[test]
+fn upload_counts_once_it_is_read_back_and_downloads_survive_temporary_errors() {
+    let (endpoint, bucket) = start_bucket();
+    bucket.lock().fault = Some(Fault::WebPage);
     let s3 = [
         "--s3",
         &endpoint,

@@ -287,4 +287,78 @@ fn hooks_retention_and_restores_work_with_a_directory() {
     assert_fails(&volume(&cluster, &["backup", "copy"]), "is damaged");
     std::fs::rename(packs.parent().unwrap(), cluster.dir().join("damaged")).unwrap();
     stdout_of(volume(&cluster, &["backup", "copy"]));
+
+    // The disk of the backups is missing after a boot.
+    cluster.kill();
+    std::fs::rename(&store, cluster.dir().join("unmounted")).unwrap();
+    cluster.spawn_with(&[&store_flag]);
+    cluster.wait_ready();
+    wait_status(&cluster, "the missing backups are reported", |it| {
+        it["problems"].to_string().contains("the earlier backups of volumes")
+    });
+    wait_until("a backup is refused", || {
+        let output = volume(&cluster, &["backup", "copy"]);
+        if output.stderr.contains("mount their disk") { Ok(()) } else { Err(output.combined()) }
+    });
+    assert!(!Path::new(&store).exists());
+}
+
+#[test]
+fn worker_without_flags_gets_the_clusters_bucket_without_a_restart() {
+    let is_available =
+        busybox::is_available() && has_programs(&[("weed", "version"), ("curl", "--version")]);
+    let (Some(binary), true) = (kubectl_binaries().pop(), is_available) else {
+        return skip("this needs kubectl, weed and the packages curl and busybox-static");
+    };
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    let mut server = S3Server::new_stopped().with_address(SERVER_ADDRESS);
+    server.start();
+    for (index, runtime) in ["none", "embedded"].into_iter().enumerate() {
+        hosts.host(index).set_runtime(runtime);
+        hosts.host(index).set_env("NO_PROXY", &SERVER_ADDRESS.to_string());
+        for name in ["AWS_ACCESS_KEY_ID", "AWS_SHARED_CREDENTIALS_FILE", "AWS_PROFILE"] {
+            hosts.host(index).set_env(name, "");
+        }
+    }
+    hosts.host(0).start();
+    hosts.join(1, "worker");
+    let files = tempfile::tempdir().unwrap();
+    import(|it| hosts.all()[1].kactor(it), &busybox::tarball_named(files.path(), BUSYBOX));
+    let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
+    kubectl.set_up(APPLICATION);
+    kubectl.ok(&["rollout", "status", "statefulset/app", "--timeout=100s"]);
+
+    let [key, credentials] = ["key", "s3"].map(|it| files.path().join(it).display().to_string());
+    std::fs::write(&key, KEY).unwrap();
+    let profile =
+        format!("[default]\naws_access_key_id={ACCESS_KEY}\naws_secret_access_key={SECRET_KEY}\n");
+    std::fs::write(&credentials, profile).unwrap();
+    let endpoint = server.http_endpoint();
+    let flags = [
+        ["--s3", "--s3-insecure"],
+        ["--s3-endpoint", endpoint.as_str()],
+        ["--s3-bucket", BUCKET],
+        ["--volume-backup-key-file", key.as_str()],
+        ["--volume-backup-schedule", "@every 100h"],
+        ["--volume-backup-class", "local"],
+    ];
+    for (access, lacks_credentials) in [
+        (&["--s3-access-key", ACCESS_KEY, "--s3-secret-key", SECRET_KEY][..], true),
+        (&["--s3-credentials-file", credentials.as_str()][..], false),
+    ] {
+        hosts.host(0).stop();
+        hosts.host(0).spawn_with(&[flags.as_flattened(), access].concat());
+        hosts.host(0).wait_ready();
+        wait_until("the worker has the new settings", || {
+            let problems = hosts.status(1)?["problems"].to_string();
+            (problems.contains("has no credentials") == lacks_credentials)
+                .then_some(())
+                .ok_or(problems)
+        });
+    }
+    wait_until("the worker backs up its volume", || {
+        let output = hosts.all()[0].kactor(&["volume", "backup", "data"]);
+        if output.is_ok() { Ok(()) } else { Err(output.combined()) }
+    });
+    server.curl("GET", "/volumes/default/data/config").unwrap();
 }
