@@ -108,8 +108,8 @@ fn hosts_follow_the_backup_flags_of_another_until_a_restore() {
     SimWorld::run(3, |world| async move {
         let instruments = SimInstruments::default();
         let (bucket, flags) = (instruments.bucket.clone(), instruments.backup_flags.clone());
-        flags.lock().extend(["c1", "c2"].map(|it| (it.to_owned(), Vec::new())));
-        let spec = SimClusterSpec::new(2, 1);
+        flags.lock().extend(["c1", "c2", "c3"].map(|it| (it.to_owned(), Vec::new())));
+        let spec = SimClusterSpec::new(3, 1);
         let cluster = SimCluster::start_with(world.clone(), &spec, instruments).await.unwrap();
         let (c1, c2) = (cluster.control_host("c1").unwrap(), cluster.control_host("c2").unwrap());
         let given = [
@@ -134,6 +134,7 @@ fn hosts_follow_the_backup_flags_of_another_until_a_restore() {
 
         cluster.save_snapshot();
         c2.crash().await;
+        cluster.lose_power("c3").await;
         cluster.restore_snapshot("c1").await;
         let before = bucket.lock().objects.clone();
         c1.restart().await;
