@@ -28,8 +28,8 @@ const RESERVED_BYTES: u64 = 16 << 20;
 /// The space freed at each startup on a full disk, several times more than startup needs. The rest stays reserved in
 /// case the disk fills again.
 const STEP_BYTES: u64 = 4 << 20;
-/// The store rejects writes when less than 128 MiB is free. Reserving the space again must not cause that.
-const FREE_BYTES_MIN_TO_RESERVE: u64 = (128 << 20) + 2 * RESERVED_BYTES;
+/// Reserving the space again must not make the store reject writes.
+const FREE_BYTES_MIN_TO_RESERVE: u64 = kactor_disk_budget::STORE_BYTES + 2 * RESERVED_BYTES;
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 fn path(dir: &DataDir) -> PathBuf {

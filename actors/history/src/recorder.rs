@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kactor_api::Api;
 use kactor_api::request::USER_API_SERVER;
+use kactor_disk_budget::HOST_FILES_BYTES;
 use kactor_json::{JsonIndex, JsonNode};
 use kactor_protocol::Timestamp;
 use kactor_protocol::ids::Revision;
@@ -15,8 +16,6 @@ use crate::feed::{ChangeFeed, FeedItem, is_recorded};
 use crate::frame::{ChangeKind, ChangeRecord, FrameBuilder, Position};
 use crate::segments::{Limits, SegmentLog, SegmentReader};
 
-/// Below this much free space, old history is deleted to make room for the store.
-const FREE_BYTES_MIN: u64 = 256 << 20;
 /// An empty frame is written after this many unrecorded changes, which is fewer than the store compacts at a time.
 /// Otherwise a crash would look like a gap.
 const UNWRITTEN_REVISIONS_MAX: u64 = 1000;
@@ -174,13 +173,14 @@ impl Recorder {
         self.written = self.processed;
         let env = self.api.env();
         let free_bytes = env.disk.free_bytes(self.dir.parent().unwrap_or(&self.dir));
-        let missing_bytes = free_bytes.map_or(0, |it| FREE_BYTES_MIN.saturating_sub(it));
+        let missing_bytes = free_bytes.map_or(0, |it| HOST_FILES_BYTES.saturating_sub(it));
         let freed_bytes = self.log.free_space(missing_bytes);
         if freed_bytes > 0 {
             tracing::warn!(freed_bytes, "removed old history, because the disk is nearly full");
         }
         if freed_bytes < missing_bytes {
-            return self.report_failure(&"the disk has less than 256 MiB free");
+            let mib = HOST_FILES_BYTES >> 20;
+            return self.report_failure(&format!("the disk has less than {mib} MiB free"));
         }
         match self.log.append(&frame, env.wall()) {
             Ok(()) => self.failure = None,

@@ -28,8 +28,8 @@ use crate::storage::{SnapshotBucket, SnapshotStorage};
 use crate::uploads::UploadRecord;
 use crate::writer::SnapshotFileWriter;
 
-/// The store rejects writes when less than 128 MiB is free. A snapshot must not cause that.
-const FREE_BYTES_MIN: u64 = 256 << 20;
+/// A snapshot must not make the store reject writes.
+const FREE_BYTES_MIN: u64 = kactor_disk_budget::HOST_FILES_BYTES;
 
 /// Fails if this host's keys are unfit for a snapshot. Such snapshots would displace those that can be restored.
 pub type KeyCheck = Box<dyn Fn() -> anyhow::Result<()> + Send + Sync>;

@@ -25,7 +25,6 @@ pub mod leftovers;
 const SYNC_SAMPLES: usize = 20;
 /// A disk whose syncs take longer makes every write slow.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(50);
-const DISK_FREE_MIN: u64 = 1 << 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -385,7 +384,7 @@ async fn measure_syncs(env: &Env, dir: &Path) -> std::io::Result<Duration> {
 fn check_disk_space(env: &Env, dir: &Path) -> CheckResult {
     let existing_dir = dir.ancestors().find(|it| it.exists()).unwrap_or(Path::new("/"));
     match env.disk.free_bytes(existing_dir) {
-        Ok(bytes) if bytes < DISK_FREE_MIN => check_result(
+        Ok(bytes) if bytes < kactor_disk_budget::WARNING_BYTES => check_result(
             "disk space",
             CheckVerdict::Warn,
             format!(

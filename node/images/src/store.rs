@@ -47,7 +47,7 @@ impl Default for ImageStoreLimits {
         Self {
             blob_bytes_max: 16 << 30,
             layer: LayerLimits { bytes_max: 32 << 30, entries_max: 2_000_000 },
-            free_bytes_min: 256 << 20,
+            free_bytes_min: kactor_disk_budget::HOST_FILES_BYTES,
         }
     }
 }

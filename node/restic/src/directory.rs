@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use kactor_disk_budget::{FileSystem, Ladder, Space};
 use kactor_runtime::env::durable;
 use rustic_core::Id;
 
@@ -14,9 +15,8 @@ use crate::store::{Store, StoredFile};
 
 /// Holds files until they are complete. restic ignores it.
 const UNFINISHED_DIR: &str = "tmp";
-/// Data never takes the last twentieth of the file system, within these bounds. Pruning needs space for a lock and an
-/// index before it can free any, and the file system may also hold volumes.
-const RESERVED_BYTES: (u64, u64) = (2 << 20, 1 << 30);
+/// This process does not know the host's directories, so it assumes that a file system of this size holds the store.
+const HOST_DISK_BYTES_MIN: u64 = 5 << 30;
 
 pub struct DirectoryStore {
     root: PathBuf,
@@ -51,15 +51,15 @@ impl DirectoryStore {
 
     fn check_space(&self, bytes: u64) -> io::Result<()> {
         let space = rustix::fs::statvfs(&self.root)?;
-        let size = space.f_blocks.saturating_mul(space.f_frsize);
-        let reserved = (size / 20).clamp(RESERVED_BYTES.0, RESERVED_BYTES.1);
-        // Some network file systems report no size.
-        if size > 0 && space.f_bavail.saturating_mul(space.f_frsize) < bytes + reserved {
-            let (root, mib) = (self.root.display(), reserved >> 20);
-            let message = format!("no space left in {root}; backups leave {mib} MiB free");
-            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
-        }
-        Ok(())
+        let [capacity, free] = [space.f_blocks, space.f_bavail]
+            .map(|it| Space::from_bytes(it.saturating_mul(space.f_frsize)));
+        let holds_store = capacity.bytes >= HOST_DISK_BYTES_MIN;
+        let disk = FileSystem { capacity, free, holds_store, ..FileSystem::default() };
+        let ladder = Ladder { disk, eviction: Space::ZERO };
+        ladder.check(Space::from_bytes(bytes), Space::ZERO).map_err(|refusal| {
+            let message = format!("no space left in {}: {refusal}", self.root.display());
+            io::Error::new(io::ErrorKind::StorageFull, message)
+        })
     }
 }
 

@@ -11,6 +11,7 @@ pub mod certificate_sources;
 pub mod confined_dir;
 pub mod content;
 pub mod csi;
+pub mod disk_space;
 pub mod file_system;
 pub mod host;
 pub mod iscsi;

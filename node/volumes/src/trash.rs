@@ -15,6 +15,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kactor_disk_budget::FileSystem;
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::durable::{self, FileAccess};
 use parking_lot::{Mutex, MutexGuard};
@@ -79,20 +80,8 @@ impl TrashRecord {
     }
 }
 
-/// The state of a file system that holds trash.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DiskSpace {
-    pub bytes: u64,
-    pub available_bytes: u64,
-    /// 0 if the file system has no fixed number of inodes.
-    pub inodes: u64,
-    pub available_inodes: u64,
-    /// Whether it also holds the pods, so that eviction thresholds apply to it.
-    pub holds_pods: bool,
-}
-
 /// Decides whether a file system needs the space that its trash uses.
-pub type IsShort<'a> = &'a dyn Fn(DiskSpace) -> bool;
+pub type IsShort<'a> = &'a dyn Fn(FileSystem) -> bool;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RemovalCause {
@@ -359,16 +348,8 @@ impl Trash {
         Ok(())
     }
 
-    fn space(&self, dir: &Path) -> Option<DiskSpace> {
-        let disk = nix::sys::statvfs::statvfs(dir).ok()?;
-        let device = |it: &Path| fs::metadata(it).ok().map(|it| it.dev());
-        Some(DiskSpace {
-            bytes: disk.blocks().saturating_mul(disk.fragment_size()),
-            available_bytes: disk.blocks_available().saturating_mul(disk.fragment_size()),
-            inodes: disk.files(),
-            available_inodes: disk.files_available(),
-            holds_pods: device(dir) == device(&self.root),
-        })
+    fn space(&self, dir: &Path) -> Option<FileSystem> {
+        crate::disk_space::measure(&self.root, dir).ok()
     }
 }
 

@@ -86,7 +86,7 @@ impl ReplicaConfig {
             host: String::new(),
             dir,
             segment_bytes: SEGMENT_BYTES,
-            reserve_bytes: 128 << 20,
+            reserve_bytes: kactor_disk_budget::STORE_BYTES,
             bootstrap: BootstrapMode::NewCluster,
             observer: None,
             feature_level_max: FEATURE_LEVEL_MAX,

@@ -36,8 +36,6 @@ pub const FAILURE_VARIABLE: &str = "KACTOR_UPGRADE_FAILURE";
 pub const PREVIOUS_BINARY: &str = "previous-binary";
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 const CHECK_OUTPUT_BYTES_MAX: usize = 2048;
-/// Staging must leave this much free, because the store may be on the same file system.
-const FREE_BYTES_MIN: u64 = 128 << 20;
 
 /// Why `kactor up` must stop the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -249,7 +247,8 @@ impl Installer {
     }
 
     fn check_free_space(&self, directory: &Path, size_bytes: u64) -> anyhow::Result<()> {
-        let needed = size_bytes + FREE_BYTES_MIN;
+        // The store may be on the same file system.
+        let needed = size_bytes + kactor_disk_budget::STORE_BYTES;
         let free = self.system.env().disk.free_bytes(directory).unwrap_or(u64::MAX);
         let (directory, needed_text) = (directory.display(), format_bytes(needed));
         ensure!(free >= needed, "{directory} has less than {needed_text} of free space");

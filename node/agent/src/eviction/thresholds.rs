@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kactor_disk_budget::{FileSystem, Ladder, Space};
 use kactor_model::quantity::{Quantity, QuantityError};
 
 use crate::eviction::eviction_resource::EvictionResource;
@@ -173,6 +174,20 @@ pub fn hard_threshold(
     matching.map(|it| it.amount.resolve(capacity)).max().unwrap_or(0)
 }
 
+/// Returns the levels of free space of a file system on a node with these thresholds.
+pub fn disk_ladder(thresholds: &[EvictionThreshold], disk: FileSystem) -> Ladder {
+    let highest_level = |resource: EvictionResource, capacity: u64| {
+        let level = |it: &EvictionThreshold| {
+            let min_reclaim = it.min_reclaim.map_or(0, |it| it.resolve(capacity));
+            it.amount.resolve(capacity).saturating_add(min_reclaim)
+        };
+        thresholds.iter().filter(|it| it.resource == resource).map(level).max().unwrap_or(0)
+    };
+    let bytes = highest_level(EvictionResource::Storage, disk.capacity.bytes);
+    let inodes = highest_level(EvictionResource::Inodes, disk.capacity.inodes);
+    Ladder { disk, eviction: Space { bytes, inodes } }
+}
+
 fn parse_positive_value(
     signal: &'static str,
     text: &str,
@@ -218,7 +233,8 @@ mod tests {
         };
         let default = parse_signals(EVICTION_HARD).unwrap();
         assert_eq!(default.len(), 4);
-        assert_eq!(default[1], ("nodefs.available", ThresholdValue::Units(200 << 20)));
+        let ladder_level = ThresholdValue::Units(kactor_disk_budget::EVICTION_BYTES);
+        assert_eq!(default[1], ("nodefs.available", ladder_level));
         for (text, expected) in [
             ("", vec![]),
             ("none", vec![]),

@@ -11,19 +11,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_disk_budget::Space;
 use kactor_model::meta;
 use kactor_model::volume_transfer::request::{TransferReply, TransferRequest, TransferStep};
 use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING};
+use kactor_volumes::disk_space;
 use kactor_volumes::kubelet_mounts::pods_with_local_volume;
 use kactor_volumes::local_dir::{self, LocalVolume};
 use kactor_volumes::staging::Staging;
 use kactor_volumes::transfer::TransferJob;
 use parking_lot::Mutex;
 
+use crate::eviction::thresholds::{EvictionThreshold, disk_ladder};
+
 /// A transfer that the leader has forgotten is dropped when another request arrives this much later.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
-/// What a copy must leave free on the disk.
-const SPARE_BYTES: u64 = 64 << 20;
 
 /// The transfers that this host takes part in.
 pub struct NodeTransfers {
@@ -72,6 +74,7 @@ impl NodeTransfers {
         request: &TransferRequest,
         data: &[u8],
         kubelet_dir: &Path,
+        thresholds: &[EvictionThreshold],
         now: Duration,
     ) -> io::Result<(TransferReply, Vec<u8>)> {
         let key = (request.transfer.clone(), role_of(&request.step));
@@ -94,7 +97,7 @@ impl NodeTransfers {
             return Err(io::Error::other("a later attempt has replaced this one"));
         }
         work.attempt = request.attempt;
-        let result = self.perform(request, data, &mut work);
+        let result = self.perform(request, data, thresholds, &mut work);
         let mut sides = self.sides.lock();
         let is_last = matches!(
             request.step,
@@ -112,6 +115,7 @@ impl NodeTransfers {
         &self,
         request: &TransferRequest,
         data: &[u8],
+        thresholds: &[EvictionThreshold],
         work: &mut Work,
     ) -> io::Result<(TransferReply, Vec<u8>)> {
         let volume = LocalVolume::from_pv(&request.volume);
@@ -130,7 +134,8 @@ impl NodeTransfers {
                 return finished(Ok(()));
             }
             TransferStep::Prepare { quota_bytes, needed_bytes } => {
-                return finished(prepare(&staging, *quota_bytes, *needed_bytes));
+                let result = prepare(&self.root, &staging, *quota_bytes, *needed_bytes, thresholds);
+                return finished(result);
             }
             TransferStep::Seal => return finished(staging.seal()),
             TransferStep::Publish => return finished(staging.publish()),
@@ -184,7 +189,13 @@ fn inode_of(dir: &Path) -> io::Result<u64> {
     }
 }
 
-fn prepare(staging: &Staging, quota_bytes: u64, needed_bytes: u64) -> io::Result<()> {
+fn prepare(
+    root: &Path,
+    staging: &Staging,
+    quota_bytes: u64,
+    needed_bytes: u64,
+    thresholds: &[EvictionThreshold],
+) -> io::Result<()> {
     if staging.volume_dir().symlink_metadata().is_ok() {
         return Err(io::Error::other(format!(
             "{} exists already, and is not replaced; move it away if it is left from an earlier move",
@@ -193,19 +204,13 @@ fn prepare(staging: &Staging, quota_bytes: u64, needed_bytes: u64) -> io::Result
     }
     // Without the quota, the disk's own free space is reported.
     let dir = staging.create(quota_bytes)?;
-    let disk = nix::sys::statvfs::statvfs(dir.parent().unwrap_or(&dir))?;
-    let available = disk.blocks_available().saturating_mul(disk.fragment_size());
-    let needed = needed_bytes.saturating_add(SPARE_BYTES);
-    if available < needed {
+    let ladder = disk_ladder(thresholds, disk_space::measure(root, dir.parent().unwrap_or(&dir))?);
+    if let Err(refusal) = ladder.check(Space::from_bytes(needed_bytes), Space::ZERO) {
         staging.discard()?;
-        let (needed, available) = (needed >> 20, available >> 20);
-        let message =
-            format!("the copy needs {needed} MiB, but the disk has only {available} MiB free");
-        return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+        return Err(refusal.into());
     }
     // A volume can outgrow its claim on a host without quotas. Inside a quota, its limit is reported.
-    let quota = nix::sys::statvfs::statvfs(&dir)?;
-    if quota.blocks_available().saturating_mul(quota.fragment_size()) < needed_bytes {
+    if disk_space::measure(root, &dir)?.free.bytes < needed_bytes {
         staging.discard()?;
         let message = format!(
             "the volume holds {} MiB, which exceeds its claim, and this host enforces quotas; expand the claim",
@@ -232,7 +237,7 @@ mod tests {
         let volume = json!({ "metadata": { "name": "pvc-1" } });
         let request =
             TransferRequest { transfer: "pvc-1".to_owned(), attempt, volume, step, sequence };
-        host.handle(&request, data, &host.root, Duration::ZERO)
+        host.handle(&request, data, &host.root, &[], Duration::ZERO)
     }
 
     fn prepare_for(needed_bytes: u64) -> TransferStep {

@@ -4,18 +4,15 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kactor_disk_budget::FileSystem;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
-use kactor_volumes::trash::{DiskSpace, Trash};
+use kactor_volumes::trash::Trash;
 use tokio::sync::Notify;
 
-use crate::eviction::eviction_resource::EvictionResource;
-use crate::eviction::thresholds::EvictionThreshold;
+use crate::eviction::thresholds::{EvictionThreshold, disk_ladder};
 use crate::kubelet_config::KubeletConfig;
 use crate::volumes::backend::VolumeBackendError;
-
-/// The free space that the trash leaves beyond the eviction threshold is a tenth of the disk, but at most this.
-const MARGIN_BYTES_MAX: u64 = 10 << 30;
 
 pub struct NodeTrash {
     env: Env,
@@ -26,20 +23,9 @@ pub struct NodeTrash {
     pub(super) publishing: tokio::sync::Mutex<()>,
 }
 
-/// Whether the trash must give up space on this file system. That is the case well before pods would be evicted.
-pub(super) fn is_short(disk: DiskSpace, thresholds: &[EvictionThreshold]) -> bool {
-    let eviction_level = |resource: EvictionResource, capacity: u64| {
-        let levels = thresholds.iter().filter(|it| disk.holds_pods && it.resource == resource);
-        let level = |it: &EvictionThreshold| {
-            let min_reclaim = it.min_reclaim.map_or(0, |it| it.resolve(capacity));
-            it.amount.resolve(capacity).saturating_add(min_reclaim)
-        };
-        levels.map(level).max().unwrap_or(0)
-    };
-    let bytes = eviction_level(EvictionResource::Storage, disk.bytes);
-    let inodes = eviction_level(EvictionResource::Inodes, disk.inodes);
-    disk.available_bytes < bytes.saturating_add((disk.bytes / 10).min(MARGIN_BYTES_MAX))
-        || (disk.inodes > 0 && disk.available_inodes < inodes.saturating_add(disk.inodes / 20))
+/// Whether the trash must give up space on this file system. That is the case before pods would be evicted.
+pub(super) fn is_short(disk: FileSystem, thresholds: &[EvictionThreshold]) -> bool {
+    disk_ladder(thresholds, disk).must_trash_give_way()
 }
 
 impl NodeTrash {
@@ -112,6 +98,8 @@ impl NodeTrash {
 
 #[cfg(test)]
 mod tests {
+    use kactor_disk_budget::Space;
+
     use super::*;
     use crate::eviction::thresholds::parse_hard;
 
@@ -119,16 +107,17 @@ mod tests {
     fn gives_up_space_before_pods_are_evicted() {
         const GIB: u64 = 1 << 30;
         for (thresholds, holds_pods, (size, available), (inodes, available_inodes), expected) in [
-            ("none", true, (50, 6), (100, 50), false),
-            ("none", true, (50, 4), (100, 50), true),
-            ("none", true, (1000, 11), (0, 0), false),
-            ("none", true, (50, 40), (100, 4), true),
-            ("nodefs.available<20%", true, (50, 14), (100, 50), true),
-            ("nodefs.available<20%", false, (50, 14), (100, 50), false),
-            ("nodefs.inodesFree<10%", true, (50, 40), (100, 14), true),
+            ("none", true, (50, 2), (100, 50), false),
+            ("none", true, (50, 1), (100, 50), true),
+            ("none", true, (1000, 3), (0, 0), false),
+            ("none", true, (50, 40), (100, 1), true),
+            ("nodefs.available<20%", true, (50, 10), (100, 50), true),
+            ("nodefs.available<20%", false, (50, 10), (100, 50), false),
+            ("nodefs.inodesFree<10%", true, (50, 40), (100, 11), true),
         ] {
-            let (bytes, available_bytes) = (size * GIB, available * GIB);
-            let disk = DiskSpace { bytes, available_bytes, inodes, available_inodes, holds_pods };
+            let capacity = Space { bytes: size * GIB, inodes };
+            let free = Space { bytes: available * GIB, inodes: available_inodes };
+            let disk = FileSystem { capacity, free, holds_pods, ..FileSystem::default() };
             assert_eq!(is_short(disk, &parse_hard(thresholds).unwrap()), expected, "{disk:?}");
         }
     }

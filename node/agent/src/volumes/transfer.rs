@@ -29,8 +29,10 @@ pub(crate) async fn serve(
     let request: TransferRequest = kactor_json::from_value(body)
         .map_err(|it| VolumeRequestError::BadRequest(format!("invalid transfer request: {it}")))?;
     let (now, kubelet_dir) = (ctx.env.monotonic(), ctx.volumes.kubelet_dir());
-    let sent = request.clone();
-    let result = ctx.env.blocking(async move { transfers.handle(&sent, &data, &kubelet_dir, now) });
+    let (sent, config) = (request.clone(), ctx.kubelet_config.clone());
+    let result = ctx.env.blocking(async move {
+        transfers.handle(&sent, &data, &kubelet_dir, &config.thresholds, now)
+    });
     let result = result.await.unwrap_or_else(|| Err(io::Error::other("kactor is stopping")));
     let (reply, output) = result.map_err(|it| failed(&it))?;
     match request.step {

@@ -96,7 +96,7 @@ fn removes_expired_entries_and_then_the_oldest_until_there_is_space() {
     let records: Vec<TrashRecord> = (0..4)
         .map(|it| fixture.delete(&format!("pvc-{it}"), &format!("disk/pvc-{it}"), it))
         .collect();
-    let is_short = |_: DiskSpace| fixture.trash.data_dir(&records[1]).exists();
+    let is_short = |_: FileSystem| fixture.trash.data_dir(&records[1]).exists();
     let sweep = fixture.trash.sweep(Timestamp::EPOCH.plus(DAY), DAY, &is_short).unwrap();
     let causes: Vec<RemovalCause> = sweep.removals.iter().map(|it| it.1).collect();
     assert_eq!(causes, [RemovalCause::Expired, RemovalCause::DiskShort]);
@@ -163,7 +163,8 @@ fn full_disk_costs_only_the_data_on_that_disk() {
     }
     let fixture = Fixture::new();
     let _disks = ["kubelet", "disk"].map(|it| SmallDisk::mount(fixture.temp.path().join(it)));
-    let (trash, is_short) = (&fixture.trash, |it: DiskSpace| it.available_bytes < it.bytes / 10);
+    let (trash, is_short) =
+        (&fixture.trash, |it: FileSystem| it.free.bytes < it.capacity.bytes / 10);
     let inner = fixture.delete("pvc-1", "kubelet/volumes/pvc-1", 0);
     let outer = fixture.create("pvc-2", "disk/pvc-2", 1);
     fill(&trash.volume_dir(&outer));
