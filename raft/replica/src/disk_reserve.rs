@@ -5,17 +5,23 @@
 //! leader that refuses writes, and a follower takes what the leader has accepted out of its reserve. The follower tells
 //! the leader that it is short of space by rejecting an append once. The leader refuses writes for a while if a quorum
 //! would need such a follower.
+//!
+//! Most deletions also update objects. The API marks those writes, and `journal_reserve.rs` limits them.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kactor_protocol::raft::RaftRejection;
-use kactor_protocol::store::Write;
+use kactor_protocol::store::{ProposeError, Write};
+use kactor_protocol::time::Deadline;
 use kactor_state::Command;
+use kactor_store::ReservePriority;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{EntryPayload, Instant as _};
 
-use crate::log_store::entry_size_bound;
+use crate::journal_reserve::{JournalReserve, JournalSpace};
+use crate::log_store::{entry_size_bound, proposal_size_bound};
 use crate::raft_log::RaftLog;
 use crate::raft_types::{Entry, RaftCommand, TypeConfig};
 
@@ -58,35 +64,78 @@ pub(crate) fn frees_space(command: &Command) -> bool {
     }
 }
 
+fn priority_of(entry: &Entry) -> Option<ReservePriority> {
+    let EntryPayload::Normal(RaftCommand(command)) = &entry.payload else { return None };
+    let Command::Transact { proposal, .. } = &**command else { return None };
+    ReservePriority::of(proposal)
+}
+
 /// The entries of elections and membership changes are tiny, and no read is confirmed without them.
 fn takes_space(entry: &Entry) -> bool {
     let EntryPayload::Normal(RaftCommand(command)) = &entry.payload else { return false };
-    matches!(**command, Command::Transact { .. }) && !frees_space(command)
+    matches!(**command, Command::Transact { .. })
+        && !frees_space(command)
+        && priority_of(entry) < Some(ReservePriority::Deletion)
 }
 
 impl RaftLog {
+    fn journal_space(&self) -> JournalSpace {
+        let stats = &self.writer.stats;
+        JournalSpace {
+            now: self.env.monotonic(),
+            segment_bytes: self.writer.segment_bytes,
+            is_syncing: stats.syncing_since_us.load(Ordering::Relaxed) != 0,
+            unused_bytes: stats.unused_bytes.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Admits a marked write while this leader rejects ordinary ones.
+    pub(crate) async fn admit_from_reserve(
+        &self,
+        command: &Command,
+        deadline: Deadline,
+    ) -> Result<(), ProposeError> {
+        let Command::Transact { proposal, .. } = command else { return Err(ProposeError::Full) };
+        let priority = ReservePriority::of(proposal).ok_or(ProposeError::Full)?;
+        self.wait_for_capacity(deadline).await?;
+        let n_voters = self.raft.metrics().borrow_watched().membership_config.voter_ids().count();
+        let (journal, n_bytes) = (self.journal_space(), proposal_size_bound(proposal) as u64);
+        let is_admitted = self.journal_reserve.lock().admit(journal, n_voters, priority, n_bytes);
+        if is_admitted { Ok(()) } else { Err(ProposeError::Full) }
+    }
+
     /// Checks whether this follower has disk space for the entries. The leader resends rejected ones.
     pub(crate) fn check_append_space(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> Result<(), RaftRejection> {
         let disk = &self.disk_space;
-        if !disk.is_low() {
+        if !disk.is_low() && self.journal_has_space() {
+            *self.journal_reserve.lock() = JournalReserve::default();
             return Ok(());
         }
         // A new leader resends entries that this replica has, to find out where their logs match.
         let last_index = self.raft.metrics().borrow_watched().last_log_index;
-        let mut missing = request.entries.iter().filter(|it| Some(it.log_id.index) > last_index);
+        let missing = request.entries.iter().filter(|it| Some(it.log_id.index) > last_index);
         let n_bytes = missing.clone().map(entry_size_bound).sum::<usize>() as u64;
-        let first_write = missing.find(|it| takes_space(it));
+        let first_write = missing.clone().find(|it| takes_space(it));
+        let (journal, mut reserve) = (self.journal_space(), self.journal_reserve.lock());
         let append = LowSpaceAppend {
-            is_above_floor: disk.free_bytes() >= disk.floor_bytes() + n_bytes,
-            // Half a segment is free, or a spare one is allocated. Other appends may be in flight too.
-            fits_in_journal: n_bytes <= self.writer.segment_bytes / 4,
+            is_above_floor: self.journal_has_space()
+                && disk.free_bytes() >= disk.floor_bytes() + n_bytes,
+            fits_in_journal: reserve.fits(journal, ReservePriority::Recovery, n_bytes),
             is_write_committed: first_write.map(|it| Some(it.log_id) <= request.leader_commit),
             was_reported: first_write.is_none() || !disk.take_report_turn(REPORT_INTERVAL),
         };
-        if append.is_accepted() { Ok(()) } else { Err(RaftRejection::Full) }
+        if !append.is_accepted() {
+            return Err(RaftRejection::Full);
+        }
+        if !append.is_above_floor {
+            reserve.take(journal, n_bytes);
+            let deletions = missing.filter(|it| priority_of(it) == Some(ReservePriority::Deletion));
+            reserve.count_deletions(deletions.map(entry_size_bound).sum::<usize>() as u64);
+        }
+        Ok(())
     }
 
     /// Returns whether so many followers are short of disk space that a write would need one of them.

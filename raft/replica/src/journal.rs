@@ -319,6 +319,14 @@ impl Journal {
         self.spares.is_empty() && self.active.offset > self.segment_bytes / 2
     }
 
+    /// How much can certainly be written without allocating. A large batch may skip the rest of the active segment.
+    pub(crate) fn unused_bytes(&self) -> u64 {
+        match self.spares.is_empty() {
+            true => self.segment_bytes.saturating_sub(self.active.offset),
+            false => self.segment_bytes,
+        }
+    }
+
     /// Purges entries up to `id` and recycles their segments. The entries must be durable in the state machine
     /// database.
     pub async fn purge(&mut self, id: LogIdRecord) -> Result<(), JournalError> {

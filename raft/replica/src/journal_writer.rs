@@ -71,6 +71,8 @@ pub struct WriterStats {
     window: Mutex<WindowMeter>,
     pub journal_bytes: AtomicU64,
     pub journal_segments: AtomicU64,
+    /// What can be written without allocating.
+    pub unused_bytes: AtomicU64,
     /// Allocating a spare segment failed because the disk is full.
     pub is_full: AtomicBool,
     /// The number of sealed segments, which only a checkpoint can free.
@@ -111,6 +113,7 @@ impl WriterStats {
 
     fn update_sizes(&self, journal: &Journal) {
         self.journal_bytes.store(journal.bytes(), Ordering::Relaxed);
+        self.unused_bytes.store(journal.unused_bytes(), Ordering::Relaxed);
         self.journal_segments.store(journal.n_segments(), Ordering::Relaxed);
         self.n_sealed.store(journal.n_sealed(), Ordering::Relaxed);
     }

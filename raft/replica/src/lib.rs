@@ -26,6 +26,7 @@ mod idle_ticks;
 mod installed_snapshot;
 pub mod journal;
 mod journal_end;
+mod journal_reserve;
 mod journal_writer;
 mod leader_lease;
 mod log_store;

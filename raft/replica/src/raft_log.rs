@@ -26,6 +26,7 @@ use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use openraft::impls::BasicNode;
 use openraft::raft::ReadPolicy;
 use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
+use parking_lot::Mutex;
 
 use crate::commit_delay::ForwardingHosts;
 use crate::convert;
@@ -35,6 +36,7 @@ use crate::disk_space::DiskSpace;
 use crate::follower_health::LastIndexSamples;
 use crate::forward_batch::{BatchSupport, ForwardedWrite};
 use crate::forward_batcher::ForwardBatcher;
+use crate::journal_reserve::JournalReserve;
 use crate::journal_writer::JournalWriter;
 use crate::leader_lease::{self, LeaseStatus};
 use crate::network::AckTracker;
@@ -84,6 +86,7 @@ pub(crate) struct RaftLog {
     pub overdue_index: AtomicU64,
     pub env: Env,
     pub disk_space: DiskSpace,
+    pub journal_reserve: Mutex<JournalReserve>,
     pub raft: Raft,
     pub writer: JournalWriter,
     pub progress: Arc<ApplyProgress>,
@@ -276,16 +279,15 @@ impl RaftLog {
     pub async fn admit(&self, command: &Command, deadline: Deadline) -> Result<(), ProposeError> {
         self.check_fence()?;
         match self.write_state() {
-            WriteState::Open if !frees_space(command) && self.is_quorum_low_on_space() => {
-                Err(ProposeError::Full)
-            }
-            WriteState::Open => self.wait_for_capacity(deadline).await,
-            // While the journal has space, commands that free space are accepted even on a full disk.
-            WriteState::Full { .. } if self.journal_has_space() && frees_space(command) => {
+            WriteState::Stopped => Err(ProposeError::Stopped),
+            WriteState::Open if !self.is_quorum_low_on_space() => {
+                *self.journal_reserve.lock() = JournalReserve::default();
                 self.wait_for_capacity(deadline).await
             }
-            WriteState::Full { .. } => Err(ProposeError::Full),
-            WriteState::Stopped => Err(ProposeError::Stopped),
+            _ if self.journal_has_space() && frees_space(command) => {
+                self.wait_for_capacity(deadline).await
+            }
+            _ => self.admit_from_reserve(command, deadline).await,
         }
     }
 
@@ -354,9 +356,6 @@ impl RaftLog {
 
     /// Checks whether this follower can accept entries. The leader resends rejected ones.
     pub fn check_append_capacity(&self) -> Result<(), RaftRejection> {
-        if !self.journal_has_space() {
-            return Err(RaftRejection::Full);
-        }
         let n_sealed = self.writer.stats.n_sealed.load(Ordering::Relaxed);
         if n_sealed >= SEALED_SEGMENTS_BEFORE_CHECKPOINT {
             self.state_machine.checkpoint_due.notify_one();
@@ -395,13 +394,14 @@ impl RaftLog {
         })
     }
 
-    fn journal_has_space(&self) -> bool {
+    /// Whether half a segment is unused, or a spare one is allocated.
+    pub fn journal_has_space(&self) -> bool {
         !self.writer.stats.is_full.load(Ordering::Relaxed)
     }
 
     /// Applies backpressure while checkpoints are slow, to bound the journal: waits for a checkpoint until shortly
     /// before the deadline. On error nothing was proposed.
-    async fn wait_for_capacity(&self, deadline: Deadline) -> Result<(), ProposeError> {
+    pub async fn wait_for_capacity(&self, deadline: Deadline) -> Result<(), ProposeError> {
         let stats = &self.writer.stats;
         if self.n_sealed_segments() < SEALED_SEGMENTS_BEFORE_CHECKPOINT {
             return Ok(());

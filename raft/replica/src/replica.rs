@@ -253,6 +253,7 @@ impl Replica {
             overdue_index: AtomicU64::new(0),
             env: env.clone(),
             disk_space,
+            journal_reserve: parking_lot::Mutex::default(),
             raft,
             writer,
             progress: state_machine.progress.clone(),

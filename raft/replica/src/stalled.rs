@@ -103,10 +103,13 @@ impl RaftLog {
                      forwarded to the leader, but once this host falls behind, local reads are stale and consistent \
                      reads are rejected; use another control host"
             }
-            false => "writes are rejected until space is freed, but reads still work",
+            false => {
+                "writes are rejected until space is freed, but reads, deletions and volume moves still work"
+            }
         };
         format!(
-            "the data directory's disk is almost full: {} MiB free, {} MiB reserved; {consequence}",
+            "the data directory's disk is almost full: {} MiB free, {} MiB reserved; {consequence}. \
+             `kactor volume list` shows which claims use the space",
             free_bytes >> 20,
             reserve_bytes >> 20
         )

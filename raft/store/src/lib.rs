@@ -14,6 +14,7 @@ mod log;
 mod maintenance;
 mod membership;
 mod mirror;
+mod reserve_priority;
 mod resource_revisions;
 mod shared_state;
 mod store;
@@ -36,6 +37,7 @@ pub use log::{
 pub use maintenance::{run_maintenance_loop, start_maintenance};
 pub use membership::{MemberProgress, MembershipControl, MembershipError, MembershipState};
 pub use mirror::{MirrorEvent, MirrorWatch};
+pub use reserve_priority::ReservePriority;
 pub use shared_state::{ApplyObserver, SharedState};
 pub use store::Store;
 pub use watch::{Watch, WatchClosed, WatchItem};

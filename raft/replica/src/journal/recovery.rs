@@ -141,9 +141,18 @@ pub(super) async fn open(
     let names = disk.list(dir).map_err(JournalError::io("listing", dir))?;
     let seqs: Vec<u64> =
         names.iter().filter_map(|name| name.strip_suffix(".journal")?.parse().ok()).collect();
-    for stale in names.iter().filter(|it| it.starts_with("spare-")) {
-        let path = dir.join(stale);
-        disk.remove_file(&path).map_err(JournalError::io("removing", &path))?;
+    let (mut spares, mut next_spare) = (Vec::new(), 0);
+    for name in &names {
+        let Some(number) = name.strip_prefix("spare-") else { continue };
+        let path = dir.join(name);
+        let len = disk.open(&path, OpenMode::Read).and_then(|it| it.len());
+        // One spare stays, because a pod that is filling the disk would take its space. A new journal would mistake
+        // the old batches in it for its own.
+        let is_useful = spares.is_empty() && !seqs.is_empty() && len.ok() == Some(segment_bytes);
+        match number.parse::<u32>() {
+            Ok(number) if is_useful => (spares, next_spare) = (vec![path], u64::from(number) + 1),
+            _ => disk.remove_file(&path).map_err(JournalError::io("removing", &path))?,
+        }
     }
     let mut scan = JournalScan {
         journal_dir: dir.to_owned(),
@@ -167,8 +176,8 @@ pub(super) async fn open(
             Some(active) => active,
             None => first_segment(disk.as_ref(), dir, segment_bytes)?,
         },
-        spares: Vec::new(),
-        next_spare: 0,
+        spares,
+        next_spare,
         vote: scan.recovered.vote,
         purged: scan.recovered.purged,
         previous_checksum: scan.previous_checksum,

@@ -1,12 +1,15 @@
 //! Tests that deletions and reads work on almost full disks, and that writes resume once there is space.
 
+use std::path::Path;
 use std::time::Duration;
 
 use kactor_protocol::store::{Precondition, Propose, ProposeError, Write};
 use kactor_replica::BootstrapMode;
+use kactor_replica::journal::Journal;
+use kactor_store::ReservePriority::{self, Deletion, Recovery, Upkeep};
 use kactor_store::WriteState;
 
-use crate::cluster::harness::{key, put, run};
+use crate::cluster::harness::{ReplicaCluster, key, put, run};
 
 /// Builds deletions with long names, so that a few of them fill half a journal (WAL) segment.
 fn deletions(nth: usize) -> Propose {
@@ -92,4 +95,78 @@ fn quorum_on_almost_full_disks_commits_deletions_and_confirms_reads() {
             propose(put("new", Precondition::Absent, b"1")).await.expect(&case);
         });
     }
+}
+
+/// Returns how many writes of this priority the host accepts, in bursts, before it rejects them for good.
+async fn exhaust(cluster: &ReplicaCluster, host: u64, priority: ReservePriority) -> usize {
+    let mut proposal = Propose::single_write(put("marked", Precondition::None, &[b'x'; 4000]));
+    priority.mark(&mut proposal.guards);
+    let (store, mut n_accepted) = (cluster.store(host), 0);
+    for _ in 0..4 {
+        let burst = (0..100).map(|_| store.propose(proposal.clone(), cluster.deadline(host, 5)));
+        for result in futures::future::join_all(burst).await {
+            assert!(matches!(result, Ok(_) | Err(ProposeError::Full)), "{result:?}");
+            n_accepted += usize::from(result.is_ok());
+        }
+        cluster.world.sleep(Duration::from_secs(3)).await;
+    }
+    assert_eq!(store.propose(proposal, cluster.deadline(host, 5)).await, Err(ProposeError::Full));
+    n_accepted
+}
+
+/// The writes leave the journal just before it allocates a spare segment, or at the end of its active one.
+#[test]
+fn each_priority_has_space_on_a_disk_without_a_free_byte() {
+    for n_writes in [6, 12] {
+        run(1, |cluster| async move {
+            cluster.bootstrap(1, BootstrapMode::NewCluster).await;
+            cluster.wait_until("host 1 is the leader", || cluster.is_leader(1)).await;
+            for nth in 0..n_writes {
+                cluster.write(1, &format!("a{nth}"), &[b'x'; 20_000]).await.unwrap();
+            }
+            cluster.host(1).disk().set_free_bytes(Some(0));
+            cluster.world.sleep(Duration::from_secs(1)).await;
+            for priority in [Upkeep, Deletion, Recovery] {
+                assert!(exhaust(&cluster, 1, priority).await > 0, "{priority:?} after {n_writes}");
+            }
+            cluster.store(1).read_index(cluster.deadline(1, 5)).await.unwrap();
+            cluster.host(1).disk().set_free_bytes(None);
+            let is_open = || cluster.store(1).status().write_state == WriteState::Open;
+            cluster.wait_until("writes are accepted again", is_open).await;
+            cluster.write(1, "after", b"1").await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn followers_without_a_free_byte_forward_and_store_marked_writes() {
+    run(1, |cluster| async move {
+        cluster.start_three().await;
+        for nth in 0..5 {
+            cluster.write(1, &format!("a{nth}"), &[b'x'; 20_000]).await.unwrap();
+        }
+        cluster.assert_converged(&[1, 2, 3]).await;
+        (1..=3).for_each(|it| cluster.host(it).disk().set_free_bytes(Some(100 << 10)));
+        // Each leader with a full disk hands over once.
+        cluster.world.sleep(Duration::from_secs(15)).await;
+        (1..=3).for_each(|it| cluster.host(it).disk().set_free_bytes(Some(0)));
+        let follower = cluster.wait_for_leader(&[1, 2, 3]).await % 3 + 1;
+        assert_eq!(exhaust(&cluster, follower, Upkeep).await, 0);
+        assert!(exhaust(&cluster, follower, Deletion).await > 0);
+        let mut proposal = Propose::single_write(put("last", Precondition::Absent, b"1"));
+        Recovery.mark(&mut proposal.guards);
+        cluster.store(follower).propose(proposal, cluster.deadline(follower, 5)).await.unwrap();
+        let is_everywhere = || (1..=3).all(|it| cluster.body(it, "last").is_some());
+        cluster.wait_until("every host has the last write", is_everywhere).await;
+    });
+}
+
+#[test]
+fn journal_keeps_its_spare_segment_when_it_is_opened_again() {
+    run(1, |cluster| async move {
+        let disk = cluster.host(1).env().disk.clone();
+        let open = || Journal::open(disk.clone(), Path::new("/journal"), 4096, None);
+        open().await.unwrap().0.prepare_spare().unwrap();
+        assert_eq!(open().await.unwrap().0.bytes(), 2 * 4096);
+    });
 }
