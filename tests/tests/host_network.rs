@@ -9,6 +9,7 @@ mod addresses;
 mod cni;
 mod dns;
 mod firewalls;
+mod full_disk;
 mod host_settings;
 mod leftovers;
 mod local_volume_dir;

@@ -70,7 +70,7 @@ impl Api {
 
     async fn commit_batch(&self, requests: &[Request]) -> Vec<Result<Response, Status>> {
         let Some(first) = requests.first() else { return Vec::new() };
-        let (mut attempt, mut has_caught_up) = (0, false);
+        let (mut attempt, mut has_caught_up, mut is_disk_full) = (0, false, false);
         loop {
             attempt += 1;
             let planned_at = self.store().revision();
@@ -95,7 +95,14 @@ impl Api {
             if combined.writes.is_empty() {
                 return self.batch_responses(requests, entries, &Ok(CommitOutcome::NotWritten));
             }
+            if is_disk_full && !self.mark_for_reserve(first, &mut combined) {
+                return self.batch_responses(requests, entries, &Err(ProposeError::Full));
+            }
             let outcome = self.propose(first, combined).await;
+            if !is_disk_full && outcome == Err(ProposeError::Full) {
+                is_disk_full = true;
+                continue;
+            }
             let should_retry = outcome.as_ref().is_err_and(|it| {
                 attempt < ATTEMPTS_MAX
                     && it.retry() == Retry::AfterReread

@@ -23,6 +23,7 @@ use crate::author;
 use crate::request::{DryRun, Request};
 use crate::stage;
 
+mod full_disk;
 mod store_limit;
 
 /// Maximum number of attempts before the client gets a conflict.
@@ -79,6 +80,7 @@ impl Api {
         // Once this host has caught up, a result without a log entry is final. Otherwise constant writes by others could
         // cause endless retries.
         let mut has_caught_up = false;
+        let mut is_disk_full = false;
         let is_dry_run = request.options.dry_run == DryRun::All;
         if is_dry_run {
             self.catch_up(request.deadline).await?;
@@ -131,8 +133,16 @@ impl Api {
                     continue; // Plan again, because other writes committed while this one waited for the lock.
                 }
             }
+            if is_disk_full && !self.mark_for_reserve(request, &mut plan) {
+                return Err(propose_error_status(self.store(), kind, &ProposeError::Full));
+            }
             let error = match self.propose(request, plan).await {
                 Ok(outcome) => return Ok((output, outcome)),
+                // Only a rejected write is examined, which costs a healthy cluster nothing.
+                Err(ProposeError::Full) if !is_disk_full => {
+                    is_disk_full = true;
+                    continue;
+                }
                 Err(error) => error,
             };
             match error.retry() {
@@ -228,7 +238,11 @@ pub(crate) fn propose_error_status(store: &Store, kind: &Kind, error: &ProposeEr
         }
         ProposeError::StaleEpoch { .. } => Status::conflict(kind, "", &error.to_string()),
         ProposeError::Overloaded => Status::too_many_requests(error.to_string(), 1),
-        ProposeError::Full => Status::service_unavailable(error.to_string()).retry_after(5),
+        ProposeError::Full => Status::service_unavailable(format!(
+            "{error}; `kactor status` names the host, and `kactor volume list` shows the claims that you can \
+             delete or move"
+        ))
+        .retry_after(5),
         ProposeError::NotLeader { .. } | ProposeError::NoQuorum => {
             Status::service_unavailable(format!("the write was not accepted: {error}"))
                 .retry_after(1)

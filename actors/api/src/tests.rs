@@ -12,6 +12,7 @@ mod custom_resources;
 mod dual_stack;
 mod fixture;
 mod flow_control;
+mod full_disk;
 mod host_identity;
 mod identity;
 mod impersonation;

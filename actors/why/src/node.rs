@@ -15,7 +15,10 @@ use crate::object::{condition, message, title};
 const PROTECTION_DISABLED: &str = "ProtectionDisabled";
 /// Conditions that are a problem when true, with their fixes.
 const PRESSURE_CONDITIONS: [(&str, &str); 7] = [
-    ("DiskPressure", "Free disk space on the host; `kactor image list` shows its images."),
+    (
+        "DiskPressure",
+        "Free disk space on the host; `kactor volume list` and `kactor image list` show what uses it.",
+    ),
     ("MemoryPressure", "Free memory on the host; `kubectl top pods -A` shows what pods use."),
     ("PIDPressure", "Find the pod or program that starts too many processes on the host."),
     ("HostNetworkProblem", "Run `kactor doctor` on the host; it prints the command to run."),

@@ -29,7 +29,7 @@ const CLONE: &str = "apiVersion: v1\nkind: PersistentVolumeClaim\n\
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}, \
     dataSource: {kind: PersistentVolumeClaim, name: data}}\n";
 
-fn path_of(kubectl: &Kubectl, claim: &str) -> std::path::PathBuf {
+pub(super) fn path_of(kubectl: &Kubectl, claim: &str) -> std::path::PathBuf {
     let volume = kubectl.field(&format!("pvc/{claim}"), ".spec.volumeName");
     kubectl.field(&format!("pv/{volume}"), ".spec.local.path").into()
 }

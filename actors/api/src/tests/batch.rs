@@ -10,7 +10,7 @@ fn lease(node: &str) -> Resource {
     Resource::new("coordination.k8s.io", "v1", "leases").in_namespace("kube-node-lease").named(node)
 }
 
-fn renewal(
+pub(super) fn renewal(
     fixture: &ApiFixture,
     requesting_node: &str,
     lease_name: &str,
@@ -25,7 +25,7 @@ fn renewal(
     )
 }
 
-async fn fixture_with_leases(nodes: &[&str]) -> ApiFixture {
+pub(super) async fn fixture_with_leases(nodes: &[&str]) -> ApiFixture {
     let fixture = ApiFixture::new().await;
     for node in nodes {
         let body = json!({"metadata": {"name": node}, "spec": {"holderIdentity": node}});

@@ -8,8 +8,8 @@ use kactor_model::{json, meta};
 use crate::cluster::{ApiResourceType, Cluster};
 use crate::object::{kubectl_name, title};
 
-pub(super) const FREE_DISK_SPACE: &str =
-    "The node's disk is full. Free space on that host; `kactor image list` shows its images.";
+pub(super) const FREE_DISK_SPACE: &str = "The node's disk is full. Free space on that host; \
+    `kactor volume list` and `kactor image list` show what uses it.";
 /// The most ConfigMaps and Secrets that are read for one container's variables.
 pub(super) const VARIABLE_SOURCES_MAX: usize = 8;
 
