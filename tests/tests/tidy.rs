@@ -7,6 +7,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire/protocol", &[]),
     ("wire/streams", &[]),
     ("wire/json", &[]),
+    ("wire/disk-budget", &[]),
     ("wire/schema", &["wire/json", "wire/protocol", "wire/quantity"]),
     ("wire/quantity", &["wire/json"]),
     ("wire/cel", &["wire/json", "wire/quantity"]),
