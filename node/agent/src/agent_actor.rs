@@ -37,7 +37,7 @@ use crate::dependencies::AgentDependencies;
 use crate::node::node_object::{self, MachineInfo, NodeState};
 use crate::pod_actor::{PodActor, PodFinished, SyncPod, UpdatePod};
 use crate::status_json::StatusJson;
-use crate::volumes::{local_volumes, trash};
+use crate::volumes::local_volumes;
 
 mod device_capacity;
 mod eviction_manager;
@@ -473,7 +473,7 @@ impl AgentActor {
         self.needs_status_resend |= is_this_node && self.node_state.stored.observe(object.as_ref());
         if let (true, Some(node)) = (is_this_node, &object) {
             self.pending_admission.constraints = Some(NodeConstraints::from_node(node));
-            self.deps.node_observer.iter().for_each(|observe| observe(node));
+            self.deps.volume_owner.iter().for_each(|it| it.observe_node(node));
             if let Some(cidrs) = node_object::pod_cidrs(node) {
                 self.set_up_network(&cidrs);
             }
@@ -482,9 +482,6 @@ impl AgentActor {
                 // Objects owned by the previous Node were deleted with it, so republish them immediately.
                 if let Some(storage) = self.deps.volumes.csi() {
                     storage.republish_state();
-                }
-                if let Some(trash) = self.deps.volumes.trash() {
-                    trash.republish();
                 }
             }
             if node_object::is_marked_unknown(node) {
@@ -527,9 +524,6 @@ impl Actor for AgentActor {
             }
         });
         ctx.run_interval(STATUS_REPORT_INTERVAL, |actor, ctx| actor.report_node_status(ctx));
-        if self.deps.volumes.trash().is_some() {
-            ctx.spawn(trash::maintain(self.deps.volume_context()).into_actor(self));
-        }
         self.check_pressure(true, ctx);
         self.poll_runtime(ctx);
         ctx.run_interval(RUNTIME_POLL_INTERVAL, |actor, ctx| actor.poll_runtime(ctx));

@@ -11,7 +11,7 @@ use kactor_images::PullRecords;
 use kactor_images::node_credentials::NodeCredentials;
 use kactor_interfaces::{
     ControlPlaneClient, HostNetwork, HostStatsProvider, KubeletBackends, KubeletSettings,
-    PodDialer, PodMetrics, PodNetworkBackend, PodStreams, ProbeCounts, Prober, RuntimeOperation,
+    LocalVolumeOwner, PodDialer, PodMetrics, PodNetworkBackend, PodStreams, ProbeCounts, Prober, RuntimeOperation,
     ServiceLinkProvider, StaticPodSource, TerminationCounts,
 };
 use kactor_protocol::node::NodeWatchChange;
@@ -46,9 +46,6 @@ use crate::volumes::pod_certificates::PodCertificates;
 /// Returns the pod change that the agent should apply in place of the given change, or `None` to ignore it.
 pub type PodFilter = Arc<dyn Fn(NodeWatchChange) -> Option<NodeWatchChange> + Send + Sync>;
 
-/// Is called with each version of this node's Node. It must not block.
-pub type NodeObserver = Arc<dyn Fn(&kactor_json::Value) + Send + Sync>;
-
 /// The dependencies that all pod actors of a node share.
 #[derive(Clone)]
 pub struct AgentDependencies {
@@ -57,6 +54,8 @@ pub struct AgentDependencies {
     pub control_plane: Arc<dyn ControlPlaneClient>,
     pub pod_network: Arc<dyn PodNetworkBackend>,
     pub volumes: Arc<dyn VolumeBackend>,
+    /// `None` if pods are simulated.
+    pub volume_owner: Option<Arc<dyn LocalVolumeOwner>>,
     /// `None` if pods are simulated.
     pub devices: Option<Arc<NodeDevices>>,
     pub device_cleanup: Arc<DeviceCleanup>,
@@ -92,7 +91,6 @@ pub struct AgentDependencies {
     /// Set on the hollow nodes of a cluster copy made by `kactor fork`, so that they do not modify the pods copied from
     /// the original cluster.
     pub pod_filter: Option<PodFilter>,
-    pub node_observer: Option<NodeObserver>,
     /// Shared by the additional nodes that `--hollow-nodes` creates. `None` on all other nodes.
     pub start_limiter: Option<PodStartLimiter>,
 }
@@ -137,6 +135,7 @@ impl AgentDependencies {
             metrics: self.pod_metrics.clone(),
             control_plane: self.control_plane.clone(),
             volumes: self.volumes.clone(),
+            owner: self.volume_owner.clone(),
             references: self.reference_fetcher(),
             objects: self.objects.clone(),
             certificates: self.certificates.clone(),
@@ -184,6 +183,7 @@ impl AgentDependencies {
             env: self.env.clone(),
             driver: self.driver.clone(),
             volumes: self.volumes.clone(),
+            volume_owner: self.volume_owner.clone(),
             logs: self.logs(),
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kactor_drivers::driver::Driver;
+use kactor_interfaces::LocalVolumeOwner;
 use kactor_runtime::env::Env;
 
 use crate::logs::pod_logs::PodLogs;
@@ -19,5 +20,6 @@ pub(crate) struct EvictionContext {
     pub env: Env,
     pub driver: Arc<dyn Driver>,
     pub volumes: Arc<dyn VolumeBackend>,
+    pub volume_owner: Option<Arc<dyn LocalVolumeOwner>>,
     pub logs: PodLogs,
 }

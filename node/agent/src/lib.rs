@@ -48,4 +48,3 @@ pub use self::streams::streams_actor;
 pub use self::token_cache::TokenCache;
 pub use self::volumes::backend::VolumeBackend;
 pub use self::volumes::host_volumes;
-pub use self::volumes::report as volume_report;

@@ -126,7 +126,7 @@ impl NodeBackends {
             static_pod_source: None,
             offline: None,
             pod_filter: None,
-            node_observer: None,
+            volume_owner: None,
             start_limiter: self.start_limiter.clone(),
         }
     }

@@ -10,28 +10,22 @@ pub(crate) mod csi_node_info;
 pub(crate) mod env_files;
 pub(crate) mod error;
 pub mod host_volumes;
-mod local_volume_directory;
 pub(crate) mod local_volume_quota;
 pub(crate) mod local_volumes;
 pub(crate) mod nested_mounts;
-pub(crate) mod node_transfers;
-pub(crate) mod node_trash;
 mod plugin_name;
 pub(crate) mod pod_certificates;
 pub(crate) mod pvc;
-pub mod report;
 mod requests;
 mod selinux;
 pub(crate) mod setup;
 pub(crate) mod sub_paths;
-pub(crate) mod transfer;
-pub(crate) mod trash;
 mod trust_bundles;
 
 use std::sync::Arc;
 
 use kactor_csi::PodVolumeStats;
-use kactor_interfaces::{ControlPlaneClient, PodMetrics, VolumeStatsProvider};
+use kactor_interfaces::{ControlPlaneClient, LocalVolumeOwner, PodMetrics, VolumeStatsProvider};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 
@@ -52,6 +46,7 @@ pub(crate) struct VolumeContext {
     pub metrics: Arc<PodMetrics>,
     pub control_plane: Arc<dyn ControlPlaneClient>,
     pub volumes: Arc<dyn VolumeBackend>,
+    pub owner: Option<Arc<dyn LocalVolumeOwner>>,
     pub references: ReferenceFetcher,
     pub objects: Arc<ObjectCache>,
     pub certificates: Arc<PodCertificates>,

@@ -20,6 +20,7 @@ mod runtime_metrics;
 mod streams;
 mod termination_counts;
 mod volume_metrics;
+mod volume_owner;
 mod volume_requests;
 
 pub use kactor_csi::{PodVolumeStats, UsageCounts, VolumeStats};
@@ -48,6 +49,7 @@ pub use self::streams::{
 };
 pub use self::termination_counts::{TerminationCounts, TerminationLabels};
 pub use self::volume_metrics::VolumeMetrics;
+pub use self::volume_owner::LocalVolumeOwner;
 pub use self::volume_requests::{
     VolumeReply, VolumeRequest, VolumeRequestError, VolumeRequestHandler,
 };

@@ -65,34 +65,28 @@ pub fn describe_missing(dir: &Path) -> String {
 }
 
 /// Creates a volume's directory unless it exists. Its name is durable afterwards, and so is what a pod syncs in it.
-pub fn create(root: &Path, volume: &LocalVolume) -> io::Result<()> {
-    let dir = volume.checked_dir(root)?;
-    let external_parent = volume.path.as_deref().and_then(Path::parent);
-    if let Some(parent) = external_parent {
+pub(crate) fn create(dir: &Path) -> io::Result<()> {
+    if let Some(parent) = dir.parent() {
         // Every user may write to a volume, so only its parent keeps the host's other users out.
         parent.parent().map_or(Ok(()), fs::create_dir_all)?;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
     }
-    create_dir_once(&dir, 0o777, None)?;
-    // The volume, `volumes`, `root` and the data directory; elsewhere, any ancestor may be new. A read-only file system
-    // above the volume may not support syncing.
-    let n_dirs = if external_parent.is_some() { usize::MAX } else { 4 };
-    let device = fs::metadata(&dir)?.dev();
+    create_dir_once(dir, 0o777, None)?;
+    // Any ancestor may be new. A read-only file system above the volume may not support syncing.
+    let device = fs::metadata(dir)?.dev();
     dir.ancestors()
-        .take(n_dirs)
         .take_while(|it| fs::metadata(it).is_ok_and(|it| it.dev() == device))
         .try_for_each(durable::sync_dir)
 }
 
 /// Removes a volume and its contents without following symlinks. Succeeds if it does not exist.
-pub fn remove(root: &Path, volume: &LocalVolume) -> io::Result<()> {
-    let dir = volume.checked_dir(root)?;
+pub(crate) fn remove(dir: &Path) -> io::Result<()> {
     // If an administrator moved the data and left a symlink, only the link goes.
     if !dir.is_symlink() {
-        unmount_below(&dir)?;
-        crate::quota::release(&dir)?;
+        unmount_below(dir)?;
+        crate::quota::release(dir)?;
     }
-    match tree::remove(&dir) {
+    match tree::remove(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Err(_) => Ok(()),
         // The PV is deleted next. If a power cut brought the directory back, nothing would remove it.
@@ -107,6 +101,14 @@ mod tests {
     use super::*;
     use crate::host::PodVolumes;
     use crate::volume_spec::{Volume, VolumeSource};
+
+    fn create(root: &Path, volume: &LocalVolume) -> io::Result<()> {
+        super::create(&volume.checked_dir(root)?)
+    }
+
+    fn remove(root: &Path, volume: &LocalVolume) -> io::Result<()> {
+        super::remove(&volume.checked_dir(root)?)
+    }
 
     #[test]
     fn outlives_pods_and_removal_spares_other_volumes() {

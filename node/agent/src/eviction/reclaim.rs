@@ -47,9 +47,9 @@ impl EvictionCheck {
         };
         // The trash goes first. A shortage of memory cannot wait for that.
         if breaches.first().is_some_and(is_disk_breach)
-            && let Some(trash) = ctx.volumes.trash()
+            && let Some(owner) = &ctx.volume_owner
         {
-            trash.sweep(&self.config).await;
+            owner.free_space().await;
             let stats = self.stats_provider.host_stats();
             breaches = breaches.into_iter().filter_map(|it| it.recheck(&stats)).collect();
         }

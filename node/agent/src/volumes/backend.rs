@@ -17,8 +17,6 @@ use kactor_volumes::quota::{QuotaUnavailable, QuotaUsage};
 use kactor_volumes::sub_path::SubPath;
 use kactor_volumes::volume_spec::{Volume, VolumeSource};
 
-use crate::volumes::node_transfers::NodeTransfers;
-use crate::volumes::node_trash::NodeTrash;
 
 /// The standard kubelet directory.
 pub(crate) const KUBELET_DIR: &str = "/var/lib/kubelet";
@@ -132,17 +130,6 @@ pub trait VolumeBackend: Send + Sync {
     fn local_volume_dir(&self, volume: &LocalVolume) -> PathBuf {
         volume.path.clone().unwrap_or_else(|| self.local_volumes_dir().join(&volume.name))
     }
-    /// Whether a local volume's directory exists. `None` if volumes are simulated.
-    async fn has_local_volume(
-        &self,
-        _volume: &LocalVolume,
-    ) -> Result<Option<bool>, VolumeBackendError> {
-        Ok(None)
-    }
-    /// Durably creates a local volume's directory. Idempotent.
-    async fn create_local_volume(&self, _volume: &LocalVolume) -> Result<(), VolumeBackendError> {
-        Ok(())
-    }
     /// Sets the quota of a local volume and returns its usage, or why quotas are unavailable. Returns `None` if the
     /// directory does not exist yet.
     async fn apply_quota(
@@ -151,18 +138,6 @@ pub trait VolumeBackend: Send + Sync {
         _bytes: u64,
     ) -> Result<Option<Result<QuotaUsage, QuotaUnavailable>>, VolumeBackendError> {
         Ok(None)
-    }
-    /// Removes a local volume's directory and its contents. Idempotent.
-    async fn remove_local_volume(&self, _volume: &LocalVolume) -> Result<(), VolumeBackendError> {
-        Ok(())
-    }
-    /// The moves and clones of local volumes; `None` with simulated pods.
-    fn transfers(&self) -> Option<Arc<NodeTransfers>> {
-        None
-    }
-    /// The trash of deleted local volumes; `None` with simulated pods.
-    fn trash(&self) -> Option<Arc<NodeTrash>> {
-        None
     }
     /// This node's CSI volume manager; `None` with simulated pods.
     fn csi(&self) -> Option<Arc<CsiManager>> {

@@ -33,8 +33,6 @@ use self::iscsi::IscsiInitiator;
 use crate::volumes::backend::{
     CONTAINER_FILES_DIR, KUBELET_DIR, NestedMount, VolumeBackend, VolumeBackendError,
 };
-use crate::volumes::node_transfers::NodeTransfers;
-use crate::volumes::node_trash::NodeTrash;
 
 mod command;
 mod file_systems;
@@ -90,16 +88,12 @@ pub struct HostVolumes {
     log_links: Option<PathBuf>,
     /// Where new local volumes go, if not under `root`.
     new_volumes_dir: Option<PathBuf>,
-    trash: Arc<NodeTrash>,
-    transfers: Arc<NodeTransfers>,
 }
 
 impl HostVolumes {
     /// `root` is the equivalent of `/var/lib/kubelet`.
     pub fn new(env: Env, root: PathBuf) -> Self {
         Self {
-            transfers: Arc::new(NodeTransfers::new(root.clone())),
-            trash: Arc::new(NodeTrash::new(env.clone(), root.clone())),
             env,
             kubelet_dir: root.clone(),
             mounts_in_kubelet_dir: false,
@@ -428,40 +422,8 @@ impl VolumeBackend for HostVolumes {
         volume.dir(&self.root)
     }
 
-    fn transfers(&self) -> Option<Arc<NodeTransfers>> {
-        Some(self.transfers.clone())
-    }
-
-    fn trash(&self) -> Option<Arc<NodeTrash>> {
-        Some(self.trash.clone())
-    }
-
     fn csi(&self) -> Option<Arc<CsiManager>> {
         self.csi_manager.clone()
-    }
-
-    async fn has_local_volume(
-        &self,
-        volume: &LocalVolume,
-    ) -> Result<Option<bool>, VolumeBackendError> {
-        let (root, volume) = (self.root.clone(), volume.clone());
-        self.blocking(move || {
-            let exists = volume.checked_dir(&root).and_then(|it| it.try_exists());
-            exists.map(Some).map_err(|it| VolumeBackendError {
-                message: format!("failed to find volume {}: {it}", volume.name),
-            })
-        })
-        .await
-    }
-
-    async fn create_local_volume(&self, volume: &LocalVolume) -> Result<(), VolumeBackendError> {
-        let (root, volume) = (self.root.clone(), volume.clone());
-        self.blocking(move || {
-            local_dir::create(&root, &volume).map_err(|it| VolumeBackendError {
-                message: format!("failed to create volume {}: {it}", volume.name),
-            })
-        })
-        .await
     }
 
     async fn apply_quota(
@@ -482,17 +444,6 @@ impl VolumeBackend for HostVolumes {
                     Err(VolumeBackendError { message: reason })
                 }
             }
-        })
-        .await
-    }
-
-    async fn remove_local_volume(&self, volume: &LocalVolume) -> Result<(), VolumeBackendError> {
-        let (root, volume) = (self.root.clone(), volume.clone());
-        self.blocking(move || {
-            let failed = |it| VolumeBackendError {
-                message: format!("failed to remove volume {}: {it}", volume.name),
-            };
-            local_dir::remove(&root, &volume).map_err(failed)
         })
         .await
     }

@@ -1,23 +1,18 @@
-//! Reclaims this node's local PVs: when one is deleted, its data goes into the trash, and then its finalizer is removed.
-//!
-//! The finalizer makes this safe across restarts: the watch lists the volume again, and a directory that is already
-//! gone is not an error. The PV is re-read before the data is removed, because that cannot be undone.
+//! Follows this node's local PVs: expands them and, on a node with simulated pods, removes the finalizer of a deleted
+//! one. On other nodes, the `LocalVolumeOwner` does that once it has dealt with the data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kactor_json::{Value, json};
-use kactor_model::volume_transfer::TRANSFER_FINALIZER;
-use kactor_model::well_known::PV_PROTECTION_FINALIZER;
+use kactor_json::Value;
 use kactor_protocol::ErrorChain;
-use kactor_protocol::node::{
-    ApiTarget, ApiVerb, CallApi, LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, NodeWatchChange,
-};
+use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi, NodeWatchChange};
+use kactor_volumes::reclaim::{ReclaimAction, reclaim_action, release_patch};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::api::{ApiCallError, get_object};
 use crate::volumes::error::PodVolumeError;
-use crate::volumes::{VolumeContext, local_volume_directory, local_volume_quota, trash};
+use crate::volumes::{VolumeContext, local_volume_quota};
 
 /// Initial and maximum retry backoff.
 const RETRY_INITIAL: Duration = Duration::from_secs(1);
@@ -53,55 +48,15 @@ impl Drop for ReclaimGuard<'_> {
     }
 }
 
-/// What to do with a volume now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ReclaimAction {
-    Nothing,
-    /// Remove the data, then the finalizer.
-    Delete,
-    /// Remove only the finalizer, because the reclaim policy retains the data.
-    Retain,
-}
-
-/// Decides how to reclaim a volume. One that is still bound or protected by the pv-protection finalizer is left alone.
-fn reclaim_action(volume: &Value, node: &str) -> ReclaimAction {
-    let meta = &volume["metadata"];
-    let finalizers = meta["finalizers"].as_array().into_iter().flatten();
-    let has_finalizer = |name: &str| finalizers.clone().any(|it| it == name);
-    let is_on_this_node =
-        meta["labels"][LOCAL_PV_NODE_LABEL] == node && has_finalizer(LOCAL_PV_PROVISIONER);
-    let is_unused = !has_finalizer(PV_PROTECTION_FINALIZER) && volume["status"]["phase"] != "Bound";
-    // A move or clone may still put the directory in place, or take the PV to another host.
-    if has_finalizer(TRANSFER_FINALIZER) {
-        return ReclaimAction::Nothing;
-    }
-    if !is_on_this_node || !is_unused || !meta["deletionTimestamp"].is_string() {
-        return ReclaimAction::Nothing;
-    }
-    match volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete" {
-        true => ReclaimAction::Delete,
-        false => ReclaimAction::Retain,
-    }
-}
-
 /// Handles a change to one of this node's volumes: an expansion or a deletion.
 pub(crate) async fn handle_volume_change(ctx: VolumeContext, change: NodeWatchChange) {
     let volume: Option<Value> =
         change.object.as_ref().and_then(|it| serde_json::from_slice(it).ok());
     let Some(volume) = volume else { return ctx.quotas.forget_volume(&change.name) };
-    // A restored volume must not expire while it waits for a pod.
-    if let Err(error) = trash::restore(&ctx, &volume, false).await {
-        tracing::warn!(
-            volume = change.name,
-            error = %ErrorChain(&error),
-            "failed to restore a local volume; will retry when a pod mounts it"
-        );
-    }
-    local_volume_directory::mark_if_present(&ctx, &volume).await;
     if local_volume_quota::is_expanded(&volume) {
         return expand_with_retry(&ctx, &volume).await;
     }
-    if reclaim_action(&volume, &ctx.config.node_name) == ReclaimAction::Nothing {
+    if ctx.owner.is_some() || reclaim_action(&volume, &ctx.config.node_name) == ReclaimAction::Nothing {
         return;
     }
     let uid = change.uid.as_str();
@@ -145,18 +100,10 @@ async fn reclaim(ctx: &VolumeContext, name: &str, uid: &str) -> Result<(), PodVo
     if volume["metadata"]["uid"] != uid {
         return Ok(()); // The name now belongs to another PV.
     }
-    match reclaim_action(&volume, &ctx.config.node_name) {
-        ReclaimAction::Nothing => return Ok(()),
-        ReclaimAction::Delete => trash::discard(ctx, &volume).await?,
-        ReclaimAction::Retain => {}
+    if reclaim_action(&volume, &ctx.config.node_name) == ReclaimAction::Nothing {
+        return Ok(());
     }
-    let finalizers = volume["metadata"]["finalizers"].as_array().into_iter().flatten();
-    let remaining: Vec<&Value> = finalizers.filter(|it| **it != LOCAL_PV_PROVISIONER).collect();
-    let body = json!({ "metadata": {
-        "uid": uid,
-        "resourceVersion": volume["metadata"]["resourceVersion"],
-        "finalizers": remaining,
-    } });
+    let body = release_patch(&volume);
     let (verb, target) = (ApiVerb::MergePatch, volume_target(name));
     let call = CallApi { verb, target, options: vec![], body: body.to_string().into() };
     let reply = ctx.control_plane.call(call).await.map_err(ApiCallError::from)?;
@@ -180,31 +127,6 @@ pub(crate) fn volume_target(name: &str) -> ApiTarget {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn deletes_data_only_of_deleted_unbound_volume() {
-        let with_protection = json!([LOCAL_PV_PROVISIONER, "kubernetes.io/pv-protection"]);
-        let provisioner_only = json!([LOCAL_PV_PROVISIONER]);
-        for (node, finalizers, phase, policy, is_deleted, expected) in [
-            ("n1", &provisioner_only, "Released", "Delete", true, ReclaimAction::Delete),
-            ("n1", &provisioner_only, "Released", "Retain", true, ReclaimAction::Retain),
-            ("n1", &provisioner_only, "Released", "Delete", false, ReclaimAction::Nothing),
-            ("n1", &provisioner_only, "Bound", "Delete", true, ReclaimAction::Nothing),
-            ("n1", &with_protection, "Released", "Delete", true, ReclaimAction::Nothing),
-            ("n1", &json!([]), "Released", "Delete", true, ReclaimAction::Nothing),
-            ("n2", &provisioner_only, "Released", "Delete", true, ReclaimAction::Nothing),
-        ] {
-            let mut volume = json!({
-                "metadata": {"labels": {LOCAL_PV_NODE_LABEL: "n1"}, "finalizers": finalizers},
-                "spec": {"persistentVolumeReclaimPolicy": policy},
-                "status": {"phase": phase},
-            });
-            if is_deleted {
-                volume["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-            }
-            assert_eq!(reclaim_action(&volume, node), expected, "{node} {volume}");
-        }
-    }
 
     #[test]
     fn does_not_start_reclaim_twice() {

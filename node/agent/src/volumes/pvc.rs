@@ -4,8 +4,11 @@
 //! that names them. Upstream: the kubelet's desired_state_of_world_populator, whose messages are reused.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use kactor_json::Value;
+use kactor_model::volume_paths::is_volume_path;
+use kactor_model::volume_transfer::volume_path;
 use kactor_model::well_known::{HOLD_ANNOTATION, PROVISIONED_BY_ANNOTATION};
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
@@ -63,11 +66,18 @@ pub(crate) async fn resolve_all(
         volume.source = source_for(pod, &volume_name, &pv, &ctx.config.node_name)
             .map_err(|it| failed(it.into()))?;
         sources.insert(volume_name.clone(), volume.source.clone());
-        if matches!(volume.source, VolumeSource::LocalDir { .. }) {
+        if pv["metadata"]["annotations"][PROVISIONED_BY_ANNOTATION] == LOCAL_PV_PROVISIONER
+            && (matches!(volume.source, VolumeSource::LocalDir { .. })
+                || (pv["spec"]["hostPath"].is_object() && is_provisioned_path(&pv)))
+        {
             local_volumes.push(ClaimedVolume { volume_name, claim, volume: pv });
         }
     }
     Ok((sources, local_volumes))
+}
+
+fn is_provisioned_path(volume: &Value) -> bool {
+    is_volume_path(Path::new(volume_path(volume)), kactor_model::meta::name(volume))
 }
 
 /// Applies the sources that an earlier `resolve` returned.

@@ -15,7 +15,7 @@ use crate::volumes::backend::VolumeBackendError;
 use crate::volumes::certificate_files::{self, FilesByVolume};
 use crate::volumes::error::PodVolumeError;
 use crate::volumes::plugin_name::plugin_name;
-use crate::volumes::{VolumeContext, csi, local_volume_directory, local_volume_quota, pvc};
+use crate::volumes::{VolumeContext, csi, local_volume_quota, pvc};
 
 /// Sets up all volumes and returns the resolved PVC sources.
 pub(crate) async fn mount_all(
@@ -30,14 +30,20 @@ pub(crate) async fn mount_all(
     let plugins: Vec<_> = volumes.iter().map(|it| plugin_name(&it.source)).collect();
     ctx.metrics.volumes.set_desired(uid, plugins.clone());
     let mount = async {
-        for it in &local_volumes {
-            let result = local_volume_directory::ensure(ctx, &it.volume).await;
-            result.map_err(|error| PodVolumeError::set_up(&it.volume_name, error))?;
+        if let Some(owner) = &ctx.owner {
+            for it in &local_volumes {
+                owner.admit_pod(uid, &it.volume).await.map_err(|message| {
+                    PodVolumeError::set_up(&it.volume_name, VolumeBackendError { message })
+                })?;
+            }
         }
         pvc_sources.extend(csi::mount(ctx, pod, &mut volumes).await?);
         pvc_sources.extend(mount_file_systems(ctx, pod, &mut volumes).await?);
         let first_error = set_up_volumes(ctx, pod, observed, &volumes).await?.1;
         for it in &local_volumes {
+            if it.volume["spec"]["hostPath"].is_object() {
+                continue; // It was imported with its files, so it cannot get a quota.
+            }
             let result = local_volume_quota::set_up(ctx, uid, it).await;
             result.map_err(|error| PodVolumeError::set_up(&it.volume_name, error))?;
         }
@@ -57,6 +63,7 @@ pub(crate) async fn unmount_all(ctx: &VolumeContext, uid: &str) -> Result<(), Vo
     let started = ctx.env.monotonic();
     let result = ctx.volumes.unmount(uid).await;
     ctx.certificates.remove_pod(uid);
+    ctx.owner.iter().for_each(|it| it.release_pod(uid));
     let elapsed = ctx.env.monotonic().saturating_sub(started);
     ctx.metrics.volumes.record_unmount(uid, elapsed, result.is_ok());
     result

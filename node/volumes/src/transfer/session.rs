@@ -21,6 +21,8 @@ pub struct Progress {
     pub is_done: bool,
     /// File content, without holes.
     pub bytes: u64,
+    /// With directories.
+    pub files: u64,
     /// Of a finished `measure` or `digest`.
     pub digest: String,
     /// What a step of `read` has produced.
@@ -39,6 +41,7 @@ enum Pass {
 pub struct TransferJob {
     pass: Box<Pass>,
     bytes: u64,
+    files: u64,
 }
 
 fn data_len(record: &Record) -> usize {
@@ -47,7 +50,7 @@ fn data_len(record: &Record) -> usize {
 
 impl TransferJob {
     fn new(pass: Pass) -> Self {
-        Self { pass: Box::new(pass), bytes: 0 }
+        Self { pass: Box::new(pass), bytes: 0, files: 0 }
     }
 
     /// Adds up the files. The digest changes whenever an inode does.
@@ -107,6 +110,7 @@ impl TransferJob {
             };
             work += data_len(&record) + RECORD_COST;
             self.bytes += data_len(&record) as u64;
+            self.files += u64::from(matches!(record, Record::Enter(_) | Record::File(_)));
             match &mut *self.pass {
                 Pass::Measure(reader) => self.bytes = reader.allocated_bytes,
                 Pass::Digest(_, digest) => digest.add(record),
@@ -127,7 +131,7 @@ impl TransferJob {
             Pass::Digest(_, digest) if progress.is_done => progress.digest = digest.to_hex(),
             _ => {}
         }
-        progress.bytes = self.bytes;
+        (progress.bytes, progress.files) = (self.bytes, self.files);
         Ok(progress)
     }
 }

@@ -1,0 +1,25 @@
+//! What the node agent tells and asks the owner of the host's local volumes. A node with simulated pods has none.
+
+use async_trait::async_trait;
+use kactor_json::Value;
+
+use crate::VolumeRequestHandler;
+
+/// The methods that are not async must not block.
+#[async_trait]
+pub trait LocalVolumeOwner: VolumeRequestHandler {
+    /// Takes each version of this node's PVs, in order. `None` if one was deleted or has gone to another node.
+    fn observe_volume(&self, name: &str, volume: Option<Value>);
+    /// All of this node's PVs follow.
+    fn begin_relist(&self);
+    /// The PVs that were not observed since `begin_relist` are gone.
+    fn complete_relist(&self);
+    /// Takes each version of this node's Node.
+    fn observe_node(&self, node: &Value);
+    /// The mount gate. After a success, the PV's directory stays in place until `release_pod`. The error says why the
+    /// pod must wait.
+    async fn admit_pod(&self, pod_uid: &str, volume: &Value) -> Result<(), String>;
+    fn release_pod(&self, pod_uid: &str);
+    /// Returns once volume operations and the trash have given up the space that a full disk needs.
+    async fn free_space(&self);
+}
