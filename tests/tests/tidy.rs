@@ -21,7 +21,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire/metrics", &["wire/protocol"]),
     ("wire/quic", &["wire/protocol"]),
     ("wire/text", &["wire/protocol"]),
-    ("wire/volume-model", &["wire/json", "wire/protocol", "wire/quantity"]),
+    ("wire/volume-model", &["wire/json", "wire/model", "wire/protocol", "wire/quantity"]),
     ("actors/runtime", &["wire"]),
     ("raft", &["actors/runtime", "wire", "raft"]),
     ("actors/cache", &["actors/runtime", "raft/store", "wire"]),

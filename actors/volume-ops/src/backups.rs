@@ -27,11 +27,11 @@ use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_text::format::error_chain;
 
 use crate::hook_annotations::pod_hooks;
-use crate::records::{
+use crate::settings;
+use kactor_volume_model::records::{
     BackupRecord, ClaimDescription, HOLD_REASON, RECORD_ANNOTATION, RestoreOrder, claim_of,
     uses_claim,
 };
-use crate::settings;
 
 mod key;
 mod publisher;

@@ -4,7 +4,6 @@
 
 pub mod backups;
 mod hook_annotations;
-pub mod records;
 pub mod recovery_marker;
 pub mod report;
 pub mod settings;

@@ -11,7 +11,7 @@ use kactor_snapshots::schedule::overdue_after;
 use kactor_text::format::format_duration;
 use kactor_text::terminal::escape;
 
-use crate::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
+use kactor_volume_model::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 
 /// Within this time, a daily schedule should have seen a labeled PVC.
 pub(crate) const UNSEEN_AGE_MAX: Duration = Duration::from_secs(25 * 3600);

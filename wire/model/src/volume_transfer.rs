@@ -14,11 +14,10 @@ use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
 use serde::{Deserialize, Serialize};
 
 use crate::well_known::{
-    HOSTNAME_LABEL, PROVISIONED_BY_ANNOTATION, RESTORE_ANNOTATION, TRANSFER_ANNOTATION,
+    COPY_ANNOTATION, HOSTNAME_LABEL, PROVISIONED_BY_ANNOTATION, RESTORE_ANNOTATION,
+    TRANSFER_ANNOTATION,
 };
 use crate::{json, meta};
-
-pub mod request;
 
 /// Keeps the PV, and its data, until the hosts have cleaned up after a transfer.
 pub const TRANSFER_FINALIZER: &str = "kactor.dev/transfer";
@@ -56,6 +55,9 @@ pub struct VolumeTransfer {
     /// Grows with every attempt to copy. 0 until a leader has seen the transfer.
     pub attempt: u64,
     pub source: Option<TransferSource>,
+    /// The volume model's `TransferIdentities`. A leader of 0.2 drops them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identities: Option<Value>,
 }
 
 /// The directory that the current attempt copies.
@@ -80,6 +82,7 @@ impl VolumeTransfer {
             force,
             attempt: 0,
             source: None,
+            identities: None,
         }
     }
 
@@ -106,7 +109,7 @@ impl VolumeTransfer {
     }
 }
 
-/// Whether this update gives a local volume to another host, in a move or at the end of a restore. Only then may a PV's
+/// Whether this update gives a local volume another host or copy, in a move or after a restore. Only then may a PV's
 /// path and node affinity change. Whoever can patch PVs can write the annotations, so the path must be named after the
 /// PV, and cannot be just any directory of a host.
 pub fn is_relocation(new: &Value, old: &Value) -> bool {
@@ -117,7 +120,8 @@ pub fn is_relocation(new: &Value, old: &Value) -> bool {
     meta::annotation(old, PROVISIONED_BY_ANNOTATION) == Some(LOCAL_PV_PROVISIONER)
         && name.starts_with("pvc-")
         && suffix.is_some_and(|it| it.is_empty() || it.starts_with('_'))
-        && meta::label(new, LOCAL_PV_NODE_LABEL) != meta::label(old, LOCAL_PV_NODE_LABEL)
+        && (meta::label(new, LOCAL_PV_NODE_LABEL) != meta::label(old, LOCAL_PV_NODE_LABEL)
+            || meta::annotation(new, COPY_ANNOTATION) != meta::annotation(old, COPY_ANNOTATION))
         && (is_switch(new, old) || (is_ordered(old) && !is_ordered(new)))
 }
 

@@ -101,6 +101,10 @@ pub const DIRECTORY_CREATED: &str = "created";
 /// On a PV whose data is being copied or replaced: why, as in "being restored". Meanwhile no pod that uses it is
 /// scheduled or started, and an unbound PVC is not bound to it. Pods that already run are not affected.
 pub const HOLD_ANNOTATION: &str = "kactor.dev/hold";
+/// On a local PV: the identity of the copy that pods may write to.
+pub const COPY_ANNOTATION: &str = "kactor.dev/copy";
+/// On a local PV that is held because it is not known which of its copies is the newest.
+pub const SURVEY_ANNOTATION: &str = "kactor.dev/survey";
 /// On a local PV: the order to fill it from a backup.
 pub const RESTORE_ANNOTATION: &str = "kactor.dev/restore";
 /// On a local PV: the state of the move or clone that copies its data.

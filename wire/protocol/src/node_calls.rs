@@ -49,9 +49,18 @@ pub enum BackupCall {
     /// Succeeds if the order still stands, and stores this error in it. It can then be canceled again.
     UpdateOrder { volume: String, attempt: u64, error: Option<String> },
     /// Removes the order and its hold. A volume of another host becomes this node's, with this directory.
-    FinishOrder { volume: String, attempt: u64, dir: PathBuf },
+    FinishOrder {
+        volume: String,
+        attempt: u64,
+        dir: PathBuf,
+        /// The directory now has the order's next identity. Not so if the node gives up, or runs 0.2.
+        #[serde(default)]
+        is_labeled: bool,
+    },
     /// Returns [`BackupReply::Settings`].
     ReadSettings,
+    /// Returns [`BackupReply::Cluster`].
+    ReadCluster,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +74,16 @@ pub enum BackupReply {
     PodsLeft(u64),
     /// The snapshots crate's `SharedBackupSettings` as JSON. `None` for a control host of 0.2, which cannot tell.
     Settings(Option<String>),
+    /// `None` for a control host of 0.2.
+    Cluster(Option<ClusterIds>),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterIds {
+    /// The UID of the namespace `kube-system`, which a snapshot restore keeps.
+    pub uid: String,
+    /// The ID of the store, which a snapshot restore changes.
+    pub store: String,
 }
 
 /// The PVCs that are backed up on schedule: those that match the selector, and those of the classes.
@@ -93,6 +112,8 @@ pub struct VolumeAssignment {
     pub record: String,
     /// The PV's annotation with an order to restore it.
     pub order: Option<String>,
+    /// The PV's annotation with the identity of its copy. A control host of 0.2 leaves it out.
+    pub copy: Option<String>,
 }
 
 /// Names a PVC, and with it a repository.
@@ -116,6 +137,17 @@ pub struct BackupContext {
     pub description: String,
     /// The pods with hooks that use the volume.
     pub pods: Vec<PodHooks>,
+    /// The node's pods that use the volume and have not ended. `None` from a control host of 0.2.
+    pub users: Option<Vec<VolumeUser>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeUser {
+    pub uid: String,
+    /// `None` if the pod must not be frozen.
+    pub freeze_limit_ms: Option<u64>,
+    /// The names of all its PVCs, which are in the namespace of the volume's.
+    pub claims: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

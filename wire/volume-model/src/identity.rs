@@ -8,6 +8,9 @@
 //! A generation is the life of one writable directory. Any other copy shows it as of some point, and begins a new
 //! generation before a pod writes to it. No order depends on comparing the clocks of two hosts.
 
+use kactor_json::Value;
+use kactor_model::meta;
+use kactor_model::well_known::COPY_ANNOTATION;
 use serde::{Deserialize, Serialize};
 
 /// Older ancestors are forgotten. A copy of one of those is never chosen or removed without the user.
@@ -72,6 +75,24 @@ impl CopyIdentity {
     pub fn first(cluster: Option<String>, volume: &str) -> Self {
         let (generation, extent) = (Generation::default(), Extent::All);
         Self { cluster, lineage: volume.to_owned(), generation, extent }
+    }
+
+    pub fn parse(annotation: Option<&str>) -> Option<Self> {
+        serde_json::from_str(annotation?).ok()
+    }
+
+    /// What the PV names. A volume that was never moved or restored names nothing.
+    pub fn of(volume: &Value) -> Option<Self> {
+        Self::parse(meta::annotation(volume, COPY_ANNOTATION))
+    }
+
+    pub fn to_annotation(&self) -> String {
+        serde_json::to_string(self).expect("an identity serializes as JSON")
+    }
+
+    /// Whether both show the same data. The cluster is left out, because a host may not have known it.
+    pub fn is_same_state(&self, other: &Self) -> bool {
+        self.lineage == other.lineage && self.version() == other.version()
     }
 
     pub fn version(&self) -> Version {

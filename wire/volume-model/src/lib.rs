@@ -4,5 +4,11 @@
 
 pub mod backup;
 pub mod choice;
+pub mod commands;
 pub mod disk_marker;
 pub mod identity;
+pub mod mount;
+pub mod records;
+pub mod report;
+pub mod tags;
+pub mod transfer;

@@ -10,8 +10,8 @@ use kactor_json::json;
 use kactor_model::json;
 
 use super::core;
-use crate::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
 use crate::settings::read_key;
+use kactor_volume_model::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
 
 const KEY_FIELD: &str = "password";
 

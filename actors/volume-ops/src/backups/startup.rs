@@ -9,9 +9,9 @@ use kactor_protocol::node_calls::ClaimSelection;
 use kactor_text::format::error_chain;
 
 use super::{claimed_volumes, client, core, host_of};
-use crate::records::{BackupRecord, RestoreOrder};
 use crate::recovery_marker::RecoveryMarker;
 use crate::settings::is_selected;
+use kactor_volume_model::records::{BackupRecord, RestoreOrder};
 
 /// The settings of the starting host.
 pub struct BackupStartup<'a> {

@@ -7,9 +7,9 @@ use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_runtime::env::Env;
 
-use crate::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 use crate::report::{BackupReporter, UNSEEN_AGE_MAX, VolumeState};
 use crate::settings::BACKUP_LABEL;
+use kactor_volume_model::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 
 fn reporter(env: &Env) -> BackupReporter {
     BackupReporter { now: env.wall(), uptime: env.monotonic() }

@@ -8,7 +8,6 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures::future::try_join;
 use kactor_json::{Value, json};
-use kactor_model::volume_transfer::request::{TransferReply, TransferStep};
 use kactor_model::volume_transfer::{
     HOLD_FOR_MOVE, TransferPhase, TransferSource, VolumeTransfer, node_affinity, spec_at,
     volume_path,
@@ -19,6 +18,7 @@ use kactor_model::well_known::{
 use kactor_model::{json, meta, quantity};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_text::format::format_bytes;
+use kactor_volume_model::transfer::{TransferReply, TransferStep};
 
 use super::host_client::HostClient;
 use super::state::{Transfer, core, volume_at};

@@ -7,11 +7,11 @@ use anyhow::{Context, anyhow, bail};
 use async_trait::async_trait;
 use bytes::Bytes;
 use kactor_json::Value;
-use kactor_model::volume_transfer::request::{
-    TRANSFER_OPERATION, TransferReply, TransferRequest, TransferStep,
-};
 use kactor_runtime::env::Env;
 use kactor_streams::NodeStreams;
+use kactor_volume_model::transfer::{
+    TRANSFER_OPERATION, TransferReply, TransferRequest, TransferStep,
+};
 
 /// A lost host ends a request much sooner. This leaves time to sync a large copy to a slow disk.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1800);

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use kactor_json::{Value, json};
-use kactor_model::volume_transfer::request::TransferStep;
 use kactor_model::volume_transfer::{
     HOLD_FOR_MOVE, MOVE_ERROR_ANNOTATION, TransferPhase, VolumeTransfer, spec_at, volume_path,
 };
@@ -12,6 +11,7 @@ use kactor_model::well_known::{HOLD_ANNOTATION, SELECTED_NODE_ANNOTATION};
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_text::format::error_chain;
+use kactor_volume_model::transfer::TransferStep;
 
 use super::Coordinator;
 use super::state::{Transfer, api_error, core, is_released, volume_at};

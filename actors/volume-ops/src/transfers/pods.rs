@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use kactor_json::{Value, json};
-use kactor_model::volume_transfer::request::TransferStep;
 use kactor_model::volume_transfer::uses_claim;
 use kactor_model::{json, meta};
+use kactor_volume_model::transfer::TransferStep;
 
 use super::host_client::HostClient;
 use super::state::{Transfer, api_error, core};

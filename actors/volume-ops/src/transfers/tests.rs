@@ -3,7 +3,6 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use kactor_json::{Value, json};
-use kactor_model::volume_transfer::request::{TransferReply, TransferRequest, TransferStep};
 use kactor_model::volume_transfer::{
     HOLD_FOR_MOVE, MOVE_ERROR_ANNOTATION, TransferPhase, TransferSource, node_affinity, volume_path,
 };
@@ -11,6 +10,7 @@ use kactor_model::well_known::{HOLD_ANNOTATION, PROVISIONED_BY_ANNOTATION, RESTO
 use kactor_model::{json, meta};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_runtime::env::{Env, HostRuntime};
+use kactor_volume_model::transfer::{TransferReply, TransferRequest, TransferStep};
 use parking_lot::Mutex;
 
 use super::state::core;

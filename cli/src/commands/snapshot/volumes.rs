@@ -5,7 +5,7 @@ use kactor_data_dir::host_identity::HostIdentity;
 use kactor_protocol::store::Key;
 use kactor_state::ClusterState;
 use kactor_text::terminal::escape;
-use kactor_volume_ops::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
+use kactor_volume_model::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
 use kactor_volume_ops::recovery_marker::RecoveryMarker;
 
 /// Returns `None` if the cluster had no backups of volumes. `saved_by` is the host that saved the snapshot.

@@ -14,7 +14,7 @@ use kactor_protocol::node_calls::ClaimName;
 use kactor_runtime::env::Env;
 use kactor_text::format::format_bytes;
 use kactor_text::terminal::escape;
-use kactor_volume_ops::records::RestoreOrder;
+use kactor_volume_model::records::RestoreOrder;
 
 use super::operation_path;
 use crate::flags::ConnectArgs;

@@ -16,7 +16,7 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_runtime::env::Env;
 use kactor_text::format::{error_chain, format_bytes};
-use kactor_volume_ops::records::BackupRecord;
+use kactor_volume_model::records::BackupRecord;
 use serde::Serialize;
 
 use super::operation_path;

@@ -9,9 +9,6 @@ use anyhow::{Context, bail, ensure};
 use kactor_client::ApiClient;
 use kactor_client::blocking::block_on;
 use kactor_json::{Value, json};
-use kactor_model::volume_transfer::request::{
-    TRANSFER_OPERATION, TransferReply, TransferRequest, TransferStep,
-};
 use kactor_model::volume_transfer::{
     HOLD_FOR_MOVE, MOVE_ERROR_ANNOTATION, TransferPhase, VolumeTransfer, uses_claim,
 };
@@ -22,6 +19,9 @@ use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
 use kactor_runtime::env::Env;
 use kactor_text::format::format_bytes;
 use kactor_text::terminal::escape;
+use kactor_volume_model::transfer::{
+    TRANSFER_OPERATION, TransferReply, TransferRequest, TransferStep,
+};
 
 use crate::flags::OutputFormat;
 use crate::flags::volume_move::VolumeMoveArgs;

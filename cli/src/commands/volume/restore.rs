@@ -19,7 +19,7 @@ use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_
 use kactor_protocol::node_calls::ClaimName;
 use kactor_text::format::error_chain;
 use kactor_text::terminal::escape;
-use kactor_volume_ops::records::{
+use kactor_volume_model::records::{
     ClaimDescription, HOLD_REASON, RestoreOrder, claim_of, identity_tags, uses_claim,
 };
 

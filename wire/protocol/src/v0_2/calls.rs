@@ -14,6 +14,8 @@ const GROUP: &str = "kactor.internal";
 const CALL_BYTES_MAX: usize = 1 << 20;
 /// The fields that are JSON text in a message, and objects in 0.2.
 const DOCUMENT_FIELDS: [&str; 3] = ["record", "order", "description"];
+/// The fields that 0.2 does not have.
+const LATER_FIELDS: [&str; 3] = ["copy", "users", "is_labeled"];
 
 /// A call that has this form.
 pub trait JsonCall: Message {
@@ -123,6 +125,7 @@ impl JsonCall for BackupCall {
             BackupReply::Volumes(it) => write(&it),
             BackupReply::Key(it) | BackupReply::Settings(it) => write(&it),
             BackupReply::Context(it) => write(&it),
+            BackupReply::Cluster(it) => write(&it),
             BackupReply::PodsLeft(it) => write(&it),
         }
     }
@@ -132,6 +135,7 @@ impl JsonCall for BackupCall {
             Self::ListVolumes { .. } => read(&body).map(BackupReply::Volumes),
             Self::ReadKey => read(&body).map(BackupReply::Key),
             Self::ReadSettings => read(&body).map(BackupReply::Settings),
+            Self::ReadCluster => read(&body).map(BackupReply::Cluster),
             Self::PrepareBackup { .. } => read(&body).map(BackupReply::Context),
             Self::StopPods { .. } => read(&body).map(BackupReply::PodsLeft),
             Self::SaveRecord { .. }
@@ -142,7 +146,11 @@ impl JsonCall for BackupCall {
     }
 
     fn output_if_unknown(&self) -> Option<BackupReply> {
-        (*self == Self::ReadSettings).then_some(BackupReply::Settings(None))
+        match self {
+            Self::ReadSettings => Some(BackupReply::Settings(None)),
+            Self::ReadCluster => Some(BackupReply::Cluster(None)),
+            _ => None,
+        }
     }
 }
 
@@ -165,6 +173,9 @@ fn convert_documents(
 ) -> serde_json::Result<()> {
     for item in tree.as_array_mut().into_iter().flatten() {
         convert_documents(item, convert)?;
+    }
+    if let Some(fields) = tree.as_object_mut() {
+        fields.retain(|name, _| !LATER_FIELDS.contains(&name.as_str()));
     }
     for (name, value) in tree.as_object_mut().into_iter().flatten() {
         match DOCUMENT_FIELDS.contains(&name.as_str()) && !value.is_null() {

@@ -6,8 +6,13 @@ use kactor_json::Value;
 use kactor_model::well_known::RESTORE_ANNOTATION;
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
+use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::{ClaimName, VolumeAssignment};
 use serde::{Deserialize, Serialize};
+
+use crate::backup::RepositoryProblem;
+use crate::identity::CopyIdentity;
+use crate::report::CopyRef;
 
 /// On a local PV: a [`BackupRecord`].
 pub const RECORD_ANNOTATION: &str = "kactor.dev/backup-status";
@@ -36,6 +41,17 @@ pub struct BackupRecord {
     /// sample may miss it, so only a verification of all data clears this.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_damaged: bool,
+    /// Why the backup of `last_success` has no guarantee, if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub no_guarantee: Option<String>,
+    /// When the last verified backup with a guarantee started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_guaranteed: Option<Timestamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<RepositoryProblem>,
+    /// How long the latest backup froze the pods.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pause_ms: Option<u64>,
 }
 
 impl BackupRecord {
@@ -48,6 +64,11 @@ impl BackupRecord {
     }
 }
 
+/// Empty unless the PV is a local volume of kactor.
+pub fn host_of(volume: &Value) -> &str {
+    meta::label(volume, LOCAL_PV_NODE_LABEL).unwrap_or_default()
+}
+
 /// The PVC that a PV is bound to.
 pub fn claim_of(volume: &Value) -> ClaimName {
     ClaimName {
@@ -56,7 +77,7 @@ pub fn claim_of(volume: &Value) -> ClaimName {
     }
 }
 
-/// Tells a host to fill a volume from a backup. It stays until that is done, so a restore survives restarts.
+/// Tells a host to fill a volume from a copy. It stays until that is done, so a restore survives restarts.
 ///
 /// It is the PV's [`RESTORE_ANNOTATION`]. On the PVC, it would let a tenant name any repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,9 +99,25 @@ pub struct RestoreOrder {
     /// Why the latest try failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// A directory or trash entry of `host` to use. `backup` is then [`NO_BACKUP`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local: Option<CopyRef>,
+    /// The identity of the volume afterward. kactor 0.2 leaves it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<CopyIdentity>,
+    /// The volume's directory is outdated or missing, so a failure does not end the order.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_required: bool,
 }
 
+/// No backup has this ID, so a host of 0.2 fails an order for a local copy, and does not take the newest backup.
+pub const NO_BACKUP: &str = "local-copy";
+
 impl RestoreOrder {
+    pub fn to_annotation(&self) -> String {
+        serde_json::to_string(self).expect("an order serializes as JSON")
+    }
+
     pub fn parse(annotation: Option<&str>) -> Option<Self> {
         serde_json::from_str(annotation?).ok()
     }
@@ -99,6 +136,9 @@ impl RestoreOrder {
             only_if_missing: false,
             is_swapping: false,
             error: None,
+            local: None,
+            next: None,
+            is_required: false,
         }
     }
 
@@ -139,11 +179,6 @@ impl ClaimDescription {
     }
 }
 
-/// The tags that tell which volume a backup was made of. A move changes the PV, and an undo the PVC's UID.
-pub fn identity_tags(volume: &str, claim_uid: &str) -> [String; 2] {
-    [format!("volume={volume}"), format!("claim-uid={claim_uid}")]
-}
-
 /// Whether a pod is scheduled, has not ended, and uses this PVC of its namespace.
 pub fn uses_claim(pod: &Value, claim: &str) -> bool {
     let is_claim = |volume: &Value| match json::get(volume, "ephemeral").is_object() {
@@ -159,6 +194,7 @@ pub fn uses_claim(pod: &Value, claim: &str) -> bool {
 pub trait VolumeRecords {
     fn record(&self) -> BackupRecord;
     fn order(&self) -> Option<RestoreOrder>;
+    fn identity(&self) -> Option<CopyIdentity>;
 }
 
 impl VolumeRecords for VolumeAssignment {
@@ -168,6 +204,10 @@ impl VolumeRecords for VolumeAssignment {
 
     fn order(&self) -> Option<RestoreOrder> {
         RestoreOrder::parse(self.order.as_deref())
+    }
+
+    fn identity(&self) -> Option<CopyIdentity> {
+        CopyIdentity::parse(self.copy.as_deref())
     }
 }
 

@@ -5,6 +5,8 @@
 use kactor_json::Value;
 use serde::{Deserialize, Serialize};
 
+use crate::identity::{CopyIdentity, Point};
+
 /// An incompatible change of these types, or of the stream of files, needs another name.
 pub const TRANSFER_OPERATION: &str = "transfer";
 
@@ -19,6 +21,36 @@ pub struct TransferRequest {
     pub step: TransferStep,
     /// Counts the requests of a repeated step from 0, so that a host notices one that it has missed.
     pub sequence: u64,
+    /// `None` from a leader of 0.2, and from a command that asks for the `Status`.
+    #[serde(default)]
+    pub fence: Option<Fence>,
+    /// `None` until the source has been measured, and from a leader of 0.2.
+    #[serde(default)]
+    pub identities: Option<TransferIdentities>,
+}
+
+/// Names the leader that sends a request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fence {
+    /// The ID of the store. Epochs begin again in a store that was restored.
+    pub store: String,
+    pub epoch: u64,
+}
+
+impl Fence {
+    pub fn is_older_than(&self, other: &Self) -> bool {
+        self.store == other.store && self.epoch < other.epoch
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransferIdentities {
+    /// `Depart` and `Retire` leave a directory with another label alone.
+    pub source: CopyIdentity,
+    /// The label that `Publish` gives the copy.
+    pub copy: CopyIdentity,
+    /// What the PV names once pods may use the copy.
+    pub next: CopyIdentity,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -31,6 +63,10 @@ pub enum TransferStep {
     Read,
     /// Source, repeated: computes the digest of the volume.
     Digest,
+    /// Source, before the switch: durably notes where the data goes. It is not sent to a host of 0.2.
+    Depart {
+        target: String,
+    },
     /// Source: moves the directory to the trash if it has this inode.
     Retire {
         inode: u64,
@@ -39,6 +75,8 @@ pub enum TransferStep {
     Prepare {
         quota_bytes: u64,
         needed_bytes: u64,
+        #[serde(default)]
+        needed_inodes: u64,
     },
     /// Target, repeated: writes the next part of the stream, which follows the request.
     Write,
@@ -66,4 +104,10 @@ pub struct TransferReply {
     pub inode: u64,
     pub is_verifying: bool,
     pub pod_uids: Vec<String>,
+    /// Of `Measure`: the number of files and directories.
+    pub inodes: u64,
+    /// Of `Measure`: the directory's label. `None` from a host of 0.2.
+    pub identity: Option<CopyIdentity>,
+    /// Of `Measure`: a point that is later than all backups of the directory.
+    pub point: Point,
 }

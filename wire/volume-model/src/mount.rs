@@ -1,0 +1,21 @@
+//! Why a host does not let a pod mount a local volume. `kactor why` recognizes these texts in Events.
+
+pub const DISK_MISSING_TEXT: &str = "the volume's disk is not mounted";
+pub const WRONG_COPY_TEXT: &str = "is not the volume's current copy";
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MountRefusal {
+    /// With the text of `DiskMarker::describe_missing`.
+    #[error("{text}: {advice}", text = DISK_MISSING_TEXT)]
+    DiskMissing { advice: String },
+    #[error(
+        "the volume's directory {dir} does not exist on this node; it is not created again, because it may have \
+         held data"
+    )]
+    DirectoryMissing { dir: String },
+    #[error("{dir} {text}; see `kactor volume list`, and choose with `kactor volume use`", text = WRONG_COPY_TEXT)]
+    WrongCopy { dir: String },
+    /// Such as "being restored".
+    #[error("the volume is {0}")]
+    Busy(String),
+}

@@ -1,0 +1,52 @@
+//! A backup's identity in its tags, which restic keeps when it copies or retags a backup.
+
+use crate::backup::{Backup, Consistency};
+use crate::identity::{CopyIdentity, Point};
+
+/// The ID of the store, which a snapshot restore changes.
+pub const STORE_TAG: &str = "cluster=";
+pub const VOLUME_TAG: &str = "volume=";
+pub const CLAIM_UID_TAG: &str = "claim-uid=";
+/// The identity's JSON, with semicolons for the commas that a tag cannot contain.
+const COPY_TAG: &str = "copy=";
+
+/// `identity` is that of the backup, not of the directory. The first three tags are those of 0.2.
+pub fn backup_tags(
+    identity: &CopyIdentity,
+    store: &str,
+    volume: &str,
+    claim_uid: &str,
+) -> Vec<String> {
+    vec![
+        format!("{VOLUME_TAG}{volume}"),
+        format!("{CLAIM_UID_TAG}{claim_uid}"),
+        format!("{STORE_TAG}{store}"),
+        format!("{COPY_TAG}{}", identity.to_annotation().replace(',', ";")),
+    ]
+}
+
+impl Backup {
+    pub fn tag(&self, prefix: &str) -> Option<&str> {
+        self.tags.iter().find_map(|it| it.strip_prefix(prefix))
+    }
+
+    /// `None` for a backup of 0.2 or of another program.
+    pub fn tagged_identity(&self) -> Option<CopyIdentity> {
+        CopyIdentity::parse(Some(&self.tag(COPY_TAG)?.replace(';', ",")))
+    }
+
+    /// `None` if another program made the backup.
+    pub fn identity(&self) -> Option<CopyIdentity> {
+        let first = |volume| CopyIdentity::first(None, volume).copied_at(Point(self.time.0));
+        self.tagged_identity().or_else(|| self.tag(VOLUME_TAG).map(first))
+    }
+
+    pub fn has_guarantee(&self) -> bool {
+        self.consistency.is_some_and(Consistency::is_crash_consistent)
+    }
+
+    /// The rule of 0.2: whether it was made of this very PV or PVC.
+    pub fn is_of(&self, volume: &str, claim_uid: &str) -> bool {
+        self.tag(VOLUME_TAG) == Some(volume) || self.tag(CLAIM_UID_TAG) == Some(claim_uid)
+    }
+}
