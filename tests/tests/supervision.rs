@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 const ONE_SHOT_TASKS: &[&str] = &["backup-settings", "ingress-class", "reserved-space"];
 /// These run only with the flags of `optional_flags`.
 const OPTIONAL_ACTORS: &[&str] =
-    &["acme", "admission-files", "audit-log", "audit-webhook", "trace-export", "volumes/backups"];
+    &["acme", "admission-files", "audit-log", "audit-webhook", "trace-export"];
 
 /// No trace is sampled and no certificate is requested, so `server` gets only audit events.
 fn optional_flags(host: &TestHost, server: &TestWebhook) -> Vec<String> {

@@ -600,10 +600,8 @@ impl AgentActor {
             match watch_kind {
                 NodeWatchKind::Pods => self.pod_changed(change, ctx),
                 NodeWatchKind::Volumes => {
-                    ctx.spawn(
-                        local_volumes::handle_volume_change(self.deps.volume_context(), change)
-                            .into_actor(self),
-                    );
+                    let work = local_volumes::observe(self.deps.volume_context(), change);
+                    ctx.spawn(work.into_actor(self));
                 }
                 other => self.object_changed(other, &change),
             }
@@ -611,6 +609,10 @@ impl AgentActor {
         match (watch_kind, outcome) {
             (NodeWatchKind::Pods, BatchOutcome::Complete { listed }) => {
                 self.remove_orphans(listed, ctx)
+            }
+            (NodeWatchKind::Volumes, BatchOutcome::Complete { listed }) => {
+                self.deps.volume_owner.iter().for_each(|it| it.complete_list(&listed));
+                self.network.complete_relist(watch_kind)
             }
             (other, BatchOutcome::Complete { .. }) => self.network.complete_relist(other),
             _ => {}
@@ -633,6 +635,7 @@ impl Handler<Tell<PodFinished>> for AgentActor {
 
     fn handle(&mut self, tell: Tell<PodFinished>, ctx: &mut Context<Self>) {
         let Some(finished) = self.pods.remove(&tell.body.uid) else { return };
+        self.deps.volume_owner.iter().for_each(|it| it.release_pod(&tell.body.uid));
         if self.pods.is_empty() {
             self.pods.clear(); // Frees the B-tree's last node.
         }

@@ -12,13 +12,10 @@ use kactor_protocol::node_calls::{BackupCall, BackupReply};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_runtime::watch;
-use kactor_snapshots::schedule::SnapshotSchedule;
 use kactor_snapshots::settings::{
-    BackupSettings, HostBackupFlags, SharedBackupSettings, VolumePolicy,
+    BackupSettings, HostBackupFlags, SharedBackupSettings,
 };
 use kactor_volume_ops::settings::SETTINGS_ANNOTATION;
-
-use crate::engine::BackupStore;
 
 const TASK: TaskSpec =
     TaskSpec::new("volumes/settings", Executor::Node, "follows the cluster's backup settings")
@@ -33,20 +30,11 @@ pub struct VolumeBackupConfig {
     pub dir: Option<PathBuf>,
     /// Without one, the cluster's key is used.
     pub key_file: Option<PathBuf>,
-    /// This and the following fields come from this host's flags alone. [`SettingsFeed`] includes the cluster's.
-    pub(crate) store: Option<BackupStore>,
-    pub(crate) schedule: Option<SnapshotSchedule>,
-    pub(crate) retention: usize,
-    pub(crate) verify_percent: u8,
 }
 
 impl VolumeBackupConfig {
     pub fn new(flags: HostBackupFlags, dir: Option<PathBuf>, key_file: Option<PathBuf>) -> Self {
-        let BackupSettings { bucket, volumes, .. } = flags.without_cluster();
-        let VolumePolicy { schedule, retention, verify_percent, .. } = volumes;
-        let bucket = bucket.and_then(|it| it.config().ok()).map(|it| BackupStore::S3(Box::new(it)));
-        let store = dir.clone().map(BackupStore::Directory).or(bucket);
-        Self { flags, dir, key_file, store, schedule, retention, verify_percent }
+        Self { flags, dir, key_file }
     }
 }
 

@@ -28,14 +28,14 @@ mod process;
 /// Backs up volumes as of one instant, each into the repository at its position, and returns the result of each. A file
 /// that cannot be read fails its volume's backup. The pods are thawed before this returns or is dropped.
 pub async fn back_up(
-    repositories: &[Repository],
+    (repositories, host_level_bytes): (&[Repository], u64),
     group: BackupGroup,
     first_contact: FirstContact,
     freeze: FreezeFuture<'_>,
     on_event: EventHandler<'_>,
 ) -> Result<Vec<Result<BackupReport, EngineError>>, EngineError> {
     let repositories = repositories.iter().map(Repository::for_job).collect::<Result<_, _>>()?;
-    let job = Job { repositories, operation: Operation::Backup(group), first_contact };
+    let job = Job { repositories, operation: Operation::Backup(group), first_contact, host_level_bytes };
     match run_job(&job, Some(freeze), on_event).await? {
         Outcome::Backup(results) => Ok(results),
         _ => Err(unexpected_outcome()),
@@ -141,7 +141,7 @@ impl Repository {
     /// Like `list`. As a step of a backup or a restore, it should wait for the bucket, as the other operations do.
     pub async fn list_with(&self, first_contact: FirstContact) -> Result<Vec<Backup>, EngineError> {
         let job =
-            Job { repositories: vec![self.for_job()?], operation: Operation::List, first_contact };
+            Job { repositories: vec![self.for_job()?], operation: Operation::List, first_contact, host_level_bytes: 0 };
         match run_job(&job, None, &mut |_| ()).await {
             Ok(Outcome::List(backups)) => Ok(backups),
             Ok(_) => Err(unexpected_outcome()),
@@ -155,9 +155,12 @@ impl Repository {
     pub async fn forget(
         &self,
         ids: Vec<String>,
+        host_level_bytes: u64,
         on_event: EventHandler<'_>,
     ) -> Result<PruneReport, EngineError> {
-        match self.run(Operation::Forget(ids), on_event).await? {
+        let (repositories, operation) = (vec![self.for_job()?], Operation::Forget(ids));
+ let job = Job { repositories, operation, first_contact: FirstContact::Wait, host_level_bytes };
+        match run_job(&job, None, on_event).await? {
             Outcome::Forget(report) => Ok(report),
             _ => Err(unexpected_outcome()),
         }
@@ -178,7 +181,7 @@ impl Repository {
         on_event: EventHandler<'_>,
     ) -> Result<Outcome, EngineError> {
         let first_contact = FirstContact::Wait;
-        let job = Job { repositories: vec![self.for_job()?], operation, first_contact };
+        let job = Job { repositories: vec![self.for_job()?], operation, first_contact, host_level_bytes: 0 };
         run_job(&job, None, on_event).await
     }
 

@@ -1,5 +1,7 @@
 //! What the node agent tells and asks the owner of the host's local volumes. A node with simulated pods has none.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use kactor_json::Value;
 
@@ -10,10 +12,8 @@ use crate::VolumeRequestHandler;
 pub trait LocalVolumeOwner: VolumeRequestHandler {
     /// Takes each version of this node's PVs, in order. `None` if one was deleted or has gone to another node.
     fn observe_volume(&self, name: &str, volume: Option<Value>);
-    /// All of this node's PVs follow.
-    fn begin_relist(&self);
-    /// The PVs that were not observed since `begin_relist` are gone.
-    fn complete_relist(&self);
+    /// Ends a list of this node's PVs, which has these UIDs. All others are gone.
+    fn complete_list(&self, uids: &BTreeSet<String>);
     /// Takes each version of this node's Node.
     fn observe_node(&self, node: &Value);
     /// The mount gate. After a success, the PV's directory stays in place until `release_pod`. The error says why the

@@ -15,17 +15,17 @@ use crate::store::{Store, StoredFile};
 
 /// Holds files until they are complete. restic ignores it.
 const UNFINISHED_DIR: &str = "tmp";
-/// This process does not know the host's directories, so it assumes that a file system of this size holds the store.
-const HOST_DISK_BYTES_MIN: u64 = 5 << 30;
 
 pub struct DirectoryStore {
     root: PathBuf,
+    /// `Ladder::host_level_bytes` of its disk.
+    host_level_bytes: u64,
 }
 
 impl DirectoryStore {
     /// The directory is created by the first write.
-    pub fn new(root: PathBuf) -> Self {
-        Self { root }
+    pub fn new(root: PathBuf, host_level_bytes: u64) -> Self {
+        Self { root, host_level_bytes }
     }
 
     /// Writes and syncs a temporary file, and lets `publish` give it its name.
@@ -53,9 +53,9 @@ impl DirectoryStore {
         let space = rustix::fs::statvfs(&self.root)?;
         let [capacity, free] = [space.f_blocks, space.f_bavail]
             .map(|it| Space::from_bytes(it.saturating_mul(space.f_frsize)));
-        let holds_store = capacity.bytes >= HOST_DISK_BYTES_MIN;
-        let disk = FileSystem { capacity, free, holds_store, ..FileSystem::default() };
-        let ladder = Ladder { disk, eviction: Space::ZERO };
+        let holds_pods = self.host_level_bytes > 0;
+        let disk = FileSystem { capacity, free, holds_pods, ..FileSystem::default() };
+        let ladder = Ladder { disk, eviction: Space::from_bytes(self.host_level_bytes) };
         ladder.check(Space::from_bytes(bytes), Space::ZERO).map_err(|refusal| {
             let message = format!("no space left in {}: {refusal}", self.root.display());
             io::Error::new(io::ErrorKind::StorageFull, message)

@@ -1,24 +1,34 @@
-//! Creates the directory of a local PV exactly once, so that a lost volume is never replaced by an empty one.
+//! The mount gate: a pod gets a directory only if that is the copy which its PV names.
 //!
-//! The PV's `DIRECTORY_ANNOTATION` remembers the creation, because the node itself may have been replaced. The directory
-//! is durable before the PV is marked, and no container uses it before that.
+//! A directory is created exactly once, so that a lost volume is never replaced by an empty one. The PV's
+//! `DIRECTORY_ANNOTATION` remembers that, because the node itself may have been replaced.
+//!
+//! The caller's PV may be old. That is enough to use a directory as it is, so a normal start needs no control host.
+//! Anything else is decided from a PV that was read while no other operation could touch the directory.
 
 use std::time::Duration;
 
+use anyhow::{Context, bail, ensure};
 use kactor_json::{Value, json};
 use kactor_model::meta;
-use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING};
-use kactor_protocol::node::{ApiVerb, CallApi};
-use kactor_protocol::{ErrorChain, Timestamp};
-use kactor_volumes::local_dir::{self, LocalVolume};
+use kactor_model::well_known::{
+    DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING, HOLD_ANNOTATION,
+};
+use kactor_protocol::Timestamp;
+use kactor_volume_model::identity::CopyIdentity;
+use kactor_volume_model::mount::MountRefusal;
+use kactor_volume_model::records::{HOLD_REASON, RestoreOrder};
+use kactor_volumes::reclaim::{ReclaimAction, reclaim_action};
 
-use crate::api::ApiCallError;
-use crate::volumes::VolumeContext;
-use crate::volumes::backend::VolumeBackendError;
-use crate::volumes::error::PodVolumeError;
-use crate::volumes::local_volumes::volume_target;
-use crate::volumes::trash;
+use crate::agenda::{Work, WorkResult};
+use crate::control_plane::VOLUMES;
+use crate::owner::Owner;
+use crate::report::{MISSING_DISK_INTERVAL, PUBLISH_DELAY};
+use crate::states::Activity;
+use crate::store::labels::writable_identity;
+use crate::store::trash::ClaimTooSmall;
 
+const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How old a PV without the annotation may be, or how far in the future, to count as new.
 const UNMARKED_AGE_MAX: Duration = Duration::from_secs(120);
 
@@ -51,63 +61,115 @@ fn directory_action(
     }
 }
 
-/// Makes sure that a pod can mount the PV's directory.
-pub(crate) async fn ensure(ctx: &VolumeContext, volume: &Value) -> Result<(), PodVolumeError> {
-    let local_volume = LocalVolume::from_pv(volume);
-    if ctx.volumes.has_local_volume(&local_volume).await? == Some(false) {
-        trash::restore(ctx, volume, true).await?;
+pub(crate) fn is_unused(pv: &Value) -> bool {
+    meta::annotation(pv, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING)
+}
+
+/// Why the PV keeps pods away, and the owner from changing anything by itself.
+pub(crate) fn hold_of(pv: &Value) -> Option<&str> {
+    let is_awaited = |it: RestoreOrder| it.is_swapping || it.is_required || is_unused(pv);
+    let is_ordered = RestoreOrder::of(pv).is_some_and(is_awaited);
+    meta::annotation(pv, HOLD_ANNOTATION).or(is_ordered.then_some(HOLD_REASON))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caller {
+    Pod,
+    /// A volume that has no pod must not expire in the trash, or keep the label of its source.
+    Watch,
+}
+
+impl Owner {
+    pub async fn admit(&self, pod: &str, pv: Value) -> anyhow::Result<()> {
+        let name = meta::name(&pv).to_owned();
+        let names = [name.as_str()];
+        let turn = self.begin(&names, Activity::Checking);
+        let _permit = self.within(TURN_TIMEOUT, "another operation on the volume", turn).await?;
+        self.check_directory(pv, Caller::Pod).await?;
+        let observed = self.host.observed.lock();
+        ensure!(observed.pods.contains(pod), "the pod has ended");
+        self.host.change_states(|it| it.add_user(&name, pod));
+        Ok(())
     }
-    let Some(exists) = ctx.volumes.has_local_volume(&local_volume).await? else { return Ok(()) };
-    match directory_action(volume, exists, ctx.env.wall(), ctx.env.monotonic()) {
-        DirectoryAction::Use => Ok(()),
-        DirectoryAction::Create => create_and_mark(ctx, volume).await,
-        DirectoryAction::CreateUnmarked => {
-            ctx.volumes.create_local_volume(&local_volume).await?;
-            let _ = mark_created(ctx, volume).await; // Without the mark, the PV counts as used once it is no longer new.
+
+    pub async fn follow_volume(&self, name: &str) -> WorkResult {
+        let Some(pv) = self.observed_pv(name) else { return Ok(None) };
+        if reclaim_action(&pv, &self.host.setup.host) != ReclaimAction::Nothing {
+            return self.reclaim(name).await;
+        }
+        if meta::is_terminating(&pv) || hold_of(&pv).is_some() {
+            return Ok(None);
+        }
+        let _permit = self.begin(&[name], Activity::Checking).await;
+        let Err(error) = self.check_directory(pv, Caller::Watch).await else { return Ok(None) };
+        // A refusal is reported to the pods that it concerns.
+        match error.downcast_ref::<MountRefusal>() {
+            Some(MountRefusal::DiskMissing { .. }) => Ok(Some(MISSING_DISK_INTERVAL)),
+            None if !error.is::<ClaimTooSmall>() => Err(error),
+            _ => Ok(None),
+        }
+    }
+
+    async fn check_directory(&self, mut pv: Value, caller: Caller) -> anyhow::Result<()> {
+        let (env, volume) = (&self.host.env, self.volume_of(&pv)?);
+        let look = self.on_volume(&volume, |store, volume| {
+            let is_departing = store.notes()?.departures.iter().any(|it| it.is_open_for(&volume.name));
+            let keeps_label = store.identity(&volume.dir)?.is_none_or(|label| {
+                writable_identity(Some(&label), volume).is_some_and(|it| it.is_same_state(&label))
+            });
+            Ok((store.has_dir(&volume.dir)?, is_departing, keeps_label))
+        });
+        let (exists, is_departing, keeps_label) = look.await?;
+        if caller == Caller::Watch && !exists && is_unused(&pv) {
+            return Ok(());
+        }
+        let is_plain = exists && keeps_label && !is_departing && !self.may_have_changed(&pv);
+        if !is_plain {
+            let current = self.read_own_pv(&volume.name).await.context("failed to read the PV")?;
+            let current = current.filter(|it| meta::uid(it) == volume.uid);
+            pv = current.ok_or_else(|| MountRefusal::Busy("no longer on this node".to_owned()))?;
+        }
+        if let Some(reason) = hold_of(&pv) {
+            bail!(MountRefusal::Busy(reason.to_owned()));
+        }
+        let volume = self.volume_of(&pv)?;
+        let action = directory_action(&pv, exists, env.wall(), env.monotonic());
+        // An imported hostPath volume is new to this cluster, but has had data.
+        let may_create = exists || (caller == Caller::Pod && !pv["spec"]["hostPath"].is_object());
+        let creates = may_create && !matches!(action, DirectoryAction::Use | DirectoryAction::ReportLoss);
+        let may_recover = !exists && !is_unused(&pv) && !meta::is_terminating(&pv);
+        let settle = self.on_volume(&volume, move |store, volume| {
+            if may_recover && store.recover_deleted(volume)? {
+                tracing::info!(volume = volume.name, "restored a volume from the trash");
+            } else if creates {
+                store.create(volume)?;
+            }
+            store.settle(volume, |_| ())?;
+            if is_departing {
+                // The volume is here and not held, so its move was canceled.
+                store.change_notes(|it| it.departures.retain(|it| !it.is_open_for(&volume.name)))?;
+            }
             Ok(())
+        });
+        settle.await?;
+        if !is_plain {
+            self.host.wake_after(Work::Publish, PUBLISH_DELAY);
         }
-        DirectoryAction::ReportLoss => {
-            let dir = ctx.volumes.local_volume_dir(&local_volume);
-            Err(VolumeBackendError { message: local_dir::describe_missing(&dir) }.into())
+        if !creates {
+            return Ok(());
         }
+        let annotations = json!({ DIRECTORY_ANNOTATION: DIRECTORY_CREATED });
+        let patch = json!({ "metadata": { "uid": volume.uid, "annotations": annotations } });
+        let marked = self.patch(VOLUMES, &volume.name, patch).await;
+        // Without the mark, an unmarked PV counts as used once it is no longer new.
+        if action == DirectoryAction::Create { marked } else { Ok(()) }
     }
-}
 
-/// Marks a pending PV whose directory exists. A node of an earlier version creates directories without marking them.
-pub(crate) async fn mark_if_present(ctx: &VolumeContext, volume: &Value) {
-    let name = meta::name(volume);
-    if meta::annotation(volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING)
-        && !meta::is_terminating(volume)
-        && matches!(
-            ctx.volumes.has_local_volume(&LocalVolume::from_pv(volume)).await,
-            Ok(Some(true))
-        )
-        && let Err(error) = create_and_mark(ctx, volume).await
-    {
-        tracing::warn!(
-            volume = name,
-            error = %ErrorChain(&error),
-            "failed to mark a local volume as created; will retry when a pod mounts it"
-        );
-    }
-}
-
-async fn create_and_mark(ctx: &VolumeContext, volume: &Value) -> Result<(), PodVolumeError> {
-    ctx.volumes.create_local_volume(&LocalVolume::from_pv(volume)).await?;
-    Ok(mark_created(ctx, volume).await?)
-}
-
-async fn mark_created(ctx: &VolumeContext, volume: &Value) -> Result<(), ApiCallError> {
-    let body = json!({ "metadata": {
-        "uid": meta::uid(volume),
-        "annotations": { DIRECTORY_ANNOTATION: DIRECTORY_CREATED },
-    } });
-    let (verb, target) = (ApiVerb::MergePatch, volume_target(meta::name(volume)));
-    let call = CallApi { verb, target, options: vec![], body: body.to_string().into() };
-    let reply = ctx.control_plane.call(call).await?;
-    match reply.code {
-        200..300 => Ok(()),
-        code => Err(ApiCallError::rejected(code, &reply.body)),
+    /// Whether this host has seen a sign that this version of the PV is out of date.
+    fn may_have_changed(&self, pv: &Value) -> bool {
+        let (name, observed) = (meta::name(pv), self.host.observed.lock());
+        let differs = |it: &Value| hold_of(it).is_some() || CopyIdentity::of(it) != CopyIdentity::of(pv);
+        observed.volumes.get(name).map_or(observed.is_listed, differs) || self.transfers.has(name)
     }
 }
 
@@ -115,6 +177,22 @@ async fn mark_created(ctx: &VolumeContext, volume: &Value) -> Result<(), ApiCall
 mod tests {
     use super::DirectoryAction::{Create, CreateUnmarked, ReportLoss, Use};
     use super::*;
+
+    #[test]
+    fn order_keeps_pods_away_only_from_a_directory_that_must_not_be_used() {
+        for (directory, is_swapping, is_required, expected) in [
+            ("created", false, false, false),
+            ("created", true, false, true),
+            ("created", false, true, true),
+            ("pending", false, false, true),
+        ] {
+            let mut pv = json!({ "metadata": { "annotations": { DIRECTORY_ANNOTATION: directory } } });
+            assert_eq!(hold_of(&pv), None);
+            let order = RestoreOrder { is_swapping, is_required, ..RestoreOrder::new(&pv, "n1", Timestamp(1)) };
+            meta::set_annotation(&mut pv, kactor_model::well_known::RESTORE_ANNOTATION, &order.to_annotation());
+            assert_eq!(hold_of(&pv).is_some(), expected, "{pv}");
+        }
+    }
 
     #[test]
     fn creates_only_a_directory_that_cannot_have_held_data() {

@@ -1,393 +1,331 @@
-//! Carries out the restore orders on this host's PVs.
+//! Carries out the orders on PVs, which fill a volume from a backup, a trash entry or another directory.
 //!
-//! The backup is restored beside the volume while its pods keep running. Only a complete copy takes the volume's place,
-//! and the order is removed after that, so every step can be repeated after a crash.
+//! A backup is restored beside the volume while its pods keep running. Only a complete copy takes the volume's place,
+//! and the order is removed after that. The disk shows how far an order has come, so it continues after a crash.
 
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
-use kactor_json::{Value, json};
+use anyhow::{bail, ensure};
+use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::{BackupCall, BackupReply, VolumeAssignment};
-use kactor_runtime::env::Executor;
-use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_text::format::error_chain;
-use kactor_volume_ops::records::{BackupRecord, RestoreOrder, VolumeRecords, identity_tags};
-use kactor_volumes::host::is_mount_point;
-use kactor_volumes::local_dir::LocalVolume;
-use kactor_volumes::staging::Staging;
+use kactor_volume_model::commands::{JobResult, JobStatus};
+use kactor_volume_model::identity::{Extent, Point};
+use kactor_volume_model::records::{RestoreOrder, VolumeRecords};
+use kactor_volume_model::report::TrashCause;
 
-use crate::commands::{JobResult, JobStatus};
-use crate::engine::{EngineError, EngineErrorKind, Event, FirstContact, Progress, RestoreRequest};
-use crate::service::{VolumeBackups, WRONG_REPLY};
-use crate::unfinished::{StagedCopy, UnfinishedWork};
+use crate::agenda::{Work, WorkResult};
+use crate::control_plane::WRONG_REPLY;
+use crate::owner::{Owner, Permit};
+use crate::states::Activity;
+use crate::store::labels::Label;
+use crate::store::staging::StagingState;
+use crate::store::trash::parent_of;
+use crate::store::{Store, Volume, unless_full};
 
-const TASK: TaskSpec = TaskSpec::new(
-    "volumes/restores",
-    Executor::Node,
-    "runs restores, leftover post hooks and cleanups",
-)
-.without_time_limit()
-.quiet();
-const RETRY_INITIAL: Duration = Duration::from_secs(2);
-const RETRY_MAX: Duration = Duration::from_secs(5 * 60);
+mod fill;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// After this time, the other orders get their turn.
+/// The watch does not show that an order for another host's volume was canceled.
+const LIST_INTERVAL: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-fn staging_of(copy: &StagedCopy) -> io::Result<Staging> {
-    // The kubelet directory matters only for a volume without a path.
-    let volume = LocalVolume { name: copy.volume.clone(), path: Some(copy.dir.clone()) };
-    Staging::new(Path::new("/"), &volume, copy.attempt)
+/// An order, with the directories that it concerns.
+#[derive(Clone)]
+struct Restore {
+    order: RestoreOrder,
+    assigned: VolumeAssignment,
+    job: String,
+    /// The volume's directory so far. `None` in a takeover.
+    own: Option<Volume>,
+    target: Volume,
 }
 
-/// How far an order has come, as the disk shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NextStep {
     Fill,
     Swap,
     Finish,
+    /// The order is only for a missing directory, and there is one.
+    Keep,
 }
 
-fn next_step(staging: &Staging, only_if_missing: bool) -> io::Result<NextStep> {
-    let dir = staging.volume_dir();
-    let exists = match dir.symlink_metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        other => Some(other?),
-    };
-    if exists.is_some() && only_if_missing {
-        return Ok(NextStep::Finish);
+/// A copy stays on its disk, so the volume may get another path.
+fn target_dir(order: &RestoreOrder, volume: &Volume) -> PathBuf {
+    match order.local.as_ref().map(|it| parent_of(Path::new(&it.path))) {
+        Some(parent) if parent != volume.parent() => parent.join(&volume.name),
+        _ => volume.dir.clone(),
     }
-    if exists.is_some_and(|it| it.is_dir()) && is_mount_point(dir)? {
-        let message = format!("{} is a mount point; restore with --to instead", dir.display());
-        return Err(io::Error::other(message));
-    }
-    if staging.is_sealed() {
-        return Ok(NextStep::Swap);
-    }
-    // Without a sealed copy, this succeeds only if the attempt was published before.
-    Ok(if staging.publish().is_ok() { NextStep::Finish } else { NextStep::Fill })
 }
 
-impl VolumeBackups {
-    pub(super) fn start_pending_work(self: &Arc<Self>) {
-        let backups = self.clone();
-        self.env.start_task(TASK, move || PendingWork {
-            backups: backups.clone(),
-            delay: RETRY_INITIAL,
-            state: Value::Null,
-        });
+impl Restore {
+    fn local_path(&self) -> Option<&Path> {
+        self.order.local.as_ref().map(|it| Path::new(&it.path))
     }
 
-    /// Returns the error of each order that is left.
-    async fn run_orders(&self) -> anyhow::Result<Vec<String>> {
-        let has_copies = !self.unfinished.lock().await.staged.is_empty();
-        if self.config.store.is_none() && !has_copies {
-            return Ok(Vec::new());
+    /// Whether the order only gives the volume's own directory its next identity.
+    fn is_in_place(&self) -> bool {
+        self.own.as_ref().is_some_and(|it| Some(it.dir.as_path()) == self.local_path())
+    }
+
+    fn next_step(&self, store: &Store) -> anyhow::Result<NextStep> {
+        let Self { order, target, .. } = self;
+        let (state, label) = (store.staging(target, order.attempt).state()?, store.identity(&target.dir)?);
+        let is_labeled = order.next.as_ref().zip(label).is_some_and(|(next, it)| it.is_same_state(next));
+        if is_labeled || state == StagingState::Published {
+            return Ok(NextStep::Finish);
         }
-        let mut orders = Vec::new();
+        if let Some(own) = self.own.as_ref().filter(|_| order.only_if_missing)
+            && store.disk.exists(&own.dir)?
+        {
+            return Ok(NextStep::Keep);
+        }
+        ensure!(
+            self.local_path() == Some(target.dir.as_path()) || !store.disk.is_mount_point(&target.dir)?,
+            "{} is a mount point; restore with --to instead",
+            target.dir.display()
+        );
+        let has_copy = order.local.is_some() || state == StagingState::Sealed;
+        Ok(if has_copy { NextStep::Swap } else { NextStep::Fill })
+    }
+
+    /// Unlike a deletion, this fails on a full disk, because the replaced data was promised to the trash.
+    fn swap(&self, store: &Store, now: Timestamp) -> anyhow::Result<()> {
+        let Self { order, target, .. } = self;
+        // Without a next identity, the restored data continues the generation.
+        let extent = if order.next.is_some() { Extent::All } else { Extent::UpTo(Point(now.0)) };
+        if let Some(own) = self.own.as_ref().filter(|_| !self.is_in_place())
+            && store.check_disk(own.parent())?.is_none()
+        {
+            store.put_in_trash(own, TrashCause::Replaced, extent, now)?;
+        }
+        let label = Label::new(target, order.next.clone().unwrap_or_else(|| target.current()));
+        if self.local_path() == Some(target.dir.as_path()) {
+            return store.set_label(target, Some(&label));
+        }
+        if store.disk.exists(&target.dir)? {
+            // It was not the PV's directory, so without a label nothing says that it has any of the PV's writes.
+            let extent = store.label(&target.dir)?.map_or(Extent::UpTo(Point(0)), |_| extent);
+            let stale = Volume { identity: None, ..target.clone() };
+            store.put_in_trash(&stale, TrashCause::Replaced, extent, now)?;
+        }
+        match self.local_path() {
+            None => store.staging(target, order.attempt).publish(Some(&label)),
+            Some(path) if path.parent() == Some(target.parent()) => {
+                store.move_in(path, target, Some(&label))?;
+                store.set_label(&Volume::at(path.to_owned()), None)
+            }
+            Some(path) => {
+                ensure!(store.take_from_trash(path, target, label.identity)?, "the copy has left the trash");
+                Ok(())
+            }
+        }
+    }
+}
+
+impl Owner {
+    pub async fn find_orders(&self) -> WorkResult {
+        if self.cluster.lock().is_none() {
+            self.read_cluster().await?;
+        }
+        let mut orders = BTreeMap::new();
         for volume in self.list_volumes().await? {
-            if let Some(order) = volume.order().filter(|it| it.host == self.host) {
-                orders.push((volume, order));
+            orders.extend(self.order_of(&volume).map(|it| (volume.name, it)));
+        }
+        let staged = self.on_disk(Store::unfinished).await?.staged;
+        let before = std::mem::replace(&mut *self.orders.lock(), orders.clone());
+        for name in orders.keys().chain(before.keys()).chain(staged.iter().map(|it| &it.volume)) {
+            let [old, new] = [&before, &orders].map(|it| it.get(name).map(|it| it.attempt));
+            if new.is_none() || new != old {
+                self.host.wake(Work::Order(name.clone()));
+                self.host.wake(Work::Publish);
             }
         }
-        let mut outstanding: Vec<(String, u64)> =
-            orders.iter().map(|(volume, order)| (volume.name.clone(), order.attempt)).collect();
-        self.discard_copies(&outstanding).await;
-        let mut errors = Vec::new();
-        for (volume, order) in &orders {
-            let run = self.run_order(volume, order);
-            if let Err(error) = self.env.report_success_once_stable(run).await {
-                errors.push(format!("failed to restore volume {}: {error}", volume.name));
-            } else {
-                outstanding.retain(|it| it.0 != volume.name);
-                self.discard_copies(&outstanding).await;
-            }
+        Ok((!orders.is_empty()).then_some(LIST_INTERVAL))
+    }
+
+    fn order_of(&self, volume: &VolumeAssignment) -> Option<RestoreOrder> {
+        volume.order().filter(|it| it.host == self.host.setup.host)
+    }
+
+    /// Whether the last list has this order.
+    fn is_listed(&self, volume: &str, order: &RestoreOrder) -> bool {
+        self.orders.lock().get(volume).is_some_and(|it| it.attempt == order.attempt)
+    }
+
+    pub async fn follow_order(&self, name: &str) -> WorkResult {
+        let assigned = self.list_volumes().await?.into_iter().find(|it| it.name == name);
+        let order = assigned.as_ref().and_then(|it| self.order_of(it));
+        self.discard_staged(name, order.as_ref().map(|it| it.attempt)).await?;
+        let (Some(assigned), Some(order)) = (assigned, order) else { return Ok(None) };
+        if !self.is_listed(name, &order) || !self.host.observed.lock().is_listed {
+            self.host.wake(Work::FindOrders);
+            return Ok(Some(POLL_INTERVAL));
         }
-        Ok(errors)
-    }
-
-    /// Removes the staging directories of all but these volumes and attempts.
-    async fn discard_copies(&self, outstanding: &[(String, u64)]) {
-        let staged = self.unfinished.lock().await.staged.clone();
-        for copy in staged {
-            if outstanding.iter().any(|it| it.0 == copy.volume && it.1 == copy.attempt) {
-                continue;
-            }
-            if let Err(error) = self.discard_copy(&copy).await {
-                tracing::warn!(volume = copy.volume, error = %error_chain(&error), "failed to clean up after a restore");
-            }
-        }
-    }
-
-    async fn discard_copy(&self, copy: &StagedCopy) -> anyhow::Result<()> {
-        let staging = staging_of(copy)?;
-        self.env.run_on(Executor::Blocking, async move { staging.discard() }).await?;
-        let forget = |work: &mut UnfinishedWork| work.staged.retain(|it| it != copy);
-        self.update_unfinished(&forget).await
-    }
-
-    /// Fails if the order remains.
-    async fn run_order(
-        &self,
-        volume: &VolumeAssignment,
-        order: &RestoreOrder,
-    ) -> Result<(), String> {
-        let (name, attempt, job) = (volume.name.as_str(), order.attempt, order.job(&volume.name));
+        let volume = self.assigned_volume(&assigned)?;
+        let target = Volume { dir: target_dir(&order, &volume), ..volume.clone() };
+        let own = (assigned.host == self.host.setup.host).then_some(volume);
+        let restore = Restore { job: order.job(name), order, assigned, own, target };
         // Without a job, only the progress is missing.
-        let _ = self.add_job(&job, JobStatus::Waiting("a backup of the volume".to_owned()));
-        let _guard = loop {
-            if let Some(guard) = self.try_lock_volume(name) {
-                break guard;
+        let _ = self.jobs.add(&restore.job, "a backup of the volume");
+        let permit = self.begin(&[name], Activity::Restoring).await;
+        let (result, is_ended) = self.run_order(&restore, &permit).await;
+        self.jobs.finish(&restore.job, &result);
+        if let Err(error) = result {
+            tracing::warn!(volume = name, error = %error_chain(&error), "failed to restore a volume");
+            if !is_ended {
+                return Err(error);
             }
-            self.env.sleep(POLL_INTERVAL).await;
-        };
-        self.update_job(&job, JobStatus::Running(Progress::default()));
-        let copy = StagedCopy { volume: name.to_owned(), dir: self.volume_dir(volume), attempt };
-        let result = self.restore(volume, order, &copy).await;
-        let outcome = match &result {
-            Ok(_) => Ok(()),
+        }
+        self.host.wake(Work::FindOrders);
+        self.discard_staged(name, None).await.map(|()| None)
+    }
+
+    /// Also returns whether the order is gone.
+    async fn run_order(&self, restore: &Restore, permit: &Permit) -> (anyhow::Result<JobResult>, bool) {
+        let result = match self.prepare(restore, permit).await {
+            Ok(result) => result,
             Err(error) => {
-                // The cause may be damage that the samples have missed, and that new backups would share.
-                let is_own = volume.host == self.host && order.source == volume.claim;
-                let kind = error.downcast_ref::<EngineError>().map(|it| it.kind);
-                if is_own && kind.is_some_and(|it| it != EngineErrorKind::Unavailable) {
-                    self.mark_damaged(volume).await;
-                }
-                let error = error_chain(error);
-                tracing::warn!(volume = name, %error, "failed to restore a volume");
-                let is_gone = self.handle_failure(volume, order, &copy, error.clone()).await;
-                if is_gone { Ok(()) } else { Err(error) }
+                let is_ended = self.give_up(restore).await;
+if !is_ended { self.note_failure(restore, &error).await; }
+                return (Err(error), is_ended);
             }
         };
-        self.finish_job(&job, result);
-        outcome
-    }
-
-    /// Reads the record again, because a backup may have ended while the order waited for the volume's lock.
-    async fn mark_damaged(&self, volume: &VolumeAssignment) {
-        let volumes = self.list_volumes().await.unwrap_or_default();
-        // An outdated record does less harm than damage that is forgotten.
-        let record = volumes.iter().find(|it| it.name == volume.name).unwrap_or(volume).record();
-        if !record.is_damaged {
-            self.save_record(&volume.name, BackupRecord { is_damaged: true, ..record }).await;
+        match self.put_in_place(restore, permit).await {
+            Ok(step) => {
+                let finished = self.finish_order(restore, step).await;
+                let is_ended = finished.is_ok();
+                (finished.map(|()| result), is_ended)
+            }
+            Err(error) => {
+                self.note_failure(restore, &error).await;
+                (Err(error), false)
+            }
         }
     }
 
-    /// Gives the order up if the volume still has its data: nobody expects a failed restore to replace it hours later.
-    /// Returns whether the order is gone.
-    async fn handle_failure(
-        &self,
-        volume: &VolumeAssignment,
-        order: &RestoreOrder,
-        copy: &StagedCopy,
-        error: String,
-    ) -> bool {
-        let (name, attempt) = (volume.name.clone(), order.attempt);
-        let Ok(staging) = staging_of(copy) else { return false };
-        let (exists, is_sealed) = (copy.dir.is_dir(), staging.is_sealed());
-        if !exists && !is_sealed {
-            // A partial copy must not fill the disk until the next try.
-            let _ = self.discard_copy(copy).await;
-        }
-        if exists && !is_sealed && volume.host == self.host {
-            let call = BackupCall::FinishOrder { volume: name, attempt, dir: copy.dir.clone() };
-            return self.call(call).await.is_ok();
-        }
-        let _ =
-            self.call(BackupCall::UpdateOrder { volume: name, attempt, error: Some(error) }).await;
-        false
+    async fn next_step(&self, restore: &Restore) -> anyhow::Result<NextStep> {
+        let copy = restore.clone();
+        self.on_volume(&restore.target, move |store, _| copy.next_step(store)).await
     }
 
-    async fn restore(
-        &self,
-        volume: &VolumeAssignment,
-        order: &RestoreOrder,
-        copy: &StagedCopy,
-    ) -> anyhow::Result<JobResult> {
-        let (name, attempt, job) = (&volume.name, order.attempt, order.job(&volume.name));
-        let staging = staging_of(copy)?;
-        let mut result = JobResult::default();
-        if self.next_step(&staging, order).await? == NextStep::Fill {
-            result = self.fill(volume, order, copy).await?;
-        } else if volume.host != self.host && !self.unfinished.lock().await.staged.contains(copy) {
-            // It may have come with the old host's disk, or date from before an earlier takeover.
-            let warning = format!(
-                "{} existed and was kept; if its data is outdated, run `kactor volume restore {}`",
-                copy.dir.display(),
-                volume.claim.name
-            );
-            tracing::warn!(volume = volume.name, %warning, "took over a volume without restoring it");
-            result.warnings.push(warning);
+    /// Does all that can be refused, while the pods still run.
+    async fn prepare(&self, restore: &Restore, permit: &Permit) -> anyhow::Result<JobResult> {
+        let Restore { order, own, target, .. } = restore;
+        let is_known = order.local.is_none() || self.parents().await?.contains(target.parent());
+        ensure!(is_known, "{:?} is not a directory for volumes", target.parent());
+        if let Some(own) = own.as_ref().filter(|_| order.only_if_missing && order.local.is_none()) {
+            // What the claim had when it was deleted is newer than its backups.
+            let _permit = self.begin(&[own.name.as_str()], Activity::Checking).await;
+            self.on_volume(own, Store::recover_deleted).await?;
         }
-        // Pods that wait for a missing directory need no restart. All others have the old data mounted.
-        if !order.only_if_missing || volume.host != self.host {
-            self.update_job(&job, JobStatus::Waiting("the volume's pods to stop".to_owned()));
-            self.stop_pods(name, attempt).await?;
+        match (self.next_step(restore).await?, &order.local) {
+            (NextStep::Fill, _) => return self.fill(restore, permit).await,
+            (NextStep::Swap, Some(local)) => drop(self.find_copy(local).await?),
+            _ => {}
+        }
+        Ok(JobResult::default())
+    }
+
+    /// Ends the order if the volume still has its data: nobody expects a failed restore to replace it hours later.
+    async fn give_up(&self, restore: &Restore) -> bool {
+        let may_end = !restore.order.is_required && !restore.order.is_swapping;
+        let Some(own) = restore.own.as_ref().filter(|_| may_end) else { return false };
+        self.on_volume(own, |store, it| store.has_dir(&it.dir)).await.unwrap_or(false)
+            && self.finish_order(restore, NextStep::Keep).await.is_ok()
+    }
+
+    async fn note_failure(&self, restore: &Restore, error: &anyhow::Error) {
+        let (volume, attempt) = (restore.target.name.clone(), restore.order.attempt);
+        // The next try stores it again.
+        let _ = self.call(BackupCall::UpdateOrder { volume, attempt, error: Some(error_chain(error)) }).await;
+    }
+
+    async fn finish_order(&self, restore: &Restore, step: NextStep) -> anyhow::Result<()> {
+        let kept = restore.own.as_ref().filter(|_| step == NextStep::Keep);
+        let call = BackupCall::FinishOrder {
+            volume: restore.target.name.clone(),
+            attempt: restore.order.attempt,
+            dir: kept.unwrap_or(&restore.target).dir.clone(),
+            is_labeled: kept.is_none() && restore.order.next.is_some(),
+        };
+        self.call(call).await.map(drop)
+    }
+
+    /// Returns `Finish` or `Keep`.
+    async fn put_in_place(&self, restore: &Restore, permit: &Permit) -> anyhow::Result<NextStep> {
+        let Restore { order, own, target, .. } = restore;
+        if let step @ (NextStep::Finish | NextStep::Keep) = self.next_step(restore).await? {
+            return Ok(step);
+        }
+        // Pods that wait for a missing directory need no restart.
+        let stops_pods = own.is_none() || !(order.only_if_missing || restore.is_in_place());
+        if stops_pods {
+            self.jobs.update(&restore.job, JobStatus::Waiting("the volume's pods to stop".to_owned()));
+            let stop = self.within(STOP_TIMEOUT, "the volume's pods to stop", self.stop_pods(restore));
+            let stopped = permit.run(stop).await;
+            if stopped.is_err() && !order.is_swapping {
+                self.discard_staged(&target.name, None).await?;
+            }
+            stopped???;
+        }
+        let orphan = restore.local_path().filter(|it| it.parent() == Some(target.parent()) && *it != target.dir);
+        let orphan = orphan.map(|it| Volume::at(it.to_owned()));
+        let names: Vec<&str> = orphan.iter().chain([target]).map(|it| it.name.as_str()).collect();
+        let _permit = self.begin(&names, Activity::Swapping).await;
+        match self.next_step(restore).await? {
+            NextStep::Fill => bail!("the restored copy has disappeared"),
+            NextStep::Swap => {}
+            step => return Ok(step),
+        }
+        if stops_pods {
+            self.ensure_unused(own.as_ref().unwrap_or(target)).await?;
+        }
+        if let Some(orphan) = &orphan {
+            self.ensure_orphaned(orphan).await?;
+        }
+        if let Some(local) = &order.local {
+            self.find_copy(local).await?;
         }
         // This and a cancellation are both conditional writes of the PV, so only one of them succeeds.
-        self.call(BackupCall::BeginSwap { volume: name.clone(), attempt }).await?;
-        match self.next_step(&staging, order).await? {
-            NextStep::Fill => bail!("the restored copy or the volume's directory has disappeared"),
-            NextStep::Swap => self.swap(volume, staging).await?,
-            NextStep::Finish => {}
-        }
-        let dir = copy.dir.clone();
-        self.call(BackupCall::FinishOrder { volume: name.clone(), attempt, dir }).await?;
-        Ok(result)
+        self.call(BackupCall::BeginSwap { volume: target.name.clone(), attempt: order.attempt }).await?;
+        let (copy, now) = (restore.clone(), self.host.env.wall());
+        let swapped = self.on_volume(target, move |store, _| copy.swap(store, now)).await;
+        self.copies_changed();
+        swapped?;
+        tracing::info!(volume = target.name, "restored a volume");
+        Ok(NextStep::Finish)
     }
 
-    async fn next_step(&self, staging: &Staging, order: &RestoreOrder) -> io::Result<NextStep> {
-        let (staging, only_if_missing) = (staging.clone(), order.only_if_missing);
-        self.env
-            .run_on(Executor::Blocking, async move { next_step(&staging, only_if_missing) })
-            .await
-    }
-
-    /// Leaves a sealed copy.
-    async fn fill(
-        &self,
-        volume: &VolumeAssignment,
-        order: &RestoreOrder,
-        copy: &StagedCopy,
-    ) -> anyhow::Result<JobResult> {
-        let repository = self.readable_repository(&order.source).await?;
-        let backup = match &order.backup {
-            Some(id) => id.clone(),
-            None => {
-                // An earlier PVC of this name may have belonged to somebody else.
-                let tags = identity_tags(&volume.name, &volume.claim_uid);
-                let backups = repository.list_with(FirstContact::Wait).await?;
-                let newest =
-                    backups.iter().rfind(|it| tags.iter().any(|tag| it.tags.contains(tag)));
-                let location = repository.location();
-                newest
-                    .with_context(|| format!("{location} has no backup of this volume"))?
-                    .id
-                    .clone()
-            }
-        };
-        let remember = |work: &mut UnfinishedWork| {
-            work.staged.retain(|it| it != copy);
-            work.staged.push(copy.clone());
-        };
-        self.update_unfinished(&remember).await?;
-        let (staging, quota_bytes) = (staging_of(copy)?, volume.capacity_bytes);
-        let create = async move {
-            let partial = staging.partial_dir();
-            if partial.is_dir() { Ok(partial) } else { staging.create(quota_bytes) }
-        };
-        let target = self.env.run_on(Executor::Blocking, create).await;
-        let target = target.context("failed to create a directory for the restored data")?;
-        let job = order.job(&volume.name);
-        let mut on_event = |event: Event| self.report_event(&job, event);
-        let request = RestoreRequest { backup: Some(backup), target, resume: true };
-        let report = repository.restore(request, &mut on_event).await?;
-        let staging = staging_of(copy)?;
-        let sealed = self.env.run_on(Executor::Blocking, async move { staging.seal() }).await;
-        sealed.context("failed to sync the restored data")?;
-        Ok(JobResult { backup: Some(report.backup), warnings: report.warnings })
-    }
-
-    async fn stop_pods(&self, volume: &str, attempt: u64) -> anyhow::Result<()> {
-        let deadline = self.env.monotonic() + STOP_TIMEOUT;
+    async fn stop_pods(&self, restore: &Restore) -> anyhow::Result<()> {
+        let volume = restore.own.as_ref().unwrap_or(&restore.target);
         loop {
-            let call = BackupCall::StopPods { volume: volume.to_owned(), attempt };
+            let call = BackupCall::StopPods { volume: volume.name.clone(), attempt: restore.order.attempt };
             let BackupReply::PodsLeft(n_pods) = self.call(call).await? else { bail!(WRONG_REPLY) };
-            if n_pods == 0 {
+            if n_pods == 0 && self.users(volume).await?.is_empty() {
                 return Ok(());
             }
-            ensure!(self.env.monotonic() < deadline, "{n_pods} pods still use the volume");
-            self.env.sleep(POLL_INTERVAL).await;
+            self.host.env.sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn swap(&self, volume: &VolumeAssignment, staging: Staging) -> anyhow::Result<()> {
-        let replaced = json!({
-            "metadata": { "name": volume.name, "uid": volume.uid },
-            "spec": {
-                "local": { "path": staging.volume_dir().display().to_string() },
-                "claimRef": { "namespace": volume.claim.namespace, "name": volume.claim.name },
-            },
-        });
-        if staging.volume_dir().is_dir() {
-            let trash = self.volumes.trash().context("this node has no trash")?;
-            trash.keep_replaced(&replaced).await?;
+    /// Removes the copies that orders for this volume have left, except for one attempt's.
+    async fn discard_staged(&self, name: &str, kept: Option<u64>) -> anyhow::Result<()> {
+        for copy in self.on_disk(Store::unfinished).await?.staged {
+            if copy.volume == name && Some(copy.attempt) != kept {
+                let volume = Volume::at(copy.dir.clone());
+                let discard = self.on_volume(&volume, move |store, volume| {
+                    store.staging(volume, copy.attempt).discard()?;
+                    unless_full(store.change_unfinished(|work| work.staged.retain(|it| *it != copy)))
+                });
+                discard.await?;
+            }
         }
-        let published = self.env.run_on(Executor::Blocking, async move { staging.publish() }).await;
-        published.context("failed to put the restored data in place")?;
-        tracing::info!(volume = volume.name, "restored a volume from a backup");
         Ok(())
     }
 }
 
-struct PendingWork {
-    backups: Arc<VolumeBackups>,
-    /// The wait while work is unfinished.
-    delay: Duration,
-    state: Value,
-}
-
-impl Task for PendingWork {
-    async fn activate(&mut self) -> TaskResult {
-        let are_hooks_done = self.backups.retry_post_hooks().await;
-        let is_scratch_clear = self.backups.retry_clear_scratch().await;
-        let orders = self.backups.run_orders().await;
-        let errors =
-            orders.map_err(|it| TaskError::new(it.context("failed to check for restores")))?;
-        self.state = json!({
-            "pendingRestores": errors.len(),
-            "areHooksDone": are_hooks_done,
-            "isScratchClear": is_scratch_clear,
-        });
-        if are_hooks_done && is_scratch_clear && errors.is_empty() {
-            return Ok(Next::OnChange);
-        }
-        let longer = (self.delay * 2).min(RETRY_MAX);
-        let delay = std::mem::replace(&mut self.delay, longer);
-        // Hooks and scratch copies are also pending during a healthy backup.
-        if errors.is_empty() {
-            return Ok(Next::After(delay));
-        }
-        Err(TaskError::several(errors).retry_after(delay))
-    }
-
-    fn state(&self) -> Value {
-        self.state.clone()
-    }
-
-    async fn changed(&mut self) {
-        self.backups.work_available.notified().await;
-        self.delay = RETRY_INITIAL;
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    use super::NextStep::{Fill, Finish, Swap};
-    use super::*;
-
-    #[test]
-    fn continues_after_a_crash_at_any_step_and_never_swaps_twice() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = temp.path().join("pvc-1");
-        let copy = StagedCopy { volume: "pvc-1".to_owned(), dir: dir.clone(), attempt: 1 };
-        let staging = staging_of(&copy).unwrap();
-        let steps = || [false, true].map(|it| next_step(&staging, it).unwrap());
-        assert_eq!(steps(), [Fill, Fill], "the volume is lost");
-        std::fs::create_dir(&dir).unwrap();
-        assert_eq!(steps(), [Fill, Finish], "the volume has data");
-        std::fs::write(staging.create(0).unwrap().join("file"), "restored").unwrap();
-        assert_eq!(steps(), [Fill, Finish], "the copy is partial");
-        staging.seal().unwrap();
-        assert_eq!(steps(), [Swap, Finish], "the copy is complete");
-        std::fs::remove_dir(&dir).unwrap();
-        assert_eq!(steps(), [Swap, Swap], "the old data is in the trash");
-        staging.publish().unwrap();
-        assert_eq!(steps(), [Finish, Finish], "the copy is in place");
-        let later = staging_of(&StagedCopy { attempt: 2, ..copy }).unwrap();
-        assert_eq!(next_step(&later, false).unwrap(), Fill);
-    }
-}
+mod tests;

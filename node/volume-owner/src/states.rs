@@ -138,6 +138,12 @@ impl VolumeStates {
         self.operations[&ticket].canceled_because.as_deref()
     }
 
+    /// The mount gate does not count, because it delays no copy.
+    pub fn is_idle(&self, volume: &str) -> bool {
+        let mut all = self.operations.values().filter(|it| it.activity != Activity::Checking);
+        !all.any(|it| it.volumes.iter().any(|it| it == volume))
+    }
+
     pub fn is_doing(&self, volume: &str, activity: Activity) -> bool {
         let mut all = self.operations.values();
         all.any(|it| it.activity == activity && it.volumes.iter().any(|it| it == volume))
@@ -148,11 +154,8 @@ impl VolumeStates {
         self.users.insert((volume.to_owned(), pod.to_owned()));
     }
 
-    /// Returns whether the pod had a volume.
-    pub fn remove_user(&mut self, pod: &str) -> bool {
-        let len = self.users.len();
+    pub fn remove_user(&mut self, pod: &str) {
         self.users.retain(|it| it.1 != pod);
-        self.users.len() < len
     }
 
     pub fn users(&self, volume: &str) -> BTreeSet<String> {

@@ -1,38 +1,41 @@
 //! This host's part in moving or cloning a local volume: it performs the steps that the leader requests.
 //!
-//! Only open files and positions are kept in memory. After a restart the next request is out of sequence, which fails
-//! the attempt, and the leader discards the copy.
+//! Open files and reservations are only in memory. After a restart the next request is out of sequence, which fails
+//! the attempt. A target removes a copy that has failed by itself, because the leader may be unable to say so.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::mem::{Discriminant, discriminant};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Duration;
 
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
 use kactor_disk_budget::Space;
-use kactor_model::meta;
-use kactor_model::volume_transfer::request::{TransferReply, TransferRequest, TransferStep};
-use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING};
-use kactor_volumes::disk_space;
-use kactor_volumes::kubelet_mounts::pods_with_local_volume;
-use kactor_volumes::local_dir::{self, LocalVolume};
-use kactor_volumes::staging::Staging;
-use kactor_volumes::transfer::TransferJob;
-use parking_lot::Mutex;
+use kactor_interfaces::VolumeReply;
+use kactor_json::json;
+use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
+use kactor_volume_model::report::{Departure, TrashCause};
+use kactor_volume_model::transfer::{Fence, TransferReply, TransferRequest, TransferStep};
 
-use crate::eviction::thresholds::{EvictionThreshold, disk_ladder};
+use crate::agenda::{Work, WorkResult};
+use crate::gate::is_unused;
+use crate::owner::{Owner, Permit};
+use crate::ports::{PassKind, TransferPass};
+use crate::space::BLOCK_BYTES;
+use crate::states::Activity;
+use crate::store::Volume;
+use crate::store::labels::Label;
+use crate::store::notes::DepartureNote;
+use crate::store::staging::StagingState;
 
-/// A transfer that the leader has forgotten is dropped when another request arrives this much later.
+/// Longer than the leader waits for a step of the other host.
+const PASS_IDLE_MAX: Duration = Duration::from_secs(600);
 const IDLE_MAX: Duration = Duration::from_secs(3600);
-
-/// The transfers that this host takes part in.
-pub struct NodeTransfers {
-    /// The kubelet directory.
-    root: PathBuf,
-    sides: Mutex<BTreeMap<(String, Role), Side>>,
-}
+/// A target hears nothing while the pods stop, or while a large source is read again.
+const TARGET_IDLE_MAX: Duration = Duration::from_secs(86_400);
+const LAPSE_INTERVAL: Duration = Duration::from_secs(1);
+const TURN_TIMEOUT: Duration = Duration::from_secs(240);
+const INTERRUPTED: &str = "the host restarted during the copy";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Role {
@@ -40,246 +43,391 @@ enum Role {
     Target,
 }
 
-#[derive(Default)]
-struct Side {
-    /// Locked for the whole of a step.
-    work: Arc<Mutex<Work>>,
-    last_reply: TransferReply,
-    used_at: Duration,
-}
-
-#[derive(Default)]
-struct Work {
-    attempt: u64,
-    /// The repeated step that is under way, and the sequence number of its next request.
-    job: Option<(TransferJob, Discriminant<TransferStep>, u64)>,
-}
-
 fn role_of(step: &TransferStep) -> Role {
-    use TransferStep::{Close, Digest, Measure, Read, Retire};
+    use TransferStep::{Close, Depart, Digest, Measure, Read, Retire};
     match step {
-        Measure | Read | Digest | Retire { .. } | Close => Role::Source,
+        Measure | Read | Digest | Depart { .. } | Retire { .. } | Close => Role::Source,
         _ => Role::Target,
     }
 }
 
-impl NodeTransfers {
-    pub(crate) fn new(root: PathBuf) -> Self {
-        Self { root, sides: Mutex::default() }
+/// By the name of the PV that receives the data.
+#[derive(Default)]
+pub(crate) struct Transfers(RefCell<BTreeMap<(String, Role), Rc<Side>>>);
+
+impl Transfers {
+    pub fn names(&self) -> BTreeSet<String> {
+        self.0.borrow().keys().map(|it| it.0.clone()).collect()
     }
 
-    /// Blocks. Also returns the output of `Read`.
-    pub(crate) fn handle(
-        &self,
-        request: &TransferRequest,
-        data: &[u8],
-        kubelet_dir: &Path,
-        thresholds: &[EvictionThreshold],
-        now: Duration,
-    ) -> io::Result<(TransferReply, Vec<u8>)> {
+    pub fn has(&self, volume: &str) -> bool {
+        self.0.borrow().keys().any(|it| it.0 == volume)
+    }
+}
+
+#[derive(Default)]
+struct Side {
+    /// Locked for the whole of a step.
+    session: tokio::sync::Mutex<Session>,
+    last_reply: RefCell<TransferReply>,
+}
+
+#[derive(Default)]
+struct Session {
+    attempt: u64,
+    used_at: Duration,
+    pass: Option<OpenPass>,
+    /// From `Prepare` to `Seal`.
+    incoming: Option<IncomingCopy>,
+    /// The source's label as of the last `Measure`.
+    measured: Option<Label>,
+    /// Why this host has ended the attempt between two steps.
+    lapse: Option<String>,
+}
+
+impl Session {
+    fn interruption(&self) -> String {
+        self.lapse.as_deref().unwrap_or(INTERRUPTED).to_owned()
+    }
+
+    fn check_permits(&self) -> anyhow::Result<()> {
+        let reading = self.pass.iter().flat_map(|it| &it.permit);
+        reading.chain(self.incoming.iter().map(|it| &it.permit)).try_for_each(Permit::check)
+    }
+}
+
+struct OpenPass {
+    kind: PassKind,
+    next_sequence: u64,
+    step: TransferPass,
+    /// For the volume that it reads.
+    permit: Option<Permit>,
+}
+
+struct IncomingCopy {
+    volume: Volume,
+    attempt: u64,
+    permit: Permit,
+}
+
+/// On average, each file leaves half of its last block unused, and small files leave more.
+fn on_disk_size(bytes: u64, inodes: u64) -> Space {
+    Space { bytes: bytes.saturating_add(inodes.saturating_mul(BLOCK_BYTES)), inodes }
+}
+
+/// A directory of 0.2 may not have got its label on a full disk.
+fn is_source(request: &TransferRequest, label: Option<CopyIdentity>) -> bool {
+    request.identities.as_ref().zip(label).is_none_or(|(it, label)| it.source.is_same_state(&label))
+}
+
+impl Owner {
+    pub async fn serve_transfer(&self, request: TransferRequest, data: Bytes) -> anyhow::Result<VolumeReply> {
+        let volume = self.volume_of(&request.volume)?;
         let key = (request.transfer.clone(), role_of(&request.step));
-        self.sides.lock().retain(|_, it| now < it.used_at + IDLE_MAX);
+        self.check_fence(request.fence.clone()).await?;
         if request.step == TransferStep::Status {
-            let last_reply = self.sides.lock().get(&key).map(|it| it.last_reply.clone());
-            let volume = LocalVolume::from_pv(&request.volume);
-            let dir = volume.checked_dir(&self.root)?;
-            let pod_uids = pods_with_local_volume(kubelet_dir, &volume.name, &dir);
-            return Ok((TransferReply { pod_uids, ..last_reply.unwrap_or_default() }, Vec::new()));
+            let pod_uids = Vec::from_iter(self.users(&volume).await?);
+            let last = self.transfers.0.borrow().get(&key).map(|it| it.last_reply.borrow().clone());
+            let reply = TransferReply { pod_uids, ..last.unwrap_or_default() };
+            return Ok(VolumeReply::Json(json!(reply)));
         }
-        let work = {
-            let mut sides = self.sides.lock();
-            let side = sides.entry(key.clone()).or_default();
-            side.used_at = now;
-            side.work.clone()
-        };
-        let mut work = work.lock();
-        if request.attempt < work.attempt {
-            return Err(io::Error::other("a later attempt has replaced this one"));
+        let side = self.transfers.0.borrow_mut().entry(key.clone()).or_default().clone();
+        self.host.wake_after(Work::LapsedTransfers, LAPSE_INTERVAL);
+        let mut session = side.session.lock().await;
+        ensure!(request.attempt >= session.attempt, "a later attempt has replaced this one");
+        if request.attempt > session.attempt {
+            self.abandon(&mut session).await;
+            *session = Session { attempt: request.attempt, ..Session::default() };
         }
-        work.attempt = request.attempt;
-        let result = self.perform(request, data, thresholds, &mut work);
-        let mut sides = self.sides.lock();
-        let is_last = matches!(
-            request.step,
-            TransferStep::Discard | TransferStep::Close | TransferStep::Retire { .. }
-        );
-        if is_last {
-            sides.remove(&key);
-        } else if let (Some(side), Ok((reply, _))) = (sides.get_mut(&key), &result) {
-            side.last_reply = reply.clone();
+        let result = self.perform_step(&request, &volume, data, &mut session).await;
+        session.used_at = self.host.env.monotonic();
+        if result.is_err() {
+            self.abandon(&mut session).await;
         }
-        result
+        let (mut reply, output) = result?;
+        reply.inode = self.on_disk(move |store| Ok(store.disk.inode(&volume.dir)?)).await?.unwrap_or(0);
+        side.last_reply.replace(reply.clone());
+        match request.step {
+            TransferStep::Read => {
+                let (sender, receiver) = tokio::sync::mpsc::channel(1);
+                let _ = sender.try_send(Bytes::from(output)); // The new channel has room.
+                return Ok(VolumeReply::Stream(receiver));
+            }
+            TransferStep::Discard | TransferStep::Close | TransferStep::Retire { .. } => {
+                self.forget_side(&key, &side);
+            }
+            _ => {}
+        }
+        Ok(VolumeReply::Json(json!(reply)))
     }
 
-    fn perform(
+    fn forget_side(&self, key: &(String, Role), side: &Rc<Side>) {
+        // With more than the map and the caller, a request waits for it.
+        if Rc::strong_count(side) == 2 {
+            self.transfers.0.borrow_mut().remove(key);
+            self.host.wake(Work::Publish);
+        }
+    }
+
+    async fn check_fence(&self, fence: Option<Fence>) -> anyhow::Result<()> {
+        let Some(fence) = fence else { return Ok(()) };
+        let check = self.on_disk(move |store| {
+            let mut is_current = false;
+            store.change_notes(|notes| {
+                is_current = notes.fence.as_ref().is_none_or(|it| !fence.is_older_than(it));
+                if is_current {
+                    notes.fence = Some(fence);
+                }
+            })?;
+            ensure!(is_current, "the request is from a former leader");
+            Ok(())
+        });
+        check.await
+    }
+
+    async fn take_turn(&self, volume: &Volume, activity: Activity) -> anyhow::Result<Permit> {
+        let names = [volume.name.as_str()];
+        self.within(TURN_TIMEOUT, "another operation on the volume", self.begin(&names, activity)).await
+    }
+
+    /// Also returns the output of `Read`.
+    async fn perform_step(
         &self,
         request: &TransferRequest,
-        data: &[u8],
-        thresholds: &[EvictionThreshold],
-        work: &mut Work,
-    ) -> io::Result<(TransferReply, Vec<u8>)> {
-        let volume = LocalVolume::from_pv(&request.volume);
-        let staging = Staging::new(&self.root, &volume, request.attempt)?;
-        let (dir, copy) = (staging.volume_dir(), staging.partial_dir());
-        let (kind, open_job) = (discriminant(&request.step), work.job.take());
-        let finished = |result: io::Result<()>| -> io::Result<(TransferReply, Vec<u8>)> {
-            result?;
-            Ok((
-                TransferReply { is_done: true, inode: inode_of(dir)?, ..Default::default() },
-                Vec::new(),
-            ))
-        };
-        let mut job = match &request.step {
-            TransferStep::Status | TransferStep::Close | TransferStep::Retire { .. } => {
-                return finished(Ok(()));
-            }
-            TransferStep::Prepare { quota_bytes, needed_bytes } => {
-                let result = prepare(&self.root, &staging, *quota_bytes, *needed_bytes, thresholds);
-                return finished(result);
-            }
-            TransferStep::Seal => return finished(staging.seal()),
-            TransferStep::Publish => return finished(staging.publish()),
-            TransferStep::Discard => return finished(staging.discard()),
-            _ if request.sequence > 0 => {
-                let job = open_job.filter(|it| (it.1, it.2) == (kind, request.sequence));
-                job.ok_or_else(|| io::Error::other("the host restarted during the copy"))?.0
-            }
-            TransferStep::Measure => {
-                // No pod has used the volume yet, so it is empty rather than lost.
-                if meta::annotation(&request.volume, DIRECTORY_ANNOTATION)
-                    == Some(DIRECTORY_PENDING)
-                {
-                    local_dir::create(&self.root, &volume)?;
-                }
-                if inode_of(dir)? == 0 {
-                    return Err(io::Error::other(local_dir::describe_missing(dir)));
-                }
-                TransferJob::measure(dir)?
-            }
-            TransferStep::Read => TransferJob::read(dir)?,
-            TransferStep::Digest => TransferJob::digest(dir)?,
-            TransferStep::Write => TransferJob::write(&copy)?,
-            TransferStep::Verify => TransferJob::verify(&copy)?,
-            TransferStep::CopyFrom(source) => {
-                TransferJob::copy(&LocalVolume::from_pv(source).checked_dir(&self.root)?, &copy)?
+        volume: &Volume,
+        data: Bytes,
+        session: &mut Session,
+    ) -> anyhow::Result<(TransferReply, Vec<u8>)> {
+        let kind = match &request.step {
+            TransferStep::Measure => PassKind::Measure,
+            TransferStep::Read => PassKind::Read,
+            TransferStep::Digest => PassKind::Digest,
+            TransferStep::Write => PassKind::Write,
+            TransferStep::Verify => PassKind::Verify,
+            TransferStep::CopyFrom(source) => PassKind::CopyFrom(self.volume_of(source)?.dir),
+            _ => {
+                session.pass = None;
+                self.perform_single_step(request, volume, session).await?;
+                return Ok((TransferReply { is_done: true, ..TransferReply::default() }, Vec::new()));
             }
         };
-        let progress = job.step(data)?;
+        if request.sequence == 0 {
+            session.pass = None;
+            session.pass = Some(self.open_pass(request, volume, kind.clone(), session).await?);
+        }
+        session.check_permits()?;
+        let pass = session.pass.take().filter(|it| it.kind == kind && it.next_sequence == request.sequence);
+        let mut pass = pass.with_context(|| session.interruption())?;
+        let step = self.on_disk(move |_| {
+            let progress = (pass.step)(&data[..])?;
+            pass.next_sequence += 1;
+            Ok((pass, progress))
+        });
+        let (pass, progress) = step.await?;
         // A finished `Read` is asked once more, and its empty output marks the end.
-        if !progress.is_done || !progress.output.is_empty() {
-            work.job = Some((job, kind, request.sequence + 1));
+        session.pass = (!progress.is_done || !progress.output.is_empty()).then_some(pass);
+        if let Some(copy) = session.incoming.as_ref().filter(|_| kind != PassKind::Verify) {
+            let ladder = self.ladder(volume.parent()).await?;
+            let written = on_disk_size(progress.bytes, progress.files);
+            self.host.change_states(|it| it.check_progress(copy.permit.ticket, &ladder, written))?;
         }
         let reply = TransferReply {
             is_done: progress.is_done,
             bytes: progress.bytes,
+            inodes: progress.files,
             digest: progress.digest,
-            inode: inode_of(dir)?,
-            is_verifying: request.step == TransferStep::Verify,
-            pod_uids: Vec::new(),
+            is_verifying: kind == PassKind::Verify,
+            identity: session.measured.as_ref().map(|it| it.identity.clone()),
+            point: session.measured.as_ref().map(|it| it.last_point).unwrap_or_default(),
+            ..TransferReply::default()
         };
         Ok((reply, progress.output))
     }
-}
 
-/// 0 if the directory does not exist.
-fn inode_of(dir: &Path) -> io::Result<u64> {
-    match std::fs::metadata(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        other => Ok(other?.ino()),
-    }
-}
-
-fn prepare(
-    root: &Path,
-    staging: &Staging,
-    quota_bytes: u64,
-    needed_bytes: u64,
-    thresholds: &[EvictionThreshold],
-) -> io::Result<()> {
-    if staging.volume_dir().symlink_metadata().is_ok() {
-        return Err(io::Error::other(format!(
-            "{} exists already, and is not replaced; move it away if it is left from an earlier move",
-            staging.volume_dir().display()
-        )));
-    }
-    // Without the quota, the disk's own free space is reported.
-    let dir = staging.create(quota_bytes)?;
-    let ladder = disk_ladder(thresholds, disk_space::measure(root, dir.parent().unwrap_or(&dir))?);
-    if let Err(refusal) = ladder.check(Space::from_bytes(needed_bytes), Space::ZERO) {
-        staging.discard()?;
-        return Err(refusal.into());
-    }
-    // A volume can outgrow its claim on a host without quotas. Inside a quota, its limit is reported.
-    if disk_space::measure(root, &dir)?.free.bytes < needed_bytes {
-        staging.discard()?;
-        let message = format!(
-            "the volume holds {} MiB, which exceeds its claim, and this host enforces quotas; expand the claim",
-            needed_bytes >> 20
-        );
-        return Err(io::Error::new(io::ErrorKind::StorageFull, message));
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use kactor_json::json;
-
-    use super::*;
-
-    fn send(
-        host: &NodeTransfers,
-        attempt: u64,
-        step: TransferStep,
-        sequence: u64,
-        data: &[u8],
-    ) -> io::Result<(TransferReply, Vec<u8>)> {
-        let volume = json!({ "metadata": { "name": "pvc-1" } });
-        let request =
-            TransferRequest { transfer: "pvc-1".to_owned(), attempt, volume, step, sequence };
-        host.handle(&request, data, &host.root, &[], Duration::ZERO)
-    }
-
-    fn prepare_for(needed_bytes: u64) -> TransferStep {
-        TransferStep::Prepare { quota_bytes: 0, needed_bytes }
-    }
-
-    #[test]
-    fn a_restart_or_a_full_disk_fails_the_attempt_and_the_next_one_succeeds() {
-        let temp = tempfile::tempdir().unwrap();
-        let host = |name: &str| NodeTransfers::new(temp.path().join(name));
-        let (source, target) = (host("a"), host("b"));
-        let error = send(&source, 1, TransferStep::Measure, 0, &[]).unwrap_err();
-        assert!(
-            error.to_string().contains("does not exist"),
-            "a lost volume is not empty: {error}"
-        );
-        local_dir::create(&source.root, &LocalVolume::named("pvc-1")).unwrap();
-        std::fs::write(source.root.join("volumes/pvc-1/file"), "rows").unwrap();
-        let stream = send(&source, 1, TransferStep::Read, 0, &[]).unwrap().1;
-        assert!(send(&source, 1, TransferStep::Read, 1, &[]).unwrap().1.is_empty());
-
-        let full = send(&target, 1, prepare_for(u64::MAX), 0, &[]).unwrap_err();
-        assert_eq!(full.kind(), io::ErrorKind::StorageFull);
-        send(&target, 2, prepare_for(4), 0, &[]).unwrap();
-        send(&target, 2, TransferStep::Write, 0, &stream[..0]).unwrap();
-        let target = host("b");
-        assert!(send(&target, 2, TransferStep::Write, 1, &stream).is_err());
-        assert!(send(&target, 2, TransferStep::Publish, 0, &[]).is_err());
-
-        send(&target, 3, prepare_for(4), 0, &[]).unwrap();
-        assert!(send(&target, 3, TransferStep::Write, 0, &stream).unwrap().0.is_done);
-        assert!(send(&target, 2, TransferStep::Discard, 0, &[]).is_err(), "it is outdated");
-        assert_eq!(
-            send(&target, 3, TransferStep::Verify, 0, &[]).unwrap().0.digest,
-            send(&source, 3, TransferStep::Digest, 0, &[]).unwrap().0.digest
-        );
-        send(&target, 3, TransferStep::Seal, 0, &[]).unwrap();
-        let target = host("b");
-        for step in [TransferStep::Publish, TransferStep::Publish, TransferStep::Discard] {
-            send(&target, 3, step, 0, &[]).unwrap();
+    async fn open_pass(
+        &self,
+        request: &TransferRequest,
+        volume: &Volume,
+        kind: PassKind,
+        session: &mut Session,
+    ) -> anyhow::Result<OpenPass> {
+        let (mut dir, mut permit) = (volume.dir.clone(), None);
+        if role_of(&request.step) == Role::Source {
+            let is_move = request.transfer == volume.name;
+            let activity = if is_move { Activity::Sending } else { Activity::Cloning };
+            permit = Some(self.take_turn(volume, activity).await?);
+        } else {
+            ensure!(session.incoming.is_some(), session.interruption());
+            dir = self.host.store.staging(volume, request.attempt).partial_dir();
         }
-        assert_eq!(std::fs::read(target.root.join("volumes/pvc-1/file")).unwrap(), b"rows");
-        assert!(send(&target, 4, prepare_for(4), 0, &[]).is_err(), "a volume is never replaced");
+        if let TransferStep::CopyFrom(source) = &request.step {
+            permit = Some(self.take_turn(&self.volume_of(source)?, Activity::Cloning).await?);
+        }
+        if kind == PassKind::Measure {
+            let pv = self.read_own_pv(&volume.name).await?.context("the volume is not on this host")?;
+            let (current, is_new, now) = (self.volume_of(&pv)?, is_unused(&pv), self.host.env.wall());
+            let settle = self.on_volume(&current, move |store, volume| {
+                if is_new {
+                    store.create(volume)?; // No pod has used it, so it is empty rather than lost.
+                }
+                store.settle(volume, |it| it.last_point = it.last_point.next(now.0))
+            });
+            session.measured = Some(settle.await?);
+        }
+        let wanted = kind.clone();
+        let step = self.on_volume(volume, move |store, _| Ok(store.disk.open_pass(&wanted, &dir)?)).await?;
+        Ok(OpenPass { kind, next_sequence: 0, step, permit })
+    }
+
+    async fn perform_single_step(
+        &self,
+        request: &TransferRequest,
+        volume: &Volume,
+        session: &mut Session,
+    ) -> anyhow::Result<()> {
+        let attempt = request.attempt;
+        match &request.step {
+            TransferStep::Prepare { quota_bytes, needed_bytes, needed_inodes } => {
+                self.abandon(session).await;
+                self.clear_place(request, volume).await?;
+                let volume = Volume { capacity_bytes: Some(*quota_bytes), ..volume.clone() };
+                let permit = self.take_turn(&volume, Activity::Receiving).await?;
+                self.discard_attempts(&volume, attempt).await?;
+                let size = on_disk_size(*needed_bytes, *needed_inodes);
+                self.reserve(&permit, &volume, size, Space::ZERO).await?;
+                let copy = session.incoming.insert(IncomingCopy { volume, attempt, permit });
+                self.stage(&copy.volume, attempt, *needed_bytes).await.map(drop)
+            }
+            TransferStep::Seal => {
+                self.enforce_budget(volume.parent()).await?;
+                session.check_permits()?;
+                let (is_open, interruption) = (session.incoming.is_some(), session.interruption());
+                let seal = self.on_volume(volume, move |store, volume| {
+                    let staging = store.staging(volume, attempt);
+                    ensure!(is_open || staging.state()? == StagingState::Sealed, interruption);
+                    staging.seal()
+                });
+                seal.await?;
+                session.incoming = None;
+                Ok(())
+            }
+            TransferStep::Publish => {
+                ensure!(session.incoming.is_none(), "the copy is not complete");
+                let _permit = self.take_turn(volume, Activity::Publishing).await?;
+                let label = request.identities.as_ref().map(|it| Label::new(volume, it.copy.clone()));
+                self.on_volume(volume, move |store, it| store.staging(it, attempt).publish(label.as_ref())).await
+            }
+            TransferStep::Discard => {
+                self.abandon(session).await;
+                self.discard_attempts(volume, attempt).await
+            }
+            TransferStep::Depart { target } => {
+                // After a restart, a pod may have passed the gate since the copy was compared.
+                ensure!(session.measured.is_some(), session.interruption());
+                self.depart(request, volume, target).await
+            }
+            TransferStep::Retire { inode } => self.retire(request, volume, *inode).await,
+            TransferStep::Close => {
+                let name = request.transfer.clone();
+                let stays = move |it: &DepartureNote| !it.is_open_for(&name) || it.attempt > attempt;
+                self.on_disk(move |store| store.change_notes(|it| it.departures.retain(stays))).await
+            }
+            _ => bail!("the step is a repeated one"),
+        }
+    }
+
+    async fn discard_attempts(&self, volume: &Volume, attempt: u64) -> anyhow::Result<()> {
+        self.on_volume(volume, move |store, it| store.staging(it, attempt).discard_with_earlier()).await
+    }
+
+    /// Moves a directory that is in the way into the trash, if the source has all that it has.
+    async fn clear_place(&self, request: &TransferRequest, volume: &Volume) -> anyhow::Result<()> {
+        if !self.on_volume(volume, |store, it| Ok(store.disk.exists(&it.dir)?)).await? {
+            return Ok(());
+        }
+        let _permit = self.take_turn(volume, Activity::Trashing).await?;
+        let label = self.on_volume(volume, |store, it| store.identity(&it.dir)).await?;
+        ensure!(
+            request.identities.as_ref().zip(label).is_some_and(|(it, label)| it.source.outdates(&label)),
+            "{} exists already, and may have data that the volume lacks; see `kactor volume list`",
+            volume.dir.display()
+        );
+        self.ensure_orphaned(volume).await?;
+        self.discard(volume, TrashCause::Moved, Extent::All).await
+    }
+
+    async fn depart(&self, request: &TransferRequest, volume: &Volume, target: &str) -> anyhow::Result<()> {
+        let _permit = self.take_turn(volume, Activity::Checking).await?;
+        self.ensure_unused(volume).await?;
+        let label = self.on_volume(volume, |store, it| store.identity(&it.dir)).await?;
+        ensure!(is_source(request, label), "the volume's directory was replaced during the move");
+        let identity = request.identities.clone().context("the request has no identities")?.next;
+        let note = DepartureNote {
+            volume: volume.name.clone(),
+            attempt: request.attempt,
+            is_final: false,
+            departure: Departure { identity, target: target.to_owned() },
+        };
+        let save = self.on_disk(move |store| {
+            store.change_notes(|notes| {
+                notes.departures.retain(|it| !it.is_open_for(&note.volume));
+                notes.departures.push(note);
+            })
+        });
+        save.await
+    }
+
+    async fn retire(&self, request: &TransferRequest, volume: &Volume, inode: u64) -> anyhow::Result<()> {
+        let _permit = self.take_turn(volume, Activity::Trashing).await?;
+        self.ensure_orphaned(volume).await?;
+        let look = self.on_volume(volume, |store, volume| {
+            store.change_notes(|notes| {
+                notes.departures.iter_mut().for_each(|it| it.is_final |= it.volume == volume.name);
+            })?;
+            Ok((store.disk.inode(&volume.dir)?, store.identity(&volume.dir)?))
+        });
+        let (found, label) = look.await?;
+        if found.is_some_and(|it| it != inode) || !is_source(request, label) {
+            return Ok(());
+        }
+        // A leader of 0.2 lets the target continue the generation.
+        let (identity, extent) = match &request.identities {
+            Some(it) => (Some(it.source.clone()), Extent::All),
+            None => (volume.identity.clone(), Extent::UpTo(Point(self.host.env.wall().0))),
+        };
+        self.discard(&Volume { identity, ..volume.clone() }, TrashCause::Moved, extent).await
+    }
+
+    /// Closes the open pass, and removes a copy that is not sealed.
+    async fn abandon(&self, session: &mut Session) {
+        session.pass = None;
+        if let Some(copy) = session.incoming.take()
+            && self.discard_attempts(&copy.volume, copy.attempt).await.is_err()
+        {
+            self.host.wake_after(Work::Sweep, LAPSE_INTERVAL); // That retries and reports it.
+        }
+    }
+
+    /// Ends the attempts that were canceled between two steps, or that the leader has forgotten.
+    pub async fn end_lapsed_transfers(&self) -> WorkResult {
+        let keys = Vec::from_iter(self.transfers.0.borrow().keys().cloned());
+        for key in &keys {
+            let Some(side) = self.transfers.0.borrow().get(key).cloned() else { continue };
+            let Ok(mut session) = side.session.try_lock() else { continue };
+            let idle = self.host.env.monotonic().saturating_sub(session.used_at);
+            let idle_max = match (&session.pass, &session.incoming) {
+                (Some(_), _) => PASS_IDLE_MAX,
+                (None, Some(_)) => TARGET_IDLE_MAX,
+                (None, None) => IDLE_MAX,
+            };
+            if idle >= idle_max {
+                self.abandon(&mut session).await;
+                self.forget_side(key, &side);
+            } else if let Err(error) = session.check_permits() {
+                session.lapse = Some(error.to_string());
+                self.abandon(&mut session).await;
+            }
+        }
+        Ok((!keys.is_empty()).then_some(LAPSE_INTERVAL))
     }
 }

@@ -4,8 +4,11 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use kactor_protocol::node_calls::ClaimName;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
 use crate::local_dir::volumes_dir;
-use crate::trash::Trash;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StoredVolume {
@@ -15,31 +18,58 @@ pub struct StoredVolume {
     pub claim: Option<String>,
 }
 
+/// The part of a label that names the claim. `node/volume-owner` defines the files and their places.
+#[derive(Deserialize)]
+struct LabelClaim {
+    claim: ClaimName,
+}
+
+/// The same part of a trash record.
+#[derive(Deserialize)]
+struct RecordClaim {
+    namespace: String,
+    claim: String,
+}
+
+/// The files only supply names. Data whose file is damaged is listed too.
+fn read<T: DeserializeOwned>(file: PathBuf) -> Option<T> {
+    serde_json::from_slice(&fs::read(file).ok()?).ok()
+}
+
+/// Leaves out links, whose data is elsewhere.
+fn subdirectories(dir: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(dir) {
+        Err(it) if matches!(it.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            return Ok(Vec::new());
+        }
+        entries => entries?,
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            names.push(entry.file_name().to_string_lossy().into_owned());
+        }
+    }
+    Ok(names)
+}
+
 /// Returns the volumes below the kubelet directory `root`, and then those in its trash.
 pub fn list(root: &Path) -> io::Result<Vec<StoredVolume>> {
-    let trash = Trash::new(root.to_owned());
-    // The records only supply names. Data whose record is damaged is listed too.
-    let records = trash.entries().unwrap_or_default();
-    let parent = volumes_dir(root);
-    let mut volumes = Vec::new();
-    for (parent, is_trashed) in [(parent.join(".trash"), true), (parent, false)] {
-        let entries = match fs::read_dir(parent) {
-            Err(it) if matches!(it.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                continue;
-            }
-            entries => entries?,
-        };
-        for entry in entries {
-            let entry = entry?;
-            // No volume's name starts with a dot, and a link's data is elsewhere.
-            if entry.file_name().to_string_lossy().starts_with('.') || !entry.file_type()?.is_dir()
-            {
-                continue;
-            }
-            let dir = entry.path();
-            let record = records.iter().find(|it| trash.data_dir(it) == dir);
+    let (parent, mut volumes) = (volumes_dir(root), Vec::new());
+    let is_volume = |name: &String| !name.starts_with('.');
+    for name in subdirectories(&parent)?.into_iter().filter(is_volume) {
+        let label = read::<LabelClaim>(parent.join(format!(".copies/{name}.json")));
+        let claim = label.map(|it| it.claim.to_string());
+        volumes.push(StoredVolume { is_trashed: false, dir: parent.join(name), claim });
+    }
+    let trash = parent.join(".trash");
+    let slots = subdirectories(&trash)?.into_iter().filter(|it| !is_volume(it));
+    for slot in slots.chain([String::new()]) {
+        for name in subdirectories(&trash.join(&slot))?.into_iter().filter(is_volume) {
+            let record = read::<RecordClaim>(root.join(format!("volume-trash/{name}{slot}.json")));
             let claim = record.map(|it| format!("{}/{}", it.namespace, it.claim));
-            volumes.push(StoredVolume { is_trashed, dir, claim });
+            volumes.push(StoredVolume { is_trashed: true, dir: trash.join(&slot).join(name), claim });
         }
     }
     volumes.sort();
@@ -55,14 +85,16 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let (root, parent) = (temp.path(), volumes_dir(temp.path()));
         assert!(list(root).unwrap().is_empty());
-        for dir in ["c", ".backup/c", ".trash/a", ".trash/b", "../volume-trash"] {
+        for dir in ["c", ".backup/c", ".trash/a", ".trash/.7/b", ".copies/removing", "../volume-trash"] {
             fs::create_dir_all(parent.join(dir)).unwrap();
         }
         std::os::unix::fs::symlink(root, parent.join("link")).unwrap();
         let record = r#"{"version":1,"volume":"a","uid":"u","namespace":"shop","claim":"db","deletedAtMs":1}"#;
         fs::write(root.join("volume-trash/a.json"), record).unwrap();
+        let label = r#"{"claim":{"namespace":"shop","name":"web"}}"#;
+        fs::write(parent.join(".copies/c.json"), label).unwrap();
         let expected =
-            [(false, "c", None), (true, ".trash/a", Some("shop/db")), (true, ".trash/b", None)];
+            [(false, "c", Some("shop/web")), (true, ".trash/.7/b", None), (true, ".trash/a", Some("shop/db"))];
         let expected = expected.map(|(is_trashed, dir, claim)| StoredVolume {
             is_trashed,
             dir: parent.join(dir),

@@ -84,7 +84,7 @@ mod tests {
         let is_root = nix::unistd::geteuid().is_root();
         let group = if is_root { 2000 } else { nix::unistd::getegid().as_raw() };
         let local_volume = crate::local_dir::LocalVolume::named("pvc-1");
-        crate::local_dir::create(root.path(), &local_volume).unwrap();
+        crate::local_dir::create(&local_volume.dir(root.path())).unwrap();
         let source = VolumeSource::LocalDir { volume: local_volume };
         let volume = Volume { name: "data".to_owned(), source };
         let start_pod = |pod: &str, group, policy| {

@@ -32,17 +32,26 @@ pub struct Ladder {
 }
 
 impl Ladder {
-    /// What volume operations must leave free. Below it, the trash gives way.
-    pub fn kept_free(&self) -> Space {
-        let FileSystem { capacity, holds_pods, holds_store, .. } = self.disk;
+    /// The highest level of the host's own writers, for a process that measures the disk but does not know them.
+    pub fn host_level_bytes(&self) -> u64 {
+        self.host_level().bytes
+    }
+
+    fn host_level(&self) -> Space {
+        let FileSystem { holds_pods, holds_store, .. } = self.disk;
         let eviction = if holds_pods { self.eviction } else { Space::ZERO };
         let host_files = if holds_pods || holds_store { HOST_FILES_BYTES } else { 0 };
+        eviction.combine(Space::from_bytes(host_files), u64::max)
+    }
+
+    /// What volume operations must leave free. Below it, the trash gives way.
+    pub fn kept_free(&self) -> Space {
+        let capacity = self.disk.capacity;
         let margin = Space {
             bytes: (capacity.bytes / MARGIN_DIVISOR).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX),
             inodes: capacity.inodes.div_ceil(MARGIN_DIVISOR),
         };
-        let highest = eviction.combine(Space::from_bytes(host_files), u64::max);
-        highest.combine(margin, u64::saturating_add)
+        self.host_level().combine(margin, u64::saturating_add)
     }
 
     pub fn must_trash_give_way(&self) -> bool {

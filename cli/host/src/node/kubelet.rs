@@ -21,8 +21,6 @@ use kactor_apiserver::tls::{
     ClientCertChecker, ClientIdentity, ServingCertificate, server_with_rotation,
 };
 use kactor_apiserver::{ConnectionInfo, HttpHandler, Listener, ReplyBody};
-use kactor_backups::requests::BackupRequests;
-use kactor_backups::service::VolumeBackups;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::shared_pki::SharedPki;
 use kactor_kubelet::host_stats::ProcfsStats;
@@ -99,7 +97,6 @@ pub fn new_kubelet(
     host: &AgentDependencies,
     dialer: &Arc<dyn PodDialer>,
     listen: SocketAddr,
-    backups: Option<Arc<VolumeBackups>>,
 ) -> Kubelet {
     let (system, agent) = (system.clone(), agent.to_owned());
     let pods = move || {
@@ -114,13 +111,8 @@ pub fn new_kubelet(
         }
         .boxed()
     };
-    let mut backends = host.kubelet_backends(dialer.clone());
-    if let Some(backups) = backups {
-        let agent = backends.volume_requests.clone();
-        backends.volume_requests = Arc::new(BackupRequests { backups, agent });
-    }
     Kubelet::new(KubeletDeps {
-        backends,
+        backends: host.kubelet_backends(dialer.clone()),
         stats: Arc::new(ProcfsStats::new(dir.root())),
         pods: Arc::new(pods),
         listen,

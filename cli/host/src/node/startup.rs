@@ -16,8 +16,9 @@ use kactor_agent::ports::{HostStatsProvider, SessionClient, StaticPodSource};
 use kactor_agent::qos_cgroups::QosCgroups;
 use kactor_agent::start::{AGENT, NodeActors, NodeBackends, NodeSetup, actor_name};
 use kactor_agent::streams_actor::StreamRoutes;
-use kactor_agent::thresholds::hard_threshold;
+use kactor_agent::thresholds::{disk_ladder, hard_threshold};
 use kactor_agent::{NodeConfig, TokenCache};
+use kactor_backups::pods::HostPods;
 use kactor_backups::service::VolumeBackups;
 use kactor_data_dir::data_dir_id;
 use kactor_data_dir::runtime_kind::RuntimeKind;
@@ -29,6 +30,9 @@ use kactor_model::components::BuiltInComponent;
 use kactor_protocol::ActorName;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_runtime::ActorSystem;
+use kactor_volume_owner::VolumeOwner;
+use kactor_volume_owner::ports::{LadderFn, OwnerSetup};
+use kactor_volumes::volume_disk::HostDisk;
 
 use super::manifests::ManifestDir;
 use super::{host_logs, kubelet, offline};
@@ -156,18 +160,11 @@ pub fn start_node(
     agent_deps.static_pod_source =
         manifest_dir.map(|it| -> Arc<dyn StaticPodSource> { Arc::new(ManifestDir(it)) });
     let name = actor_name(AGENT, context.actor_suffix().as_deref());
-    let backups = (!dependencies.driver.is_ephemeral()).then(|| {
-        let host = (config.node_name.as_str(), &config.dir);
-        VolumeBackups::new(
-            system.env(),
-            host,
-            &config.volume_backups,
-            &dependencies,
-            session.clone(),
-        )
-    });
-    if let Some(feed) = backups.as_ref().map(|it| it.settings.clone()) {
-        agent_deps.node_observer = Some(Arc::new(move |node: &Value| feed.observe_node(node)));
+    let mut backups = None;
+    if !dependencies.driver.is_ephemeral() {
+        let (owner, backend) = start_volume_owner(context, &dependencies, session.clone())?;
+        agent_deps.volume_owner = Some(owner);
+        backups = Some(backend);
     }
     let kubelet = kubelet::new_kubelet(
         (system, &name),
@@ -175,7 +172,6 @@ pub fn start_node(
         &agent_deps,
         &dependencies.dialer,
         kubelet,
-        backups.clone(),
     );
     // A host can have thousands of additional hollow nodes, and each would hold a copy.
     if !matches!(context.kind, NodeKind::Extra) {
@@ -192,8 +188,38 @@ pub fn start_node(
         routes,
     };
     let actors = kactor_agent::start::start_node(system, setup)?;
-    backups.iter().for_each(VolumeBackups::start);
     Ok(StartedNode { kubelet, actors, backups, offline })
+}
+
+fn start_volume_owner(
+    context: &NodeStartContext<'_>,
+    node: &NodeBackends,
+    session: Arc<dyn SessionClient>,
+) -> anyhow::Result<(Arc<VolumeOwner>, Arc<VolumeBackups>)> {
+    let (env, config, driver) = (context.system.env(), context.config, node.driver.clone());
+    let kubelet_config = config.kubelet_config.clone();
+    let ladder: LadderFn = Arc::new(move |disk| disk_ladder(&kubelet_config.thresholds, disk));
+    let backups = VolumeBackups::new(
+        env,
+        (config.node_name.as_str(), &config.dir),
+        &config.volume_backups,
+        (driver.clone(), ladder.clone()),
+        session.clone(),
+    );
+    let setup = OwnerSetup {
+        host: config.node_name.clone(),
+        root: config.dir.kubelet(),
+        volumes_dir: node.volumes.local_volumes_dir(),
+        trash_retention: config.kubelet_config.volume_trash_retention,
+        ladder,
+        disk: Arc::new(HostDisk { root: config.dir.kubelet() }),
+        backups: backups.clone(),
+        pods: Arc::new(HostPods { env: env.clone(), driver, kubelet_dir: node.volumes.kubelet_dir() }),
+        control_plane: session,
+    };
+    let owner = VolumeOwner::start(context.system, setup)?;
+    backups.start(owner.clone());
+    Ok((owner, backups))
 }
 
 /// Whether the agent has registered since this start. The Node object alone may be stale from an earlier run.

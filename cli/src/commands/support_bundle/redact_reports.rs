@@ -64,6 +64,7 @@ const LOG_MODULES: &[(&str, KeptText)] = &[
     ("kactor_runtime", KeptText::Message),
     ("kactor_sessions", KeptText::Message),
     ("kactor_volume_ops", KeptText::Message),
+    ("kactor_volume_owner", KeptText::Message),
 ];
 
 /// The runtime logs the errors of background actors. These actors belong to modules whose text is kept.

@@ -303,4 +303,23 @@ mod tests {
         let five_percent = Some(ThresholdValue::Percent(5.0));
         assert_eq!(min_reclaims, [five_percent, None, five_percent]);
     }
+
+    #[test]
+    fn trash_gives_up_space_before_pods_are_evicted() {
+        const GIB: u64 = 1 << 30;
+        for (thresholds, holds_pods, (size, available), (inodes, available_inodes), expected) in [
+            ("none", true, (50, 2), (100, 50), false),
+            ("none", true, (50, 1), (100, 50), true),
+            ("none", true, (1000, 3), (0, 0), false),
+            ("none", true, (50, 40), (100, 1), true),
+            ("nodefs.available<20%", true, (50, 10), (100, 50), true),
+            ("nodefs.available<20%", false, (50, 10), (100, 50), false),
+            ("nodefs.inodesFree<10%", true, (50, 40), (100, 11), true),
+        ] {
+            let capacity = Space { bytes: size * GIB, inodes };
+            let free = Space { bytes: available * GIB, inodes: available_inodes };
+            let disk = FileSystem { capacity, free, holds_pods, ..FileSystem::default() };
+            assert_eq!(disk_ladder(&parse_hard(thresholds).unwrap(), disk).must_trash_give_way(), expected, "{disk:?}");
+        }
+    }
 }

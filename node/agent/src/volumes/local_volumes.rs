@@ -48,10 +48,14 @@ impl Drop for ReclaimGuard<'_> {
     }
 }
 
-/// Handles a change to one of this node's volumes: an expansion or a deletion.
-pub(crate) async fn handle_volume_change(ctx: VolumeContext, change: NodeWatchChange) {
-    let volume: Option<Value> =
-        change.object.as_ref().and_then(|it| serde_json::from_slice(it).ok());
+/// Passes a change of a PV to the owner at once, so that it sees them in order. Returns the agent's own part.
+pub(crate) fn observe(ctx: VolumeContext, change: NodeWatchChange) -> impl Future<Output = ()> {
+    let volume: Option<Value> = change.object.as_ref().and_then(|it| serde_json::from_slice(it).ok());
+    ctx.owner.iter().for_each(|it| it.observe_volume(&change.name, volume.clone()));
+    expand_or_reclaim(ctx, change, volume)
+}
+
+async fn expand_or_reclaim(ctx: VolumeContext, change: NodeWatchChange, volume: Option<Value>) {
     let Some(volume) = volume else { return ctx.quotas.forget_volume(&change.name) };
     if local_volume_quota::is_expanded(&volume) {
         return expand_with_retry(&ctx, &volume).await;

@@ -61,7 +61,7 @@ fn run_job() -> Result<Outcome, Error> {
     let (mut repositories, mut buckets, mut env) = (Vec::new(), Vec::new(), None::<Env>);
     for JobRepository { location, password } in job.repositories {
         let store: Arc<dyn Store> = match location {
-            JobLocation::Directory(dir) => Arc::new(DirectoryStore::new(dir)),
+            JobLocation::Directory(dir) => Arc::new(DirectoryStore::new(dir, job.host_level_bytes)),
             JobLocation::S3(location) => {
                 let env: &Env = env.get_or_insert_with(Env::host);
                 let store = location

@@ -15,6 +15,9 @@ pub(super) struct Job {
     pub operation: Operation,
     #[serde(default)]
     pub first_contact: FirstContact,
+    /// `Ladder::host_level_bytes` of the disk of repositories in a directory.
+    #[serde(default)]
+    pub host_level_bytes: u64,
 }
 
 #[derive(Serialize, Deserialize)]

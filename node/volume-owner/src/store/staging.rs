@@ -1,211 +1,189 @@
 //! Fills a local volume out of sight, and puts it in place in one step, so that no pod ever sees a partial volume.
 //!
 //! ```text
-//! create   PARENT/.staging/NAME.ATTEMPT.partial/NAME   written by the caller
-//! seal     PARENT/.staging/NAME.ATTEMPT.sealed/NAME    complete and durable
-//! publish  PARENT/NAME
+//! create   PARENT/.staging/DIR.ATTEMPT.partial/DIR   written by the caller
+//! seal     PARENT/.staging/DIR.ATTEMPT.sealed/DIR    complete and durable
+//! publish  PARENT/DIR
 //! ```
 //!
-//! Only a sealed copy is published, and nothing here removes a published directory. Every step can be repeated after a
-//! crash. Before replacing a volume, set `HOLD_ANNOTATION` on its PV and wait until its pods are gone.
+//! The copy keeps the name `DIR`, from which its quota project is derived. Nothing here removes a published directory.
 
-use std::fs;
-use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use kactor_runtime::env::{durable, tree};
+use anyhow::bail;
 
-use crate::local_dir::LocalVolume;
-use crate::quota;
-use crate::trash::create_private_dir;
+use super::labels::Label;
+use super::{Store, Volume, dir_name};
 
-/// Beside the volumes, so that it is on their file system.
-pub const STAGING_DIR: &str = ".staging";
+pub(super) const STAGING_DIR: &str = ".staging";
 const PARTIAL: &str = "partial";
 const SEALED: &str = "sealed";
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StagingState {
+    Absent,
+    Partial,
+    Sealed,
+    Published,
+}
+
 /// One attempt to fill a volume.
-#[derive(Debug, Clone)]
-pub struct Staging {
-    volume_dir: PathBuf,
-    staging_dir: PathBuf,
-    /// The last component of `volume_dir`. The copy has it too, because quota projects are derived from it.
-    name: String,
+pub(crate) struct Staging<'a> {
+    store: &'a Store,
+    volume: &'a Volume,
     attempt: u64,
 }
 
-impl Staging {
-    /// `root` is the kubelet directory. A later attempt must have a higher number, so that a delayed request of an
-    /// earlier one cannot remove its copy. Does not touch the disk.
-    pub fn new(root: &Path, volume: &LocalVolume, attempt: u64) -> io::Result<Self> {
-        let volume_dir = volume.checked_dir(root)?;
-        let name = volume_dir.file_name().and_then(|it| it.to_str()).map(str::to_owned);
-        let (Some(name), Some(parent)) = (name, volume_dir.parent()) else {
-            return Err(io::Error::other(format!("invalid volume name {:?}", volume.name)));
+impl Store {
+    pub fn staging<'a>(&'a self, volume: &'a Volume, attempt: u64) -> Staging<'a> {
+        Staging { store: self, volume, attempt }
+    }
+
+    /// Returns the volume and the number of each attempt that has left something.
+    pub fn attempts(&self, parent: &Path) -> anyhow::Result<Vec<(Volume, u64)>> {
+        let parse = |name: String| -> Option<(Volume, u64)> {
+            let (dir, attempt) = name.rsplit_once('.')?.0.rsplit_once('.')?;
+            Some((Volume::at(parent.join(dir)), attempt.parse().ok()?))
         };
-        Ok(Self { staging_dir: parent.join(STAGING_DIR), volume_dir, name, attempt })
+        Ok(self.disk.list(&parent.join(STAGING_DIR))?.into_iter().filter_map(parse).collect())
     }
+}
 
-    /// Where the volume is once it is published.
-    pub fn volume_dir(&self) -> &Path {
-        &self.volume_dir
-    }
-
-    /// The directory that `create` returns.
-    pub fn partial_dir(&self) -> PathBuf {
-        self.attempt_dir(PARTIAL).join(&self.name)
-    }
-
+impl Staging<'_> {
     fn attempt_dir(&self, state: &str) -> PathBuf {
-        self.staging_dir.join(format!("{}.{}.{state}", self.name, self.attempt))
+        let name = format!("{}.{}.{state}", dir_name(&self.volume.dir), self.attempt);
+        self.volume.parent().join(STAGING_DIR).join(name)
     }
 
-    /// Discards this and earlier attempts, and returns an empty directory to fill. It has a quota of `quota_bytes` if
-    /// the file system enforces quotas and that is not 0.
-    pub fn create(&self, quota_bytes: u64) -> io::Result<PathBuf> {
-        self.discard()?;
-        let partial = self.attempt_dir(PARTIAL);
-        // The parent of the volumes may be new too, and only its mode keeps the host's other users out.
-        self.staging_dir.ancestors().nth(2).map_or(Ok(()), durable::create_dir_all)?;
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.staging_dir)?;
-        create_private_dir(&self.staging_dir)?;
-        fs::DirBuilder::new().mode(0o700).create(&partial)?;
-        let dir = partial.join(&self.name);
-        fs::create_dir(&dir)?;
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o777))?;
-        if quota_bytes > 0 {
-            // If quotas are unavailable, the first pod that mounts the volume reports why.
-            let _ = quota::apply(&dir, quota_bytes)?;
-        }
-        Ok(dir)
+    fn copy_dir(&self, state: &str) -> PathBuf {
+        self.attempt_dir(state).join(dir_name(&self.volume.dir))
     }
 
-    /// Syncs the filled directory and marks it as complete.
-    pub fn seal(&self) -> io::Result<()> {
-        if self.is_sealed() {
-            return durable::sync_dir(&self.staging_dir);
-        }
-        durable::publish_tree(&self.attempt_dir(PARTIAL), &self.attempt_dir(SEALED))
+    pub fn partial_dir(&self) -> PathBuf {
+        self.copy_dir(PARTIAL)
     }
 
-    /// Whether a complete copy waits to be published.
-    pub fn is_sealed(&self) -> bool {
-        self.attempt_dir(SEALED).join(&self.name).is_dir()
-    }
-
-    /// Makes the sealed copy the volume. Fails if the volume has a directory already.
-    pub fn publish(&self) -> io::Result<()> {
-        self.replace(&mut |dir| {
-            let message = format!("{} exists already", dir.display());
-            Err(io::Error::new(io::ErrorKind::AlreadyExists, message))
+    pub fn state(&self) -> anyhow::Result<StagingState> {
+        let has_dir = |dir: PathBuf| self.store.has_dir(&dir);
+        Ok(if has_dir(self.copy_dir(SEALED))? {
+            StagingState::Sealed
+        } else if has_dir(self.attempt_dir(SEALED))? && has_dir(self.volume.dir.clone())? {
+            StagingState::Published // The emptied directory stays until `discard`, as the proof.
+        } else if has_dir(self.attempt_dir(PARTIAL))? {
+            StagingState::Partial
+        } else {
+            StagingState::Absent
         })
     }
 
-    /// Makes the sealed copy the volume. If the volume has a directory, `retire` must move that away, into the trash.
-    /// After a crash in between, the volume has no directory, so its pods wait until this is called again.
-    pub fn replace(&self, retire: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
-        let sealed = self.attempt_dir(SEALED);
-        if self.is_sealed() {
-            if self.volume_dir.symlink_metadata().is_ok() {
-                retire(&self.volume_dir)?;
-            }
-            return durable::rename_synced(&sealed.join(&self.name), &self.volume_dir);
+    /// Creates `partial_dir`, unless this attempt has one.
+    pub fn create(&self, quota_bytes: u64) -> anyhow::Result<()> {
+        let (disk, parent) = (&self.store.disk, self.volume.parent());
+        self.store.prepare_disk(parent)?;
+        disk.create_private_dir(&parent.join(STAGING_DIR))?;
+        if self.state()? != StagingState::Partial {
+            self.discard()?;
         }
-        // The emptied directory stays until `discard`, as the proof that this attempt was published.
-        if !sealed.is_dir() || !self.volume_dir.is_dir() {
-            let message = format!("there is no complete copy of {}", self.volume_dir.display());
-            return Err(io::Error::new(io::ErrorKind::NotFound, message));
-        }
-        self.volume_dir.parent().map_or(Ok(()), durable::sync_dir)
+        disk.create_private_dir(&self.attempt_dir(PARTIAL))?;
+        Ok(disk.create_volume_dir(&self.partial_dir(), quota_bytes)?)
     }
 
-    /// Removes what this and earlier attempts have left, but never the volume. Call it after a failure, and once it is
-    /// recorded that the copy was published.
-    pub fn discard(&self) -> io::Result<()> {
-        let entries = match fs::read_dir(&self.staging_dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            other => other?,
-        };
-        for entry in entries {
-            let path = entry?.path();
-            if self.attempt_of(&path).is_none_or(|it| it > self.attempt) {
-                continue;
-            }
+    /// Syncs the filled directory and marks it as complete.
+    pub fn seal(&self) -> anyhow::Result<()> {
+        self.store.disk.sync(self.volume.parent())?;
+        if self.state()? != StagingState::Sealed {
+            self.store.disk.rename(&self.attempt_dir(PARTIAL), &self.attempt_dir(SEALED))?;
+        }
+        Ok(())
+    }
+
+    /// Makes the sealed copy the volume. Fails if the volume has another directory.
+    pub fn publish(&self, label: Option<&Label>) -> anyhow::Result<()> {
+        match self.state()? {
+            StagingState::Sealed => self.store.move_in(&self.copy_dir(SEALED), self.volume, label),
+            StagingState::Published => Ok(self.store.disk.sync(self.volume.parent())?),
+            _ => bail!("there is no complete copy of {}", self.volume.dir.display()),
+        }
+    }
+
+    /// Call it after a failure, and once it is recorded that the copy was published.
+    pub fn discard(&self) -> anyhow::Result<()> {
+        let disk = &self.store.disk;
+        let staging_dir = self.volume.parent().join(STAGING_DIR);
+        if disk.exists(&staging_dir)? {
+            disk.create_private_dir(&staging_dir)?; // It refuses a link that another user has put there.
+        }
+        if disk.exists(&self.attempt_dir(SEALED))? {
             // A half-removed copy must not look complete.
-            let partial = path.with_extension(PARTIAL);
-            if path != partial {
-                durable::rename_synced(&path, &partial)?;
-            }
-            quota::release(&partial.join(&self.name))?;
-            match tree::remove(&partial) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            disk.rename(&self.attempt_dir(SEALED), &self.attempt_dir(PARTIAL))?;
         }
-        durable::sync_dir(&self.staging_dir)
+        disk.remove_tree(&self.partial_dir())?; // This also ends its quota.
+        Ok(disk.remove_tree(&self.attempt_dir(PARTIAL))?)
     }
 
-    fn attempt_of(&self, path: &Path) -> Option<u64> {
-        let (name, attempt) = path.file_stem()?.to_str()?.rsplit_once('.')?;
-        attempt.parse().ok().filter(|_| name == self.name)
+    /// Later attempts are spared, so that a delayed request cannot remove their copy.
+    pub fn discard_with_earlier(&self) -> anyhow::Result<()> {
+        for (volume, attempt) in self.store.attempts(self.volume.parent())? {
+            if volume.dir == self.volume.dir && attempt <= self.attempt {
+                self.store.staging(&volume, attempt).discard()?;
+            }
+        }
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::fs;
 
-    fn filled(root: &Path, attempt: u64) -> Staging {
-        let staging = Staging::new(root, &LocalVolume::named("pvc-1"), attempt).unwrap();
-        fs::write(staging.create(0).unwrap().join("file"), attempt.to_string()).unwrap();
+    use super::*;
+    use crate::tests::real_store;
+
+    fn sealed<'a>(store: &'a Store, volume: &'a Volume, attempt: u64) -> Staging<'a> {
+        let staging = store.staging(volume, attempt);
+        staging.create(0).unwrap();
+        fs::write(staging.partial_dir().join("file"), attempt.to_string()).unwrap();
+        assert!(staging.publish(None).is_err());
+        staging.seal().unwrap();
         staging
     }
 
     #[test]
     fn publishes_only_a_sealed_copy_and_every_step_can_be_repeated() {
-        let root = tempfile::tempdir().unwrap();
-        let (first, file) = (filled(root.path(), 1), root.path().join("volumes/pvc-1/file"));
-        assert!(first.publish().is_err() && !file.exists());
-        for step in [Staging::seal, Staging::publish, Staging::discard] {
-            step(&first).unwrap();
-            step(&first).unwrap();
+        let temp = tempfile::tempdir().unwrap();
+        let (store, volume) = (real_store(temp.path()), Volume::at(temp.path().join("v/pvc-1")));
+        let (first, second) = (sealed(&store, &volume, 1), sealed(&store, &volume, 2));
+        first.seal().unwrap();
+        for _ in 0..2 {
+            first.publish(None).unwrap();
         }
-        let second = filled(root.path(), 2);
-        second.seal().unwrap();
-        first.discard().unwrap();
-        assert_eq!(second.publish().unwrap_err().kind(), io::ErrorKind::AlreadyExists);
-        assert_eq!(fs::read_to_string(&file).unwrap(), "1");
-
-        let old = root.path().join("old");
-        let mut crash = |dir: &Path| {
-            durable::rename_synced(dir, &old)?;
-            Err(io::Error::other("power cut"))
-        };
-        assert!(second.replace(&mut crash).is_err() && !file.exists());
-        second.replace(&mut crash).unwrap();
-        second.replace(&mut crash).unwrap();
-        assert_eq!(fs::read_to_string(&file).unwrap(), "2");
-        assert_eq!(fs::read_to_string(old.join("file")).unwrap(), "1");
+        for _ in 0..2 {
+            first.discard_with_earlier().unwrap();
+        }
+        assert!(second.publish(None).unwrap_err().to_string().ends_with("exists already"));
+        assert_eq!(fs::read_to_string(volume.dir.join("file")).unwrap(), "1");
+        store.disk.remove_tree(&volume.dir).unwrap();
+        second.publish(None).unwrap();
+        assert_eq!(fs::read_to_string(volume.dir.join("file")).unwrap(), "2");
     }
 
     #[test]
     fn refuses_a_link_in_place_of_the_staging_directory() {
-        let root = tempfile::tempdir().unwrap();
-        fs::create_dir(root.path().join("volumes")).unwrap();
-        std::os::unix::fs::symlink(root.path(), root.path().join("volumes/.staging")).unwrap();
-        let staging = Staging::new(root.path(), &LocalVolume::named("pvc-1"), 1).unwrap();
+        let temp = tempfile::tempdir().unwrap();
+        let (store, volume) = (real_store(temp.path()), Volume::at(temp.path().join("pvc-1")));
+        std::os::unix::fs::symlink(temp.path(), temp.path().join(STAGING_DIR)).unwrap();
+        let staging = store.staging(&volume, 1);
         assert!(staging.create(0).is_err() && !staging.partial_dir().exists());
     }
 
     #[test]
     fn a_discarded_copy_is_not_mistaken_for_a_published_one() {
-        let root = tempfile::tempdir().unwrap();
-        let staging = filled(root.path(), 1);
-        staging.seal().unwrap();
-        fs::create_dir(staging.volume_dir()).unwrap();
+        let temp = tempfile::tempdir().unwrap();
+        let (store, volume) = (real_store(temp.path()), Volume::at(temp.path().join("v/pvc-1")));
+        let staging = sealed(&store, &volume, 1);
+        fs::create_dir(&volume.dir).unwrap();
         staging.discard().unwrap();
-        assert_eq!(staging.publish().unwrap_err().kind(), io::ErrorKind::NotFound);
-        assert_eq!(fs::read_dir(root.path().join("volumes/.staging")).unwrap().count(), 0);
+        assert!(staging.publish(None).is_err());
+        assert!(store.attempts(volume.parent()).unwrap().is_empty());
     }
 }

@@ -1,171 +1,175 @@
-//! Keeps the data of deleted local volumes for a while, so that a deletion can be undone.
+//! Keeps the data of deleted, replaced and moved volumes for a while.
 //!
 //! ```text
-//! PARENT/.trash/DIR              the data: beside the volumes, so that moving it is one rename and keeps its quota
-//! ROOT/volume-trash/NAME.json    its record: written before the data arrives, and removed after it has left
-//! ROOT/volume-trash/NAME.gone    the record once removal has begun, so that a partial volume is never restored
+//! PARENT/.trash/DIR        ROOT/volume-trash/NAME.json       a volume's main entry, which is all that 0.2 sees
+//! PARENT/.trash/.TIME/DIR  ROOT/volume-trash/NAME.TIME.json  its other entries
 //! ```
 //!
-//! Every step can be repeated after a crash. A record without data is not an entry.
+//! The data is beside the volumes, so moving it is one rename and keeps its quota. A record is written before the data
+//! arrives and removed after it has left; without data it is not an entry. Once removal has begun, its name ends in
+//! `.gone`, so that a partial volume is never restored.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::ensure;
 use kactor_disk_budget::FileSystem;
 use kactor_protocol::Timestamp;
-use kactor_runtime::env::durable::{self, FileAccess};
-use parking_lot::{Mutex, MutexGuard};
+use kactor_protocol::node_calls::ClaimName;
+use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
+use kactor_volume_model::report::TrashCause;
+use kactor_volumes::local_dir::{LocalVolume, volumes_dir};
 use serde::{Deserialize, Serialize};
 
-use crate::host::{is_mount_point, unmount_below};
-use crate::local_dir::{self, LocalVolume};
+use super::labels::{LABELS_DIR, Label, is_name_too_long, writable_identity};
+use super::{Store, Volume, dir_name};
 
-const DATA_DIR: &str = ".trash";
+pub(super) const TRASH_DIR: &str = ".trash";
+/// Among the labels. It exists before the disk is full, and holds directories while they are removed.
+pub(super) const DOOMED_DIR: &str = "removing";
 const RECORDS_DIR: &str = "volume-trash";
-const KEPT: &str = "json";
-const CONDEMNED: &str = "gone";
 const RECORD_VERSION: u32 = 1;
-/// Bounds the records in memory and the Node's annotation.
+/// No claim can have such a name, so 0.2 never brings back the source of a move.
+const MOVED_SUFFIX: &str = " (moved)";
+/// Bounds the Node's annotation.
 const ENTRIES_MAX: usize = 1000;
-/// Leaves room for the suffixes of a record's file name.
-const NAME_BYTES_MAX: usize = 240;
 /// How long an expired record waits for a disk that is not mounted.
 const MISSING_DISK_PERIOD: Duration = Duration::from_secs(30 * 86_400);
 
-/// A deleted volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct TrashRecord {
+pub(crate) struct TrashRecord {
     version: u32,
-    /// The name of the deleted PV.
+    /// The name of the PV.
     pub volume: String,
     /// As in `LocalVolume`.
     path: Option<PathBuf>,
-    /// The UID of the deleted PV.
-    pub uid: String,
+    /// The UID of the PV.
+    uid: String,
     pub namespace: String,
     pub claim: String,
+    /// Differs between the entries of a volume.
     pub deleted_at_ms: u64,
-    /// The PV's capacity, if the caller of `from_pv` has set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity_bytes: Option<u64>,
+    /// 0.2 writes none of the following.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cause: Option<TrashCause>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    identity: Option<CopyIdentity>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_point: Option<Point>,
+    #[serde(skip)]
+    is_main: bool,
     #[serde(skip)]
     is_condemned: bool,
 }
 
 impl TrashRecord {
-    /// The record of this PV, if it were deleted `now`.
-    pub fn from_pv(volume: &kactor_json::Value, now: Timestamp) -> Self {
-        let text = |it: &kactor_json::Value| it.as_str().unwrap_or_default().to_owned();
-        let LocalVolume { name, path } = LocalVolume::from_pv(volume);
-        Self {
-            version: RECORD_VERSION,
-            volume: name,
-            path,
-            uid: text(&volume["metadata"]["uid"]),
-            namespace: text(&volume["spec"]["claimRef"]["namespace"]),
-            claim: text(&volume["spec"]["claimRef"]["name"]),
-            deleted_at_ms: now.0,
-            capacity_bytes: None,
-            is_condemned: false,
+    pub fn cause(&self) -> TrashCause {
+        match self.cause {
+            Some(cause) => cause,
+            None if self.claim.ends_with(MOVED_SUFFIX) => TrashCause::Moved,
+            // 0.2 records the capacity except in a restore.
+            None if self.capacity_bytes.is_none() => TrashCause::Replaced,
+            None => TrashCause::Deleted,
         }
     }
 
-    fn local_volume(&self) -> LocalVolume {
-        LocalVolume { name: self.volume.clone(), path: self.path.clone() }
+    pub fn identity(&self) -> CopyIdentity {
+        let first = CopyIdentity::first(None, &self.volume);
+        match &self.identity {
+            Some(identity) => identity.clone(),
+            None if self.cause() == TrashCause::Deleted => first,
+            None => first.copied_at(Point(self.deleted_at_ms)),
+        }
+    }
+
+    pub fn claim_name(&self) -> Option<ClaimName> {
+        let name = self.claim.trim_end_matches(MOVED_SUFFIX).to_owned();
+        (!name.is_empty()).then(|| ClaimName { namespace: self.namespace.clone(), name })
+    }
+
+    fn file_name(&self) -> String {
+        let state = if self.is_condemned { "gone" } else { "json" };
+        match self.is_main {
+            true => format!("{}.{state}", self.volume),
+            false => format!("{}.{}.{state}", self.volume, self.deleted_at_ms),
+        }
     }
 }
 
-/// Decides whether a file system needs the space that its trash uses.
-pub type IsShort<'a> = &'a dyn Fn(FileSystem) -> bool;
+/// Returns the parent of volumes that a directory or a trash entry is below.
+pub(crate) fn parent_of(copy: &Path) -> &Path {
+    let trash = copy.ancestors().take(3).find(|it| it.ends_with(TRASH_DIR));
+    trash.unwrap_or(copy).parent().unwrap_or(copy)
+}
+
+/// The data keeps its old quota, so a smaller claim would hold space that no ResourceQuota counts.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the PVC is smaller than the deleted volume, whose data stays in the trash; delete the PVC, and create it again \
+     with a request of at least {0}Mi"
+)]
+pub(crate) struct ClaimTooSmall(u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RemovalCause {
-    /// An earlier removal did not finish.
-    Unfinished,
+pub(crate) enum RemovalCause {
     Expired,
     TooManyEntries,
     DiskShort,
 }
 
-/// What one sweep did.
-#[derive(Debug, Default)]
-pub struct Sweep {
-    pub removals: Vec<(TrashRecord, RemovalCause, io::Result<()>)>,
-    /// Whether anything is left that a later sweep must look at.
-    pub has_entries: bool,
+pub(crate) struct SweepRules<'a> {
+    pub now: Timestamp,
+    pub retention: Duration,
+    /// Such an entry does not expire, and is the last to give way.
+    pub is_needed: &'a dyn Fn(&TrashRecord) -> bool,
+    pub is_short: &'a dyn Fn(FileSystem) -> bool,
+    /// Called before each removal.
+    pub announce: &'a dyn Fn(&TrashRecord, RemovalCause),
 }
 
-/// One node's trash. All methods block.
-#[derive(Debug)]
-pub struct Trash {
-    root: PathBuf,
-    /// Oldest first; `None` until first used. The lock also serializes the changes on disk.
-    records: Mutex<Option<Vec<TrashRecord>>>,
-}
-
-type Records<'a> = MutexGuard<'a, Option<Vec<TrashRecord>>>;
-
-fn exists(path: &Path) -> io::Result<bool> {
-    match fs::symlink_metadata(path) {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
-    }
-}
-
-impl Trash {
-    /// `root` is the kubelet directory. Does not touch the disk.
-    pub fn new(root: PathBuf) -> Self {
-        Self { root, records: Mutex::new(None) }
+impl Store {
+    /// Where the volume was.
+    pub fn former_dir(&self, record: &TrashRecord) -> PathBuf {
+        LocalVolume { name: record.volume.clone(), path: record.path.clone() }.dir(&self.root)
     }
 
-    /// Where the volume was before its deletion.
-    pub fn volume_dir(&self, record: &TrashRecord) -> PathBuf {
-        record.local_volume().dir(&self.root)
+    fn trash_dir(&self, record: &TrashRecord) -> PathBuf {
+        self.former_dir(record).with_file_name(TRASH_DIR)
+    }
+
+    fn slot_dir(&self, record: &TrashRecord) -> PathBuf {
+        let trash = self.trash_dir(record);
+        if record.is_main { trash } else { trash.join(format!(".{}", record.deleted_at_ms)) }
     }
 
     /// Where its data is now. The directory keeps its name, from which its quota project is derived.
     pub fn data_dir(&self, record: &TrashRecord) -> PathBuf {
-        let name = self.volume_dir(record).file_name().unwrap_or_default().to_owned();
-        self.trash_dir(record).join(name)
+        self.slot_dir(record).join(dir_name(&self.former_dir(record)))
     }
 
-    fn trash_dir(&self, record: &TrashRecord) -> PathBuf {
-        self.volume_dir(record).with_file_name(DATA_DIR)
+    fn record_file(&self, record: &TrashRecord) -> PathBuf {
+        self.root.join(RECORDS_DIR).join(record.file_name())
     }
 
-    fn record_path(&self, record: &TrashRecord) -> PathBuf {
-        let state = if record.is_condemned { CONDEMNED } else { KEPT };
-        self.root.join(RECORDS_DIR).join(format!("{}.{state}", record.volume))
-    }
-
-    fn lock(&self) -> io::Result<Records<'_>> {
-        let mut records = self.records.lock();
-        if records.is_none() {
-            *records = Some(self.load()?);
-        }
-        Ok(records)
-    }
-
-    /// A record that is damaged or of a later version is skipped, which leaves its data alone.
-    fn load(&self) -> io::Result<Vec<TrashRecord>> {
-        let files = match fs::read_dir(self.root.join(RECORDS_DIR)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            other => other?,
-        };
-        let mut records = Vec::new();
-        for file in files {
-            let path = file?.path();
-            let Ok(mut record) = serde_json::from_slice::<TrashRecord>(&fs::read(&path)?) else {
+    /// Oldest first. A record that is damaged or of a later version is skipped, which leaves its data alone.
+    fn records(&self, volume: Option<&str>) -> anyhow::Result<Vec<TrashRecord>> {
+        let (dir, mut records) = (self.root.join(RECORDS_DIR), Vec::new());
+        for name in self.disk.list(&dir)? {
+            if !name.starts_with(volume.unwrap_or_default()) {
                 continue;
-            };
-            record.is_condemned = path.extension().is_some_and(|it| it == CONDEMNED);
-            if record.version == RECORD_VERSION && self.record_path(&record) == path {
+            }
+            let bytes = self.disk.read(&dir.join(&name))?.unwrap_or_default();
+            let Ok(mut record) = serde_json::from_slice::<TrashRecord>(&bytes) else { continue };
+            record.is_condemned = name.ends_with(".gone");
+            record.is_main = record.file_name() != name;
+            if record.version == RECORD_VERSION
+                && record.file_name() == name
+                && volume.is_none_or(|it| it == record.volume)
+            {
                 records.push(record);
             }
         }
@@ -173,221 +177,248 @@ impl Trash {
         Ok(records)
     }
 
-    fn is_restorable(&self, record: &TrashRecord) -> bool {
-        !record.is_condemned && exists(&self.data_dir(record)).unwrap_or(false)
+    fn is_entry(&self, record: &TrashRecord) -> anyhow::Result<bool> {
+        Ok(!record.is_condemned && self.disk.exists(&self.data_dir(record))?)
     }
 
-    /// Returns the volumes that can be restored, oldest first.
-    pub fn entries(&self) -> io::Result<Vec<TrashRecord>> {
-        let records = self.lock()?;
-        Ok(records.iter().flatten().filter(|it| self.is_restorable(it)).cloned().collect())
-    }
-
-    /// Moves a volume into the trash. Succeeds if it is there already, or has no directory.
-    pub fn put(&self, record: &TrashRecord, is_short: IsShort<'_>) -> io::Result<()> {
-        let volume = record.local_volume();
-        let dir = volume.checked_dir(&self.root)?;
-        let mut records = self.lock()?;
-        if !exists(&dir)? {
-            // An earlier attempt may have failed between the rename and its sync.
-            let trash_dir = self.trash_dir(record);
-            return match exists(&self.data_dir(record))? {
-                true => trash_dir.ancestors().take(2).try_for_each(durable::sync_dir),
-                false => Ok(()),
-            };
-        }
-        // A disk that an administrator mounted here keeps its data, and the empty mount point is not the volume.
-        let is_disk = !dir.is_symlink() && is_mount_point(&dir)?;
-        if is_disk || record.volume.len() > NAME_BYTES_MAX {
-            return local_dir::remove(&self.root, &volume);
-        }
-        if let Some(earlier) = find(&records, &record.volume) {
-            self.remove(&mut records, earlier)?;
-        }
-        match self.move_in(&mut records, record, &dir) {
-            // Deleting a volume must free a full disk, from which the next sweep would remove it anyway.
-            Err(error)
-                if error.kind() == io::ErrorKind::StorageFull
-                    && dir.parent().and_then(|it| self.space(it)).is_some_and(is_short) =>
-            {
-                local_dir::remove(&self.root, &volume)
+    fn entries(&self, volume: Option<&str>) -> anyhow::Result<Vec<TrashRecord>> {
+        let mut entries = Vec::new();
+        for record in self.records(volume)? {
+            if self.is_entry(&record)? {
+                entries.push(record);
             }
-            result => result,
         }
+        Ok(entries)
     }
 
-    fn move_in(
+    /// Passes the entries to `read`, oldest first. Nothing enters or leaves the trash meanwhile.
+    pub fn with_trash<T>(
         &self,
-        records: &mut Records<'_>,
-        record: &TrashRecord,
-        dir: &Path,
-    ) -> io::Result<()> {
-        create_private_dir(&self.root.join(RECORDS_DIR))?;
-        create_private_dir(&self.trash_dir(record))?;
-        let contents = serde_json::to_vec(record)?;
-        durable::replace(&self.record_path(record), &contents, FileAccess::Owner)?;
-        records.get_or_insert_default().push(record.clone());
-        if !dir.is_symlink() {
-            unmount_below(dir)?;
-        }
-        durable::rename_synced(dir, &self.data_dir(record))
+        read: impl FnOnce(Vec<TrashRecord>) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let _lock = self.trash_lock.lock();
+        read(self.entries(None)?)
     }
 
-    /// Moves the data back for the PV that `wanted` describes, if it belonged to the same claim. Never replaces a
-    /// directory. Returns whether it did.
-    ///
-    /// Unless `is_current`, the PV may be an outdated copy of the one that was deleted, so its UID must be another.
-    pub fn restore(&self, wanted: &TrashRecord, is_current: bool) -> io::Result<bool> {
-        let mut records = self.lock()?;
-        let Some(record) = find(&records, &wanted.volume) else { return Ok(false) };
-        let dir = wanted.local_volume().checked_dir(&self.root)?;
-        if (&record.namespace, &record.claim) != (&wanted.namespace, &wanted.claim)
-            || (record.uid == wanted.uid && !is_current)
-            || !self.is_restorable(&record)
-            || exists(&dir)?
-        {
-            return Ok(false);
-        }
-        // The data keeps its old quota, so a smaller claim would hold space that no ResourceQuota counts.
-        if let (Some(old), Some(new)) = (record.capacity_bytes, wanted.capacity_bytes)
-            && new < old
-        {
-            return Err(io::Error::other(format!(
-                "the PVC is smaller than the deleted volume, whose data stays in the trash; delete the PVC, and \
-                 create it again with a request of at least {}Mi",
-                old.div_ceil(1 << 20)
-            )));
-        }
-        durable::rename_synced(&self.data_dir(&record), &dir)?;
-        self.forget(&mut records, &record).map(|()| true)
+    /// A disk that an administrator has mounted as a volume cannot be renamed.
+    pub fn fits_in_trash(&self, dir: &Path) -> anyhow::Result<bool> {
+        Ok(!is_name_too_long(dir) && !self.disk.is_mount_point(dir)?)
     }
 
-    /// Removes an entry now. Returns whether there was one.
-    pub fn purge(&self, volume: &str) -> io::Result<bool> {
-        let mut records = self.lock()?;
-        let Some(record) = find(&records, volume) else { return Ok(false) };
-        self.remove(&mut records, record).map(|()| true)
-    }
-
-    /// Removes what has expired and then, oldest first, what a file system needs the space of.
-    pub fn sweep(
+    /// Succeeds if the volume has no directory. The entry has the directory's label, limited to `extent`.
+    pub fn put_in_trash(
         &self,
+        volume: &Volume,
+        cause: TrashCause,
+        extent: Extent,
         now: Timestamp,
-        retention: Duration,
-        is_short: IsShort<'_>,
-    ) -> io::Result<Sweep> {
-        let mut sweep = Sweep::default();
-        let mut remaining = self.lock()?.clone().unwrap_or_default();
-        let age = |it: &TrashRecord| now.since(Timestamp(it.deleted_at_ms));
-        remaining.retain(|it| {
-            self.trash_dir(it).exists() || age(it) >= retention.saturating_add(MISSING_DISK_PERIOD)
-        });
-        remaining.retain(|it| {
-            let cause = match (it.is_condemned, age(it) >= retention) {
-                (true, _) => RemovalCause::Unfinished,
-                (false, true) => RemovalCause::Expired,
-                (false, false) => return true,
-            };
-            self.remove_in_sweep(it, cause, &mut sweep);
-            false
-        });
-        while remaining.len() > ENTRIES_MAX {
-            let record = remaining.remove(oldest_of_largest_namespace(&remaining));
-            self.remove_in_sweep(&record, RemovalCause::TooManyEntries, &mut sweep);
+    ) -> anyhow::Result<()> {
+        let _lock = self.trash_lock.lock();
+        let earlier = self.records(Some(&volume.name))?;
+        if !self.disk.exists(&volume.dir)? {
+            // An earlier attempt may have ended between the rename and its sync.
+            if !earlier.is_empty() && self.has_dir(volume.parent())? {
+                self.disk.sync(volume.parent())?;
+            }
+            return self.set_label(volume, None);
         }
-        let mut roomy_dirs = Vec::new();
+        ensure!(self.fits_in_trash(&volume.dir)?, "{} cannot go to the trash", volume.dir.display());
+        let label = self.label(&volume.dir)?.unwrap_or_else(|| Label::new(volume, volume.current()));
+        let claim = volume.claim.clone().or(label.claim);
+        let (namespace, claim) = claim.map(|it| (it.namespace, it.name)).unwrap_or_default();
+        let extent = label.identity.extent.min(extent);
+        let mut record = TrashRecord {
+            version: RECORD_VERSION,
+            volume: volume.name.clone(),
+            path: Some(volume.dir.clone()).filter(|it| *it != volumes_dir(&self.root).join(&volume.name)),
+            uid: volume.uid.clone(),
+            namespace,
+            claim: if cause == TrashCause::Moved { claim + MOVED_SUFFIX } else { claim },
+            deleted_at_ms: earlier.last().map_or(0, |it| it.deleted_at_ms + 1).max(now.0),
+            capacity_bytes: volume.capacity_bytes.or(label.capacity_bytes),
+            cause: Some(cause),
+            identity: Some(CopyIdentity { extent, ..label.identity }),
+            last_point: Some(label.last_point),
+            is_main: true,
+            is_condemned: false,
+        };
+        let mut is_free = true;
+        for main in earlier.iter().filter(|it| it.is_main) {
+            is_free &= self.vacate(main, cause)?;
+        }
+        record.is_main = is_free && !self.disk.exists(&self.data_dir(&record))?;
+        self.enter(&record, &volume.dir)?;
+        self.set_label(volume, None)
+    }
+
+    /// Returns whether the main slot is free. Only a deletion displaces an entry, because orders name entries by path.
+    fn vacate(&self, main: &TrashRecord, cause: TrashCause) -> anyhow::Result<bool> {
+        if !self.has_dir(&self.trash_dir(main))? {
+            return Ok(false); // Its disk is not mounted.
+        }
+        if self.is_entry(main)? {
+            if cause != TrashCause::Deleted {
+                return Ok(false);
+            }
+            self.enter(&TrashRecord { is_main: false, ..main.clone() }, &self.data_dir(main))?;
+        }
+        self.remove_entry(main).map(|()| true)
+    }
+
+    fn enter(&self, record: &TrashRecord, from: &Path) -> anyhow::Result<()> {
+        for dir in [self.root.join(RECORDS_DIR), self.trash_dir(record), self.slot_dir(record)] {
+            self.disk.create_private_dir(&dir)?;
+        }
+        self.disk.write(&self.record_file(record), &serde_json::to_vec(record)?)?;
+        Ok(self.disk.rename(from, &self.data_dir(record))?)
+    }
+
+    /// Gives a volume without a directory the data that its claim had when it was deleted. Returns whether it did.
+    pub fn recover_deleted(&self, volume: &Volume) -> anyhow::Result<bool> {
+        let _lock = self.trash_lock.lock();
+        let entries = self.entries(Some(&volume.name))?;
+        let found = entries.last().filter(|it| {
+            it.cause() == TrashCause::Deleted && it.claim_name() == volume.claim
+        });
+        let Some(record) = found else { return Ok(false) };
+        let identity = writable_identity(record.identity.as_ref(), volume);
+        let (Some(identity), false) = (identity, self.disk.exists(&volume.dir)?) else {
+            return Ok(false);
+        };
+        if let (Some(old), Some(new)) = (record.capacity_bytes, volume.capacity_bytes) {
+            ensure!(new >= old, ClaimTooSmall(old.div_ceil(1 << 20)));
+        }
+        self.leave(record, volume, identity).map(|()| true)
+    }
+
+    /// Makes the entry at `path` the volume's directory. Returns whether there was one.
+    pub fn take_from_trash(
+        &self,
+        path: &Path,
+        volume: &Volume,
+        identity: CopyIdentity,
+    ) -> anyhow::Result<bool> {
+        self.with_trash(|entries| match entries.iter().find(|it| self.data_dir(it) == path) {
+            Some(record) => self.leave(record, volume, identity).map(|()| true),
+            None => Ok(false),
+        })
+    }
+
+    fn leave(&self, record: &TrashRecord, volume: &Volume, identity: CopyIdentity) -> anyhow::Result<()> {
+        let last_point = record.last_point.unwrap_or_default();
+        let label = Label { last_point, ..Label::new(volume, identity) };
+        self.move_in(&self.data_dir(record), volume, Some(&label))?;
+        self.forget(record)
+    }
+
+    /// Removes the selected entries now. Returns whether there were any.
+    pub fn purge(&self, is_selected: &dyn Fn(&TrashRecord) -> bool) -> anyhow::Result<bool> {
+        self.with_trash(|mut entries| {
+            entries.retain(is_selected);
+            entries.iter().try_for_each(|it| self.remove_entry(it))?;
+            Ok(!entries.is_empty())
+        })
+    }
+
+    /// Removes what has expired, and then what a file system needs the space of. Returns whether there were records.
+    pub fn sweep(&self, rules: &SweepRules<'_>) -> anyhow::Result<bool> {
+        let _lock = self.trash_lock.lock();
+        let (records, mut remaining) = (self.records(None)?, Vec::new());
+        // An entry that cannot be removed must not keep the others on a full disk.
+        let mut result = Ok(!records.is_empty());
+        let mut remove = |record: &TrashRecord, cause: Option<RemovalCause>| {
+            if let Some(cause) = cause {
+                (rules.announce)(record, cause);
+            }
+            if let Err(error) = self.remove_entry(record).and_then(|()| self.flush_notes()) {
+                result = Err(error);
+            }
+        };
+        for record in records {
+            let age = rules.now.since(Timestamp(record.deleted_at_ms));
+            let trash = self.trash_dir(&record);
+            if self.check_disk(parent_of(&trash))?.is_some() || !self.has_dir(&trash)? {
+                if age >= rules.retention.saturating_add(MISSING_DISK_PERIOD) {
+                    self.disk.remove_file(&self.record_file(&record))?;
+                }
+            } else if !self.is_entry(&record)? {
+                remove(&record, None);
+            } else if age >= rules.retention && !(rules.is_needed)(&record) {
+                remove(&record, Some(RemovalCause::Expired));
+            } else {
+                remaining.push(record);
+            }
+        }
+        remaining.sort_by_cached_key(|it| ((rules.is_needed)(it), it.cause() != TrashCause::Moved));
+        while remaining.len() > ENTRIES_MAX {
+            let record = remaining.remove(first_of_largest_namespace(&remaining));
+            remove(&record, Some(RemovalCause::TooManyEntries));
+        }
         for record in &remaining {
             let dir = self.trash_dir(record);
-            let is_disk_short = || self.space(&dir).is_some_and(is_short);
-            if !roomy_dirs.contains(&dir) && is_disk_short() {
+            let is_short = || self.disk.measure(&dir).is_ok_and(rules.is_short);
+            if is_short() {
                 // Some file systems count freed blocks only once they have been committed.
-                let _ = durable::sync_file_system(&dir);
-                if is_disk_short() {
-                    self.remove_in_sweep(record, RemovalCause::DiskShort, &mut sweep);
-                    continue;
+                let _ = self.disk.sync(&dir);
+                if is_short() {
+                    remove(record, Some(RemovalCause::DiskShort));
                 }
             }
-            if !roomy_dirs.contains(&dir) {
-                roomy_dirs.push(dir);
-            }
-            sweep.has_entries = true;
         }
-        Ok(sweep)
+        result
     }
 
-    /// The lock is released between removals, so the entry may have been restored or replaced since the sweep began.
-    fn remove_in_sweep(&self, record: &TrashRecord, cause: RemovalCause, sweep: &mut Sweep) {
-        let mut records = self.records.lock();
-        if records.iter().flatten().any(|it| it == record) {
-            let result = self.remove(&mut records, record.clone());
-            sweep.has_entries |= result.is_err();
-            sweep.removals.push((record.clone(), cause, result));
+    fn remove_entry(&self, record: &TrashRecord) -> anyhow::Result<()> {
+        let condemned = TrashRecord { is_condemned: true, ..record.clone() };
+        let file = self.record_file(record);
+        if !record.is_condemned && self.disk.rename(&file, &self.record_file(&condemned)).is_err() {
+            // A full disk may refuse the rename. Without a record, the data cannot be restored either.
+            self.disk.remove_file(&file)?;
         }
+        self.disk.remove_tree(&self.data_dir(record))?;
+        self.forget(&condemned)
     }
 
-    fn remove(&self, records: &mut Records<'_>, mut record: TrashRecord) -> io::Result<()> {
-        if !record.is_condemned {
-            let kept = self.record_path(&record);
-            record.is_condemned = true;
-            if durable::rename_synced(&kept, &self.record_path(&record)).is_err() {
-                // A full disk may refuse the rename. Without a record, the data cannot be restored either.
-                remove_record(&kept)?;
-            }
-            for it in records.iter_mut().flatten().filter(|it| it.volume == record.volume) {
-                it.is_condemned = true;
-            }
+    fn forget(&self, record: &TrashRecord) -> anyhow::Result<()> {
+        if !record.is_main && self.disk.list(&self.slot_dir(record))?.is_empty() {
+            self.disk.remove_tree(&self.slot_dir(record))?;
         }
-        let data = LocalVolume { name: record.volume.clone(), path: Some(self.data_dir(&record)) };
-        local_dir::remove(&self.root, &data)?;
-        self.forget(records, &record)
+        Ok(self.disk.remove_file(&self.record_file(record))?)
     }
 
-    fn forget(&self, records: &mut Records<'_>, record: &TrashRecord) -> io::Result<()> {
-        remove_record(&self.record_path(record))?;
-        records.get_or_insert_default().retain(|it| it.volume != record.volume);
+    /// Removes a directory without the trash. It needs no free block, and a crash leaves no part of it in its place.
+    pub fn destroy(&self, volume: &Volume) -> anyhow::Result<()> {
+        let _lock = self.trash_lock.lock();
+        let dir = volume.parent().join(LABELS_DIR).join(DOOMED_DIR);
+        let doomed = dir.join(dir_name(&volume.dir));
+        let is_moved = self.disk.exists(&volume.dir)?
+            && self.fits_in_trash(&volume.dir)?
+            && self.prepare_disk(volume.parent()).is_ok()
+            && self.disk.rename(&volume.dir, &doomed).is_ok();
+        self.disk.remove_tree(if is_moved { &doomed } else { &volume.dir })?;
+        self.set_label(volume, None)?;
+        self.flush_notes()
+    }
+
+    /// Finishes what `destroy` had begun before a crash.
+    pub fn finish_destroying(&self, parent: &Path) -> anyhow::Result<()> {
+        let (_lock, dir) = (self.trash_lock.lock(), parent.join(LABELS_DIR).join(DOOMED_DIR));
+        for name in self.disk.list(&dir)? {
+            self.prepare_disk(parent)?; // It refuses a link that another user has put there.
+            self.disk.remove_tree(&dir.join(name))?;
+        }
         Ok(())
     }
-
-    fn space(&self, dir: &Path) -> Option<FileSystem> {
-        crate::disk_space::measure(&self.root, dir).ok()
-    }
-}
-
-fn find(records: &Records<'_>, volume: &str) -> Option<TrashRecord> {
-    records.iter().flatten().find(|it| it.volume == volume).cloned()
 }
 
 /// Returns an index. A namespace that deletes many volumes thus pushes out only its own.
-fn oldest_of_largest_namespace(records: &[TrashRecord]) -> usize {
+fn first_of_largest_namespace(records: &[TrashRecord]) -> usize {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for record in records {
         *counts.entry(&record.namespace).or_default() += 1;
     }
     let largest = counts.values().max();
     records.iter().position(|it| counts.get(it.namespace.as_str()) == largest).unwrap_or(0)
-}
-
-fn remove_record(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => path.parent().map_or(Ok(()), durable::sync_dir),
-    }
-}
-
-/// Other users may be able to write to the parent of imported volumes, so an existing directory is not trusted.
-pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
-    match fs::DirBuilder::new().mode(0o700).create(dir) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        _ => {}
-    }
-    let metadata = fs::symlink_metadata(dir)?;
-    if !metadata.is_dir() || metadata.uid() != nix::unistd::geteuid().as_raw() {
-        return Err(io::Error::other(format!("{} is not a directory of root", dir.display())));
-    }
-    if metadata.mode() & 0o077 != 0 {
-        fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?;
-    }
-    dir.parent().map_or(Ok(()), durable::sync_dir)
 }
 
 #[cfg(test)]

@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use kactor_data_dir::copies::remove_durably;
-use kactor_data_dir::{DataDir, stored_file};
 use kactor_protocol::node_calls::Hook;
 use serde::{Deserialize, Serialize};
 
+use super::Store;
+
+/// In the data directory.
+const FILE: &str = "volume-backups.json";
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct UnfinishedWork {
+pub(crate) struct UnfinishedWork {
     pub post_hooks: Vec<PendingHook>,
     pub staged: Vec<StagedCopy>,
     /// Where backups may have left a snapshot or copy of a volume.
@@ -18,34 +21,38 @@ pub(super) struct UnfinishedWork {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PendingHook {
+pub(crate) struct PendingHook {
     pub volume: String,
     pub hook: Hook,
 }
 
 /// A staging directory to remove once its order is gone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct StagedCopy {
+pub(crate) struct StagedCopy {
     pub volume: String,
     /// The volume's directory.
     pub dir: PathBuf,
     pub attempt: u64,
 }
 
-fn path(dir: &DataDir) -> PathBuf {
-    dir.root().join("volume-backups.json")
-}
-
-impl UnfinishedWork {
-    pub fn read(dir: &DataDir) -> anyhow::Result<Self> {
-        let advice = "a post-backup hook may not have run, so check the pods that have one";
-        Ok(stored_file::read(&path(dir), advice)?.unwrap_or_default())
+impl Store {
+    pub fn unfinished(&self) -> anyhow::Result<UnfinishedWork> {
+        let mut work = self.unfinished.lock();
+        if work.is_none() {
+            *work = self.read_json(&self.root.with_file_name(FILE))?;
+        }
+        Ok(work.get_or_insert_default().clone())
     }
 
-    pub fn write(&self, dir: &DataDir) -> anyhow::Result<()> {
-        match *self == Self::default() {
-            true => remove_durably(&path(dir)),
-            false => stored_file::write(&path(dir), self),
+    /// After an error, the change is only in memory.
+    pub fn change_unfinished(&self, change: impl FnOnce(&mut UnfinishedWork)) -> anyhow::Result<()> {
+        self.unfinished()?;
+        let (mut work, file) = (self.unfinished.lock(), self.root.with_file_name(FILE));
+        let work = work.get_or_insert_default();
+        change(work);
+        match *work == UnfinishedWork::default() {
+            true => Ok(self.disk.remove_file(&file)?),
+            false => Ok(self.disk.write(&file, &serde_json::to_vec(&*work)?)?),
         }
     }
 }
@@ -70,7 +77,7 @@ mod tests {
             staged: vec![StagedCopy { volume, dir: "/v/pvc-1".into(), attempt: 7 }],
             scratch: BTreeSet::from([PathBuf::from("/v/.backup/pvc-1")]),
         };
-        let golden = include_str!("formats/volume-backups.1.json");
-        kactor_test_support::stored_file::check_first_format(golden, &expected);
+        let golden = include_str!("../formats/volume-backups.1.json");
+        assert_eq!(crate::tests::check_format::<UnfinishedWork>(golden), expected);
     }
 }

@@ -147,7 +147,7 @@ fn reports_file_system_without_quotas() {
     }
     let disk = LoopDisk::new(&["mkfs.ext4", "-q"], "loop").expect("root mounts ext4");
     assert_eq!(apply(&disk.volume_dir("pvc-1"), 4 << 20).unwrap(), Err(QuotaUnavailable::NoQuotas));
-    crate::local_dir::remove(&disk.0, &crate::local_dir::LocalVolume::named("pvc-1")).unwrap();
+    crate::local_dir::remove(&disk.0.join("volumes/pvc-1")).unwrap();
 }
 
 #[test]
@@ -190,6 +190,6 @@ fn check_sizes(disk: &LoopDisk) {
     let with_files = disk.volume_dir("pvc-3");
     assert!(can_write(&with_files, 1));
     assert_eq!(apply(&with_files, 1 << 20).unwrap(), Err(QuotaUnavailable::HasFiles));
-    crate::local_dir::remove(&disk.0, &crate::local_dir::LocalVolume::named("pvc-1")).unwrap();
+    crate::local_dir::remove(&disk.0.join("volumes/pvc-1")).unwrap();
     assert_eq!([0, 1].map(|it| quota_dir.get_quota(ids[it]).unwrap().limit_bytes), [1 << 20, 0]);
 }

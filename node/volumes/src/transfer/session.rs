@@ -76,12 +76,12 @@ impl TransferJob {
         Ok(Self::new(Pass::Read(TreeReader::open(dir, ReadMode::Content)?)))
     }
 
-    /// Fills the empty directory of a `Staging` from a stream.
+    /// Fills an empty staging directory from a stream.
     pub fn write(dir: &Path) -> io::Result<Self> {
         Ok(Self::new(Pass::Write(TreeWriter::open(dir)?)))
     }
 
-    /// Fills the empty directory of a `Staging` from a volume of this host, with reflinks if possible.
+    /// Fills an empty staging directory from a volume of this host, with reflinks if possible.
     pub fn copy(from: &Path, to: &Path) -> io::Result<Self> {
         let reader = TreeReader::open(from, ReadMode::Content)?;
         Ok(Self::new(Pass::Copy(reader, TreeWriter::open(to)?)))

@@ -1,0 +1,82 @@
+//! The restic repositories of one store, one for each PVC.
+
+use async_trait::async_trait;
+use kactor_disk_budget::Ladder;
+use kactor_drivers::SandboxId;
+use kactor_model::names;
+use kactor_protocol::node_calls::ClaimName;
+use kactor_volume_model::backup::{
+    Backup, BackupReport, Error, ErrorKind, RestoreReport, RestoreRequest, RestoreSize, Verification,
+};
+use kactor_volume_owner::ports::{EventHandler, GroupBackup, OnOutage, Repositories};
+
+use crate::engine::{self, BackupStore, FirstContact, Repository};
+use crate::freezer::PodFreezer;
+
+/// The directory of the repositories in a store. Each is `NAMESPACE/PVC` below it.
+pub(crate) const REPOSITORIES_DIR: &str = "volumes";
+
+pub(crate) struct ResticRepositories {
+    pub store: BackupStore,
+    pub password: String,
+    pub freezer: PodFreezer,
+    /// Of the disk of a directory that is written to.
+    pub ladder: Option<Ladder>,
+}
+
+fn first_contact(on_outage: OnOutage) -> FirstContact {
+    match on_outage {
+        OnOutage::Fail => FirstContact::FailFast,
+        OnOutage::Wait => FirstContact::Wait,
+    }
+}
+
+impl ResticRepositories {
+    fn of(&self, claim: &ClaimName) -> Result<Repository, Error> {
+        if !names::dns1123_label(&claim.namespace).is_empty() || !names::dns1123_subdomain(&claim.name).is_empty() {
+            return Err(Error::new(ErrorKind::Other, format!("invalid PVC name {:?}", claim.to_string())));
+        }
+        let path = format!("{REPOSITORIES_DIR}/{claim}");
+        Ok(Repository { store: self.store.clone(), path, password: self.password.clone() })
+    }
+
+    fn host_level_bytes(&self) -> u64 {
+        self.ladder.as_ref().map_or(0, Ladder::host_level_bytes)
+    }
+}
+
+#[async_trait]
+impl Repositories for ResticRepositories {
+    fn location(&self, claim: &ClaimName) -> String {
+        self.of(claim).map(|it| it.location()).unwrap_or_default()
+    }
+
+    async fn list(&self, claim: &ClaimName, on_outage: OnOutage) -> Result<Vec<Backup>, Error> {
+        self.of(claim)?.list_with(first_contact(on_outage)).await
+    }
+
+    async fn back_up(&self, backup: GroupBackup, on_event: EventHandler<'_>) -> Result<Vec<Result<BackupReport, Error>>, Error> {
+        let GroupBackup { claims, group, pods, on_outage } = backup;
+        let repositories: Vec<Repository> = claims.iter().map(|it| self.of(it)).collect::<Result<_, Error>>()?;
+        let pods: Vec<SandboxId> = pods.into_iter().map(SandboxId).collect();
+        let freeze = Box::pin(self.freezer.freeze(&pods, group.freeze_limit.unwrap_or_default()));
+        let target = (&repositories[..], self.host_level_bytes());
+        engine::back_up(target, group, first_contact(on_outage), freeze, on_event).await
+    }
+
+    async fn verify(&self, claim: &ClaimName, level: Verification, on_event: EventHandler<'_>) -> Result<(), Error> {
+        self.of(claim)?.verify(level, on_event).await
+    }
+
+    async fn forget(&self, claim: &ClaimName, ids: Vec<String>, on_event: EventHandler<'_>) -> Result<(), Error> {
+        self.of(claim)?.forget(ids, self.host_level_bytes(), on_event).await.map(drop)
+    }
+
+    async fn measure(&self, claim: &ClaimName, backup: &str) -> Result<RestoreSize, Error> {
+        self.of(claim)?.measure(backup.to_owned()).await
+    }
+
+    async fn restore(&self, claim: &ClaimName, request: RestoreRequest, on_event: EventHandler<'_>) -> Result<RestoreReport, Error> {
+        self.of(claim)?.restore(request, on_event).await
+    }
+}

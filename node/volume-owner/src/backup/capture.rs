@@ -1,0 +1,274 @@
+//! Stores the volumes of a group between its hooks, and removes the local copies that this needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use kactor_disk_budget::Space;
+use kactor_protocol::node_calls::{PodHooks, VolumeUser};
+use kactor_text::format::error_chain;
+use kactor_volume_model::backup::{BackupGroup, BackupReport, BackupRequest, Error, ErrorKind, Event, FREEZE_LIMIT_DEFAULT};
+use kactor_volume_model::identity::Point;
+use kactor_volume_model::records::{RECORD_ANNOTATION, VolumeRecords};
+use kactor_volume_model::tags::{HOOKS_TAG, backup_tags};
+
+use super::Member;
+use crate::agenda::WorkResult;
+use crate::owner::{Owner, Permit};
+use crate::ports::{GroupBackup, OnOutage, Repositories, StoreAccess};
+use crate::space::CHECK_INTERVAL;
+use crate::store::unless_full;
+
+/// Beside the volumes, so that file system snapshots and reflinks are possible.
+const SCRATCH_DIR: &str = ".backup";
+/// For what a volume grows by while it is read.
+const GROWTH_BYTES: u64 = 256 << 20;
+const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) struct Captured {
+    pub store: Box<dyn Repositories>,
+    /// By volume.
+    pub reports: BTreeMap<String, anyhow::Result<BackupReport>>,
+    /// The warnings of all hooks, or the failure of a post hook.
+    pub hooks: Result<Vec<String>, String>,
+    pub is_quiesced: bool,
+}
+
+/// The pods of a group, each once.
+struct GroupPods {
+    users: BTreeSet<String>,
+    hooks: Vec<PodHooks>,
+    freeze_limit: Option<Duration>,
+}
+
+impl GroupPods {
+    fn of(members: &[Member]) -> Self {
+        let users: Vec<&VolumeUser> = members.iter().flat_map(|it| it.context.users.iter().flatten()).collect();
+        // A control host of 0.2 does not say whether a pod has opted out.
+        let is_known = members.iter().all(|it| it.context.users.is_some());
+        let limits = users.iter().map(|it| it.freeze_limit_ms.map(Duration::from_millis));
+        let freeze_limit = limits.min().unwrap_or(Some(FREEZE_LIMIT_DEFAULT)).filter(|_| is_known);
+        let mut hooks: Vec<PodHooks> = Vec::new();
+        for it in members.iter().flat_map(|it| &it.context.pods) {
+            if !hooks.contains(it) {
+                hooks.push(it.clone());
+            }
+        }
+        Self { users: users.iter().map(|it| it.uid.clone()).collect(), hooks, freeze_limit }
+    }
+
+    /// Whether the application has opted out of the freeze, and has a pre hook in each of its pods instead.
+    fn relies_on_hooks(&self) -> bool {
+        let has_hook = |uid: &String| self.hooks.iter().flat_map(|it| &it.pre).any(|it| it.pod_uid == *uid);
+        self.freeze_limit.is_none() && !self.users.is_empty() && self.users.iter().all(has_hook)
+    }
+}
+
+fn explain(error: Error, location: &str, volume: &str) -> anyhow::Error {
+    match error.kind {
+        ErrorKind::NoRepository => anyhow!(
+            "the volume's earlier backups are missing from {location}; bring them back or, to start a new \
+             repository, run `kubectl annotate pv {volume} {RECORD_ANNOTATION}-`"
+        ),
+        _ => error.into(),
+    }
+}
+
+impl Owner {
+    pub(super) async fn capture(&self, permit: &Permit, members: &[Member]) -> anyhow::Result<Captured> {
+        let store = permit.run(self.open_store(StoreAccess::Write)).await??;
+        self.read_cluster().await?;
+        let (reports, hooks) = (BTreeMap::new(), Ok(Vec::new()));
+        let mut captured = Captured { store, reports, hooks, is_quiesced: false };
+        let (mut readable, mut requests) = (Vec::new(), Vec::new());
+        for member in members {
+            match self.request_for(captured.store.as_ref(), member).await {
+                Ok(request) => {
+                    readable.push(member);
+                    requests.push(request);
+                }
+                Err(error) => drop(captured.reports.insert(member.context.volume.name.clone(), Err(error))),
+            }
+        }
+        if readable.is_empty() {
+            return Ok(captured);
+        }
+        self.reserve_scratch(permit, &mut requests).await?;
+        let pods = GroupPods::of(members);
+        let result = self.store_between_hooks(permit, (&readable[..], requests), &pods, &mut captured).await;
+        let _ = self.clear_scratch().await; // `clear_leftovers` retries and reports it.
+        self.host.change_states(|it| it.release_space(permit.ticket));
+        result.map(|()| captured)
+    }
+
+    /// Its `scratch_bytes_max` is what the volume could need.
+    async fn request_for(&self, store: &dyn Repositories, member: &Member) -> anyhow::Result<BackupRequest> {
+        let (context, assigned) = (&member.context, &member.context.volume);
+        let (volume, record, now) = (self.assigned_volume(assigned)?, assigned.record(), self.host.env.wall());
+        let recorded = Point(record.last_success.map_or(0, |it| it.0));
+        let prepare = self.on_volume(&volume, move |store, volume| {
+            let label = store.settle(volume, |it| it.last_point = it.last_point.max(recorded).next(now.0))?;
+            // An administrator may have moved the data and left a symlink. No pod can do that.
+            let source = store.disk.resolve(&volume.dir)?;
+            let parent = source.with_file_name(SCRATCH_DIR);
+            // A full disk must not prevent a backup.
+            let scratch = store.disk.create_private_dir(&parent).ok().map(|()| parent.join(&volume.name));
+            unless_full(store.change_unfinished(|it| it.scratch.extend(scratch.clone())))?;
+            let scratch_bytes_max = store.disk.used_bytes(&source).unwrap_or(0).saturating_add(GROWTH_BYTES);
+            Ok((label, BackupRequest { source, scratch, scratch_bytes_max, ..BackupRequest::default() }))
+        });
+        let (label, request) = prepare.await?;
+        // Other settings, or another host after a move, may have another place for backups.
+        let is_same_place = match &label.repository {
+            Some(location) => *location == store.location(&assigned.claim),
+            None => label.identity.generation.number == 0,
+        };
+        let identity = label.identity.copied_at(label.last_point);
+        Ok(BackupRequest {
+            // The remedy for a damaged repository is to move it away.
+            requires_repository: is_same_place && record.last_success.is_some() && !record.is_damaged,
+            hostname: self.host.setup.host.clone(),
+            tags: backup_tags(&identity, &context.cluster, &assigned.name, &assigned.claim_uid),
+            description: Some(context.description.clone()),
+            ..request
+        })
+    }
+
+    /// Reduces each limit to what can be reserved. A backup without space may lose its guarantee, but still runs.
+    async fn reserve_scratch(&self, permit: &Permit, requests: &mut [BackupRequest]) -> anyhow::Result<()> {
+        let (mut totals, mut n_left) = (BTreeMap::<u64, u64>::new(), requests.len() as u64);
+        for request in requests {
+            let ladder = self.ladder(request.source.parent().unwrap_or(&request.source)).await?;
+            let total = totals.entry(ladder.disk.device).or_default();
+            let spare = ladder.disk.free.bytes.saturating_sub(ladder.kept_free().bytes).saturating_sub(*total);
+            // The pods write on meanwhile, so they keep a part.
+            let mut bytes = request.scratch_bytes_max.min(spare / 4 * 3 / n_left);
+            let reserve = |bytes: u64| {
+                let size = Space::from_bytes(*total + bytes);
+                self.host.change_states(|it| it.reserve(permit.ticket, &ladder, size, Space::ZERO))
+            };
+            while bytes > 0 && reserve(bytes).is_err() {
+                bytes /= 2;
+            }
+            *total += bytes;
+            n_left -= 1;
+            request.scratch_bytes_max = bytes;
+        }
+        Ok(())
+    }
+
+    /// Never ends. Snapshots and reflinks pin space that no limit covers.
+    async fn watch_disks(&self, dirs: &BTreeSet<PathBuf>) -> Infallible {
+        loop {
+            self.host.env.sleep(CHECK_INTERVAL).await;
+            for dir in dirs {
+                let _ = self.enforce_budget(dir).await; // The backup reports a disk that fails.
+            }
+        }
+    }
+
+    /// The post hooks run as soon as the backup no longer reads the volumes, or has failed.
+    async fn store_between_hooks(
+        &self,
+        permit: &Permit,
+        (members, mut volumes): (&[&Member], Vec<BackupRequest>),
+        pods: &GroupPods,
+        captured: &mut Captured,
+    ) -> anyhow::Result<()> {
+        let (first, store, jobs) = (&members[0].context.volume.name, captured.store.as_ref(), &self.jobs);
+        let dirs: BTreeSet<PathBuf> = volumes.iter().filter_map(|it| it.source.parent()).map(PathBuf::from).collect();
+        // Nothing is sent: dropping the sender is the signal.
+        let (reading, read_ended) = tokio::sync::oneshot::channel::<()>();
+        let upload = async move {
+            let mut reading = Some(reading);
+            let warnings = self.run_pre_hooks(first, &pods.hooks).await?;
+            let is_quiesced = warnings.is_empty() && pods.relies_on_hooks();
+            for it in &mut volumes {
+                it.tags.extend(is_quiesced.then(|| HOOKS_TAG.to_owned()));
+            }
+            let mut on_event = |event: Event| match event {
+                Event::Captured => drop(reading.take()),
+                _ => members.iter().flat_map(|it| &it.jobs).for_each(|it| jobs.report(it, event)),
+            };
+            // The schedule tries again, and a hook may have paused the application.
+            let may_wait = pods.hooks.is_empty() && members.iter().any(|it| !it.jobs.is_empty());
+            let backup = GroupBackup {
+                claims: members.iter().map(|it| it.context.volume.claim.clone()).collect(),
+                group: BackupGroup { volumes, freeze_limit: pods.freeze_limit },
+                pods: pods.users.iter().cloned().collect(),
+                on_outage: if may_wait { OnOutage::Wait } else { OnOutage::Fail },
+            };
+            let results = tokio::select! {
+                biased;
+                results = permit.run(store.back_up(backup, &mut on_event)) => results??,
+                never = self.watch_disks(&dirs) => match never {},
+            };
+            anyhow::Ok((results, warnings, is_quiesced))
+        };
+        let post_hooks = async {
+            let _ = read_ended.await;
+            self.run_post_hooks(first).await
+        };
+        let (uploaded, post_hooks) = futures::future::join(upload, post_hooks).await;
+        let (results, warnings, is_quiesced) = uploaded?;
+        for (member, result) in members.iter().zip(results) {
+            let volume = &member.context.volume;
+            let result = result.map_err(|it| explain(it, &store.location(&volume.claim), &volume.name));
+            captured.reports.insert(volume.name.clone(), result);
+        }
+        captured.hooks = post_hooks.map(|it| [warnings, it].concat()).map_err(|it| error_chain(&it));
+        captured.is_quiesced = is_quiesced;
+        Ok(())
+    }
+
+    /// The caller has the turn.
+    async fn clear_scratch(&self) -> anyhow::Result<()> {
+        let backend = self.host.setup.backups.clone();
+        let clear = self.on_disk(move |store| {
+            for path in store.unfinished()?.scratch {
+                backend.remove_scratch(&path).context("failed to remove a backup's temporary copy")?;
+                unless_full(store.change_unfinished(|it| _ = it.scratch.remove(&path)))?;
+            }
+            Ok(())
+        });
+        clear.await
+    }
+
+    pub async fn clear_idle_scratch(&self) -> anyhow::Result<()> {
+        let Ok(_turn) = self.backups.turn.try_lock() else { return Ok(()) };
+        self.clear_scratch().await
+    }
+
+    pub async fn clear_leftovers(&self) -> WorkResult {
+        let _turn = self.backups.turn.lock().await;
+        let are_hooks_done = self.retry_post_hooks().await?;
+        self.clear_scratch().await?;
+        Ok((!are_hooks_done).then_some(HOOK_RETRY_INTERVAL))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::hook;
+
+    #[test]
+    fn hooks_are_a_guarantee_only_with_the_opt_out_and_in_every_pod() {
+        for (users, freeze_limit, expected) in [
+            ("a", None, true),
+            ("a", Some(FREEZE_LIMIT_DEFAULT), false),
+            ("a b", None, false),
+            ("", None, false),
+        ] {
+            let hooks = vec![
+                PodHooks { pre: Some(hook("a", false)), post: None },
+                PodHooks { pre: None, post: Some(hook("b", false)) },
+            ];
+            let users = users.split_whitespace().map(str::to_owned).collect();
+            let pods = GroupPods { users, hooks, freeze_limit };
+            assert_eq!(pods.relies_on_hooks(), expected, "{:?} {freeze_limit:?}", pods.users);
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! How much of a repository a new backup verifies, and which older backups it displaces.
+
+use kactor_protocol::Timestamp;
+use kactor_volume_model::backup::{Backup, Verification};
+use kactor_volume_model::tags::STORE_TAG;
+
+/// Returns the IDs to delete. A backup displaces only backups of its own cluster whose data it has superseded.
+/// `backups` are oldest first, and `ordered` are the IDs that restores have chosen.
+pub(super) fn expired(backups: &[Backup], newest: &Backup, ordered: &[String], retention: usize) -> Vec<String> {
+    let Some(current) = newest.tagged_identity() else { return Vec::new() };
+    let is_superseded = |it: &&Backup| {
+        it.identity().is_some_and(|identity| {
+            let is_own = match (&identity.cluster, &current.cluster) {
+                (Some(cluster), Some(own)) => cluster == own,
+                _ => it.tag(STORE_TAG) == newest.tag(STORE_TAG),
+            };
+            is_own && current.outdates(&identity)
+        })
+    };
+    let mut older: Vec<&Backup> = backups.iter().rev().filter(is_superseded).collect();
+    // The times may come from different clocks.
+    older.sort_by_cached_key(|it| std::cmp::Reverse(it.identity().map(|it| (it.generation.number, it.extent))));
+    let last_guaranteed = [newest].into_iter().chain(older.iter().copied()).find(|it| it.has_guarantee());
+    let is_needed = |it: &Backup| {
+        last_guaranteed.is_some_and(|last| last.id == it.id)
+            || ordered.contains(&it.id)
+            || it.identity().map(|it| it.version()) == current.generation.source
+    };
+    let surplus = older.into_iter().skip(retention.saturating_sub(1));
+    surplus.filter(|it| !is_needed(it)).map(|it| it.id.clone()).collect()
+}
+
+/// A backup counts as verified only if the PV's record knows it: a verification that found damage may have gone
+/// unrecorded, and the record is lost when a PVC is created again.
+pub(super) fn verification(backups: &[Backup], newest: &str, last_success: Option<Timestamp>, percent: u8) -> Verification {
+    let earlier = || backups.iter().filter(|it| it.id != newest && it.tag(STORE_TAG).is_some());
+    // The first one since the last success began is that success.
+    let verified = last_success.and_then(|time| earlier().find(|it| it.time >= time));
+    let n_since = earlier().filter(|it| last_success.is_none_or(|time| it.time >= time)).count();
+    match percent {
+        // Retention may keep an unverified backup in place of a verified one, so its data is read too.
+        _ if n_since > usize::from(verified.is_some()) => Verification::AllData,
+        0 => Verification::Structure,
+        100.. => Verification::AllData,
+        _ => Verification::Added { backup: newest.to_owned(), since: verified.map(|it| it.id.clone()), percent },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_volume_model::backup::Consistency;
+    use kactor_volume_model::identity::{CopyIdentity, GenerationId, Point};
+    use kactor_volume_model::tags::{HOOKS_TAG, backup_tags};
+
+    use super::*;
+
+    /// The ID is a letter for its kind, and its time.
+    fn backup(id: &str) -> Backup {
+        let (kind, time) = (&id[..1], id[1..].parse().unwrap());
+        let first = |cluster: &str, lineage: &str| CopyIdentity::first(Some(cluster.to_owned()), lineage);
+        let own = first("c", "a");
+        let identity = match kind {
+            "c" => first("other", "a"),
+            "v" => first("c", "other"),
+            "r" => own.copied_at(Point(2)).succeed(GenerationId(1), &[&own]),
+            "t" => own.copied_at(Point(2)).succeed(GenerationId(2), &[]),
+            _ => own,
+        };
+        let store = if matches!(kind, "s" | "x") { "earlier" } else { "store" };
+        let mut tags = backup_tags(&identity.copied_at(Point(time)), store, "a", "1");
+        match kind {
+            "o" | "x" => tags.truncate(3),
+            "m" => tags.clear(),
+            "h" => tags.push(HOOKS_TAG.to_owned()),
+            _ => {}
+        }
+        Backup {
+            id: id.to_owned(),
+            time: Timestamp(time),
+            hostname: String::new(),
+            tags,
+            description: None,
+            bytes: None,
+            files: 0,
+            consistency: Some(if matches!(kind, "l" | "h") { Consistency::Live } else { Consistency::Frozen }),
+        }
+    }
+
+    #[test]
+    fn backup_displaces_only_what_it_supersedes_and_nothing_needs() {
+        for (case, ids, retention, expected) in [
+            ("the oldest go", "g1 g2 g3 g4", 2, "g2 g1"),
+            ("the clock was set back", "g3 g1 g2 g4", 2, "g2 g1"),
+            ("live ones spare the last good one", "g1 g2 l3 l4 l5", 2, "l3 g1"),
+            ("a good one displaces it", "g1 l2 g3", 1, "l2 g1"),
+            ("hooks are a guarantee", "g1 h2 l3", 1, "g1"),
+            ("an order names g7", "g6 g7 g8", 1, "g6"),
+            ("another cluster, another volume, made by hand", "c1 v2 m3 g4", 1, ""),
+            ("from before a snapshot restore", "s1 g2", 1, "s1"),
+            ("0.2, in this store and in an unknown one", "o1 x2 g3", 1, "o1"),
+            ("a restore keeps its source", "g1 g2 g3 r4", 1, "g3 g1"),
+            ("a takeover spares what has diverged", "g1 g2 g3 r4 t5", 1, "g1"),
+            ("the lost host spares the takeover", "t3 g4", 1, ""),
+        ] {
+            let backups: Vec<Backup> = ids.split(' ').map(backup).collect();
+            let found = expired(&backups, backups.last().unwrap(), &["g7".to_owned()], retention);
+            assert_eq!(found.join(" "), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn backups_without_a_recorded_success_are_read_whole() {
+        let added = |since: Option<&str>| Verification::Added { backup: "g40".to_owned(), since: since.map(str::to_owned), percent: 5 };
+        for (ids, last_success, expected) in [
+            ("g40", None, added(None)),
+            ("g11 g40", None, Verification::AllData),
+            ("g11 g21 g40", Some(20), added(Some("g21"))),
+            ("g11 g21 g40", Some(10), Verification::AllData),
+        ] {
+            let backups: Vec<Backup> = ids.split(' ').map(backup).collect();
+            assert_eq!(verification(&backups, "g40", last_success.map(Timestamp), 5), expected, "{ids}");
+        }
+    }
+}

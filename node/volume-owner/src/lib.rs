@@ -1,0 +1,30 @@
+//! The owner of a host's local volumes. It does no I/O of its own, so simulations run it unchanged.
+//!
+//! ```text
+//! PV changed, timer --> agenda --+
+//! mount gate, request -----------+--> an operation --> states: may it run? --> store, ports
+//! ```
+
+#![forbid(unsafe_code)]
+
+mod agenda;
+mod backup;
+mod control_plane;
+mod gate;
+mod jobs;
+mod orders;
+mod owner;
+mod owner_actor;
+pub mod ports;
+mod reclaim;
+mod report;
+mod requests;
+mod space;
+mod states;
+mod store;
+mod transfers;
+
+pub use self::owner_actor::VolumeOwner;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,148 @@
+//! What a host says about the copies that it holds: on request, and in two annotations of its Node.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use kactor_json::json;
+use kactor_model::meta;
+use kactor_model::volume_trash::{self, DeletedVolume, TRASH_ANNOTATION};
+use kactor_protocol::Timestamp;
+use kactor_volume_model::identity::CopyIdentity;
+use kactor_volume_model::report::{
+    CopyRef, CopyState, HostCopy, HostReport, MissingDisk, SUMMARY_ANNOTATION, TrashCause,
+};
+use kactor_volumes::local_dir::LocalVolume;
+
+use crate::agenda::WorkResult;
+use crate::owner::Owner;
+use crate::store::Store;
+use crate::store::trash::TrashRecord;
+
+/// Changes that come together are published together.
+pub(crate) const PUBLISH_DELAY: Duration = Duration::from_millis(250);
+pub(crate) const MISSING_DISK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a host with a separate disk for volumes checks that it is still there.
+const DISK_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(crate) fn is_named(wanted: &CopyRef, path: &Path, identity: Option<&CopyIdentity>) -> bool {
+    let is_same = match (&wanted.identity, identity) {
+        (Some(wanted), Some(found)) => wanted.is_same_state(found),
+        (wanted, found) => wanted.is_none() && found.is_none(),
+    };
+    is_same && Path::new(&wanted.path) == path
+}
+
+fn trashed_copy(store: &Store, record: &TrashRecord, retention: Duration) -> HostCopy {
+    let deleted_at_ms = record.deleted_at_ms;
+    let expires_at_ms = Timestamp(deleted_at_ms).plus(retention).0;
+    HostCopy {
+        volume: record.volume.clone(),
+        claim: record.claim_name(),
+        path: store.data_dir(record).display().to_string(),
+        identity: Some(record.identity()),
+        state: CopyState::Trash { cause: record.cause(), deleted_at_ms, expires_at_ms },
+        capacity_bytes: record.capacity_bytes,
+        used_bytes: None,
+    }
+}
+
+fn trash_annotation(store: &Store) -> anyhow::Result<Option<String>> {
+    let (entries, mut volumes) = (store.with_trash(Ok)?, Vec::new());
+    for it in entries.iter().filter(|it| it.cause() == TrashCause::Deleted) {
+        let volume = DeletedVolume { namespace: &it.namespace, claim: &it.claim, volume: &it.volume };
+        volumes.push((volume, store.former_dir(it).display().to_string()));
+    }
+    Ok(volume_trash::annotation(&volumes))
+}
+
+impl Owner {
+    fn assigned_dirs(&self) -> BTreeSet<PathBuf> {
+        let observed = self.host.observed.lock();
+        observed.volumes.values().map(|it| LocalVolume::from_pv(it).dir(&self.host.setup.root)).collect()
+    }
+
+    /// All directories that may have volumes in them.
+    pub async fn parents(&self) -> anyhow::Result<BTreeSet<PathBuf>> {
+        let dirs = self.assigned_dirs();
+        let mut in_use: BTreeSet<PathBuf> = dirs.iter().filter_map(|it| it.parent()).map(Path::to_owned).collect();
+        in_use.insert(self.host.setup.volumes_dir.clone());
+        self.on_disk(move |store| store.parents(in_use)).await
+    }
+
+    /// Without sizes.
+    pub async fn report(&self) -> anyhow::Result<HostReport> {
+        let is_listed = self.host.observed.lock().is_listed;
+        ensure!(is_listed, "this host has not read its volumes from the control plane yet");
+        let (parents, assigned) = (self.parents().await?, self.assigned_dirs());
+        let mut busy = self.transfers.names();
+        busy.extend(self.orders.lock().keys().cloned());
+        let retention = self.host.setup.trash_retention;
+        let mut report = HostReport {
+            trash_retention_ms: u64::try_from(retention.as_millis()).unwrap_or(u64::MAX),
+            has_backup_store: self.host.setup.backups.policy().has_store,
+            ..HostReport::default()
+        };
+        let read = move |store: &Store, entries: Vec<TrashRecord>| -> anyhow::Result<HostReport> {
+            for parent in parents {
+                if let Some(advice) = store.check_disk(&parent)? {
+                    report.missing_disks.push(MissingDisk { dir: parent.display().to_string(), advice });
+                    continue;
+                }
+                for it in store.directories(&parent)? {
+                    let label = store.label(&it.dir)?;
+                    let state = match &label {
+                        _ if assigned.contains(&it.dir) || busy.contains(&it.name) => CopyState::Assigned,
+                        Some(label) if label.is_retained => CopyState::Retained,
+                        _ => CopyState::Orphan,
+                    };
+                    report.copies.push(HostCopy {
+                        volume: it.name,
+                        claim: label.as_ref().and_then(|it| it.claim.clone()),
+                        path: it.dir.display().to_string(),
+                        capacity_bytes: label.as_ref().and_then(|it| it.capacity_bytes),
+                        identity: label.map(|it| it.identity),
+                        state,
+                        used_bytes: None,
+                    });
+                }
+            }
+            report.copies.extend(entries.iter().map(|it| trashed_copy(store, it, retention)));
+            report.departures = store.notes()?.departures.into_iter().map(|it| it.departure).collect();
+            Ok(report)
+        };
+        self.on_disk(move |store| store.with_trash(|entries| read(store, entries))).await
+    }
+
+    /// A request can thus name no other path than that of a copy.
+    pub async fn find_copy(&self, wanted: &CopyRef) -> anyhow::Result<HostCopy> {
+        let mut copies = self.report().await?.copies.into_iter();
+        let found = copies.find(|it| is_named(wanted, Path::new(&it.path), it.identity.as_ref()));
+        found.with_context(|| format!("the copy at {:?} is gone; see `kactor volume list`", wanted.path))
+    }
+
+    pub async fn publish(&self) -> WorkResult {
+        let _turn = self.publish_turn.lock().await;
+        let name = &self.host.setup.host;
+        let Some(node) = self.get("nodes", name).await? else { return Ok(None) };
+        let trash = self.on_disk(trash_annotation).await?;
+        let mut summary = meta::annotation(&node, SUMMARY_ANNOTATION).map(str::to_owned);
+        let has_disks = self.on_disk(|store| Ok(!store.notes()?.disks.is_empty())).await?;
+        let mut next = has_disks.then_some(DISK_INTERVAL);
+        if self.host.observed.lock().is_listed {
+            let report = self.report().await?;
+            summary = report.summary();
+            if !report.missing_disks.is_empty() {
+                next = Some(MISSING_DISK_INTERVAL);
+            }
+        }
+        if meta::annotation(&node, TRASH_ANNOTATION) != trash.as_deref()
+            || meta::annotation(&node, SUMMARY_ANNOTATION) != summary.as_deref()
+        {
+            let annotations = json!({ TRASH_ANNOTATION: trash, SUMMARY_ANNOTATION: summary });
+            self.patch("nodes", name, json!({ "metadata": { "annotations": annotations } })).await?;
+        }
+        Ok(next)
+    }
+}

@@ -1,0 +1,176 @@
+//! The label beside each directory, which says what copy it is.
+//!
+//! A label is written before its directory arrives and removed after it has left. Without a directory it means nothing.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{bail, ensure};
+use kactor_protocol::node_calls::ClaimName;
+use kactor_text::format::error_chain;
+use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
+use kactor_volume_model::mount::MountRefusal;
+use serde::{Deserialize, Serialize};
+
+use super::{Store, Volume, dir_name};
+
+pub(super) const LABELS_DIR: &str = ".copies";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Label {
+    pub identity: CopyIdentity,
+    pub claim: Option<ClaimName>,
+    pub capacity_bytes: Option<u64>,
+    /// Its PV was deleted with the policy `Retain`.
+    pub is_retained: bool,
+    /// Of the latest copy that was made of the directory.
+    pub last_point: Point,
+    /// Where its latest backup went.
+    pub repository: Option<String>,
+}
+
+impl Label {
+    pub fn new(volume: &Volume, identity: CopyIdentity) -> Self {
+        Self {
+            identity,
+            claim: volume.claim.clone(),
+            capacity_bytes: volume.capacity_bytes,
+            is_retained: false,
+            last_point: Point(0),
+            repository: None,
+        }
+    }
+}
+
+/// The rule of the mount gate. Returns the identity under which pods may write to a copy with this label, if they may.
+pub(crate) fn writable_identity(label: Option<&CopyIdentity>, volume: &Volume) -> Option<CopyIdentity> {
+    let Some(label) = label else { return Some(volume.current()) };
+    let own = CopyIdentity { extent: Extent::All, ..label.clone() };
+    let Some(named) = &volume.identity else { return Some(own) };
+    if label.lineage != named.lineage {
+        return None;
+    }
+    // A control host of 0.2 ends a move or a restore without changing the PV's identity.
+    if label.generation.id == named.generation.id || (*label == own && label.outdates(named)) {
+        return Some(own);
+    }
+    (named.generation.source == Some(label.version())).then(|| named.clone())
+}
+
+fn label_file(dir: &Path) -> PathBuf {
+    dir.with_file_name(LABELS_DIR).join(format!("{}.json", dir_name(dir)))
+}
+
+/// Leaves room for the suffixes in the names of labels and trash records.
+pub(super) fn is_name_too_long(dir: &Path) -> bool {
+    dir_name(dir).len() > 230
+}
+
+impl Store {
+    pub fn label(&self, dir: &Path) -> anyhow::Result<Option<Label>> {
+        if is_name_too_long(dir) || !self.disk.exists(dir)? {
+            return Ok(None);
+        }
+        self.read_json(&label_file(dir))
+    }
+
+    pub fn identity(&self, dir: &Path) -> anyhow::Result<Option<CopyIdentity>> {
+        Ok(self.label(dir)?.map(|it| it.identity))
+    }
+
+    pub fn set_label(&self, volume: &Volume, label: Option<&Label>) -> anyhow::Result<()> {
+        if is_name_too_long(&volume.dir) {
+            return Ok(());
+        }
+        let file = label_file(&volume.dir);
+        let Some(label) = label else { return Ok(self.disk.remove_file(&file)?) };
+        self.prepare_disk(volume.parent())?;
+        Ok(self.disk.write(&file, &serde_json::to_vec(label)?)?)
+    }
+
+    /// Makes `from` the volume's directory. Never replaces one.
+    pub fn move_in(&self, from: &Path, volume: &Volume, label: Option<&Label>) -> anyhow::Result<()> {
+        ensure!(!self.disk.exists(&volume.dir)?, "{} exists already", volume.dir.display());
+        self.set_label(volume, label)?;
+        Ok(self.disk.rename(from, &volume.dir)?)
+    }
+
+    /// Creates the directory of a volume that no pod has used, unless it exists.
+    pub fn create(&self, volume: &Volume) -> anyhow::Result<()> {
+        self.prepare_disk(volume.parent())?;
+        if !self.disk.exists(&volume.dir)? {
+            self.set_label(volume, None)?;
+        }
+        Ok(self.disk.create_volume_dir(&volume.dir, 0)?)
+    }
+
+    /// Fails unless the directory is the PV's current copy. Brings its label up to date, and applies `change` to it.
+    pub fn settle(&self, volume: &Volume, change: impl FnOnce(&mut Label)) -> anyhow::Result<Label> {
+        let (_lock, dir) = (self.label_lock.lock(), volume.dir.display().to_string());
+        if !self.has_dir(&volume.dir)? {
+            if !self.disk.exists(&volume.dir)? {
+                self.set_label(volume, None)?; // What an administrator puts there is the volume.
+            }
+            bail!(MountRefusal::DirectoryMissing { dir });
+        }
+        let old = self.label(&volume.dir)?;
+        let identity = writable_identity(old.as_ref().map(|it| &it.identity), volume);
+        let mut identity = identity.ok_or(MountRefusal::WrongCopy { dir })?;
+        identity.cluster = volume.cluster.clone().or(identity.cluster);
+        let mut label = Label::new(volume, identity);
+        if let Some(old) = old.clone() {
+            (label.last_point, label.repository) = (old.last_point, old.repository);
+            label.claim = label.claim.or(old.claim);
+        }
+        change(&mut label);
+        if old.as_ref() != Some(&label)
+            && let Err(error) = self.set_label(volume, Some(&label))
+        {
+            // Under the label of its source, a copy that a pod has written to would pass for outdated.
+            if old.is_some_and(|it| !it.identity.is_same_state(&label.identity)) {
+                return Err(error.context("failed to label the volume's directory"));
+            }
+            tracing::warn!(volume = volume.name, error = %error_chain(&error), "failed to update a volume's label");
+        }
+        Ok(label)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_volume_model::identity::GenerationId;
+
+    use super::*;
+
+    #[test]
+    fn pods_write_only_to_the_copy_that_the_pv_names() {
+        let first = CopyIdentity::first(None, "pvc-1");
+        let (older, copy) = (first.copied_at(Point(1)), first.copied_at(Point(2)));
+        let moved = copy.succeed(GenerationId(1), &[&first]);
+        let taken_over = older.succeed(GenerationId(2), &[]);
+        let (foreign, later_copy) = (CopyIdentity::first(None, "pvc-2"), moved.copied_at(Point(3)));
+        for (case, label, named, expected) in [
+            ("a volume of 0.2", None, None, Some(&first)),
+            ("made by hand", None, Some(&moved), Some(&moved)),
+            ("a normal start", Some(&moved), Some(&moved), Some(&moved)),
+            ("after a move", Some(&copy), Some(&moved), Some(&moved)),
+            ("back from the trash", Some(&moved), None, Some(&moved)),
+            ("0.2 ended the move", Some(&later_copy), Some(&moved), Some(&moved)),
+            ("0.2 ended the order", Some(&moved), Some(&first), Some(&moved)),
+            ("the source of a move", Some(&first), Some(&moved), None),
+            ("another copy of it", Some(&older), Some(&moved), None),
+            ("a lost host is back", Some(&first), Some(&taken_over), None),
+            ("diverged", Some(&moved), Some(&taken_over), None),
+            ("a part of a later generation", Some(&later_copy), Some(&first), None),
+            ("another lineage", Some(&foreign), Some(&first), None),
+        ] {
+            let volume = Volume { identity: named.cloned(), ..Volume::at("/v/pvc-1".into()) };
+            assert_eq!(writable_identity(label, &volume).as_ref(), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn reads_and_writes_first_format() {
+        crate::tests::check_format::<Label>(include_str!("../formats/label.1.json"));
+    }
+}
