@@ -7,4 +7,4 @@ mod hook_annotations;
 pub mod recovery_marker;
 pub mod report;
 pub mod settings;
-pub mod transfers;
+pub mod leader;
