@@ -192,6 +192,84 @@ tests:
     exp_samples:
     - labels: ALERTS{alertname="KactorVolumeBackupOverdue",alertstate="firing",severity="critical"}
       value: 1
+- name: KactorVolumeBackupWithoutGuarantee
+  interval: 1m
+  input_series:
+  - series: kactor_volume_backups_without_guarantee{instance="n1"}
+    values: 0x10 1x100
+  promql_expr_test:
+  - expr: ALERTS{alertname="KactorVolumeBackupWithoutGuarantee",alertstate="firing"}
+    eval_time: 28m
+  - expr: ALERTS{alertname="KactorVolumeBackupWithoutGuarantee",alertstate="firing"}
+    eval_time: 40m
+    exp_samples:
+    - labels: ALERTS{alertname="KactorVolumeBackupWithoutGuarantee",alertstate="firing",severity="warning"}
+      value: 1
+- name: KactorVolumeBackupRepositoryProblem
+  interval: 1m
+  input_series:
+  - series: kactor_volume_backup_repository_problems{instance="n1"}
+    values: 0x10 1x100
+  promql_expr_test:
+  - expr: ALERTS{alertname="KactorVolumeBackupRepositoryProblem",alertstate="firing"}
+    eval_time: 28m
+  - expr: ALERTS{alertname="KactorVolumeBackupRepositoryProblem",alertstate="firing"}
+    eval_time: 40m
+    exp_samples:
+    - labels: ALERTS{alertname="KactorVolumeBackupRepositoryProblem",alertstate="firing",severity="warning"}
+      value: 1
+- name: KactorVolumeDiverged
+  interval: 1m
+  input_series:
+  - series: kactor_volumes_diverged{instance="n1"}
+    values: 0x10 1x100
+  promql_expr_test:
+  - expr: ALERTS{alertname="KactorVolumeDiverged",alertstate="firing"}
+    eval_time: 13m
+  - expr: ALERTS{alertname="KactorVolumeDiverged",alertstate="firing"}
+    eval_time: 25m
+    exp_samples:
+    - labels: ALERTS{alertname="KactorVolumeDiverged",alertstate="firing",severity="critical"}
+      value: 1
+- name: KactorVolumeWaiting
+  interval: 1m
+  input_series:
+  - series: kactor_volumes_waiting{instance="n1"}
+    values: 0x10 1x100
+  promql_expr_test:
+  - expr: ALERTS{alertname="KactorVolumeWaiting",alertstate="firing"}
+    eval_time: 28m
+  - expr: ALERTS{alertname="KactorVolumeWaiting",alertstate="firing"}
+    eval_time: 40m
+    exp_samples:
+    - labels: ALERTS{alertname="KactorVolumeWaiting",alertstate="firing",severity="critical"}
+      value: 1
+- name: KactorVolumeDiskMissing
+  interval: 1m
+  input_series:
+  - series: kactor_volume_disks_missing{instance="n1"}
+    values: 0x10 1x100
+  promql_expr_test:
+  - expr: ALERTS{alertname="KactorVolumeDiskMissing",alertstate="firing"}
+    eval_time: 13m
+  - expr: ALERTS{alertname="KactorVolumeDiskMissing",alertstate="firing"}
+    eval_time: 25m
+    exp_samples:
+    - labels: ALERTS{alertname="KactorVolumeDiskMissing",alertstate="firing",severity="critical"}
+      value: 1
+- name: KactorVolumeOrphans
+  interval: 1m
+  input_series:
+  - series: kactor_volume_orphans{instance="n1"}
+    values: 0x10 1x100
+  promql_expr_test:
+  - expr: ALERTS{alertname="KactorVolumeOrphans",alertstate="firing"}
+    eval_time: 68m
+  - expr: ALERTS{alertname="KactorVolumeOrphans",alertstate="firing"}
+    eval_time: 80m
+    exp_samples:
+    - labels: ALERTS{alertname="KactorVolumeOrphans",alertstate="firing",severity="warning"}
+      value: 1
 - name: KactorHostCertificateExpiring
   interval: 1m
   input_series:

@@ -115,6 +115,48 @@ groups:
     annotations:
       summary: "Scheduled backups of volumes are hours late."
       description: "`kactor status` on a control host names the PVCs, and `kactor volume list` their last backups."
+  - alert: KactorVolumeBackupWithoutGuarantee
+    expr: max by (cluster) (kactor_volume_backups_without_guarantee) > 0
+    for: 20m
+    labels: {severity: warning}
+    annotations:
+      summary: "The latest backup of a volume has no guarantee."
+      description: "`kactor status` on a control host says where, and what to do."
+  - alert: KactorVolumeBackupRepositoryProblem
+    expr: max by (cluster) (kactor_volume_backup_repository_problems) > 0
+    for: 20m
+    labels: {severity: warning}
+    annotations:
+      summary: "The locks in a repository of backups cannot be deleted."
+      description: "`kactor status` on a control host says where, and what to do."
+  - alert: KactorVolumeDiverged
+    expr: max by (cluster) (kactor_volumes_diverged) > 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "The copies of a volume have diverged."
+      description: "`kactor status` on a control host says where, and what to do."
+  - alert: KactorVolumeWaiting
+    expr: max by (cluster) (kactor_volumes_waiting) > 0
+    for: 20m
+    labels: {severity: critical}
+    annotations:
+      summary: "A volume waits for its newest copy."
+      description: "`kactor status` on a control host says where, and what to do."
+  - alert: KactorVolumeDiskMissing
+    expr: max by (cluster) (kactor_volume_disks_missing) > 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "A disk for volumes is not mounted."
+      description: "`kactor status` on a control host says where, and what to do."
+  - alert: KactorVolumeOrphans
+    expr: max by (cluster) (kactor_volume_orphans) > 0
+    for: 60m
+    labels: {severity: warning}
+    annotations:
+      summary: "A host has data of volumes that no PV refers to."
+      description: "`kactor status` on a control host says where, and what to do."
   - alert: KactorHostCertificateExpiring
     expr: max by (cluster, host) (kactor_host_certificate_expiration_timestamp_seconds) - time() < 30 * 86400
     for: 15m

@@ -106,7 +106,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("simulations/fork", &["simulations", "node", "actors", "raft", "wire"]),
     ("cli/allocator", &[]),
     ("cli/demo", &[]),
-    ("actors/why", &["wire/json", "wire/model", "wire/protocol"]),
+    ("actors/why", &["wire/json", "wire/model", "wire/protocol", "wire/volume-model"]),
     ("actors/ui", &["actors/why", "actors/apiserver", "wire"]),
     ("cli/migration", &["actors", "raft", "wire"]),
     ("node/restic", &["actors/runtime", "wire"]),

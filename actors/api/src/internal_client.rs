@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kactor_json::Value;
 use kactor_objects::meta;
-use kactor_protocol::{Deadline, TraceId};
+use kactor_protocol::{Deadline, LeaderEpoch, TraceId};
 
 use crate::request::GROUP_MASTERS;
 use crate::{
@@ -20,6 +20,8 @@ pub struct InternalClient {
     pub api: Api,
     /// The field manager. The user is `system:NAME`, in `system:masters`.
     pub name: &'static str,
+    /// Set by a task of the leader. Its writes are rejected once a newer epoch has started.
+    pub leader_epoch: Option<LeaderEpoch>,
 }
 
 impl InternalClient {
@@ -112,6 +114,7 @@ impl InternalClient {
         let user = User::authenticated(format!("system:{}", self.name), &[GROUP_MASTERS]);
         let mut caller = Caller::internal(user, self.name, TraceId::NONE);
         caller.field_manager = Some(self.name.to_owned());
+        caller.leader_epoch = self.leader_epoch;
         let deadline = Deadline::after(self.api.env().monotonic(), REQUEST_TIMEOUT);
         let body = body.map(Body::Json);
         let request = Request { caller, resource, operation, options, body, deadline };

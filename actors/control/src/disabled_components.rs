@@ -24,7 +24,7 @@ pub async fn store_in_cluster(api: &Api, disabled: DisabledComponents) {
     let is_local =
         |it: &BuiltInComponent| matches!(it, BuiltInComponent::Ingress | BuiltInComponent::Metrics);
     let shared: DisabledComponents = shared.filter(|it| !is_local(it)).collect();
-    let client = InternalClient { api: api.clone(), name: "kactor-up" };
+    let client = InternalClient { api: api.clone(), name: "kactor-up", leader_epoch: None };
     while read_stored(api) != shared {
         let Err(status) = write(&client, shared).await else { return };
         tracing::warn!(%status, "failed to store the disabled components; will retry");

@@ -29,7 +29,7 @@ pub(super) fn start(api: Api, host: String) {
     let name = lease_name(&host);
     let holder = format!("{name}_{}", env.random_uuid());
     env.start_task_fn(TASK, async move || {
-        let client = InternalClient { api: api.clone(), name: "apiserver" };
+        let client = InternalClient { api: api.clone(), name: "apiserver", leader_epoch: None };
         let lease = build_lease(&name, &holder, &host, api.env().wall());
         let failed = TaskError::context("failed to renew the API server's identity Lease");
         client.apply(leases().named(&name), lease).await.map_err(failed)?;

@@ -67,7 +67,7 @@ pub(crate) fn start(
     source: Arc<dyn ManifestSource>,
 ) {
     api.env().clone().start_task(TASK, move || ManifestSync {
-        client: InternalClient { api: api.clone(), name: "kactor-manifests" },
+        client: InternalClient { api: api.clone(), name: "kactor-manifests", leader_epoch: None },
         records: records.clone(),
         host: host.clone(),
         source: source.clone(),

@@ -21,7 +21,7 @@ const TASK: TaskSpec = TaskSpec::new(
 
 pub fn record_ownership(api: Api) {
     api.env().clone().start_task_fn(TASK, async move || {
-        let client = InternalClient { api: api.clone(), name: "kactor-up" };
+        let client = InternalClient { api: api.clone(), name: "kactor-up", leader_epoch: None };
         let failed = TaskError::context("failed to record which load balancers are kactor's");
         annotate_services(&client).await.map_err(failed)?;
         Ok(Next::Stop)

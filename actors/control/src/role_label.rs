@@ -31,7 +31,8 @@ pub(super) fn start(api: Api, node: String) {
             let patch = json!({ "metadata": { "labels": { CONTROL_PLANE_LABEL: "true" } } });
             let resource = Resource::new("", "v1", "nodes").named(&node);
             if meta::label(&object, CONTROL_PLANE_LABEL).is_none() {
-                let client = InternalClient { api: api.clone(), name: "kactor-up" };
+                let client =
+                    InternalClient { api: api.clone(), name: "kactor-up", leader_epoch: None };
                 let failed = TaskError::context("failed to set the Node's role label");
                 client.merge_patch(resource, patch).await.map_err(failed)?;
             }

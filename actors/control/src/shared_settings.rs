@@ -81,7 +81,7 @@ pub fn publish(
     settings: Vec<Setting>,
     admission_fingerprint: FingerprintFn,
 ) {
-    let client = Arc::new(InternalClient { api, name: "kactor-up" });
+    let client = Arc::new(InternalClient { api, name: "kactor-up", leader_epoch: None });
     let admission = client.api.admission_settings().describe();
     let is_customized = admission.is_some()
         || settings

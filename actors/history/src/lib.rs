@@ -37,6 +37,7 @@ pub mod time;
 mod undo;
 mod undo_changes;
 mod undo_plan;
+mod volume_restores;
 
 pub use feed::ChangeFeed;
 pub use history::History;

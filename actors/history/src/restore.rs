@@ -4,6 +4,7 @@ use kactor_json::{Map, Value};
 use kactor_model::well_known::BOUND_BY_CONTROLLER_ANNOTATION;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
+use kactor_volume_model::survey::NEWER_BACKUP_ANNOTATION;
 
 use crate::render::{remove_annotation, without_unrecorded_fields};
 
@@ -49,10 +50,19 @@ pub(crate) fn without_rollout_revision(key: &Key, mut object: Value) -> Value {
 /// again, which replaces the data.
 pub(crate) fn without_volume_operations(key: &Key, mut object: Value) -> Value {
     use kactor_model::well_known::{
-        DIRECTORY_ANNOTATION, HOLD_ANNOTATION, RESTORE_ANNOTATION, TRANSFER_ANNOTATION,
+        COPY_ANNOTATION, DIRECTORY_ANNOTATION, HOLD_ANNOTATION, RESTORE_ANNOTATION,
+        SURVEY_ANNOTATION, TRANSFER_ANNOTATION,
     };
     if (key.group(), key.resource()) == ("", "persistentvolumes") {
-        for it in [DIRECTORY_ANNOTATION, HOLD_ANNOTATION, RESTORE_ANNOTATION, TRANSFER_ANNOTATION] {
+        for it in [
+            COPY_ANNOTATION,
+            SURVEY_ANNOTATION,
+            NEWER_BACKUP_ANNOTATION,
+            DIRECTORY_ANNOTATION,
+            HOLD_ANNOTATION,
+            RESTORE_ANNOTATION,
+            TRANSFER_ANNOTATION,
+        ] {
             remove_annotation(&mut object, it);
         }
     }

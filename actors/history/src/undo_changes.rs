@@ -256,7 +256,16 @@ impl History {
             }
         }
         let result = self.revert_all(undone, &current, &mut overlaps).await?;
-        self.plan_update(plan, request, key, [&origin, &current, &result], overlaps.warnings())
+        let n_writes = plan.writes.len();
+        self.plan_update(plan, request, key, [&origin, &current, &result], overlaps.warnings())?;
+        match undone.iter().find(|it| self.is_restore(it)) {
+            Some(_) if plan.writes.len() > n_writes => {
+                plan.warn("repeat the undo to reverse the restore of a volume too")
+            }
+            Some(entry) => self.plan_restore_undo(plan, entry)?,
+            None => {}
+        }
+        Ok(())
     }
 
     /// Reverts the changes of one object on top of `object`, newest first. A deletion and a creation that follows it

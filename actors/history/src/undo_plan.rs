@@ -296,6 +296,18 @@ impl History {
         let matches = |it: &ChangeRecord| it.key == *key && it.revision >= target.visible_from;
         let mut found = self.reader().search(MatchLimit::Newest(MATCHES_MAX), &matches).await;
         let entries = Vec::from(std::mem::take(&mut found.entries));
+        if let Some(claim) =
+            current.as_ref().filter(|_| claims::is_claim(key) && target.revision.is_none())
+            && let Some(restore) = self.last_restore(request, claim).await?
+            && entries.iter().all(|it| {
+                it.change.revision < restore.change.revision
+                    || is_by_system(&Author::decode(&it.change.author))
+            })
+        {
+            plan.response.change = describe(&restore.change);
+            plan.response.coverage = coverage(&found, restore.change.time, None);
+            return self.plan_restore_undo(plan, &restore);
+        }
         let index = select(&entries, target, current.is_some())?;
         let (entry, change) = (&entries[index], &entries[index].change);
         let old = self.load(entry, change.before)?.unwrap_or_default();
@@ -305,6 +317,7 @@ impl History {
         match &current {
             None => self.plan_create(plan, key, &old, !has_contents),
             Some(_) if has_contents => {}
+            Some(_) if self.is_restore(entry) => self.plan_restore_undo(plan, entry)?,
             Some(current) if change.kind == ChangeKind::Update => {
                 let mut overlaps = Overlaps::default();
                 let result =

@@ -1,7 +1,6 @@
 //! A control host's part in backups of volumes: it answers the calls of the nodes that do the work, and reports.
 //!
-//! A node is told about and may change only its own volumes, and those that an administrator has ordered to be restored
-//! there.
+//! A node may change only its own volumes, and those that are ordered to be restored there.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,25 +11,29 @@ use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Resource, Status};
 use kactor_json::{Value, json};
 use kactor_model::volume_paths::{external_path, is_volume_path};
-use kactor_model::volume_transfer::{node_affinity, spec_at};
+use kactor_model::volume_transfer::{node_affinity, spec_at, volume_path};
 use kactor_model::well_known::{
-    DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING, HOLD_ANNOTATION, RESTORE_ANNOTATION,
+    COPY_ANNOTATION, DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING, HOLD_ANNOTATION,
+    RESTORE_ANNOTATION,
 };
 use kactor_model::{json, meta, quantity};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::{
-    BackupCall, BackupContext, BackupReply, ClaimName, ClaimSelection, NodeCallError,
-    VolumeAssignment,
+    BackupCall, BackupContext, BackupReply, ClaimName, ClaimSelection, ClusterIds, NodeCallError,
+    VolumeAssignment, VolumeUser,
 };
 use kactor_sessions::internal_calls::InternalCallFn;
 use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_text::format::error_chain;
+use kactor_volume_model::backup::{FREEZE_ANNOTATION, parse_freeze_limit};
 
+use crate::evidence::is_ready;
 use crate::hook_annotations::pod_hooks;
+use crate::plan::{ending_survey, without_order};
 use crate::settings;
 use kactor_volume_model::records::{
     BackupRecord, ClaimDescription, HOLD_REASON, RECORD_ANNOTATION, RestoreOrder, claim_of,
-    uses_claim,
+    claims_of, host_of, uses_claim,
 };
 
 mod key;
@@ -38,9 +41,10 @@ mod publisher;
 mod startup;
 mod status;
 
+pub use self::key::key_in;
 pub use self::publisher::SettingsPublisher;
-pub use self::startup::{BackupStartup, prepare};
-pub use self::status::{problems, write_metrics};
+pub use self::startup::{BackupStartup, hold_volumes, prepare};
+pub use self::status::{copy_problems, problems, write_metrics};
 
 /// Maximum length of an error in an annotation.
 const ERROR_CHARS_MAX: usize = 600;
@@ -50,11 +54,7 @@ fn core(resource: &str) -> Resource {
 }
 
 fn client(api: &Api) -> InternalClient {
-    InternalClient { api: api.clone(), name: "kactor-volume-backup" }
-}
-
-fn host_of(volume: &Value) -> &str {
-    meta::label(volume, LOCAL_PV_NODE_LABEL).unwrap_or_default()
+    InternalClient { api: api.clone(), name: "kactor-volume-backup", leader_epoch: None }
 }
 
 fn shorten(error: Option<String>) -> Option<String> {
@@ -101,6 +101,17 @@ fn describe(volume: &Value, is_selected: bool) -> VolumeAssignment {
             && meta::annotation(volume, HOLD_ANNOTATION).is_none(),
         record: json!(BackupRecord::of(volume).unwrap_or_default()).to_string(),
         order: order.map(|it| json!(it).to_string()),
+        copy: meta::annotation(volume, COPY_ANNOTATION).map(str::to_owned),
+    }
+}
+
+/// An invalid annotation counts as the opt-out, which the backup then reports.
+fn describe_user(pod: &Value) -> VolumeUser {
+    let limit = parse_freeze_limit(meta::annotation(pod, FREEZE_ANNOTATION)).ok().flatten();
+    VolumeUser {
+        uid: meta::uid(pod).to_owned(),
+        freeze_limit_ms: limit.and_then(|it| u64::try_from(it.as_millis()).ok()),
+        claims: claims_of(pod),
     }
 }
 
@@ -132,12 +143,22 @@ impl NodeCalls {
                 let shared = self.settings.confirm_shared().await?;
                 Ok(BackupReply::Settings(Some(serde_json::to_string(&shared)?)))
             }
+            BackupCall::ReadCluster => {
+                let namespace = self.client.get(core("namespaces").named("kube-system")).await?;
+                let uid = meta::uid(&namespace.context("the cluster is starting")?).to_owned();
+                let store = self.settings.records().cluster().to_owned();
+                Ok(BackupReply::Cluster(Some(ClusterIds { uid, store })))
+            }
             BackupCall::PrepareBackup { volume } => self.prepare_backup(node, &volume).await,
             BackupCall::SaveRecord { volume, record } => {
                 let volume = self.own_volume(node, &volume).await?;
                 let record: BackupRecord =
                     serde_json::from_str(&record).context("invalid record")?;
-                let record = BackupRecord { error: shorten(record.error), ..record };
+                let record = BackupRecord {
+                    error: shorten(record.error),
+                    no_guarantee: shorten(record.no_guarantee),
+                    ..record
+                };
                 let text = serde_json::to_string(&record)?;
                 self.patch(&volume, json!({ RECORD_ANNOTATION: text }), json!({})).await
             }
@@ -154,8 +175,8 @@ impl NodeCalls {
                 let order = RestoreOrder { is_swapping: false, error: shorten(error), ..order };
                 self.save_order(&volume, &order).await
             }
-            BackupCall::FinishOrder { volume, attempt, dir } => {
-                self.finish_order(node, &volume, attempt, &dir).await
+            BackupCall::FinishOrder { volume, attempt, dir, is_labeled } => {
+                self.finish_order(node, &volume, attempt, (dir.as_path(), is_labeled)).await
             }
         }
     }
@@ -212,10 +233,17 @@ impl NodeCalls {
         node: &str,
         selection: &ClaimSelection,
     ) -> anyhow::Result<BackupReply> {
-        let is_assigned = |volume: &Value| {
-            host_of(volume) == node || RestoreOrder::of(volume).is_some_and(|it| it.host == node)
-        };
-        let volumes = claimed_volumes(&self.client, &is_assigned).await?;
+        let is_assigned =
+            |volume: &Value| host_of(volume) == node || RestoreOrder::of(volume).is_some();
+        let mut volumes = claimed_volumes(&self.client, &is_assigned).await?;
+        // The node's retention must also spare the backups that other hosts restore.
+        let own: Vec<ClaimName> =
+            volumes.iter().filter(|it| host_of(&it.0) == node).map(|it| claim_of(&it.0)).collect();
+        volumes.retain(|(volume, _)| {
+            host_of(volume) == node
+                || RestoreOrder::of(volume)
+                    .is_some_and(|it| it.host == node || own.contains(&it.source))
+        });
         let volumes: Vec<VolumeAssignment> = volumes
             .iter()
             .map(|(volume, claim)| describe(volume, settings::is_selected(selection, claim)))
@@ -245,21 +273,21 @@ impl NodeCalls {
     async fn prepare_backup(&self, node: &str, name: &str) -> anyhow::Result<BackupReply> {
         let volume = self.own_volume(node, name).await?;
         let claim = self.claim(&volume).await?;
-        let pods = self.pods(&volume).await?;
-        let running = pods.iter().filter(|pod| {
-            json::text(pod, "spec.nodeName") == node && json::text(pod, "status.phase") == "Running"
-        });
+        let mut pods = self.pods(&volume).await?;
+        pods.retain(|pod| json::text(pod, "spec.nodeName") == node);
+        let running = pods.iter().filter(|pod| json::text(pod, "status.phase") == "Running");
         let context = BackupContext {
             volume: describe(&volume, true),
             cluster: self.settings.records().cluster().to_owned(),
             description: serde_json::to_string(&ClaimDescription::of(&claim))?,
             pods: running.filter_map(pod_hooks).collect(),
+            users: Some(pods.iter().map(describe_user).collect()),
         };
         Ok(BackupReply::Context(Box::new(context)))
     }
 
     async fn stop_pods(&self, node: &str, name: &str, attempt: u64) -> anyhow::Result<BackupReply> {
-        let (volume, _) = self.ordered_volume(node, name, attempt).await?;
+        let (volume, order) = self.ordered_volume(node, name, attempt).await?;
         self.claim(&volume).await?;
         match meta::annotation(&volume, HOLD_ANNOTATION) {
             Some(reason) => ensure!(reason == HOLD_REASON, "the volume is {reason}"),
@@ -267,10 +295,14 @@ impl NodeCalls {
                 self.patch(&volume, json!({ HOLD_ANNOTATION: HOLD_REASON }), json!({})).await?;
             }
         }
+        // The user may choose a copy on another host while pods still write to this one.
+        let old_node = self.client.get(core("nodes").named(host_of(&volume))).await?;
+        let is_old_host_up = !order.is_required && old_node.as_ref().is_some_and(is_ready);
         let mut n_pods = 0;
         for pod in self.pods(&volume).await? {
             let resource = core("pods").in_namespace(meta::namespace(&pod)).named(meta::name(&pod));
-            if json::text(&pod, "spec.nodeName") == node {
+            let pod_node = json::text(&pod, "spec.nodeName");
+            if pod_node == node || (is_old_host_up && pod_node == host_of(&volume)) {
                 n_pods += 1;
                 if !meta::is_terminating(&pod) {
                     self.client.delete(resource, meta::uid(&pod)).await?;
@@ -288,16 +320,23 @@ impl NodeCalls {
         node: &str,
         name: &str,
         attempt: u64,
-        dir: &Path,
+        (dir, is_labeled): (&Path, bool),
     ) -> anyhow::Result<BackupReply> {
-        let (volume, _) = self.ordered_volume(node, name, attempt).await?;
-        let mut annotations =
-            json!({ RESTORE_ANNOTATION: null, DIRECTORY_ANNOTATION: DIRECTORY_CREATED });
-        if meta::annotation(&volume, HOLD_ANNOTATION) == Some(HOLD_REASON) {
-            annotations[HOLD_ANNOTATION] = Value::Null;
+        let (volume, order) = self.ordered_volume(node, name, attempt).await?;
+        let is_takeover = host_of(&volume) != node;
+        let mut annotations = without_order(&volume);
+        // A host of 0.2 has no labels. It has done the work if it has begun the swap.
+        if is_labeled || is_takeover || order.is_swapping {
+            annotations = ending_survey(annotations);
+        }
+        annotations[DIRECTORY_ANNOTATION] = json!(DIRECTORY_CREATED);
+        if let Some(next) = order.next.as_ref().filter(|_| is_labeled || is_takeover) {
+            annotations[COPY_ANNOTATION] = json!(next.to_annotation());
         }
         let mut patch = json!({});
-        if host_of(&volume) != node {
+        let is_elsewhere =
+            is_labeled && order.local.is_some() && Path::new(volume_path(&volume)) != dir;
+        if is_takeover || is_elsewhere {
             ensure!(is_volume_path(dir, name), "{} is not a volume's directory", dir.display());
             let new_node = self.client.get(core("nodes").named(node)).await?;
             let new_node = new_node.with_context(|| format!("{node} has no Node yet"))?;

@@ -3,8 +3,13 @@
 #![forbid(unsafe_code)]
 
 pub mod backups;
+pub mod evidence;
+#[cfg(test)]
+mod fixture;
 mod hook_annotations;
+pub mod leader;
+pub mod plan;
 pub mod recovery_marker;
 pub mod report;
 pub mod settings;
-pub mod leader;
+pub mod survey;

@@ -1,4 +1,4 @@
-//! The file with which `kactor snapshot restore` tells the next start to restore lost volumes (`restore-volumes.json`).
+//! The file with which `snapshot restore` and `recover` tell the next start to survey volumes (`restore-volumes.json`).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ pub struct RecoveryMarker {
     pub hosts: BTreeMap<String, String>,
 }
 
-fn path(dir: &DataDir) -> PathBuf {
+pub(crate) fn path(dir: &DataDir) -> PathBuf {
     dir.root().join("restore-volumes.json")
 }
 
@@ -33,13 +33,15 @@ impl RecoveryMarker {
         remove_durably(&path(dir))
     }
 
-    /// Returns the host on which the volumes of `old_host` are restored.
-    pub(crate) fn new_host<'a>(&'a self, old_host: &'a str, this_host: &'a str) -> &'a str {
-        match self.hosts.get(old_host) {
-            Some(host) => host,
-            None if self.replaced_host.as_deref() == Some(old_host) => this_host,
-            None => old_host,
-        }
+    /// Keeps a marker that no start has used yet.
+    pub fn ensure(dir: &DataDir) -> anyhow::Result<()> {
+        if path(dir).exists() { Ok(()) } else { Self::default().write(dir) }
+    }
+
+    /// The new host for the volumes of each old one.
+    pub(crate) fn replaced_hosts(&self, this_host: &str) -> BTreeMap<String, String> {
+        let own = self.replaced_host.clone().map(|it| (it, this_host.to_owned()));
+        own.into_iter().chain(self.hosts.clone()).collect()
     }
 }
 
@@ -53,6 +55,6 @@ mod tests {
         let marker = RecoveryMarker { replaced_host: Some("a".to_owned()), hosts };
         let golden = include_str!("formats/restore-volumes.1.json");
         kactor_test_support::stored_file::check_first_format(golden, &marker);
-        assert_eq!(["a", "b", "c"].map(|it| marker.new_host(it, "x")), ["x", "y", "c"]);
+        assert_eq!(format!("{:?}", marker.replaced_hosts("x")), r#"{"a": "x", "b": "y"}"#);
     }
 }

@@ -1,4 +1,4 @@
-//! Reports on backups of volumes in `kactor status` and `/metrics`.
+//! Reports on volumes and their backups in `kactor status` and `/metrics`.
 //!
 //! A control host reports on the volumes of all hosts, so the backups of a host that is down become overdue too.
 
@@ -10,6 +10,8 @@ use kactor_protocol::node_calls::ClaimName;
 use kactor_snapshots::schedule::overdue_after;
 use kactor_text::format::format_duration;
 use kactor_text::terminal::escape;
+use kactor_volume_model::report::HostSummary;
+use kactor_volume_model::survey::{NEWER_BACKUP_ANNOTATION, SurveyRecord};
 
 use kactor_volume_model::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 
@@ -62,14 +64,18 @@ impl BackupReporter {
             });
         }
         let (outcome, cause) = match (self.is_overdue(record), &record.error) {
-            (false, None) => return None,
+            (false, None) => {
+                return record
+                    .flaw()
+                    .map(|it| format!("the backup of PVC {claim} on {host} {}", escape(&it)));
+            }
             (false, Some(error)) => ("failed", escape(error).into_owned()),
             (true, Some(error)) => ("is overdue", escape(error).into_owned()),
             (true, None) => (
                 "is overdue",
                 format!(
-                    "it has not finished, or the host is down or has no --volume-backup-schedule; if that is \
-                     intended, run `kubectl annotate pv {volume} {RECORD_ANNOTATION}-`"
+                    "it has not finished, the host is down, or --volume-backup-schedule is not in force; if that \
+                     is intended, run `kubectl annotate pv {volume} {RECORD_ANNOTATION}-`"
                 ),
             ),
         };
@@ -94,6 +100,24 @@ impl BackupReporter {
             "Volumes whose scheduled backup is more than 30 minutes late.",
             records().filter(|it| self.is_overdue(it)).count() as f64,
         );
+        page.add_unlabeled(
+            "kactor_volume_backups_without_guarantee",
+            MetricType::Gauge,
+            "Volumes whose latest backup does not show one instant.",
+            records().filter(|it| it.no_guarantee.is_some()).count() as f64,
+        );
+        page.add_unlabeled(
+            "kactor_volume_backup_repository_problems",
+            MetricType::Gauge,
+            "Volumes whose repository needs attention, such as locks that cannot be deleted.",
+            records().filter(|it| it.problem.is_some()).count() as f64,
+        );
+        page.add_unlabeled(
+            "kactor_volume_backup_longest_pause_seconds",
+            MetricType::Gauge,
+            "The longest time for which the latest backup of a volume froze its pods.",
+            records().filter_map(|it| it.pause_ms).max().unwrap_or(0) as f64 / 1000.0,
+        );
         if records().all(|it| it.last_success.is_none()) {
             return;
         }
@@ -111,9 +135,109 @@ impl BackupReporter {
     }
 }
 
+/// What the PVs and Nodes say about copies.
+#[derive(Default)]
+pub(crate) struct CopyStatus {
+    pub surveys: Vec<(ClaimName, SurveyRecord)>,
+    /// With the PV's name and the backup's ID.
+    pub newer_backups: Vec<(ClaimName, String, String)>,
+    pub hosts: Vec<(String, HostSummary)>,
+}
+
+impl CopyStatus {
+    pub fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        for (host, summary) in &self.hosts {
+            problems
+                .extend(summary.missing_disks.iter().map(|it| format!("on {host}, {}", it.advice)));
+        }
+        for (claim, survey) in &self.surveys {
+            problems.push(format!(
+                "the volume of PVC {claim} {}; {}",
+                survey.cause(),
+                survey.advice(claim)
+            ));
+        }
+        for (ClaimName { namespace, name }, volume, id) in &self.newer_backups {
+            problems.push(format!(
+                "a later PVC named {namespace}/{name} has made a newer backup, which was not restored; take it with \
+                 `kactor volume use -n {namespace} {name} {id}`, or run `kubectl annotate pv {volume} \
+                 {NEWER_BACKUP_ANNOTATION}-`"
+            ));
+        }
+        for (host, HostSummary { orphans, .. }) in self.hosts.iter().filter(|it| it.1.orphans > 0) {
+            problems.push(format!(
+                "{host} has directories of volumes that no PV refers to ({orphans}); `kactor volume list` shows \
+                 them, and `kactor volume use` gives one to a PVC"
+            ));
+        }
+        problems.iter().map(|it| escape(it).into_owned()).collect()
+    }
+
+    pub fn write_metrics(&self, page: &mut MetricsPage) {
+        let n_diverged = self.surveys.iter().filter(|it| it.1.is_diverged()).count();
+        let n_orphans = self.hosts.iter().map(|it| it.1.orphans).fold(0, usize::saturating_add);
+        let n_disks: usize = self.hosts.iter().map(|it| it.1.missing_disks.len()).sum();
+        for (name, help, count) in [
+            (
+                "kactor_volumes_diverged",
+                "Volumes among whose copies the user must choose.",
+                n_diverged,
+            ),
+            (
+                "kactor_volumes_waiting",
+                "Volumes whose newest copy is not known yet.",
+                self.surveys.len() - n_diverged,
+            ),
+            ("kactor_volume_orphans", "Directories of volumes that no PV refers to.", n_orphans),
+            (
+                "kactor_volume_disks_missing",
+                "Directories for volumes whose disk is not mounted.",
+                n_disks,
+            ),
+        ] {
+            page.add_unlabeled(name, MetricType::Gauge, help, count as f64);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn flawed_backups_diverged_volumes_and_orphans_are_reported() {
+        let claim = ClaimName { namespace: "shop".to_owned(), name: "db".to_owned() };
+        let status = CopyStatus {
+            surveys: vec![(
+                claim.clone(),
+                SurveyRecord::parse(Some(r#"{"diverged":["x"]}"#)).unwrap(),
+            )],
+            hosts: vec![("a".to_owned(), HostSummary { orphans: 2, ..HostSummary::default() })],
+            ..CopyStatus::default()
+        };
+        let record =
+            BackupRecord::parse(Some(r#"{"noGuarantee":"why","problem":"CannotDeleteLocks"}"#))
+                .unwrap();
+        let state =
+            VolumeState { volume: String::new(), claim, host: String::new(), record, order: None };
+        let reporter = BackupReporter { now: Timestamp::EPOCH, uptime: Duration::ZERO };
+        let (mut page, problem) = (MetricsPage::default(), reporter.problem(&state).unwrap());
+        status.write_metrics(&mut page);
+        reporter.write_metrics(&mut page, &[state]);
+        let text = [problem, status.problems().concat(), page.into_text()].concat();
+        for part in [
+            "no guarantee",
+            "locks/",
+            "use -n shop db ID",
+            "(2)",
+            "_diverged 1",
+            "_waiting 0",
+            "_guarantee 1",
+        ] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+    }
 
     #[test]
     fn old_backup_on_demand_does_not_cover_a_volume() {
@@ -164,7 +288,7 @@ mod tests {
                     last_success: Some(at(10)),
                     due_at: due_at.map(at),
                     error: error.map(str::to_owned),
-                    is_damaged: false,
+                    ..BackupRecord::default()
                 },
                 order: None,
             };

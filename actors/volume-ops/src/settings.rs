@@ -15,7 +15,7 @@ pub const BACKUP_LABEL: &str = "kactor.dev/backup";
 pub const SETTINGS_ANNOTATION: &str = "kactor.dev/backup-settings";
 const KEY_BYTES: std::ops::RangeInclusive<usize> = 16..=4096;
 
-pub(crate) fn is_selected(selection: &ClaimSelection, claim: &Value) -> bool {
+pub fn is_selected(selection: &ClaimSelection, claim: &Value) -> bool {
     let class = json::text(claim, "spec.storageClassName");
     let selector = LabelSelector::parse(&selection.selector);
     meta::label(claim, BACKUP_LABEL) != Some("false")

@@ -197,6 +197,18 @@ impl<'a> Cluster<'a> {
         self.read(&format!("{}/{}", resource.path(namespace), encode(name))).await
     }
 
+    /// Most users may not read PVs, so a failure is not reported.
+    pub async fn volume_if_readable(&self, name: &str) -> Option<Value> {
+        if name.is_empty() {
+            return None;
+        }
+        self.reader
+            .get(&format!("/api/v1/persistentvolumes/{}", encode(name)))
+            .await
+            .ok()?
+            .map(mark_value)
+    }
+
     /// Returns `None` if the list cannot be read.
     pub async fn list(&self, resource: ApiResourceType<'_>, namespace: &str) -> Option<Vec<Value>> {
         self.query(resource, namespace, "").await

@@ -15,7 +15,7 @@ use crate::network_policy::review;
 use crate::object::{ObjectRef, message};
 use crate::{
     admission, autoscalers, budgets, certificates, conditions, deletion, history, ingress, jobs,
-    node, owned, pod, proxy_errors, rbac, service, storage, workloads,
+    node, owned, pod, proxy_errors, rbac, service, storage, volume_copies, workloads,
 };
 
 const WARNINGS_MAX: usize = 3;
@@ -90,7 +90,10 @@ pub(crate) async fn explain_object(
             deletion::explain_namespace(cluster, object).await
         }
         _ if meta::is_terminating(object) => deletion::explain(cluster, object).await,
-        ("", "nodes") => node::explain(object),
+        ("", "nodes") => {
+            let finding = node::explain(object);
+            volume_copies::explain_host(object).filter(|_| !finding.is_problem()).unwrap_or(finding)
+        }
         ("", "services") => service::explain(cluster, object).await,
         ("", "persistentvolumeclaims") => storage::explain_claim_and_size(cluster, object).await,
         ("", "persistentvolumes") => storage::explain_volume(object),

@@ -38,6 +38,7 @@ mod storage;
 mod tests;
 mod traffic;
 mod traffic_path;
+mod volume_copies;
 mod workloads;
 
 pub use cluster::{ApiReadError, ApiReader};

@@ -12,7 +12,7 @@ use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::evidence::describe_duration;
 use crate::finding::{Finding, HealthVerdict};
 use crate::object::{condition, kubectl_name, message, title};
-use crate::{conditions, node};
+use crate::{conditions, node, volume_copies};
 
 mod constraints;
 mod containers;
@@ -322,12 +322,10 @@ async fn explain_setup(cluster: &Cluster<'_>, pod: &Value) -> Finding {
         }
         "FailedCreatePodSandBox" => "Fix the reported problem; `kactor doctor` checks the host.",
         "FailedPrepareDynamicResources" => "Check the device driver on the pod's node.",
-        _ if message(&event).contains("the volume's directory") => {
-            "Restore the volume's data to that directory on the pod's node. To start with an empty volume instead, \
-             create the directory with mode 777, or delete and recreate the PVC."
-        }
         _ if !volume.is_empty() => &volume_fix,
         _ => "Correct the volume named in the error, or check its CSI driver on the pod's node.",
     };
+    let is_full = view::is_disk_full(message(&event));
+    let fix = volume_copies::mount_fix(message(&event)).filter(|_| !is_full).unwrap_or(fix);
     Finding::problem(format!("{subject} cannot start: {}.{volume}", message(&event)), fix)
 }

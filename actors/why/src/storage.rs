@@ -9,6 +9,7 @@ use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::finding::Finding;
 use crate::near_miss::closest;
 use crate::object::{condition, join_truncated, kubectl_name, message, title};
+use crate::volume_copies::{explain_backup, explain_hold};
 
 const BUILT_IN_PROVISIONER_PREFIX: &str = "kactor.dev/";
 
@@ -19,6 +20,10 @@ pub(crate) fn undo_advice(claim: &Value) -> String {
 
 pub(crate) async fn explain_claim(cluster: &Cluster<'_>, claim: &Value) -> Finding {
     let (this, volume) = (title(claim), json::text(claim, "spec.volumeName"));
+    if let Some(finding) = cluster.volume_if_readable(volume).await.as_ref().and_then(explain_hold)
+    {
+        return finding;
+    }
     match json::text(claim, "status.phase") {
         "Bound" => Finding::healthy(format!("{this} is bound to the volume {volume}.")),
         "Lost" => Finding::problem(
@@ -32,7 +37,7 @@ pub(crate) async fn explain_claim(cluster: &Cluster<'_>, claim: &Value) -> Findi
     }
 }
 
-/// Also reports what keeps no pod from using the claim: a resize that has not happened.
+/// Also reports what keeps no pod from using the claim: a resize that has not happened, or a flawed backup.
 pub(crate) async fn explain_claim_and_size(cluster: &Cluster<'_>, claim: &Value) -> Finding {
     let finding = explain_claim(cluster, claim).await;
     let [wanted, actual] = [&claim["spec"]["resources"]["requests"], &claim["status"]["capacity"]]
@@ -42,7 +47,12 @@ pub(crate) async fn explain_claim_and_size(cluster: &Cluster<'_>, claim: &Value)
         || bytes(actual).is_none()
         || bytes(wanted) <= bytes(actual)
     {
-        return finding;
+        let volume = cluster.volume_if_readable(json::text(claim, "spec.volumeName")).await;
+        return volume
+            .as_ref()
+            .and_then(explain_backup)
+            .filter(|_| !finding.is_problem())
+            .unwrap_or(finding);
     }
     let cause = format!(
         "{} requests {}, but its volume still has {}",
@@ -344,6 +354,9 @@ async fn class_choices(cluster: &Cluster<'_>, failing_provisioner: Option<&str>)
 }
 
 pub(crate) fn explain_volume(volume: &Value) -> Finding {
+    if let Some(finding) = explain_hold(volume).or_else(|| explain_backup(volume)) {
+        return finding;
+    }
     let this = title(volume);
     let claim = json::text(volume, "spec.claimRef.name");
     match json::text(volume, "status.phase") {

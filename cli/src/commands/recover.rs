@@ -32,6 +32,7 @@ use kactor_replica::snapshot_file;
 use kactor_replica::state_db::SledStateDb;
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_text::format::format_duration;
+use kactor_volume_ops::recovery_marker::RecoveryMarker;
 
 use crate::flags::RecoverArgs;
 use crate::prompt::confirm;
@@ -125,6 +126,7 @@ async fn recover(
     let _lock = dir.lock_for_command("recover")?;
     if let Some(plan) = RecoveryPlan::read(dir)? {
         println!("finishing an interrupted recovery of {}", dir.root().display());
+        RecoveryMarker::ensure(dir)?;
         finish(dir, &plan)?;
         return Ok(Some(plan));
     }
@@ -161,6 +163,7 @@ async fn recover(
         return Ok(None);
     }
     let plan = build_new_store(env, dir, local_state, origin_kind).await?;
+    RecoveryMarker::ensure(dir)?;
     finish(dir, &plan)?;
     Ok(Some(plan))
 }

@@ -16,6 +16,7 @@ use crate::flags::backup::SnapshotSourceArgs;
 use crate::flags::{OutputFormat, SnapshotCommand};
 use crate::print::table;
 
+mod drill;
 mod list;
 mod restore;
 mod save;
@@ -27,6 +28,7 @@ pub fn run(command: &SnapshotCommand) -> anyhow::Result<ExitCode> {
     match command {
         SnapshotCommand::Save(args) => save::run(args),
         SnapshotCommand::Restore(args) => restore::run(args),
+        SnapshotCommand::Drill(args) => drill::run(args),
         SnapshotCommand::List(args) => list::run(args),
         SnapshotCommand::Inspect { file, output, source } => inspect(file, source, *output),
     }

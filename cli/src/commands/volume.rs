@@ -6,10 +6,13 @@ use crate::flags::volume::VolumeCommand;
 
 mod backup;
 mod backup_hosts;
+pub(super) mod holdings;
 mod list;
 pub(super) mod move_claim;
+mod orders;
 mod purge;
 mod restore;
+mod use_copy;
 
 pub fn run(command: &VolumeCommand) -> anyhow::Result<ExitCode> {
     match command {
@@ -17,6 +20,7 @@ pub fn run(command: &VolumeCommand) -> anyhow::Result<ExitCode> {
         VolumeCommand::Backup(args) => backup::run(args),
         VolumeCommand::Backups(args) => backup::list(args),
         VolumeCommand::Restore(args) => restore::run(args),
+        VolumeCommand::Use(args) => use_copy::run(args),
         VolumeCommand::Move(args) => move_claim::run(args),
         VolumeCommand::Purge(args) => purge::run(args),
     }

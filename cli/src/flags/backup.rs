@@ -220,6 +220,27 @@ pub struct SnapshotSourceArgs {
 }
 
 #[derive(Debug, Clone, Args)]
+pub struct SnapshotDrillArgs {
+    /// The snapshot. Default: the newest in --snapshot-dir, or else in the bucket.
+    #[arg(value_name = "FILE", conflicts_with = "snapshot_dir")]
+    pub file: Option<PathBuf>,
+    /// The directory of the snapshots, instead of the bucket.
+    #[arg(long, value_name = "DIR")]
+    pub snapshot_dir: Option<PathBuf>,
+    /// The directory of the volumes' backups, instead of the bucket.
+    #[arg(long, value_name = "DIR")]
+    pub volume_backup_dir: Option<PathBuf>,
+    /// The file with the password of the volumes' backups. Default: the key in the snapshot.
+    #[arg(long, value_name = "FILE")]
+    pub volume_backup_key_file: Option<PathBuf>,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value = "text")]
+    pub output: OutputFormat,
+    #[command(flatten)]
+    pub source: SnapshotSourceArgs,
+}
+
+#[derive(Debug, Clone, Args)]
 pub struct SnapshotListArgs {
     /// Data directory of the host whose snapshots are listed.
     #[arg(long, value_name = "DIR")]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::OutputFormat;
-use super::backup::{SnapshotListArgs, SnapshotSourceArgs};
+use super::backup::{SnapshotDrillArgs, SnapshotListArgs, SnapshotSourceArgs};
 use super::remote::RemoteArgs;
 
 #[derive(Debug, Clone, Subcommand)]
@@ -26,6 +26,11 @@ pub enum SnapshotCommand {
         after_help = "Examples:\n  kactor snapshot list\n  kactor snapshot list --s3 --s3-bucket backups -o json"
     )]
     List(SnapshotListArgs),
+    /// Check that the cluster could be rebuilt now: read the newest snapshot and each volume's backup.
+    #[command(
+        after_help = "It needs no cluster, and writes nothing. The exit code is 0 if no volume that is selected for backups would be lost.\n\nExamples:\n  kactor snapshot drill --s3 --s3-bucket backups --age-identity key.txt\n  kactor snapshot drill --snapshot-dir /backup/snapshots --volume-backup-dir /backup"
+    )]
+    Drill(SnapshotDrillArgs),
     /// Verify a snapshot file completely and summarize its contents.
     #[command(after_help = "Example: kactor snapshot inspect /backup/kactor.snapshot")]
     Inspect {

@@ -96,7 +96,7 @@ impl VolumeBackupFlags {
 }
 
 /// Parses the name of a PVC or a host, which becomes part of a URL.
-fn parse_name(text: &str) -> anyhow::Result<String> {
+pub(super) fn parse_name(text: &str) -> anyhow::Result<String> {
     let problems = kactor_model::names::dns1123_subdomain(text);
     ensure!(problems.is_empty(), "{}", problems.join("; "));
     Ok(text.to_owned())
@@ -137,7 +137,7 @@ pub struct VolumeRestoreArgs {
     /// The PVC whose backup is restored. If it no longer exists, it is created again.
     #[arg(value_name = "PVC", value_parser = parse_name, required_unless_present = "lost")]
     pub claim: Option<String>,
-    /// The backup's ID, as listed by `kactor volume backups`. Default: the newest.
+    /// The backup's ID, as listed by `kactor volume backups`. Default: this cluster's newest.
     #[arg(long, value_name = "ID")]
     pub backup: Option<String>,
     /// Restore into a new PVC of this name, and leave the original as it is.
@@ -150,7 +150,7 @@ pub struct VolumeRestoreArgs {
     /// namespaces.
     #[arg(long, conflicts_with_all = ["claim", "backup", "to"])]
     pub lost: bool,
-    /// Cancel the PVC's unfinished restore.
+    /// Cancel the PVC's unfinished restore, or its wait for a copy after a snapshot restore.
     #[arg(long, conflicts_with_all = ["lost", "backup", "to", "host"])]
     pub cancel: bool,
     /// Do not ask for confirmation.

@@ -121,7 +121,7 @@ pub fn is_relocation(new: &Value, old: &Value) -> bool {
         && name.starts_with("pvc-")
         && suffix.is_some_and(|it| it.is_empty() || it.starts_with('_'))
         && (meta::label(new, LOCAL_PV_NODE_LABEL) != meta::label(old, LOCAL_PV_NODE_LABEL)
-            || meta::annotation(new, COPY_ANNOTATION) != meta::annotation(old, COPY_ANNOTATION))
+            || meta::annotation(new, COPY_ANNOTATION).is_some())
         && (is_switch(new, old) || (is_ordered(old) && !is_ordered(new)))
 }
 

@@ -20,6 +20,13 @@ const ANCESTORS_MAX: usize = 64;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct GenerationId(pub u64);
 
+impl GenerationId {
+    /// Keeps 53 bits, which survive every tool that edits JSON.
+    pub fn from_random(random: u64) -> Self {
+        Self((random >> 11).max(1))
+    }
+}
+
 /// Orders the copies of one generation. It is the Unix time in milliseconds, unless the host's clock went back.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Point(pub u64);

@@ -10,5 +10,6 @@ pub mod identity;
 pub mod mount;
 pub mod records;
 pub mod report;
+pub mod survey;
 pub mod tags;
 pub mod transfer;

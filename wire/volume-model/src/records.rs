@@ -11,7 +11,7 @@ use kactor_protocol::node_calls::{ClaimName, VolumeAssignment};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::RepositoryProblem;
-use crate::identity::CopyIdentity;
+use crate::identity::{CopyIdentity, GenerationId};
 use crate::report::CopyRef;
 
 /// On a local PV: a [`BackupRecord`].
@@ -55,6 +55,19 @@ pub struct BackupRecord {
 }
 
 impl BackupRecord {
+    /// What is wrong although the latest backup has succeeded. Completes "the backup ...". The text is untrusted.
+    pub fn flaw(&self) -> Option<String> {
+        let no_guarantee = self.no_guarantee.as_ref().map(|cause| {
+            let last = match self.last_guaranteed {
+                Some(time) => format!("the last one that has it is of {time}"),
+                None => "none is known to have one".to_owned(),
+            };
+            format!("has no guarantee, so a database in it may be unusable ({last}): {cause}")
+        });
+        let problem = self.problem.map(|it| format!("has a problem: {it}"));
+        no_guarantee.into_iter().chain(problem).reduce(|a, b| format!("{a}; it also {b}"))
+    }
+
     pub fn parse(annotation: Option<&str>) -> Option<Self> {
         serde_json::from_str(annotation?).ok()
     }
@@ -146,9 +159,32 @@ impl RestoreOrder {
     pub fn for_lost_volume(volume: &Value, host: &str, now: Timestamp) -> Self {
         let order = Self { only_if_missing: true, ..Self::new(volume, host, now) };
         match Self::of(volume) {
-            Some(Self { source, backup, .. }) => Self { source, backup, ..order },
-            None => order,
+            Some(Self { source, backup, next, local: None, .. }) => {
+                Self { source, backup, next, ..order }
+            }
+            _ => order,
         }
+    }
+
+    /// Returns the order that takes the data which the PV had as `before` from the trash, unless it has that data.
+    pub fn back_to(
+        before: &Value,
+        volume: &Value,
+        id: GenerationId,
+        now: Timestamp,
+    ) -> Option<Self> {
+        let current = CopyIdentity::of(volume)?;
+        let first = || CopyIdentity::first(current.cluster.clone(), &current.lineage);
+        let wanted = CopyIdentity::of(before).unwrap_or_else(first);
+        if current.is_same_state(&wanted) || current.generation.source == Some(wanted.version()) {
+            return None;
+        }
+        Some(Self {
+            backup: Some(NO_BACKUP.to_owned()),
+            next: Some(wanted.succeed(id, &[&current])),
+            local: Some(CopyRef { path: String::new(), identity: Some(wanted) }),
+            ..Self::new(volume, host_of(volume), now)
+        })
     }
 
     /// The ID under which the host reports the progress.
@@ -179,15 +215,20 @@ impl ClaimDescription {
     }
 }
 
+/// The names of the pod's PVCs.
+pub fn claims_of(pod: &Value) -> Vec<String> {
+    let claim = |volume: &Value| match json::get(volume, "ephemeral").is_object() {
+        true => Some(format!("{}-{}", meta::name(pod), json::text(volume, "name"))),
+        false => json::opt_text(volume, "persistentVolumeClaim.claimName").map(str::to_owned),
+    };
+    json::list(pod, "spec.volumes").iter().filter_map(claim).collect()
+}
+
 /// Whether a pod is scheduled, has not ended, and uses this PVC of its namespace.
 pub fn uses_claim(pod: &Value, claim: &str) -> bool {
-    let is_claim = |volume: &Value| match json::get(volume, "ephemeral").is_object() {
-        true => format!("{}-{}", meta::name(pod), json::text(volume, "name")) == claim,
-        false => json::text(volume, "persistentVolumeClaim.claimName") == claim,
-    };
     !json::text(pod, "spec.nodeName").is_empty()
         && !["Succeeded", "Failed"].contains(&json::text(pod, "status.phase"))
-        && json::list(pod, "spec.volumes").iter().any(is_claim)
+        && claims_of(pod).iter().any(|it| it == claim)
 }
 
 /// Parses the annotations that a node gets with a volume.

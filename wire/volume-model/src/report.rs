@@ -6,7 +6,7 @@ use kactor_protocol::node_calls::ClaimName;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::identity::CopyIdentity;
+use crate::identity::{CopyIdentity, Extent};
 
 /// On a Node: a [`HostSummary`].
 pub const SUMMARY_ANNOTATION: &str = "kactor.dev/copies";
@@ -114,6 +114,7 @@ pub enum TrashCause {
 /// Names a copy as its host has reported it. The host refuses a path that it does not report with this identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyRef {
+    /// Empty in the order of an undo, which means the volume's trash entry with this identity.
     pub path: String,
     pub identity: Option<CopyIdentity>,
 }
@@ -141,10 +142,21 @@ pub struct HostSummary {
     /// Changes when the leader should read the report again.
     pub digest: String,
     pub orphans: usize,
+    /// A digest of each trash entry that a restore has replaced.
+    pub replaced: Vec<String>,
     pub missing_disks: Vec<MissingDisk>,
 }
 
+fn state_digest(identity: &CopyIdentity) -> String {
+    hex::encode(&Sha256::digest(format!("{} {}", identity.lineage, identity.generation.id.0))[..4])
+}
+
 impl HostSummary {
+    /// Whether the host's trash has the directory of this generation, so that its replacement can be undone.
+    pub fn has_replaced(&self, identity: &CopyIdentity) -> bool {
+        self.replaced.contains(&state_digest(identity))
+    }
+
     pub fn parse(annotation: Option<&str>) -> Option<Self> {
         serde_json::from_str(annotation?).ok()
     }
@@ -178,7 +190,13 @@ impl HostReport {
             return None;
         }
         ids.sort();
+        let replaced = self
+            .copies
+            .iter()
+            .filter(|it| matches!(it.state, CopyState::Trash { cause: TrashCause::Replaced, .. }))
+            .filter_map(|it| it.identity.as_ref().filter(|it| it.extent == Extent::All));
         let summary = HostSummary {
+            replaced: replaced.map(state_digest).collect(),
             digest: hex::encode(&Sha256::digest(ids.concat())[..8]),
             orphans: self.copies.iter().filter(|it| it.state == CopyState::Orphan).count(),
             missing_disks: self.missing_disks.clone(),

@@ -26,6 +26,11 @@ pub fn backup_tags(
 }
 
 impl Backup {
+    /// The part of the ID that restic shows.
+    pub fn short_id(&self) -> String {
+        self.id.chars().take(8).collect()
+    }
+
     pub fn tag(&self, prefix: &str) -> Option<&str> {
         self.tags.iter().find_map(|it| it.strip_prefix(prefix))
     }

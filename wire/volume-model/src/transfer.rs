@@ -3,6 +3,7 @@
 //! A step that walks a volume does a bounded amount of work per request, and is repeated until it is done.
 
 use kactor_json::Value;
+use kactor_model::volume_transfer::VolumeTransfer;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{CopyIdentity, Point};
@@ -51,6 +52,12 @@ pub struct TransferIdentities {
     pub copy: CopyIdentity,
     /// What the PV names once pods may use the copy.
     pub next: CopyIdentity,
+}
+
+impl TransferIdentities {
+    pub fn of(transfer: &VolumeTransfer) -> Option<Self> {
+        kactor_json::from_value(transfer.identities.clone()?).ok()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -50,6 +50,8 @@ pub enum ProblemKind {
     Snapshot,
     /// A volume's backup failed or is overdue, or its restore is unfinished.
     VolumeBackup,
+    /// A volume has diverged or waits for its newest copy, or a host has orphans or lacks a disk for volumes.
+    Volume,
     /// A key rotation is unfinished, or the rotated keys cannot be read.
     Keys,
     /// The process that serves cluster DNS and Ingresses on this host is not running.

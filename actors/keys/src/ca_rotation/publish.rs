@@ -63,7 +63,8 @@ pub(super) async fn update_token_secrets(api: &Api, ca_set: &CaSet) -> Result<bo
 /// Returns whether the object was written. A rejection is only logged: an admission webhook must not be able to keep a
 /// leaked CA from being revoked.
 async fn patch_data(api: &Api, key: &Key, data: Value) -> Result<bool, Status> {
-    let client = InternalClient { api: api.clone(), name: "kactor-ca-rotation" };
+    let client =
+        InternalClient { api: api.clone(), name: "kactor-ca-rotation", leader_epoch: None };
     let resource =
         Resource::new("", "v1", key.resource()).in_namespace(key.namespace()).named(key.name());
     match client.merge_patch(resource, json!({ "data": data })).await {

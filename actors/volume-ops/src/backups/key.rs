@@ -6,7 +6,7 @@ use anyhow::Context;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use kactor_api::Resource;
 use kactor_api::internal_client::InternalClient;
-use kactor_json::json;
+use kactor_json::{Value, json};
 use kactor_model::json;
 
 use super::core;
@@ -20,11 +20,14 @@ fn secrets() -> Resource {
 }
 
 pub(super) async fn read(client: &InternalClient) -> anyhow::Result<Option<String>> {
-    let Some(secret) = client.get(secrets().named(KEY_SECRET_NAME)).await? else { return Ok(None) };
-    let encoded = json::get(&secret, "data")[KEY_FIELD].as_str().unwrap_or_default();
+    client.get(secrets().named(KEY_SECRET_NAME)).await?.as_ref().map(key_in).transpose()
+}
+
+pub fn key_in(secret: &Value) -> anyhow::Result<String> {
+    let encoded = json::get(secret, "data")[KEY_FIELD].as_str().unwrap_or_default();
     let key = BASE64_STANDARD.decode(encoded).ok().and_then(|it| String::from_utf8(it).ok());
     let key = key.filter(|it| !it.is_empty());
-    key.map(Some).with_context(|| format!("the Secret {KEY_SECRET_NAME} has no valid {KEY_FIELD}"))
+    key.with_context(|| format!("the Secret {KEY_SECRET_NAME} has no valid {KEY_FIELD}"))
 }
 
 /// Stores the file's key unless the cluster has one. It never replaces a key, which existing backups need.

@@ -1,17 +1,23 @@
-//! What a control host does for backups of volumes before it starts any pod.
+//! What a control host does for volumes after `kactor snapshot restore` or `kactor recover`, before it starts any pod.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::Context;
 use kactor_api::Api;
 use kactor_data_dir::DataDir;
-use kactor_json::{Value, json};
-use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, RESTORE_ANNOTATION};
 use kactor_model::{json, meta};
+use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimSelection;
-use kactor_text::format::error_chain;
 
-use super::{claimed_volumes, client, core, host_of};
-use crate::recovery_marker::RecoveryMarker;
+use super::{client, core};
+use crate::evidence::is_released;
+use crate::recovery_marker::{self, RecoveryMarker};
 use crate::settings::is_selected;
-use kactor_volume_model::records::{BackupRecord, RestoreOrder};
+use crate::survey;
+
+const RETRIES_MAX: u32 = 10;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of the starting host.
 pub struct BackupStartup<'a> {
@@ -20,40 +26,46 @@ pub struct BackupStartup<'a> {
     pub selection: ClaimSelection,
 }
 
-pub async fn prepare(api: &Api, config: &BackupStartup<'_>) {
-    // The pods of a lost volume wait in any case, so the rest of the cluster may start.
-    if let Err(error) = order_restores(api, config).await {
-        tracing::error!(
-            error = %error_chain(&error),
-            "failed to start restoring the snapshot's volumes; run `kactor volume restore --lost`"
-        );
-    }
-}
-
-/// After `kactor snapshot restore`, orders every volume that may have a backup to be restored if it is missing.
-async fn order_restores(api: &Api, config: &BackupStartup<'_>) -> anyhow::Result<()> {
+/// The host must not start if this fails, because its pods could get outdated data.
+pub async fn prepare(api: &Api, config: &BackupStartup<'_>) -> anyhow::Result<()> {
     let Some(marker) = RecoveryMarker::read(config.dir)? else { return Ok(()) };
-    let client = client(api);
-    for (volume, claim) in claimed_volumes(&client, &|_: &Value| true).await? {
-        let unfinished = RestoreOrder::of(&volume);
-        // The first backup may be later than the snapshot.
-        let may_have_backup = BackupRecord::of(&volume).is_some()
-            || unfinished.is_some()
-            || is_selected(&config.selection, &claim);
-        if !may_have_backup || json::text(&volume, "status.phase") == "Released" {
-            continue;
+    let (hosts, mut n_retries) = (marker.replaced_hosts(config.node_name), 0);
+    while let Err(error) = hold_volumes(api, &hosts, &config.selection).await {
+        if n_retries == RETRIES_MAX {
+            return Err(error).context(format!(
+                "failed to hold the restored cluster's volumes; to start without looking for their newest copies, \
+                 delete {}",
+                recovery_marker::path(config.dir).display()
+            ));
         }
-        let old_host = unfinished.as_ref().map_or(host_of(&volume), |it| it.host.as_str());
-        let host = marker.new_host(old_host, config.node_name);
-        let order = RestoreOrder::for_lost_volume(&volume, host, api.env().wall());
-        let order = serde_json::to_string(&order)?;
-        // A volume that was still unused in the snapshot may have had data since, so it must not be created empty.
-        let patch = json!({ "metadata": { "annotations": {
-            RESTORE_ANNOTATION: order,
-            DIRECTORY_ANNOTATION: DIRECTORY_CREATED,
-        } } });
-        let resource = core("persistentvolumes").named(meta::name(&volume));
-        client.merge_patch_at_startup(resource, patch).await?;
+        n_retries += 1;
+        api.env().sleep(RETRY_INTERVAL).await;
     }
     RecoveryMarker::remove(config.dir)
+}
+
+/// Holds every local PV for the leader's survey. Can be repeated. Call it before any node has a session.
+pub async fn hold_volumes(
+    api: &Api,
+    replaced_hosts: &BTreeMap<String, String>,
+    selection: &ClaimSelection,
+) -> anyhow::Result<()> {
+    let client = client(api);
+    let claims = client.list(core("persistentvolumeclaims"), String::new()).await?;
+    let selected: BTreeSet<&str> = json::list(&claims, "items")
+        .iter()
+        .filter(|it| is_selected(selection, it))
+        .map(meta::uid)
+        .collect();
+    let volumes = client.list(core("persistentvolumes"), LOCAL_PV_NODE_LABEL.to_owned()).await?;
+    for volume in json::list(&volumes, "items") {
+        if !is_released(volume) {
+            let is_selected = selected.contains(json::text(volume, "spec.claimRef.uid"));
+            let patch = survey::begin(volume, replaced_hosts, is_selected);
+            client
+                .merge_patch_at_startup(core("persistentvolumes").named(meta::name(volume)), patch)
+                .await?;
+        }
+    }
+    Ok(())
 }

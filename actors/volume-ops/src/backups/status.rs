@@ -1,13 +1,15 @@
-//! Collects the state of all hosts' volume backups from the cache, for `kactor status` and `/metrics`.
+//! Collects the state of all volumes and their backups from the cache, for `kactor status` and `/metrics`.
 
 use kactor_cache::reflector::SharedCache;
 use kactor_metrics::MetricsPage;
-use kactor_model::well_known::RESTORE_ANNOTATION;
+use kactor_model::well_known::{RESTORE_ANNOTATION, SURVEY_ANNOTATION};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_runtime::env::Env;
+use kactor_volume_model::report::{HostSummary, SUMMARY_ANNOTATION};
+use kactor_volume_model::survey::{NEWER_BACKUP_ANNOTATION, SurveyRecord};
 
-use crate::report::{BackupReporter, UNSEEN_AGE_MAX, VolumeState};
+use crate::report::{BackupReporter, CopyStatus, UNSEEN_AGE_MAX, VolumeState};
 use crate::settings::BACKUP_LABEL;
 use kactor_volume_model::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 
@@ -47,7 +49,7 @@ pub fn problems(env: &Env, cache: Option<&SharedCache>) -> Vec<String> {
         if is_expected && !states.iter().any(is_covered) {
             problems.push(format!(
                 "PVC {}/{} has the label {BACKUP_LABEL} but no schedule has backed it up; it must be a local \
-                 volume on a host with --volume-backup-schedule, and match its --volume-backup-selector",
+                 volume in a cluster with --volume-backup-schedule, and match its --volume-backup-selector",
                 claim.meta.namespace(),
                 claim.meta.name()
             ));
@@ -58,4 +60,30 @@ pub fn problems(env: &Env, cache: Option<&SharedCache>) -> Vec<String> {
 
 pub fn write_metrics(page: &mut MetricsPage, env: &Env, cache: Option<&SharedCache>) {
     reporter(env).write_metrics(page, &volume_states(cache));
+    copy_status(cache).write_metrics(page);
+}
+
+pub fn copy_problems(cache: Option<&SharedCache>) -> Vec<String> {
+    copy_status(cache).problems()
+}
+
+fn copy_status(cache: Option<&SharedCache>) -> CopyStatus {
+    let mut status = CopyStatus::default();
+    let Some(cache) = cache.map(|it| it.snapshot()) else { return status };
+    for volume in cache.persistent_volumes().iter().filter(|it| it.phase != "Released") {
+        let Some(claim) = volume.claim_ref() else { continue };
+        let claim = || ClaimName { namespace: claim.namespace.clone(), name: claim.name.clone() };
+        let survey = SurveyRecord::parse(volume.meta.annotation(SURVEY_ANNOTATION));
+        let is_ordered = volume.meta.annotation(RESTORE_ANNOTATION).is_some();
+        status.surveys.extend(survey.filter(|_| !is_ordered).map(|it| (claim(), it)));
+        let newer = volume.meta.annotation(NEWER_BACKUP_ANNOTATION);
+        status
+            .newer_backups
+            .extend(newer.map(|id| (claim(), volume.name().to_owned(), id.to_owned())));
+    }
+    for node in cache.nodes().iter().filter(|it| it.is_kactor_host()) {
+        let summary = HostSummary::parse(node.meta.annotation(SUMMARY_ANNOTATION));
+        status.hosts.extend(summary.map(|it| (node.name().to_owned(), it)));
+    }
+    status
 }

@@ -18,10 +18,12 @@ use kactor_model::well_known::{
 use kactor_model::{json, meta, quantity};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_text::format::format_bytes;
-use kactor_volume_model::transfer::{TransferReply, TransferStep};
+use kactor_volume_model::identity::{CopyIdentity, Point};
+use kactor_volume_model::transfer::{TransferIdentities, TransferReply, TransferStep};
 
 use super::host_client::HostClient;
 use super::state::{Transfer, core, volume_at};
+use crate::plan::Stamp;
 
 /// How often a host is tried before an attempt fails. After a change of leader or a restart, it needs a moment.
 const PROBES_MAX: u32 = 15;
@@ -51,7 +53,7 @@ impl Transfer<'_> {
         let attempt = meta::resource_version(&self.volume).context("the PV has no version")?.0;
         let attempt = attempt.max(self.record.attempt + 1);
         let mut next = self.record.clone();
-        next.attempt = attempt;
+        (next.attempt, next.identities) = (attempt, None);
         self.commit(Some(next), json!({})).await?;
 
         let coordinator = self.coordinator;
@@ -68,8 +70,8 @@ impl Transfer<'_> {
         let to = volume_at(&self.volume, &path);
 
         // Whatever can be refused is refused before any pod is stopped.
-        let estimate = {
-            let (source, target) =
+        let (estimate, identities) = {
+            let (source, mut target) =
                 (self.host(source_host, from.clone()), self.host(&target_host, to.clone()));
             self.probe(&source).await?;
             self.probe(&target).await?;
@@ -79,11 +81,16 @@ impl Transfer<'_> {
             let estimate = self.repeat(&source, TransferStep::Measure).await?;
             let size = quantity::from_json(json::get(&self.volume, "spec.capacity.storage")).ok();
             let quota_bytes = size.and_then(|it| u64::try_from(it.value()).ok()).unwrap_or(0);
-            let prepare = TransferStep::Prepare { quota_bytes, needed_bytes: estimate.bytes };
-            target.call(&prepare, 0).await?;
-            estimate
+            let (needed_bytes, needed_inodes) = (estimate.bytes, estimate.inodes);
+            let identities = self.identities(&original, &estimate);
+            target.identities = Some(identities.clone());
+            target
+                .call(&TransferStep::Prepare { quota_bytes, needed_bytes, needed_inodes }, 0)
+                .await?;
+            (estimate, identities)
         };
         let mut next = self.record.clone();
+        next.identities = Some(kactor_json::to_value(&identities)?);
         next.source = Some(TransferSource {
             host: source_host.to_owned(),
             path: volume_path(&original).to_owned(),
@@ -102,7 +109,15 @@ impl Transfer<'_> {
             if is_move {
                 self.stop_pods(&source).await?;
             }
-            self.copy(&source, &target).await?
+            let copied = self.copy(&source, &target).await?;
+            if let Some(label) = copied.identity.as_ref().filter(|_| is_move) {
+                ensure!(
+                    label.is_same_state(&identities.source),
+                    "the volume's data was replaced meanwhile"
+                );
+                source.call(&TransferStep::Depart { target: target_host.clone() }, 0).await?;
+            }
+            copied.inode
         };
         let mut next = self.record.in_phase(TransferPhase::Switched);
         if let Some(source) = &mut next.source {
@@ -121,6 +136,24 @@ impl Transfer<'_> {
             false => json!({}),
         };
         self.commit(Some(next), switch).await
+    }
+
+    /// A move is read from a stopped source, so it replaces all of that generation. A clone begins a lineage.
+    fn identities(&self, original: &Value, measured: &TransferReply) -> TransferIdentities {
+        let Stamp { now, generation } = Stamp::new(self.coordinator.client.api.env());
+        let source = measured.identity.clone().or_else(|| CopyIdentity::of(original));
+        let source = source.unwrap_or_else(|| CopyIdentity::first(None, meta::name(original)));
+        if !self.record.is_move() {
+            let next = CopyIdentity::first(source.cluster.clone(), self.name());
+            return TransferIdentities { source, copy: next.clone(), next };
+        }
+        let copy = source.copied_at(if measured.identity.is_some() {
+            measured.point
+        } else {
+            Point(now.0)
+        });
+        let next = copy.succeed(generation, &[&source]);
+        TransferIdentities { source, copy, next }
     }
 
     /// Keeps new pods away from a volume that is moved. A clone is held from its creation.
@@ -182,8 +215,12 @@ impl Transfer<'_> {
         }
     }
 
-    /// Leaves a sealed copy on the target, which equals the source at one moment. Returns the source's inode.
-    async fn copy(&self, source: &HostClient<'_>, target: &HostClient<'_>) -> anyhow::Result<u64> {
+    /// Leaves a sealed copy on the target, which equals the source at one moment. Returns its last measurement.
+    async fn copy(
+        &self,
+        source: &HostClient<'_>,
+        target: &HostClient<'_>,
+    ) -> anyhow::Result<TransferReply> {
         let before = self.repeat(source, TransferStep::Measure).await?;
         if source.host == target.host {
             self.repeat(target, TransferStep::CopyFrom(source.volume.clone())).await?;
@@ -205,7 +242,7 @@ impl Transfer<'_> {
             "the copy on host {} differs from the source",
             target.host
         );
-        target.call(&TransferStep::Seal, 0).await.map(|_| after.inode)
+        target.call(&TransferStep::Seal, 0).await.map(|_| after)
     }
 
     /// Reads the next part while the last one is written.

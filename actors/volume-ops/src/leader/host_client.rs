@@ -1,4 +1,4 @@
-//! Sends the steps of a transfer to its hosts.
+//! Sends the leader's requests to hosts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +10,10 @@ use kactor_json::Value;
 use kactor_runtime::env::Env;
 use kactor_streams::NodeStreams;
 use kactor_volume_model::transfer::{
-    TRANSFER_OPERATION, TransferReply, TransferRequest, TransferStep,
+    TRANSFER_OPERATION, TransferIdentities, TransferReply, TransferRequest, TransferStep,
 };
+
+use super::Coordinator;
 
 /// A lost host ends a request much sooner. This leaves time to sync a large copy to a slow disk.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -19,18 +21,20 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1800);
 const BOUNDED_STEP_TIMEOUT: Duration = Duration::from_secs(300);
 const MESSAGE_CHARS_MAX: usize = 500;
 
+/// Reaches the volume operations of hosts.
 #[async_trait]
-pub(super) trait HostConnector: Send + Sync {
-    /// Returns the status code and the body of the response.
+pub trait HostConnector: Send + Sync {
+    /// Returns the status code and the body of the response. `data` follows the JSON. The caller limits the time.
     async fn post(
         &self,
         host: &str,
-        request: &TransferRequest,
+        operation: &str,
+        body: Value,
         data: Bytes,
     ) -> anyhow::Result<(u16, Bytes)>;
 }
 
-pub(super) struct KubeletConnector {
+pub struct KubeletConnector {
     pub env: Env,
     pub nodes: Arc<dyn NodeStreams>,
 }
@@ -40,34 +44,41 @@ impl HostConnector for KubeletConnector {
     async fn post(
         &self,
         host: &str,
-        request: &TransferRequest,
+        operation: &str,
+        body: Value,
         data: Bytes,
     ) -> anyhow::Result<(u16, Bytes)> {
-        let mut body = serde_json::to_vec(request)?;
+        let mut body = serde_json::to_vec(&body)?;
         body.push(b'\n');
         body.extend_from_slice(&data);
-        let path = format!("/volumes/{TRANSFER_OPERATION}");
+        let path = format!("/volumes/{operation}");
         let post =
             kactor_apiserver::post_to_kubelet(&self.env, &*self.nodes, host, &path, body.into());
-        let timeout = match request.step {
-            TransferStep::Status
-            | TransferStep::Measure
-            | TransferStep::Read
-            | TransferStep::Write
-            | TransferStep::Digest => BOUNDED_STEP_TIMEOUT,
-            _ => REQUEST_TIMEOUT,
-        };
-        tokio::select! {
+        post.await.map_err(|it| anyhow!("{it}"))
+    }
+}
+
+impl Coordinator {
+    pub(super) async fn post(
+        &self,
+        host: &str,
+        operation: &str,
+        (body, data): (Value, Bytes),
+        timeout: Duration,
+    ) -> anyhow::Result<(u16, Bytes)> {
+        let response = tokio::select! {
             biased;
-            response = post => response.map_err(|it| anyhow!("{it}")),
-            () = self.env.sleep(timeout) => Err(anyhow!("the request timed out")),
-        }
+            response = self.hosts.post(host, operation, body, data) => response,
+            () = self.client.api.env().sleep(timeout) => Err(anyhow!("the request timed out")),
+        };
+        response.with_context(|| format!("cannot reach host {host}"))
     }
 }
 
 /// One directory of a transfer, on its host.
 pub(super) struct HostClient<'a> {
-    pub hosts: &'a dyn HostConnector,
+    pub coordinator: &'a Coordinator,
+    pub identities: Option<TransferIdentities>,
     pub host: String,
     pub transfer: &'a str,
     pub attempt: u64,
@@ -89,10 +100,20 @@ impl HostClient<'_> {
             volume: self.volume.clone(),
             step: step.clone(),
             sequence,
+            fence: self.coordinator.fence.clone(),
+            identities: self.identities.clone(),
         };
         let host = self.host.as_str();
-        let response = self.hosts.post(host, &request, data).await;
-        let (code, body) = response.with_context(|| format!("cannot reach host {host}"))?;
+        let timeout = match step {
+            TransferStep::Status
+            | TransferStep::Measure
+            | TransferStep::Read
+            | TransferStep::Write
+            | TransferStep::Digest => BOUNDED_STEP_TIMEOUT,
+            _ => REQUEST_TIMEOUT,
+        };
+        let body = (kactor_json::to_value(&request)?, data);
+        let (code, body) = self.coordinator.post(host, TRANSFER_OPERATION, body, timeout).await?;
         Ok(check_response(host, code, body))
     }
 
@@ -111,7 +132,7 @@ impl HostClient<'_> {
     }
 }
 
-fn check_response(host: &str, code: u16, body: Bytes) -> anyhow::Result<Bytes> {
+pub(super) fn check_response(host: &str, code: u16, body: Bytes) -> anyhow::Result<Bytes> {
     match code {
         200 => Ok(body),
         404 | 405 => {

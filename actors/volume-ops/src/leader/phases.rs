@@ -1,76 +1,26 @@
-//! Takes a transfer from phase to phase, and retries what fails.
-
-use std::time::Duration;
+//! Takes a transfer from phase to phase.
 
 use anyhow::Context;
 use kactor_json::{Value, json};
 use kactor_model::volume_transfer::{
     HOLD_FOR_MOVE, MOVE_ERROR_ANNOTATION, TransferPhase, VolumeTransfer, spec_at, volume_path,
 };
-use kactor_model::well_known::{HOLD_ANNOTATION, SELECTED_NODE_ANNOTATION};
+use kactor_model::well_known::{COPY_ANNOTATION, HOLD_ANNOTATION, SELECTED_NODE_ANNOTATION};
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_text::format::error_chain;
-use kactor_volume_model::transfer::TransferStep;
+use kactor_volume_model::records::host_of;
+use kactor_volume_model::transfer::{TransferIdentities, TransferStep};
 
-use super::Coordinator;
-use super::state::{Transfer, api_error, core, is_released, volume_at};
-
-const RETRY_STEP: Duration = Duration::from_secs(1);
-/// In units of `RETRY_STEP`. A clone that is retried is copied again, so it waits longer.
-const RETRY_STEPS_MAX: u32 = 10;
-const COPY_RETRY_STEPS_MAX: u32 = 300;
+use super::state::{Transfer, api_error, core, volume_at};
+use crate::evidence::is_released;
 
 fn without_hold() -> Value {
     json!({ "metadata": { "annotations": { HOLD_ANNOTATION: null } } })
 }
 
-impl Coordinator {
-    /// Returns `name` once that PV has no transfer.
-    pub(super) async fn drive(&self, name: String) -> String {
-        let mut n_steps = 1;
-        loop {
-            let mut n_steps_max = RETRY_STEPS_MAX;
-            let result = match self.client.get(core("persistentvolumes").named(&name)).await {
-                Err(status) => Err(api_error(status)),
-                Ok(None) => return name,
-                Ok(Some(volume)) => {
-                    let Some(record) = VolumeTransfer::of(&volume) else { return name };
-                    if !record.is_move() && record.phase == TransferPhase::Copying {
-                        n_steps_max = COPY_RETRY_STEPS_MAX;
-                    }
-                    let transfer = Transfer { coordinator: self, volume, record };
-                    self.attempt(&name, Box::pin(transfer.advance())).await
-                }
-            };
-            let Err(error) = result else {
-                self.report(&name, None);
-                n_steps = 1;
-                continue;
-            };
-            let error = error_chain(&error);
-            tracing::warn!(volume = name, error, "failed to move or clone a volume; will retry");
-            self.report(&name, Some(error));
-            self.wait_for_change(&name, n_steps).await;
-            n_steps = (n_steps * 2).min(n_steps_max);
-        }
-    }
-
-    /// Waits for at least one step, and for at most `n_steps`.
-    async fn wait_for_change(&self, name: &str, n_steps: u32) {
-        let revision = || self.stored(name).map(|it| it.modified);
-        let before = revision();
-        for _ in 0..n_steps {
-            self.client.api.env().sleep(RETRY_STEP).await;
-            if revision() != before {
-                return;
-            }
-        }
-    }
-}
-
 impl Transfer<'_> {
-    async fn advance(mut self) -> anyhow::Result<()> {
+    pub async fn advance(mut self) -> anyhow::Result<()> {
         match self.record.phase {
             TransferPhase::Copying if is_released(&self.volume) => {
                 self.cancel("the claim was deleted").await
@@ -141,7 +91,11 @@ impl Transfer<'_> {
         }
         let volume = volume_at(&self.volume, volume_path(&self.volume));
         self.host(&target, volume).call(&TransferStep::Publish, 0).await?;
-        self.commit(Some(self.record.in_phase(TransferPhase::Published)), without_hold()).await?;
+        let mut patch = without_hold();
+        if let Some(identities) = TransferIdentities::of(&self.record) {
+            meta::set_annotation(&mut patch, COPY_ANNOTATION, &identities.next.to_annotation());
+        }
+        self.commit(Some(self.record.in_phase(TransferPhase::Published)), patch).await?;
         let (reason, message) = match self.record.is_move() {
             true => ("VolumeMoved", format!("the volume is now on host {target}")),
             false => (
@@ -208,6 +162,12 @@ impl Transfer<'_> {
             } else {
                 let _ = host.call(&TransferStep::Close, 0).await; // A host that is down has nothing open.
             }
+        }
+        if self.record.source.is_none() && self.record.is_move() && self.record.attempt > 0 {
+            // Measuring has made the source put off its backups.
+            let source = self
+                .host(host_of(&self.volume), volume_at(&self.volume, volume_path(&self.volume)));
+            let _ = source.call(&TransferStep::Close, 0).await;
         }
         // Without a source, the target has at most an empty directory, and may be too old to be asked.
         let discarded = self.discard().await;

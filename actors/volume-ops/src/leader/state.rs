@@ -6,9 +6,11 @@ use kactor_json::{Value, json};
 use kactor_model::volume_transfer::{TRANSFER_FINALIZER, TransferPhase, VolumeTransfer, spec_at};
 use kactor_model::well_known::{HOLD_ANNOTATION, RESTORE_ANNOTATION, TRANSFER_ANNOTATION};
 use kactor_model::{json, meta};
+use kactor_volume_model::transfer::TransferIdentities;
 
+use super::Coordinator;
 use super::host_client::HostClient;
-use super::{Coordinator, transfer_of};
+use crate::evidence::is_released;
 
 const CONFLICT_RETRIES_MAX: u32 = 8;
 const REPORTER: &str = "kactor.dev/folder";
@@ -26,15 +28,6 @@ pub(super) fn core(resource: &str) -> Resource {
 
 pub(super) fn api_error(status: Status) -> anyhow::Error {
     anyhow!("{}", status.message)
-}
-
-/// Whether the PV's claim is gone. A bound PV that is merely marked for deletion is still in use.
-pub(super) fn is_released(volume: &Value) -> bool {
-    match json::text(volume, "status.phase") {
-        "Released" | "Failed" => true,
-        "Bound" => false,
-        _ => meta::is_terminating(volume),
-    }
 }
 
 /// The fields of a PV that a host needs, with the path that it has there.
@@ -77,7 +70,8 @@ impl Transfer<'_> {
 
     pub fn host(&self, host: &str, volume: Value) -> HostClient<'_> {
         HostClient {
-            hosts: &*self.coordinator.hosts,
+            coordinator: self.coordinator,
+            identities: TransferIdentities::of(&self.record),
             host: host.to_owned(),
             transfer: self.name(),
             attempt: self.record.attempt,
@@ -88,8 +82,11 @@ impl Transfer<'_> {
     /// Fails once the transfer has been canceled. It only saves work; `commit` is what decides.
     pub fn ensure_current(&self) -> anyhow::Result<()> {
         let stored = self.coordinator.stored(self.name()).context("the volume was deleted")?;
-        ensure!(transfer_of(&stored).as_ref() == Some(&self.record), "the transfer was canceled");
         let volume = kactor_json::parse(&stored.value.body)?;
+        ensure!(
+            VolumeTransfer::of(&volume).as_ref() == Some(&self.record),
+            "the transfer was canceled"
+        );
         ensure!(!is_released(&volume), "the claim was deleted");
         Ok(())
     }
@@ -162,24 +159,30 @@ impl Transfer<'_> {
         format!("kactor.dev/clone-{}", json::text(&self.volume, "spec.claimRef.uid"))
     }
 
-    /// Records an Event on the PVC, if that is possible.
     pub async fn record_event(&self, severity: &str, reason: &str, message: &str) {
-        let (client, namespace) = (&self.coordinator.client, self.namespace());
+        self.coordinator.record_event(&self.volume, severity, reason, message).await;
+    }
+}
+
+impl Coordinator {
+    /// Records an Event on the PVC, if that is possible.
+    pub async fn record_event(&self, volume: &Value, severity: &str, reason: &str, message: &str) {
+        let (client, namespace) = (&self.client, json::text(volume, "spec.claimRef.namespace"));
         let env = client.api.env();
         let now = env.wall().to_string();
         let event = json!({
             "apiVersion": "v1",
             "kind": "Event",
             "metadata": {
-                "name": format!("{}.{:016x}", self.name(), env.random_u64()),
+                "name": format!("{}.{:016x}", meta::name(volume), env.random_u64()),
                 "namespace": namespace,
             },
             "involvedObject": {
                 "apiVersion": "v1",
                 "kind": "PersistentVolumeClaim",
                 "namespace": namespace,
-                "name": self.claim_name(),
-                "uid": json::text(&self.volume, "spec.claimRef.uid"),
+                "name": json::text(volume, "spec.claimRef.name"),
+                "uid": json::text(volume, "spec.claimRef.uid"),
             },
             "type": severity,
             "reason": reason,

@@ -10,6 +10,7 @@ use kactor_model::well_known::{HOLD_ANNOTATION, PROVISIONED_BY_ANNOTATION, RESTO
 use kactor_model::{json, meta};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_runtime::env::{Env, HostRuntime};
+use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::transfer::{TransferReply, TransferRequest, TransferStep};
 use parking_lot::Mutex;
 
@@ -43,13 +44,16 @@ impl HostConnector for FakeHosts {
     async fn post(
         &self,
         host: &str,
-        request: &TransferRequest,
+        _: &str,
+        body: Value,
         _: Bytes,
     ) -> anyhow::Result<(u16, Bytes)> {
+        let request: TransferRequest = kactor_json::from_value(body)?;
         let line = format!("{host} {:?}", request.step);
         self.requests.lock().push(line.clone());
         let fault = *self.fault.lock();
         let mut reply = TransferReply { is_done: true, digest: "1".into(), ..Default::default() };
+        reply.identity = Some(CopyIdentity::first(None, "pvc-1"));
         match fault {
             Fault::Status(step, code) if line.starts_with(step) => {
                 *self.fault.lock() = Fault::None;
@@ -80,7 +84,7 @@ async fn run_move(env: Env, fault: Fault) -> (Value, Vec<String>) {
         leader_lost: Arc::default(),
     };
     let coordinator =
-        Coordinator::new(kactor_test_support::api::in_memory(&env), Box::new(hosts.clone()));
+        Coordinator::new(kactor_test_support::api::in_memory(&env), Arc::new(hosts.clone()), None);
     for name in ["a", "b"] {
         let annotations = json!({ LOCAL_PV_ROOT_ANNOTATION: format!("/{name}") });
         let node = json!({
@@ -156,6 +160,7 @@ fn a_failure_at_any_step_leaves_the_volume_on_one_host() {
         (Fault::Status("a Read", 500), "a", "host a"),
         (Fault::Status("b Write", 500), "a", "No space"),
         (Fault::Status("b Seal", 500), "a", "No space"),
+        (Fault::Status("a Depart", 500), "a", "host a"),
         (Fault::DamagedCopy, "a", "differs"),
         (Fault::RestoreOrdered, "a", "being restored"),
         (Fault::Reverting("a"), "a", ""),
@@ -178,6 +183,12 @@ fn a_failure_at_any_step_leaves_the_volume_on_one_host() {
         let position = |step: &str| requests.iter().position(|it| it.starts_with(step));
         assert_eq!(position("a Retire").is_some(), host == "b", "{context}");
         assert!(position("b Publish") <= position("a Retire"), "{context}");
+        let first = CopyIdentity::first(None, "pvc-1");
+        assert_eq!(
+            CopyIdentity::of(&volume).map(|it| it.outdates(&first)),
+            (host == "b").then_some(true),
+            "{context}"
+        );
         assert!(position("b Discard").is_some(), "{context}");
     }
 }

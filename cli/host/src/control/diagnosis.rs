@@ -95,6 +95,8 @@ impl ControlAdminBackend {
         problems.push(ProblemKind::Settings, self.backup_settings.problems());
         let backups =
             kactor_volume_ops::backups::problems(self.system.env(), self.observer.cache().as_ref());
+        let copies = kactor_volume_ops::backups::copy_problems(self.observer.cache().as_ref());
+        problems.push(ProblemKind::Volume, copies);
         problems.push(ProblemKind::VolumeBackup, backups);
         problems
     }

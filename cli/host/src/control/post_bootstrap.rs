@@ -28,6 +28,7 @@ use kactor_sessions::internal_calls::InternalCalls;
 use kactor_sessions::streams::SessionStreams;
 use kactor_store::MembershipControl;
 use kactor_volume_ops::backups::{BackupStartup, SettingsPublisher};
+use kactor_volume_ops::leader::{self, KubeletConnector};
 
 use super::scheduler_config;
 use crate::config::HostConfig;
@@ -118,7 +119,9 @@ impl PostBootstrap {
         let _ = sessions.internal_calls.set(calls); // The control plane starts only once.
         let quorum = self.quorum.clone();
         let _ = sessions.has_quorum.set(Box::new(move || quorum.failure().is_none()));
-        kactor_volume_ops::transfers::start(self.api.clone(), Arc::new(self.streams.clone()));
+        let hosts =
+            KubeletConnector { env: self.api.env().clone(), nodes: Arc::new(self.streams.clone()) };
+        leader::start(self.api.clone(), self.endpoints.records.cluster(), Arc::new(hosts));
         let Some((node_dependencies, kubelet_server)) = self.node.take() else { return Ok(()) };
         let early_node = self.early_node.take();
         let node = self.node_context(&kubelet_server);

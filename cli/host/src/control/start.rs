@@ -531,7 +531,7 @@ fn spawn_bootstrap(
             ready.store(true, Ordering::Release);
             startup.backups.clone().start();
             let backups = startup.backup_startup();
-            kactor_volume_ops::backups::prepare(&startup.api, &backups).await;
+            kactor_volume_ops::backups::prepare(&startup.api, &backups).await?;
             startup.start()?;
             key_proof.maintain(startup_error_sender.clone());
             anyhow::Ok(())

@@ -7,7 +7,11 @@ use kactor_model::volume_transfer::VolumeTransfer;
 use kactor_objects::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_runtime::env::Env;
+use kactor_text::terminal::escape;
+use kactor_volume_model::report::{CopyState, HostSummary, ReportRequest, SUMMARY_ANNOTATION};
+use kactor_volume_ops::evidence::HostAnswer;
 
+use crate::commands::volume::holdings;
 use crate::commands::volume::move_claim::{Mover, is_ephemeral};
 
 /// Prints what happens to the host's volumes, and returns those that will be moved to `target`.
@@ -17,6 +21,7 @@ pub(super) async fn announce(
     host: &str,
     target: Option<&str>,
 ) -> anyhow::Result<Vec<Value>> {
+    print!("{}", describe_orphans(client, host).await?);
     let (movable, others) = partition(client, list(client, host).await?).await?;
     let Some(target) = target else {
         print!("{}", describe(host, &[movable.as_slice(), others.as_slice()].concat()));
@@ -36,6 +41,36 @@ pub(super) async fn announce(
     }
     print!("{}", describe(host, &others));
     Ok(movable)
+}
+
+/// Names the directories that no PV refers to. Returns an empty string if there are none.
+async fn describe_orphans(client: &ApiClient, host: &str) -> anyhow::Result<String> {
+    let node = client.get(&format!("/api/v1/nodes/{host}")).await?.json().unwrap_or_default();
+    let Some(summary) = HostSummary::parse(meta::annotation(&node, SUMMARY_ANNOTATION)) else {
+        return Ok(String::new());
+    };
+    let mut lines = String::new();
+    if let HostAnswer::Report(report) = holdings::ask(client, host, ReportRequest::default()).await
+    {
+        for it in report
+            .copies
+            .iter()
+            .filter(|it| matches!(it.state, CopyState::Orphan | CopyState::Retained))
+        {
+            let claim = it.claim.as_ref().map_or_else(|| "unknown".to_owned(), ToString::to_string);
+            lines +=
+                &format!("  - {} (PVC {}) in {}\n", it.id(host), escape(&claim), escape(&it.path));
+        }
+    } else if summary.orphans > 0 {
+        lines = format!("  - {} directories, when it last reported\n", summary.orphans);
+    }
+    if lines.is_empty() {
+        return Ok(lines);
+    }
+    Ok(format!(
+        "{host} holds data that no PV refers to, which is not moved and may be the only copy; to keep it, first give \
+         it to a PVC with `kactor volume use PVC ID`:\n{lines}"
+    ))
 }
 
 /// Cordons the host, so that it gets no new volumes, and moves its volumes. The host stays a member if that fails.

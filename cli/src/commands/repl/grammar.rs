@@ -17,6 +17,7 @@ const READ_COMMANDS: &[&str] = &[
     "get",
     "history",
     "image list",
+    "snapshot drill",
     "snapshot inspect",
     "snapshot list",
     "status",
@@ -126,7 +127,7 @@ mod tests {
     const OTHER_COMMANDS: &str = "chaos, completion, demo-client, demo-server, down, envtest, export, fork, \
         image import, image rm, import, kubeconfig, leave, recover, repl, rotate, sim, snapshot restore, \
         snapshot save, support-bundle, token create, token kubeadm, token revoke, try, ui, undo, up, upgrade, \
-        volume backup, volume move, volume purge, volume restore";
+        volume backup, volume move, volume purge, volume restore, volume use";
 
     #[test]
     fn every_command_is_in_the_repl_or_explicitly_excluded() {

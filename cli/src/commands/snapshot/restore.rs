@@ -98,19 +98,16 @@ pub fn run(args: &SnapshotRestoreArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     }
     let runtime = HostRuntime::start();
-    let restored = runtime.block_on(restore(runtime.env(), &dir, &snapshot, state));
+    let restored =
+        runtime.block_on(restore(runtime.env(), &dir, &snapshot, state, volumes.as_ref()));
     let restored = restored.context("failed to start the async runtime")?;
     runtime.stop();
     let outcome = restored?;
     println!("restored: revision {}, epoch {}", outcome.revision, outcome.epoch);
-    match &volumes {
-        Some(marker) => {
-            marker.write(&dir).context("start kactor, and run `kactor volume restore --lost`")?;
-            println!(
-                "to bring the volumes back, add the --s3 flags or --volume-backup-dir to the command below"
-            );
-        }
-        None => RecoveryMarker::remove(&dir)?,
+    if volumes.is_some() {
+        println!(
+            "if volumes have backups, add the --s3 flags or --volume-backup-dir to the command below"
+        );
     }
     if let Some(backup) = outcome.backup {
         println!("the old cluster was moved to {}", backup.display());
@@ -143,6 +140,7 @@ async fn restore(
     dir: &DataDir,
     snapshot: &SnapshotFileInfo,
     state: ClusterState,
+    volumes: Option<&RecoveryMarker>,
 ) -> anyhow::Result<RestoreOutcome> {
     let _lock = dir.lock_for_command("snapshot restore")?;
     // The restore keeps the host's newer CAs and adapts its identity, so it must see the files that `up` would use.
@@ -182,6 +180,7 @@ async fn restore(
         Err(error) if existing_entries(dir) == existing => return Err(abandon(error)),
         Err(error) => return Err(error),
     };
+    volumes.map_or_else(|| RecoveryMarker::remove(dir), |it| it.write(dir))?;
     move_into_place(dir, &staging_dir)?;
     reset_to_single_host(dir)?;
     adopt_cluster(dir, snapshot)?;

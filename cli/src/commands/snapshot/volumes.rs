@@ -1,4 +1,4 @@
-//! The part of `kactor snapshot restore` that makes the next start bring lost volumes back from their backups.
+//! The part of `kactor snapshot restore` that makes the next start find the newest copy of each volume.
 
 use kactor_data_dir::DataDir;
 use kactor_data_dir::host_identity::HostIdentity;
@@ -8,7 +8,7 @@ use kactor_text::terminal::escape;
 use kactor_volume_model::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE};
 use kactor_volume_ops::recovery_marker::RecoveryMarker;
 
-/// Returns `None` if the cluster had no backups of volumes. `saved_by` is the host that saved the snapshot.
+/// Returns `None` if the cluster had no volumes. `saved_by` is the host that saved the snapshot.
 pub(super) fn plan(
     dir: &DataDir,
     state: &ClusterState,
@@ -16,7 +16,9 @@ pub(super) fn plan(
     hosts: &[(String, String)],
 ) -> anyhow::Result<Option<RecoveryMarker>> {
     let key = Key::new("", "secrets", KEY_SECRET_NAMESPACE, KEY_SECRET_NAME)?;
-    if state.get(&key).is_none() && hosts.is_empty() {
+    let has_volumes =
+        state.objects_at("//persistentvolumes/", None, state.revision()).next().is_some();
+    if !has_volumes && state.get(&key).is_none() && hosts.is_empty() {
         return Ok(None);
     }
     let is_blank = matches!(HostIdentity::read(dir), Ok(None));
@@ -26,8 +28,8 @@ pub(super) fn plan(
 
 pub(super) fn announce(marker: &RecoveryMarker) {
     println!(
-        "  - missing volumes are restored from their last backups, by hosts that are started with the --s3 \
-         flags or the --volume-backup-dir of those backups"
+        "  - each local volume gets its newest copy, from a host's disk, the trash or a backup, and its pods wait \
+         until then; for backups, hosts need their --s3 flags or --volume-backup-dir"
     );
     if let Some(host) = marker.replaced_host.as_ref().filter(|it| !marker.hosts.contains_key(*it)) {
         println!("  - this host gets the volumes of {}, whatever its name", escape(host));

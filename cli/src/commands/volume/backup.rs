@@ -1,25 +1,31 @@
 //! `kactor volume backup`, which backs volumes up now, and `kactor volume backups`, which lists what is stored.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use kactor_backups::commands::{BackupListing, HostCommand};
-use kactor_backups::engine::{Backup, Consistency};
+use futures::future::join_all;
 use kactor_client::admin_api::parse;
 use kactor_client::blocking::block_on;
-use kactor_model::meta;
+use kactor_json::Value;
+use kactor_model::{json, meta};
 use kactor_protocol::node_calls::ClaimName;
 use kactor_text::format::{error_chain, format_bytes};
 use kactor_text::terminal::escape;
+use kactor_volume_model::backup::{Backup, Consistency};
+use kactor_volume_model::commands::{BackupListing, HostCommand};
+use kactor_volume_model::records::{claim_of, host_of};
+use kactor_volume_ops::evidence::{Candidate, Evidence, is_released};
 use serde::Serialize;
 
-use super::backup_hosts::{BackupHosts, host_of};
+use super::backup_hosts::{BackupHosts, VOLUMES_PATH};
 use crate::flags::OutputFormat;
 use crate::flags::volume_backup::{VolumeBackupArgs, VolumeBackupsArgs};
 use crate::print::{self, table};
 
 /// A backup in the output of these commands and of `kactor volume restore`.
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct BackupRow {
     namespace: String,
     claim: String,
@@ -30,6 +36,13 @@ pub(super) struct BackupRow {
     consistency: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     repository: Option<String>,
+    has_guarantee: bool,
+    generation: Option<u64>,
+    /// Whose backup it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pause_ms: Option<u64>,
 }
 
 impl BackupRow {
@@ -43,17 +56,23 @@ impl BackupRow {
             bytes: backup.bytes,
             consistency: backup.consistency.map(Consistency::name),
             repository: None,
+            has_guarantee: backup.has_guarantee(),
+            generation: backup.identity().map(|it| it.generation.number),
+            origin: None,
+            pause_ms: None,
         }
     }
 
     fn cells(&self) -> Vec<String> {
-        let cells: [&str; 6] = [
+        let cells: [&str; 8] = [
             &self.claim,
             &short_id(&self.id),
             &self.time,
             &self.host,
             &self.bytes.map_or_else(|| "unknown".to_owned(), format_bytes),
             self.consistency.unwrap_or("-"),
+            &self.generation.map_or_else(|| "-".to_owned(), |it| it.to_string()),
+            self.origin.as_deref().unwrap_or("-"),
         ];
         cells.map(str::to_owned).to_vec()
     }
@@ -65,9 +84,7 @@ fn short_id(id: &str) -> String {
 }
 
 pub(super) fn describe(backup: &Backup) -> String {
-    let id = short_id(&backup.id);
-    let size = backup.bytes.map_or_else(|| "size unknown".to_owned(), format_bytes);
-    format!("backup {} of {} ({size})", escape(&id), backup.time)
+    escape(&Candidate::backup(backup).to_string()).into_owned()
 }
 
 pub(super) fn print_json(rows: &[BackupRow]) -> anyhow::Result<()> {
@@ -83,14 +100,27 @@ pub fn run(args: &VolumeBackupArgs) -> anyhow::Result<ExitCode> {
     block_on(async {
         let hosts = BackupHosts::connect(&args.connect)?;
         let (mut rows, mut code) = (Vec::new(), ExitCode::SUCCESS);
-        for name in &args.claims {
-            let claim = hosts.claim_name(name);
-            match back_up(&hosts, &claim, args.verify).await {
-                Ok(backup) => {
+        // A host captures the claims of one pod at one instant if it gets their jobs together.
+        let claims: Vec<ClaimName> = args.claims.iter().map(|it| hosts.claim_name(it)).collect();
+        let jobs = join_all(claims.iter().map(|it| start(&hosts, it, args.verify))).await;
+        for (claim, job) in claims.iter().zip(jobs) {
+            let result = async {
+                let (host, job) = job?;
+                let result = hosts.follow(claim, (&host, &job), None).await?;
+                anyhow::Ok((result.backup.context("the host reported no backup")?, result.pause_ms))
+            };
+            match result.await {
+                Ok((backup, pause_ms)) => {
                     if args.connect.output == OutputFormat::Text {
-                        println!("{claim}: made {}", describe(&backup));
+                        let pause =
+                            pause_ms.map(|it| format!("; its pods were frozen for {it} ms"));
+                        println!(
+                            "{claim}: made {}{}",
+                            describe(&backup),
+                            pause.unwrap_or_default()
+                        );
                     }
-                    rows.push(BackupRow::new(&claim, &backup));
+                    rows.push(BackupRow { pause_ms, ..BackupRow::new(claim, &backup) });
                 }
                 Err(error) => {
                     eprintln!("kactor: failed to back up {claim}: {}", error_chain(&error));
@@ -105,38 +135,60 @@ pub fn run(args: &VolumeBackupArgs) -> anyhow::Result<ExitCode> {
     })
 }
 
-async fn back_up(
+/// Returns the host and its job.
+async fn start(
     hosts: &BackupHosts,
     claim: &ClaimName,
     verify_all: bool,
-) -> anyhow::Result<Backup> {
+) -> anyhow::Result<(String, String)> {
     let volume = hosts.volume_of(claim).await?.context("there is no such PVC")?;
     let command = HostCommand::StartBackup { volume: meta::name(&volume).to_owned(), verify_all };
     let job: String = parse(&hosts.send(host_of(&volume), command).await?)?;
-    let result = hosts.follow(claim, (host_of(&volume), &job), None).await?;
-    result.backup.context("the host reported no backup")
+    Ok((host_of(&volume).to_owned(), job))
 }
 
 pub fn list(args: &VolumeBackupsArgs) -> anyhow::Result<ExitCode> {
-    let listings = block_on(read_listings(args))?;
+    let (listings, volumes) = block_on(read_listings(args))?;
     let mut rows = Vec::new();
-    for BackupListing { claim, repository, backups } in &listings {
-        let repository = Some(repository.clone());
-        let row = |it| BackupRow { repository: repository.clone(), ..BackupRow::new(claim, it) };
-        rows.extend(backups.iter().map(row));
+    for listing in &listings {
+        let evidence = Evidence::new(BTreeMap::new(), &volumes).with_backups(listing.clone());
+        let volume = volumes.iter().find(|it| claim_of(it) == listing.claim && !is_released(it));
+        let own = volume.map(|it| evidence.own_backups(it)).unwrap_or_default();
+        for backup in &listing.backups {
+            let origin =
+                match (evidence.is_ours(backup), backup.identity().and_then(|it| it.cluster)) {
+                    _ if own.iter().any(|it| it.as_backup() == Some(backup)) => {
+                        "this PVC".to_owned()
+                    }
+                    (Some(true), _) => "earlier PVC".to_owned(),
+                    (Some(false), Some(cluster)) => format!("other cluster {}", short_id(&cluster)),
+                    _ => "unknown".to_owned(),
+                };
+            let (repository, origin) = (Some(listing.repository.clone()), Some(origin));
+            rows.push(BackupRow { repository, origin, ..BackupRow::new(&listing.claim, backup) });
+        }
     }
     if args.connect.output == OutputFormat::Json {
         return print_json(&rows).map(|()| ExitCode::SUCCESS);
     }
     let cells: Vec<Vec<String>> = rows.iter().map(BackupRow::cells).collect();
-    print!("{}", table(&["CLAIM", "ID", "TIME", "HOST", "SIZE", "CONSISTENCY"], &cells));
+    print!(
+        "{}",
+        table(
+            &["CLAIM", "ID", "TIME", "HOST", "SIZE", "CONSISTENCY", "GENERATION", "ORIGIN"],
+            &cells
+        )
+    );
     if let [listing] = listings.as_slice() {
         println!("\nrestic repository: {}", escape(&listing.repository));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn read_listings(args: &VolumeBackupsArgs) -> anyhow::Result<Vec<BackupListing>> {
+/// Also returns all PVs.
+async fn read_listings(
+    args: &VolumeBackupsArgs,
+) -> anyhow::Result<(Vec<BackupListing>, Vec<Value>)> {
     let hosts = BackupHosts::connect(&args.connect)?;
     let claim = args.claim.as_deref().map(|it| hosts.claim_name(it));
     let volume = match &claim {
@@ -153,5 +205,6 @@ async fn read_listings(args: &VolumeBackupsArgs) -> anyhow::Result<Vec<BackupLis
     for claim in &claims {
         listings.push(hosts.list(host, claim).await?);
     }
-    Ok(listings)
+    let volumes = hosts.client.get(VOLUMES_PATH).await?.json().unwrap_or_default();
+    Ok((listings, json::list(&volumes, "items").to_vec()))
 }

@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use kactor_backups::commands::{BackupListing, HostCommand, JobResult, JobStatus, OPERATION};
 use kactor_client::ApiClient;
 use kactor_client::admin_api::parse;
 use kactor_json::Value;
 use kactor_model::hosts::is_kactor_host;
 use kactor_model::{json, meta};
-use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_runtime::env::Env;
 use kactor_text::format::format_bytes;
 use kactor_text::terminal::escape;
-use kactor_volume_model::records::RestoreOrder;
+use kactor_volume_model::commands::{BackupListing, HostCommand, JobResult, JobStatus, OPERATION};
+use kactor_volume_model::records::{RestoreOrder, host_of};
+use kactor_volume_ops::evidence::is_ready;
 
 use super::operation_path;
 use crate::flags::ConnectArgs;
@@ -24,10 +24,6 @@ pub(super) const VOLUMES_PATH: &str = "/api/v1/persistentvolumes";
 /// A host reads one file of the repository for each backup that it lists.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-pub(super) fn host_of(volume: &Value) -> &str {
-    meta::label(volume, LOCAL_PV_NODE_LABEL).unwrap_or_default()
-}
 
 pub(super) fn claims_path(namespace: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims")
@@ -72,10 +68,6 @@ impl BackupHosts {
     /// Returns the Nodes of the hosts that are ready.
     pub async fn ready_nodes(&self) -> anyhow::Result<Vec<Value>> {
         let nodes = self.client.get("/api/v1/nodes").await?.json()?;
-        let is_ready = |node: &Value| {
-            let mut conditions = json::list(node, "status.conditions").iter();
-            conditions.any(|it| it["type"] == "Ready" && it["status"] == "True")
-        };
         let nodes = json::list(&nodes, "items").iter();
         Ok(nodes.filter(|it| is_kactor_host(it) && is_ready(it)).cloned().collect())
     }

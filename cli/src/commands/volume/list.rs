@@ -1,24 +1,32 @@
-//! `kactor volume list`: the local PVs from the API, with what their hosts report about sizes and the trash.
+//! `kactor volume list`: the local PVs from the API, and every other copy that the hosts hold.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use futures::StreamExt;
-use kactor_agent::volume_report::{TrashReport, USAGE_OPERATION, VolumeNames, VolumeUsage};
 use kactor_client::ApiClient;
 use kactor_client::admin_api::parse;
 use kactor_client::blocking::block_on;
 use kactor_json::Value;
-use kactor_model::hosts::is_kactor_host;
 use kactor_model::volume_trash::TRASH_ANNOTATION;
+use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING};
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_runtime::env::Env;
 use kactor_text::format::{error_chain, format_bytes};
-use kactor_volume_model::records::BackupRecord;
+use kactor_text::terminal::escape;
+use kactor_volume_model::identity::CopyIdentity;
+use kactor_volume_model::records::{BackupRecord, RestoreOrder, claim_of, host_of};
+use kactor_volume_model::report::{
+    CopyState, HostCopy, ReportRequest, SUMMARY_ANNOTATION, TrashCause, TrashReport,
+    USAGE_OPERATION, VolumeNames, VolumeUsage,
+};
+use kactor_volume_model::survey::SurveyRecord;
+use kactor_volume_ops::evidence::{Evidence, HostAnswer, is_directory_of};
 use serde::Serialize;
 
+use super::holdings::Holdings;
 use super::operation_path;
 use crate::flags::{ConnectArgs, OutputFormat};
 use crate::print::{self, table};
@@ -26,8 +34,9 @@ use crate::progress::Progress;
 
 /// A host walks every file of a volume to measure it.
 pub(super) const HOST_TIMEOUT: Duration = Duration::from_secs(300);
-const CONCURRENT_HOSTS: usize = 16;
-const TRASH_STATE: &str = "Trash";
+pub(super) const TRASH_STATE: &str = "Trash";
+/// Ends the claim of what a move has left behind.
+pub(super) const MOVED_SUFFIX: &str = " (moved)";
 
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -36,20 +45,25 @@ pub(super) struct VolumeRow {
     pub namespace: String,
     pub claim: String,
     pub host: String,
-    /// The PV's phase, or `Trash`.
-    state: String,
+    /// The PV's phase, `Trash`, `Orphan`, `Retained` or `InTransit`.
+    pub state: String,
     path: String,
     capacity: Option<String>,
-    used_bytes: Option<u64>,
+    pub used_bytes: Option<u64>,
     last_backup: Option<String>,
     deleted_at: Option<String>,
     expires_at: Option<String>,
+    pub id: Option<String>,
+    generation: Option<u64>,
+    notes: Vec<&'static str>,
+    #[serde(skip)]
+    pub copy: Option<HostCopy>,
 }
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct VolumeList {
     pub volumes: Vec<VolumeRow>,
-    /// One for each host that did not answer.
+    /// One for each host that did not answer, and for each missing disk.
     pub warnings: Vec<String>,
 }
 
@@ -63,43 +77,150 @@ pub fn run(args: &ConnectArgs) -> anyhow::Result<ExitCode> {
         print::json(&kactor_json::to_value(&list)?);
         return Ok(ExitCode::SUCCESS);
     }
-    let header =
-        ["NAMESPACE", "CLAIM", "VOLUME", "HOST", "STATE", "CAPACITY", "USED", "LAST BACKUP"];
+    let header = [
+        "NAMESPACE",
+        "CLAIM",
+        "VOLUME",
+        "HOST",
+        "STATE",
+        "CAPACITY",
+        "USED",
+        "LAST BACKUP",
+        "GENERATION",
+        "ID",
+    ];
     let rows: Vec<Vec<String>> = list.volumes.iter().map(cells).collect();
     print!("{}", table(&header, &rows));
     for warning in &list.warnings {
-        eprintln!("warning: {warning}");
+        eprintln!("warning: {}", escape(warning));
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn cells(row: &VolumeRow) -> Vec<String> {
-    let state = match &row.expires_at {
-        Some(time) => format!("{} until {time}", row.state),
-        None => row.state.clone(),
-    };
+    let until = row.expires_at.as_ref().map(|it| format!(" until {it}")).unwrap_or_default();
+    let notes =
+        if row.notes.is_empty() { String::new() } else { format!(" ({})", row.notes.join(", ")) };
+    let state = format!("{}{until}{notes}", row.state);
     let names = [&row.namespace, &row.claim, &row.volume, &row.host, &state].map(String::clone);
-    let optional =
-        [row.capacity.clone(), row.used_bytes.map(format_bytes), row.last_backup.clone()];
+    let optional = [
+        row.capacity.clone(),
+        row.used_bytes.map(format_bytes),
+        row.last_backup.clone(),
+        row.generation.map(|it| it.to_string()),
+        row.id.clone(),
+    ];
     let cells = names.into_iter().chain(optional.map(Option::unwrap_or_default));
     cells.map(|it| if it.is_empty() { "-".to_owned() } else { it }).collect()
 }
 
-async fn list_all(client: &ApiClient, namespace: Option<&str>) -> anyhow::Result<VolumeList> {
-    let is_selected = |it: &VolumeRow| namespace.is_none_or(|namespace| it.namespace == namespace);
-    let volumes = client.get("/api/v1/persistentvolumes").await?.json()?;
-    let rows = json::list(&volumes, "items").iter().filter_map(row_of);
-    let mut rows: Vec<VolumeRow> = rows.filter(is_selected).collect();
-    let mut list = list_trash(client).await?;
-    list.volumes.retain(is_selected);
-    rows.sort_by(|a, b| a.host.cmp(&b.host));
-    let hosts = rows.chunk_by_mut(|a, b| a.host == b.host).map(|it| measure(client, it));
-    let warnings: Vec<Option<String>> =
-        futures::stream::iter(hosts).buffered(CONCURRENT_HOSTS).collect().await;
-    list.warnings.extend(warnings.into_iter().flatten());
-    list.volumes.extend(rows);
+pub(super) async fn list_all(
+    client: &ApiClient,
+    namespace: Option<&str>,
+) -> anyhow::Result<VolumeList> {
+    let Holdings { volumes, nodes, evidence } =
+        Holdings::read(client, ReportRequest { with_sizes: true }).await?;
+    let mut list = VolumeList { volumes: rows_of(&volumes, &evidence), warnings: Vec::new() };
+    let hosts_with = |annotation: &str| -> BTreeSet<String> {
+        let nodes = nodes.iter().filter(|it| meta::annotation(it, annotation).is_some());
+        nodes.map(|it| meta::name(it).to_owned()).collect()
+    };
+    let (with_trash, mut hosts) = (hosts_with(TRASH_ANNOTATION), hosts_with(SUMMARY_ANNOTATION));
+    hosts.extend(with_trash.iter().cloned().chain(volumes.iter().map(|it| host_of(it).to_owned())));
+    for host in &hosts {
+        let error = match evidence.hosts.get(host) {
+            Some(HostAnswer::Report(report)) => {
+                list.warnings.extend(
+                    report.missing_disks.iter().map(|it| format!("on {host}, {}", it.advice)),
+                );
+                continue;
+            }
+            Some(HostAnswer::Unsupported) => {
+                measure(client, host, &mut list.volumes).await.err().map(|it| error_chain(&it))
+            }
+            Some(HostAnswer::Silent(error)) => Some(error.clone()),
+            None => Some("it is not a host of this cluster".to_owned()),
+        };
+        list.warnings
+            .extend(error.map(|it| format!("failed to measure the volumes of {host}: {it}")));
+        // This request works with a host of 0.2, and for a user who may only get `nodes/proxy`.
+        if with_trash.contains(host) {
+            match trash_of(client, host).await {
+                Ok(rows) => list.volumes.extend(rows),
+                Err(error) => list
+                    .warnings
+                    .push(format!("failed to list the trash of {host}: {}", error_chain(&error))),
+            }
+        }
+    }
+    list.volumes.retain(|it| namespace.is_none_or(|namespace| it.namespace == namespace));
     list.volumes.sort_by_key(|it| (it.namespace.clone(), it.claim.clone(), it.deleted_at.clone()));
     Ok(list)
+}
+
+fn rows_of(volumes: &[Value], evidence: &Evidence) -> Vec<VolumeRow> {
+    let named: Vec<CopyIdentity> = volumes.iter().filter_map(CopyIdentity::of).collect();
+    let with_copy = |mut row: VolumeRow, copy: &HostCopy| {
+        row.id = Some(copy.id(&row.host));
+        row.generation = copy.identity.as_ref().map(|it| it.generation.number);
+        row.used_bytes = copy.used_bytes;
+        row.copy = Some(copy.clone());
+        row
+    };
+    let mut rows = Vec::new();
+    for volume in volumes {
+        let Some(mut row) = row_of(volume) else { continue };
+        row.notes.extend(
+            SurveyRecord::of(volume)
+                .map(|it| if it.is_diverged() { "diverged" } else { "waiting" }),
+        );
+        row.notes.extend(RestoreOrder::of(volume).map(|_| "restoring"));
+        row.notes.extend(
+            BackupRecord::of(volume)
+                .and_then(|it| it.no_guarantee)
+                .map(|_| "backup without guarantee"),
+        );
+        let is_used = meta::annotation(volume, DIRECTORY_ANNOTATION) != Some(DIRECTORY_PENDING);
+        match (evidence.directory(volume), evidence.report(&row.host)) {
+            (Some(copy), _) => row = with_copy(row, copy),
+            (None, Some(report)) if !report.missing_disks.is_empty() => {
+                row.notes.push("disk missing")
+            }
+            (None, Some(report)) if is_used && !report.is_simulated => {
+                row.notes.push("no directory")
+            }
+            (None, _) => {}
+        }
+        rows.push(row);
+    }
+    for (host, copy) in evidence.copies() {
+        let volume = volumes.iter().find(|it| meta::name(it) == copy.volume);
+        if volume.is_some_and(|it| is_directory_of(it, host, copy)) {
+            continue;
+        }
+        let claim = copy.claim.clone().or(volume.map(claim_of));
+        let (namespace, claim) = claim.map(|it| (it.namespace, it.name)).unwrap_or_default();
+        let (volume, host, path) = (copy.volume.clone(), host.to_owned(), copy.path.clone());
+        let mut row = VolumeRow { volume, namespace, claim, host, path, ..VolumeRow::default() };
+        let state = match copy.state {
+            CopyState::Assigned => "InTransit",
+            CopyState::Orphan => "Orphan",
+            CopyState::Retained => "Retained",
+            CopyState::Trash { cause, deleted_at_ms, expires_at_ms } => {
+                row.deleted_at = Some(Timestamp(deleted_at_ms).rfc3339());
+                row.expires_at = Some(Timestamp(expires_at_ms).rfc3339());
+                match cause {
+                    TrashCause::Moved => row.claim.push_str(MOVED_SUFFIX),
+                    TrashCause::Replaced => row.notes.push("replaced"),
+                    TrashCause::Deleted => {}
+                }
+                TRASH_STATE
+            }
+        };
+        row.notes.extend(evidence.is_outdated(copy, &named).then_some("outdated"));
+        rows.push(with_copy(VolumeRow { state: state.to_owned(), ..row }, copy));
+    }
+    rows
 }
 
 /// Returns `None` for a PV of another provisioner.
@@ -125,45 +246,16 @@ fn row_of(volume: &Value) -> Option<VolumeRow> {
     })
 }
 
-/// Fills in the sizes of one host's volumes. Returns a warning if it does not answer.
-async fn measure(client: &ApiClient, rows: &mut [VolumeRow]) -> Option<String> {
-    let host = rows.first()?.host.clone();
+/// Fills in the sizes of the volumes of a host of 0.2.
+async fn measure(client: &ApiClient, host: &str, rows: &mut [VolumeRow]) -> anyhow::Result<()> {
+    let rows: Vec<&mut VolumeRow> = rows.iter_mut().filter(|it| it.host == host).collect();
     let names = VolumeNames { volumes: rows.iter().map(|it| it.volume.clone()).collect() };
-    let request = async {
-        let (path, body) = (operation_path(&host, USAGE_OPERATION), kactor_json::to_value(&names)?);
-        parse::<VolumeUsage>(&client.post(&path, &body).await?.json()?)
-    };
-    match request.await {
-        Ok(usage) => {
-            for row in rows {
-                row.used_bytes = usage.used_bytes.get(&row.volume).copied();
-            }
-            None
-        }
-        Err(error) => {
-            Some(format!("failed to measure the volumes of {host}: {}", error_chain(&error)))
-        }
+    let (path, body) = (operation_path(host, USAGE_OPERATION), kactor_json::to_value(&names)?);
+    let usage: VolumeUsage = parse(&client.post(&path, &body).await?.json()?)?;
+    for row in rows {
+        row.used_bytes = usage.used_bytes.get(&row.volume).copied();
     }
-}
-
-/// Asks every host whose Node says that its trash has entries.
-pub(super) async fn list_trash(client: &ApiClient) -> anyhow::Result<VolumeList> {
-    let nodes = client.get("/api/v1/nodes").await?.json()?;
-    let hosts = json::list(&nodes, "items")
-        .iter()
-        .filter(|it| is_kactor_host(it) && meta::annotation(it, TRASH_ANNOTATION).is_some())
-        .map(|it| async move { (meta::name(it), trash_of(client, meta::name(it)).await) });
-    let reports: Vec<_> = futures::stream::iter(hosts).buffered(CONCURRENT_HOSTS).collect().await;
-    let mut list = VolumeList::default();
-    for (host, report) in reports {
-        match report {
-            Ok(rows) => list.volumes.extend(rows),
-            Err(error) => list
-                .warnings
-                .push(format!("failed to list the trash of {host}: {}", error_chain(&error))),
-        }
-    }
-    Ok(list)
+    Ok(())
 }
 
 async fn trash_of(client: &ApiClient, host: &str) -> anyhow::Result<Vec<VolumeRow>> {

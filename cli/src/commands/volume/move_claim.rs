@@ -158,6 +158,8 @@ impl Mover<'_> {
             volume: json!({ "metadata": { "name": meta::name(volume) } }),
             step: TransferStep::Status,
             sequence: 0,
+            fence: None,
+            identities: None,
         };
         let path = super::operation_path(host, TRANSFER_OPERATION);
         let response = self.client.post(&path, &json!(request)).await?;

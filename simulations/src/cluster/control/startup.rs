@@ -11,6 +11,7 @@ use kactor_runtime::env::Executor;
 use kactor_sessions::internal_calls::InternalCalls;
 use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_volume_ops::backups::SettingsPublisher;
+use kactor_volume_ops::leader::{self, KubeletConnector};
 
 use super::SimControlHost;
 use crate::cluster::snapshot_storage::{SimSnapshotStorage, backup_flags};
@@ -66,10 +67,9 @@ impl SimControlHost {
             let sessions =
                 control_plane.start_with(failover).expect("a host's actors are started only once");
             let _ = sessions.has_quorum.set(Box::new(move || quorum.failure().is_none()));
-            kactor_volume_ops::transfers::start(
-                control_plane.api.clone(),
-                Arc::new(control_plane.streams.clone()),
-            );
+            let (api, nodes) = (control_plane.api.clone(), Arc::new(control_plane.streams.clone()));
+            let hosts = KubeletConnector { env: api.env().clone(), nodes };
+            leader::start(api, control_plane.endpoints.records.cluster(), Arc::new(hosts));
             let ingress_polls =
                 ingress_polls::handler(control_plane.api.store().clone(), start_ingress());
             let _ = sessions.internal_calls.set(InternalCalls { backups, ingress_polls });

@@ -1,0 +1,316 @@
+//! Collects the evidence for `crate::survey` from the hosts, and writes its verdicts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use kactor_json::{Value, json};
+use kactor_model::hosts::is_kactor_host;
+use kactor_model::{json, meta};
+use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
+use kactor_store::{MirrorEvent, MirrorWatch, StoredObject, WatchClosed, WatchItem};
+use kactor_text::format::error_chain;
+use kactor_volume_model::commands::{BackupListing, HostCommand, OPERATION};
+use kactor_volume_model::records::{claim_of, host_of};
+use kactor_volume_model::report::{COPIES_OPERATION, ReportRequest, SUMMARY_ANNOTATION};
+use kactor_volume_model::survey::SurveyRecord;
+use tokio::sync::{Mutex, Notify};
+
+use super::host_client::check_response;
+use super::state::{api_error, core};
+use super::{Coordinator, parse_if_annotated};
+use crate::evidence::{Evidence, HostAnswer};
+use crate::plan::{Stamp, annotate};
+use crate::survey::{self, Survey, Verdict};
+
+const NODES_PREFIX: &str = "//nodes/";
+const CONCURRENT_HOSTS: usize = 32;
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(120);
+/// The volumes of a survey share the hosts' answers for this long.
+const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(1);
+/// A held volume gets no backups, and each listing costs its host a process.
+const LISTING_AGE_MAX: Duration = Duration::from_secs(60);
+const SLOW_FAILURE: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const CHECK_RETRY: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub(super) struct Inquiries {
+    pub check_wanted: Notify,
+    /// By host.
+    summaries: parking_lot::Mutex<BTreeMap<String, String>>,
+    /// With the time at which it was complete.
+    evidence: Mutex<Option<(Duration, Evidence)>>,
+    /// Held during a listing.
+    listing: Mutex<Option<ListingFailure>>,
+}
+
+impl Inquiries {
+    fn update(&self, host: &str, summary: Option<String>) {
+        let earlier = match summary.clone() {
+            Some(summary) => self.summaries.lock().insert(host.to_owned(), summary),
+            None => self.summaries.lock().remove(host),
+        };
+        if earlier != summary {
+            self.check_wanted.notify_one();
+        }
+    }
+}
+
+/// A bucket that is down takes long to fail, so the volumes that have queued meanwhile share that failure.
+struct ListingFailure {
+    host: String,
+    at: Duration,
+    error: String,
+}
+
+/// What the survey of one volume remembers between its looks.
+pub(super) struct SurveyProgress {
+    started: Duration,
+    /// With its host and time.
+    listing: Option<(String, Duration, BackupListing)>,
+}
+
+impl SurveyProgress {
+    pub fn new(started: Duration) -> Self {
+        Self { started, listing: None }
+    }
+}
+
+/// The host that lists the volume's backups: if possible, the one that would restore them.
+fn backup_reader(evidence: &Evidence, volume: &Value, record: &SurveyRecord) -> Option<String> {
+    let destination = record.destination(host_of(volume));
+    let mut hosts = std::iter::once(destination).chain(evidence.hosts.keys().map(String::as_str));
+    let reader = hosts.find(|host| match evidence.report(host) {
+        Some(report) => report.has_backup_store,
+        None => record.expects_backup && evidence.runs_0_2(host),
+    });
+    reader.filter(|_| !claim_of(volume).name.is_empty()).map(str::to_owned)
+}
+
+fn summary_of(node: &StoredObject) -> Option<String> {
+    let node = parse_if_annotated(node, &[SUMMARY_ANNOTATION]).filter(is_kactor_host)?;
+    meta::annotation(&node, SUMMARY_ANNOTATION).map(str::to_owned)
+}
+
+impl Coordinator {
+    fn now(&self) -> Duration {
+        self.client.api.env().monotonic()
+    }
+
+    /// Returns whether the volume no longer waits.
+    pub(super) async fn survey(
+        &self,
+        volume: &Value,
+        record: &SurveyRecord,
+        progress: &mut SurveyProgress,
+    ) -> anyhow::Result<bool> {
+        let waited = self.now().saturating_sub(progress.started);
+        let mut evidence = self.shared_evidence().await?;
+        let mut backups_error = None;
+        match backup_reader(&evidence, volume, record) {
+            Some(host) => match self.list_backups(host, volume, progress).await {
+                Ok(listing) => evidence = evidence.with_backups(listing),
+                Err(error) => backups_error = Some(error),
+            },
+            None if record.expects_backup => {
+                backups_error = Some("no host has --s3 or --volume-backup-dir".to_owned());
+            }
+            None => {}
+        }
+        let (backups_error, stamp) = (backups_error.as_deref(), Stamp::new(self.client.api.env()));
+        let verdict =
+            Survey { volume, record, evidence: &evidence, backups_error, waited, stamp }.decide();
+        let next = SurveyRecord::of(&annotate(volume, &verdict.annotations));
+        if next.as_ref() != Some(record) {
+            self.apply(volume, verdict).await?;
+        }
+        Ok(next.is_none_or(|it| it.is_diverged()))
+    }
+
+    /// Returns whether the host has heard it.
+    pub(super) async fn announce_orders(&self, host: &str) -> bool {
+        self.command(host, HostCommand::StartRestores, REPORT_TIMEOUT).await.is_ok()
+    }
+
+    async fn command(
+        &self,
+        host: &str,
+        command: HostCommand,
+        timeout: Duration,
+    ) -> anyhow::Result<Bytes> {
+        let body = (kactor_json::to_value(&command)?, Bytes::new());
+        let (code, body) = self.post(host, OPERATION, body, timeout).await?;
+        check_response(host, code, body)
+    }
+
+    async fn list_backups(
+        &self,
+        host: String,
+        volume: &Value,
+        progress: &mut SurveyProgress,
+    ) -> Result<BackupListing, String> {
+        let queued = self.now();
+        if let Some((reader, at, listing)) = &progress.listing
+            && *reader == host
+            && queued < *at + LISTING_AGE_MAX
+        {
+            return Ok(listing.clone());
+        }
+        let mut failure = self.inquiries.listing.lock().await;
+        if let Some(it) = failure.as_ref().filter(|it| it.host == host && it.at > queued) {
+            return Err(it.error.clone());
+        }
+        let (started, command) = (self.now(), HostCommand::ListBackups { claim: claim_of(volume) });
+        let body = self.command(&host, command, LISTING_TIMEOUT).await;
+        let listing = body.and_then(|it| Ok(serde_json::from_slice::<BackupListing>(&it)?));
+        let (listing, at) = (listing.map_err(|it| error_chain(&it)), self.now());
+        match &listing {
+            Ok(listing) => progress.listing = Some((host, at, listing.clone())),
+            Err(_) if at > started + SLOW_FAILURE => {
+                let error = format!("the backups do not respond to host {host}");
+                *failure = Some(ListingFailure { host, at, error });
+            }
+            Err(_) => {}
+        }
+        listing
+    }
+
+    async fn apply(&self, volume: &Value, verdict: Verdict) -> anyhow::Result<()> {
+        let (name, patch) = (meta::name(volume), annotate(volume, &verdict.annotations));
+        self.client
+            .merge_patch(core("persistentvolumes").named(name), patch)
+            .await
+            .map_err(api_error)?;
+        if let Some((severity, reason, message)) = verdict.event {
+            tracing::info!(
+                volume = name,
+                reason,
+                detail = message,
+                "compared the copies of a volume"
+            );
+            self.record_event(volume, severity, reason, &message).await;
+        }
+        Ok(())
+    }
+
+    async fn list(&self, resource: &str, selector: &str) -> anyhow::Result<Vec<Value>> {
+        let list =
+            self.client.list(core(resource), selector.to_owned()).await.map_err(api_error)?;
+        Ok(json::list(&list, "items").to_vec())
+    }
+
+    async fn shared_evidence(&self) -> anyhow::Result<Evidence> {
+        let mut shared = self.inquiries.evidence.lock().await;
+        if let Some((_, evidence)) =
+            shared.as_ref().filter(|it| self.now() < it.0 + EVIDENCE_AGE_MAX)
+        {
+            return Ok(evidence.clone());
+        }
+        let nodes = self.list("nodes", "").await?;
+        let hosts: Vec<String> = nodes
+            .iter()
+            .filter(|it| is_kactor_host(it))
+            .map(|it| meta::name(it).to_owned())
+            .collect();
+        let volumes = self.list("persistentvolumes", LOCAL_PV_NODE_LABEL).await?;
+        let evidence = Evidence::new(self.ask_hosts(&hosts).await, &volumes);
+        *shared = Some((self.now(), evidence.clone()));
+        Ok(evidence)
+    }
+
+    async fn ask_hosts(&self, hosts: &[String]) -> BTreeMap<String, HostAnswer> {
+        let mut answers = Vec::new();
+        for chunk in hosts.chunks(CONCURRENT_HOSTS) {
+            let requests: Vec<_> = chunk.iter().map(|it| self.ask_host(it)).collect();
+            answers.extend(join_all(requests).await);
+        }
+        hosts.iter().cloned().zip(answers).collect()
+    }
+
+    async fn ask_host(&self, host: &str) -> HostAnswer {
+        let body = (json!(ReportRequest::default()), Bytes::new());
+        match self.post(host, COPIES_OPERATION, body, REPORT_TIMEOUT).await {
+            Ok((code, body)) => HostAnswer::of_response(code, &body),
+            Err(error) => HostAnswer::Silent(error_chain(&error)),
+        }
+    }
+
+    /// Asks for a check whenever a host's summary changes, until the watch ends.
+    pub(super) async fn watch_summaries(&self) {
+        let (store, inquiries) = (self.client.api.store(), &self.inquiries);
+        let Ok(mut watch) = store.watch(NODES_PREFIX, store.revision()) else { return };
+        MirrorWatch::new(NODES_PREFIX).drain(store, |event| {
+            if let MirrorEvent::Put(node) = event {
+                inquiries.update(node.key.name(), summary_of(node));
+            }
+        });
+        loop {
+            match watch.next().await {
+                Ok(WatchItem::Change(change)) => {
+                    inquiries
+                        .update(change.key.name(), change.current.as_ref().and_then(summary_of));
+                }
+                Ok(WatchItem::Progress(_)) => {}
+                Err(WatchClosed::Slow) => watch.resume(),
+                Err(_) => return,
+            }
+        }
+    }
+
+    /// Never returns.
+    pub(super) async fn check_copies(&self) {
+        let (env, mut retry) = (self.client.api.env(), None::<Duration>);
+        loop {
+            let wanted = self.inquiries.check_wanted.notified();
+            match retry {
+                None => wanted.await,
+                Some(delay) => tokio::select! {
+                    biased;
+                    () = wanted => {}
+                    () = env.sleep(delay) => {}
+                },
+            }
+            let result = self.check_once().await.map_err(|it| error_chain(&it));
+            let longer = retry.map_or(CHECK_INTERVAL_MIN, |it| (it * 2).min(CHECK_RETRY));
+            retry = (result != Ok(true)).then_some(longer);
+            self.report("copies", result.err());
+            env.sleep(CHECK_INTERVAL_MIN).await;
+        }
+    }
+
+    /// Returns whether all hosts that were asked have answered.
+    async fn check_once(&self) -> anyhow::Result<bool> {
+        let hosts: Vec<String> = self.inquiries.summaries.lock().keys().cloned().collect();
+        if hosts.is_empty() {
+            return Ok(true);
+        }
+        let volumes = self.list("persistentvolumes", LOCAL_PV_NODE_LABEL).await?;
+        let mut evidence = Evidence::new(self.ask_hosts(&hosts).await, &volumes);
+        // A host without a summary matters only if another one has a copy of one of its volumes.
+        let lineages: BTreeSet<&str> = evidence
+            .copies()
+            .filter_map(|it| Some(it.1.identity.as_ref()?.lineage.as_str()))
+            .collect();
+        let others: BTreeSet<String> = volumes
+            .iter()
+            .filter(|it| {
+                lineages.contains(meta::name(it)) && !evidence.hosts.contains_key(host_of(it))
+            })
+            .map(|it| host_of(it).to_owned())
+            .collect();
+        let answers = self.ask_hosts(&Vec::from_iter(others)).await;
+        evidence.hosts.extend(answers);
+        let mut result = Ok(!evidence.hosts.values().any(|it| matches!(it, HostAnswer::Silent(_))));
+        for volume in &volumes {
+            if let Some(verdict) =
+                survey::check(&evidence, volume, Stamp::new(self.client.api.env()))
+            {
+                result = self.apply(volume, verdict).await.and(result);
+            }
+        }
+        result
+    }
+}

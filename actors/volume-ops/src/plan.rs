@@ -1,0 +1,368 @@
+//! What `kactor volume restore` and `kactor volume use` decide: which copy, and which write. Pure functions.
+
+use anyhow::{Context, bail, ensure};
+use kactor_json::{Value, json};
+use kactor_model::volume_transfer::{TransferPhase, VolumeTransfer};
+use kactor_model::well_known::{
+    COPY_ANNOTATION, DIRECTORY_ANNOTATION, DIRECTORY_CREATED, HOLD_ANNOTATION, RESTORE_ANNOTATION,
+    SURVEY_ANNOTATION, TRANSFER_ANNOTATION,
+};
+use kactor_model::{json, meta};
+use kactor_protocol::Timestamp;
+use kactor_runtime::env::Env;
+use kactor_volume_model::choice::Sighting;
+use kactor_volume_model::identity::{CopyIdentity, GenerationId};
+use kactor_volume_model::records::{HOLD_REASON, NO_BACKUP, RestoreOrder, claim_of, host_of};
+use kactor_volume_model::report::CopyState;
+use kactor_volume_model::survey::{HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord};
+use kactor_volume_model::tags::STORE_TAG;
+
+use crate::evidence::{Candidate, Evidence, Selection, select};
+
+mod new_claim;
+#[cfg(test)]
+mod tests;
+
+pub use self::new_claim::NewClaim;
+
+/// The time and the random number that one decision may use.
+#[derive(Debug, Clone, Copy)]
+pub struct Stamp {
+    pub now: Timestamp,
+    pub generation: GenerationId,
+}
+
+impl Stamp {
+    pub fn new(env: &Env) -> Self {
+        Self { now: env.wall(), generation: GenerationId::from_random(env.random_u64()) }
+    }
+}
+
+/// Gives a PV other data.
+#[derive(Debug, Clone)]
+pub struct VolumePlan {
+    /// `None` if an unfinished restore goes on.
+    pub chosen: Option<Candidate>,
+    /// `None` if the PV keeps its directory.
+    pub order: Option<RestoreOrder>,
+    /// For [`annotate`].
+    pub annotations: Value,
+}
+
+/// A merge patch that fails if the PV has changed since it was read.
+pub fn annotate(volume: &Value, annotations: &Value) -> Value {
+    let mut patch = json!({ "metadata": { "annotations": annotations } });
+    json::copy(&mut patch, volume, "metadata.resourceVersion");
+    patch
+}
+
+/// Whether a plan that was made for `old` also holds for `new`.
+pub fn is_still_valid(old: &Value, new: &Value) -> bool {
+    let state = |it: &Value| {
+        let order = RestoreOrder::of(it).map(|it| (it.attempt, it.is_swapping));
+        (
+            CopyIdentity::of(it),
+            order,
+            VolumeTransfer::of(it),
+            SurveyRecord::of(it).map(|it| it.diverged),
+        )
+    };
+    (meta::uid(old), host_of(old)) == (meta::uid(new), host_of(new)) && state(old) == state(new)
+}
+
+/// Stands for a PV that no longer exists.
+fn volume_named(lineage: &str) -> Value {
+    json!({ "metadata": { "name": lineage } })
+}
+
+/// The backup with this ID, or else the newest: of the PV, or without one, of this cluster. Another cluster's is taken
+/// only if there is no other, and the caller must then ask the user.
+pub fn choose_backup(
+    evidence: &Evidence,
+    volume: Option<&Value>,
+    id: Option<&str>,
+) -> anyhow::Result<Candidate> {
+    let backups = &evidence.backups;
+    let last = backups.last().context("there are no backups")?;
+    if let Some(id) = id {
+        let matching: Vec<_> = backups.iter().filter(|it| it.id.starts_with(id)).collect();
+        let [backup] = matching[..] else {
+            bail!("{} backups have an ID that starts with {id:?}", matching.len());
+        };
+        let own = volume.map(|it| evidence.own_backups(it)).unwrap_or_default();
+        let own = own.into_iter().find(|it| it.as_backup() == Some(backup));
+        return Ok(own.unwrap_or_else(|| Candidate::backup(backup)));
+    }
+    let advice = "choose one from `kactor volume backups` with --backup";
+    if let Some(volume) = volume {
+        return newest(&evidence.own_backups(volume), &[])?.with_context(|| {
+            format!(
+                "the backups are of an earlier PVC with that name, or of another cluster; {advice}"
+            )
+        });
+    }
+    let ours = backups.iter().rfind(|it| evidence.is_ours(it) != Some(false));
+    let lineage = ours.unwrap_or(last).identity().map(|it| it.lineage);
+    let lineage = lineage.context("another program made the newest backup; read it with restic")?;
+    let cluster = last.identity().and_then(|it| it.cluster);
+    let has_one_source = backups.iter().all(|backup| {
+        backup.tag(STORE_TAG) == last.tag(STORE_TAG)
+            || backup.identity().is_none_or(|it| {
+                it.lineage == lineage || (cluster.is_some() && it.cluster == cluster)
+            })
+    });
+    ensure!(
+        ours.is_some() || has_one_source,
+        "the backups are of several other clusters; {advice}"
+    );
+    newest(&evidence.own_backups(&volume_named(&lineage)), &[])?.context(advice)
+}
+
+/// The user has asked for the newest copy, so it wins even without a guarantee. [`warnings`] says so.
+fn newest(candidates: &[Candidate], sightings: &[Sighting]) -> anyhow::Result<Option<Candidate>> {
+    match select(candidates, sightings) {
+        Selection::Use(it) => Ok(Some(it.clone())),
+        Selection::Nothing => Ok(None),
+        Selection::WaitFor(host) => bail!("{host} may have newer data"),
+        Selection::Diverged(heads) => {
+            if let Some(head) =
+                heads.iter().find(|a| heads.iter().all(|b| *a == b || a.outdates(b)))
+            {
+                return Ok(Some((*head).clone()));
+            }
+            let names: Vec<String> = heads.iter().map(ToString::to_string).collect();
+            bail!(
+                "its copies have diverged: {}; choose one with `kactor volume use`",
+                names.join("; ")
+            )
+        }
+    }
+}
+
+/// The directory, trash entry or backup that the user has named. `volume` is the PV that is to get it.
+pub fn find_copy(
+    evidence: &Evidence,
+    volume: Option<&Value>,
+    id: &str,
+) -> anyhow::Result<Candidate> {
+    let matching: Vec<_> = evidence.copies().filter(|(host, it)| it.id(host) == id).collect();
+    let [(host, copy)] = matching[..] else {
+        return choose_backup(evidence, volume, Some(id)).ok().with_context(|| {
+            format!("{id:?} is not the ID of one copy; see `kactor volume list` and `kactor volume backups`")
+        });
+    };
+    let is_taken =
+        copy.state == CopyState::Assigned && volume.is_none_or(|it| meta::name(it) != copy.volume);
+    ensure!(!is_taken, "that directory belongs to the volume {}", copy.volume);
+    Ok(Candidate::local(host, copy))
+}
+
+/// What the user should know before `chosen` is restored. The texts are untrusted.
+pub fn warnings(evidence: &Evidence, chosen: &Candidate) -> Vec<String> {
+    let Some(backup) = chosen.as_backup() else { return Vec::new() };
+    let lineage = chosen.identity.as_ref().map_or("", |it| it.lineage.as_str());
+    let mut warnings = Vec::new();
+    if !backup.has_guarantee() {
+        let own = evidence.own_backups(&volume_named(lineage));
+        let sound = own.iter().rfind(|it| it.as_backup().is_some_and(|it| it.has_guarantee()));
+        let other = sound.map(|it| format!("; {it} has one")).unwrap_or_default();
+        warnings.push(format!(
+            "this backup has no guarantee, so a database in it may be unusable{other}"
+        ));
+    }
+    if evidence.is_ours(backup) == Some(false) {
+        warnings.push("this backup is not known to be of this cluster".to_owned());
+    }
+    for (host, copy) in evidence.copies().filter(|it| it.1.state != CopyState::Assigned) {
+        let other = Candidate::local(host, copy);
+        if other.outdates(chosen) {
+            warnings.push(format!(
+                "{other} has newer data than this backup; `kactor volume use` takes it"
+            ));
+        }
+    }
+    warnings
+}
+
+/// Gives the PV the data of `chosen`, in place of every other copy that is known. A backup is restored on `host`.
+pub fn replace(
+    evidence: &Evidence,
+    volume: &Value,
+    chosen: Candidate,
+    host: &str,
+    stamp: Stamp,
+) -> anyhow::Result<VolumePlan> {
+    let (current, pending) = (evidence.current(volume), RestoreOrder::of(volume));
+    let mut replaced = identities(&evidence.candidates(volume, None));
+    replaced.extend(pending.as_ref().and_then(|it| it.next.clone()));
+    replaced.push(current.clone());
+    if chosen.is_directory_of(volume) {
+        ensure_free(volume, host_of(volume))?;
+        ensure!(
+            pending.is_none(),
+            "the volume is being restored; run `kactor volume restore --cancel` first"
+        );
+        let next = successor(chosen.identity.as_ref().unwrap_or(&current), &replaced, stamp);
+        return Ok(VolumePlan {
+            chosen: Some(chosen),
+            order: None,
+            annotations: keep_directory(volume, &next),
+        });
+    }
+    let next = match chosen.identity.as_ref().filter(|it| it.lineage == current.lineage) {
+        Some(identity) => successor(identity, &replaced, stamp),
+        None => {
+            // The PV keeps its lineage, and with it its backups and the way back.
+            let mut next = successor(&current, &replaced, stamp);
+            next.generation.source = None;
+            next
+        }
+    };
+    let order = RestoreOrder { next: Some(next), ..order_for(volume, &chosen, host, stamp) };
+    with_order(volume, Some(chosen), order)
+}
+
+/// Gives a volume its newest copy, without waiting for any host. Returns `None` if it has its data on `host`.
+pub fn restore_lost(
+    evidence: &Evidence,
+    volume: &Value,
+    host: &str,
+    stamp: Stamp,
+) -> anyhow::Result<Option<VolumePlan>> {
+    let (survey, has_directory) = (SurveyRecord::of(volume), evidence.directory(volume).is_some());
+    if let Some(survey) = survey.as_ref().filter(|it| it.is_diverged()) {
+        bail!("its volume {}; {}", survey.cause(), survey.advice(&claim_of(volume)));
+    }
+    if has_directory && survey.is_none() && RestoreOrder::of(volume).is_none() {
+        return Ok(None);
+    }
+    if let Some(disk) = evidence.report(host).and_then(|it| it.missing_disks.first()) {
+        ensure!(has_directory, "{}", disk.advice);
+    }
+    let resumed = RestoreOrder::for_lost_volume(volume, host, stamp.now);
+    if resumed.backup.is_some() {
+        return with_order(volume, None, resumed).map(Some);
+    }
+    let seen = evidence.lost_directory(volume);
+    let is_unknown = host == host_of(volume) && evidence.report(host).is_none();
+    let candidates =
+        if is_unknown { evidence.own_backups(volume) } else { evidence.candidates(volume, None) };
+    if let Some(it) = candidates.iter().find(|it| it.identity.is_none() && !has_directory) {
+        bail!("{it} has data of unknown age; choose it or a backup with `kactor volume use`");
+    }
+    let chosen = newest(&candidates, &[seen])?.context("it has no backup and no other copy")?;
+    let plan = replace(evidence, volume, chosen, host, stamp)?;
+    // Pods that wait for a missing directory need no restart.
+    let order = plan.order.clone().filter(|it| it.host == host_of(volume) && !has_directory);
+    let Some(order) = order else { return Ok(Some(plan)) };
+    with_order(volume, plan.chosen, RestoreOrder { only_if_missing: true, ..order }).map(Some)
+}
+
+/// The annotations that end a restore, or the wait for a copy. `is_host_gone` says that the order's host has left.
+pub fn cancel(volume: &Value, is_host_gone: bool) -> anyhow::Result<Value> {
+    let Some(order) = RestoreOrder::of(volume) else {
+        let is_waiting = SurveyRecord::of(volume).is_some_and(|it| !it.is_diverged());
+        ensure!(is_waiting, "{} is not being restored", claim_of(volume));
+        return Ok(ending_survey(in_use(volume)));
+    };
+    if !is_host_gone {
+        ensure_not_swapping(volume, &order.host).context("it is too late to cancel")?;
+    }
+    Ok(without_order(volume))
+}
+
+/// The annotations that drop an order that was not carried out. A volume that had diverged still has.
+pub(crate) fn without_order(volume: &Value) -> Value {
+    let other = meta::annotation(volume, HOLD_ANNOTATION).filter(|it| *it != HOLD_REASON);
+    let hold = SurveyRecord::of(volume).map(|_| HOLD_FOR_SURVEY).or(other);
+    json!({ RESTORE_ANNOTATION: null, HOLD_ANNOTATION: hold })
+}
+
+pub(crate) fn identities(candidates: &[Candidate]) -> Vec<CopyIdentity> {
+    candidates.iter().filter_map(|it| it.identity.clone()).collect()
+}
+
+pub(crate) fn successor(
+    source: &CopyIdentity,
+    replaced: &[CopyIdentity],
+    stamp: Stamp,
+) -> CopyIdentity {
+    let mut replaced: Vec<&CopyIdentity> =
+        replaced.iter().filter(|it| it.lineage == source.lineage).collect();
+    // The first ones are forgotten first.
+    replaced.sort_by_key(|it| it.generation.number);
+    source.succeed(stamp.generation, &replaced)
+}
+
+pub(crate) fn order_for(
+    volume: &Value,
+    chosen: &Candidate,
+    host: &str,
+    stamp: Stamp,
+) -> RestoreOrder {
+    let host = chosen.as_local().map_or(host, |it| it.0);
+    RestoreOrder {
+        backup: Some(chosen.as_backup().map_or(NO_BACKUP, |it| it.id.as_str()).to_owned()),
+        local: chosen.as_local().map(|it| it.1.to_ref()),
+        ..RestoreOrder::new(volume, host, stamp.now)
+    }
+}
+
+/// From now on, a missing directory is not created empty, and a clone from before a snapshot is not made again.
+pub(crate) fn in_use(volume: &Value) -> Value {
+    let mut annotations =
+        json!({ DIRECTORY_ANNOTATION: DIRECTORY_CREATED, NEWER_BACKUP_ANNOTATION: null });
+    if let Some(clone) = VolumeTransfer::of(volume).filter(|it| !it.is_move()) {
+        annotations[TRANSFER_ANNOTATION] =
+            json!(clone.in_phase(TransferPhase::Published).to_annotation());
+    }
+    annotations
+}
+
+pub(crate) fn ending_survey(mut annotations: Value) -> Value {
+    annotations[SURVEY_ANNOTATION] = Value::Null;
+    annotations[HOLD_ANNOTATION] = Value::Null;
+    annotations
+}
+
+pub(crate) fn keep_directory(volume: &Value, identity: &CopyIdentity) -> Value {
+    let mut annotations = ending_survey(in_use(volume));
+    annotations[COPY_ANNOTATION] = json!(identity.to_annotation());
+    annotations
+}
+
+fn with_order(
+    volume: &Value,
+    chosen: Option<Candidate>,
+    order: RestoreOrder,
+) -> anyhow::Result<VolumePlan> {
+    ensure_free(volume, &order.host)?;
+    let mut annotations = in_use(volume);
+    annotations[RESTORE_ANNOTATION] = json!(order.to_annotation());
+    if SurveyRecord::of(volume).is_some() {
+        annotations[HOLD_ANNOTATION] = json!(HOLD_REASON);
+    }
+    Ok(VolumePlan { chosen, order: Some(order), annotations })
+}
+
+fn ensure_free(volume: &Value, host: &str) -> anyhow::Result<()> {
+    let is_suspended = SurveyRecord::of(volume).is_some()
+        && VolumeTransfer::of(volume).is_some_and(|it| !it.is_move());
+    ensure!(
+        is_suspended || meta::annotation(volume, TRANSFER_ANNOTATION).is_none(),
+        "{} is being moved or cloned; wait for that, or cancel it",
+        claim_of(volume)
+    );
+    // Another host may take over, because the one that swaps may be lost.
+    ensure_not_swapping(volume, host)
+}
+
+/// Fails while `host` swaps the volume's directory. Without its order and hold, a pod could start on either data.
+fn ensure_not_swapping(volume: &Value, host: &str) -> anyhow::Result<()> {
+    ensure!(
+        RestoreOrder::of(volume).is_none_or(|it| !it.is_swapping || it.host != host),
+        "{host} is already putting the restored data of {} in place; wait for that, and start {host} if it is down",
+        claim_of(volume)
+    );
+    Ok(())
+}

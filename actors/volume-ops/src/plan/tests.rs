@@ -1,0 +1,105 @@
+//! What the commands choose and write.
+
+use kactor_protocol::node::LOCAL_PV_ROOT_ANNOTATION;
+use kactor_protocol::node_calls::ClaimName;
+
+use super::*;
+use crate::fixture::{STAMP, describe, evidence, identity, volume};
+
+#[test]
+fn backup_of_another_pvc_or_cluster_is_not_taken_unasked() {
+    for (words, has_volume, id, expected) in [
+        ("a:backup:first a:backup:them", false, None, "1:"),
+        ("a:untagged:first a:untagged:them", false, None, "1:"),
+        ("a:backup:them a:backup:them", false, None, "2:this backup is not known"),
+        ("a:backup:them a:backup:others", false, None, "the backups are of several"),
+        ("a:backup:first a:backup:later", false, None, "2:"),
+        ("a:backup:first a:backup:later", true, None, "1:"),
+        ("a:backup:later", true, None, "the backups are of an earlier"),
+        ("a:backup:later", true, Some("1"), "1:"),
+        ("a:backup:first a:backup:later", true, Some(""), "2 backups"),
+        ("a:backup:moved a:backup:first", true, None, "1:"),
+        ("a:backup:moved a:backup:rebuilt", true, None, "its copies have diverged"),
+        ("a:backup:first a:live:first", true, None, "2:this backup has no guarantee"),
+        ("a:backup:first a:trash:first", false, None, "1:trash entry"),
+    ] {
+        let (evidence, volume) = (evidence(words), has_volume.then(|| volume("")));
+        let found = match choose_backup(&evidence, volume.as_ref(), id) {
+            Ok(it) => {
+                format!("{}:{}", it.as_backup().unwrap().id, warnings(&evidence, &it).concat())
+            }
+            Err(error) => error.to_string(),
+        };
+        assert!(found.starts_with(expected), "{words}: {found}");
+    }
+}
+
+#[test]
+fn lost_volume_gets_its_newest_copy() {
+    for (words, host, expected) in [
+        ("a:dir:moved a:backup:moved", "a", "intact"),
+        ("a:backup:moved", "a", "fill 1 on a"),
+        ("a:old a:untagged:first", "a", "fill 1 on a"),
+        ("a:unmounted a:backup:moved", "a", "mount it"),
+        ("a:silent b:dir:first a:backup:moved", "b", "take 1 on b"),
+        ("a:silent b:trash:first b:backup:first", "b", "take trash on b"),
+        ("a:silent b:dir a:backup:moved", "b", "unknown age"),
+        ("", "a", "no backup"),
+    ] {
+        let found = match restore_lost(&evidence(words), &volume("moved"), host, STAMP) {
+            Ok(plan) => plan.map_or_else(|| "intact".to_owned(), |it| describe(&it.order.unwrap())),
+            Err(error) => error.to_string(),
+        };
+        assert!(found.contains(expected), "{words}: {found}");
+    }
+}
+
+#[test]
+fn choice_outdates_all_other_copies_and_can_be_undone_repeatedly() {
+    let (evidence, mut before) =
+        (evidence("a:dir:rebuilt b:dir:first a:backup:first"), volume("rebuilt"));
+    let chosen = find_copy(&evidence, Some(&before), "1").unwrap();
+    let mut order = replace(&evidence, &before, chosen, "a", STAMP).unwrap().order.unwrap();
+    for id in [100, 101].map(GenerationId) {
+        let (next, mut after) = (order.next.unwrap(), before.clone());
+        assert!(identities(&evidence.candidates(&before, None)).iter().all(|it| next.outdates(it)));
+        meta::set_annotation(&mut after, COPY_ANNOTATION, &next.to_annotation());
+        assert_eq!(RestoreOrder::back_to(&before, &before, id, STAMP.now), None);
+        order = RestoreOrder::back_to(&before, &after, id, STAMP.now).unwrap();
+        assert_eq!(order.local.clone().unwrap().identity, CopyIdentity::of(&before));
+        before = after;
+    }
+}
+
+#[test]
+fn only_a_claim_that_is_created_again_continues_its_lineage() {
+    let node =
+        json!({ "metadata": { "name": "a", "annotations": { LOCAL_PV_ROOT_ANNOTATION: "/v" } } });
+    for (words, name, lineage) in [
+        ("a:backup:first a:trash:first", "db", "pvc-1"),
+        ("a:backup:first", "copy", "pvc-9"),
+        ("a:backup:them", "db", "pvc-9"),
+    ] {
+        let (evidence, source) = (evidence(words), claim_of(&volume("")));
+        let target = ClaimName { name: name.to_owned(), ..source.clone() };
+        let chosen = choose_backup(&evidence, None, None).unwrap();
+        let new =
+            NewClaim::new(&evidence, (&source, &chosen), (&target, "pvc-9"), &node, STAMP).unwrap();
+        let next = CopyIdentity::of(&new.volume("u", "Delete")).unwrap();
+        assert_eq!((next.lineage.as_str(), new.description.size.as_str()), (lineage, "1Gi"));
+        assert_eq!(next.outdates(&identity("first").unwrap()), lineage == "pvc-1");
+    }
+}
+
+#[test]
+fn only_another_host_may_supersede_an_order_during_its_swap() {
+    for (is_swapping, host, is_allowed) in
+        [(false, "a", true), (true, "a", false), (true, "b", true)]
+    {
+        let mut volume = json!({ "metadata": { "name": "pvc-1" } });
+        let order = RestoreOrder { is_swapping, ..RestoreOrder::new(&volume, "a", Timestamp(1)) };
+        let text = serde_json::to_string(&order).unwrap();
+        meta::set_annotation(&mut volume, RESTORE_ANNOTATION, &text);
+        assert_eq!(ensure_not_swapping(&volume, host).is_ok(), is_allowed, "{text} {host}");
+    }
+}

@@ -1,0 +1,415 @@
+//! Finds a volume's newest copy when the PV may be out of date, and checks copies that appear later. Pure functions.
+//!
+//! ```text
+//! snapshot restore, recover ──► held ──► keeps its directory, is ordered to be restored, or is lost
+//!                                 └──► diverged ◄── a copy appears that the PV's generation does not outdate
+//! ```
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kactor_json::{Value, json};
+use kactor_model::volume_transfer::{
+    HOLD_FOR_CLONE, TRANSFER_FINALIZER, TransferPhase, VolumeTransfer,
+};
+use kactor_model::well_known::{
+    COPY_ANNOTATION, DIRECTORY_ANNOTATION, DIRECTORY_PENDING, HOLD_ANNOTATION, RESTORE_ANNOTATION,
+    SURVEY_ANNOTATION, TRANSFER_ANNOTATION,
+};
+use kactor_model::{json, meta};
+use kactor_volume_model::backup::Backup;
+use kactor_volume_model::choice::Sighting;
+use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
+use kactor_volume_model::records::{BackupRecord, HOLD_REASON, RestoreOrder, claim_of, host_of};
+use kactor_volume_model::report::{CopyState, Departure};
+use kactor_volume_model::survey::{HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord};
+use kactor_volume_model::transfer::TransferIdentities;
+
+use crate::evidence::{
+    Candidate, Evidence, HostAnswer, Selection, is_directory_of, is_released, select,
+};
+use crate::plan::{
+    Stamp, annotate, ending_survey, identities, in_use, keep_directory, order_for, successor,
+};
+
+#[cfg(test)]
+mod tests;
+
+/// How long a volume waits for a host that no evidence names, and one that has its data for the bucket.
+pub const PATIENCE: Duration = Duration::from_secs(30);
+const DIVERGED_NAMED_MAX: usize = 8;
+
+/// A write of the PV.
+#[derive(Debug, Clone)]
+pub struct Verdict {
+    pub annotations: Value,
+    /// The type, the reason and the message of an Event on the PVC.
+    pub event: Option<(&'static str, &'static str, String)>,
+}
+
+/// The patch that holds a PV of a restored store. A move or restore in it may have ended either way, so it is dropped.
+/// `is_selected` says that the schedule selects the PVC, whose first backup may be later than the snapshot.
+pub fn begin(
+    volume: &Value,
+    replaced_hosts: &BTreeMap<String, String>,
+    is_selected: bool,
+) -> Value {
+    let mut record = SurveyRecord::of(volume).unwrap_or_default();
+    record.diverged.clear();
+    if let Some(order) = RestoreOrder::of(volume) {
+        record.replaced_hosts.insert(host_of(volume).to_owned(), order.host.clone());
+        record.unfinished = Some(order).filter(|it| it.local.is_none());
+    }
+    record.replaced_hosts.retain(|old, _| !replaced_hosts.contains_key(old));
+    for host in record.replaced_hosts.values_mut() {
+        if let Some(new) = replaced_hosts.get(host.as_str()) {
+            host.clone_from(new);
+        }
+    }
+    record.replaced_hosts.extend(replaced_hosts.clone());
+    record.replaced_hosts.retain(|old, new| old.as_str() != new.as_str());
+    record.expects_backup |=
+        is_selected || BackupRecord::of(volume).is_some_and(|it| it.last_success.is_some());
+    let mut patch =
+        annotate(volume, &json!({ HOLD_ANNOTATION: HOLD_FOR_SURVEY, RESTORE_ANNOTATION: null }));
+    if let Some(transfer) = VolumeTransfer::of(volume).filter(VolumeTransfer::is_move) {
+        let ends = TransferIdentities::of(&transfer).zip(transfer.source);
+        if let Some((ids, source)) = ends.filter(|_| transfer.phase != TransferPhase::Canceled) {
+            record.seen = vec![
+                Departure { identity: ids.source, target: source.host },
+                Departure { identity: ids.next, target: transfer.target },
+            ];
+        }
+        let mut finalizers = meta::finalizers(volume);
+        finalizers.retain(|it| *it != TRANSFER_FINALIZER);
+        json::set(&mut patch, "metadata.finalizers", json!(finalizers));
+        patch["metadata"]["annotations"][TRANSFER_ANNOTATION] = Value::Null;
+    }
+    meta::set_annotation(&mut patch, SURVEY_ANNOTATION, &record.to_annotation());
+    patch
+}
+
+/// One look at a held volume.
+pub struct Survey<'a> {
+    pub volume: &'a Value,
+    pub record: &'a SurveyRecord,
+    pub evidence: &'a Evidence,
+    /// Why the evidence lacks the backups, if there may be any.
+    pub backups_error: Option<&'a str>,
+    pub waited: Duration,
+    pub stamp: Stamp,
+}
+
+impl Survey<'_> {
+    pub fn decide(&self) -> Verdict {
+        let Self { volume, record, evidence, .. } = *self;
+        let (host, destination) = (host_of(volume), self.destination());
+        if is_released(volume) || evidence.report(host).is_some_and(|it| it.is_simulated) {
+            return self.release();
+        }
+        if destination != host && !self.can_restore() {
+            return self.wait_for(destination);
+        }
+        let candidates = evidence.candidates(volume, Some(destination).filter(|it| *it != host));
+        let sightings = self.sightings(&candidates);
+        // A move that was canceled leaves a note too, so a note only says whom to wait for.
+        let decisive = sightings.iter().enumerate().filter(|(index, it)| *index == 0 || it.is_open);
+        let decisive: Vec<Sighting> = decisive.map(|it| it.1.clone()).collect();
+        let mut heads = match select(&candidates, &decisive) {
+            Selection::WaitFor(host) => return self.wait_for(&host),
+            Selection::Use(chosen) => vec![chosen],
+            Selection::Diverged(heads) => heads,
+            Selection::Nothing => Vec::new(),
+        };
+        let silent = evidence.hosts.iter().find(|(host, answer)| {
+            matches!(answer, HostAnswer::Silent(_)) && !record.replaced_hosts.contains_key(*host)
+        });
+        if let Some((host, _)) = silent.filter(|_| self.waited < PATIENCE) {
+            return self.wait_for(host);
+        }
+        let current = evidence.current(volume);
+        let has_successor = identities(&candidates).iter().any(|it| !current.outdates(it));
+        if destination == host
+            && evidence.runs_0_2(host)
+            && has_successor
+            && !identities(&candidates).iter().any(|it| it.outdates(&current))
+        {
+            return self.wait_for(host); // Its directory may have diverged from these copies.
+        }
+        if destination == host && evidence.runs_0_2(host) && !has_successor {
+            return self.leave_to_host(heads.first().copied());
+        }
+        let is_intact = heads.iter().filter_map(|it| it.identity.as_ref()).any(|head| {
+            head.extent == Extent::All && !sightings.iter().any(|it| it.identity.outdates(head))
+        });
+        let has_directory = heads.iter().any(|it| it.is_directory_of(volume));
+        if let Some(error) = self.backups_error
+            && (self.waited < PATIENCE || !(is_intact || has_directory))
+        {
+            return self.wait(&format!("its backups cannot be read: {error}"));
+        }
+        if !is_intact {
+            heads.extend(candidates.iter().filter(|it| it.identity.is_none()));
+        }
+        match heads[..] {
+            [] => self.without_copy(),
+            [chosen] if chosen.as_backup().is_some() && !self.can_restore() => {
+                self.wait_for(destination)
+            }
+            [chosen @ Candidate { identity: Some(identity), .. }] => {
+                let is_certain = is_intact
+                    && self.backups_error.is_none()
+                    && evidence.hosts.keys().all(|it| evidence.is_known(it));
+                // With a generation of its own, what is written from now on is never outdated by a copy that turns up.
+                let next = match is_certain && has_directory {
+                    true => identity.clone(),
+                    false => successor(identity, &identities(&candidates), self.stamp),
+                };
+                self.take(chosen, next)
+            }
+            _ => diverge(volume, record.clone(), heads.iter().map(ToString::to_string).collect()),
+        }
+    }
+
+    fn destination(&self) -> &str {
+        self.record.destination(host_of(self.volume))
+    }
+
+    fn can_restore(&self) -> bool {
+        self.evidence.is_known(self.destination()) || self.evidence.runs_0_2(self.destination())
+    }
+
+    /// The first is the PV's own.
+    fn sightings(&self, candidates: &[Candidate]) -> Vec<Sighting> {
+        let Self { volume, record, evidence, .. } = *self;
+        let current = evidence.current(volume);
+        let mut seen = vec![(current.clone(), host_of(volume))];
+        let notes = evidence
+            .hosts
+            .keys()
+            .filter_map(|it| evidence.report(it))
+            .flat_map(|it| &it.departures);
+        let notes = notes.chain(&record.seen).filter(|it| it.identity.lineage == current.lineage);
+        seen.extend(notes.map(|it| (it.identity.clone(), it.target.as_str())));
+        for candidate in candidates.iter().rev() {
+            if let (Some(backup), Some(identity)) = (candidate.as_backup(), &candidate.identity)
+                && seen.iter().all(|it| it.0.generation.id != identity.generation.id)
+            {
+                seen.push((
+                    CopyIdentity { extent: Extent::All, ..identity.clone() },
+                    backup.hostname.as_str(),
+                ));
+            }
+        }
+        let mut sightings = Vec::new();
+        for (identity, host) in &seen {
+            let is_latest =
+                !seen.iter().any(|it| it.0.generation.number > identity.generation.number);
+            let may_have_more = match evidence.hosts.get(*host) {
+                Some(HostAnswer::Unsupported) => is_latest && *host != host_of(volume),
+                Some(_) => !evidence.is_known(host),
+                // It may have joined after the snapshot, or be about to join again.
+                None => is_latest,
+            };
+            let is_open = may_have_more && !record.replaced_hosts.contains_key(*host);
+            sightings.push(Sighting {
+                identity: identity.clone(),
+                host: (*host).to_owned(),
+                is_open,
+            });
+        }
+        sightings
+    }
+
+    fn wait_for(&self, host: &str) -> Verdict {
+        let disk = self.evidence.report(host).and_then(|it| it.missing_disks.first());
+        self.wait(&match disk {
+            Some(disk) => format!("on {host}, {}", disk.advice),
+            None if self.evidence.runs_0_2(host) => {
+                format!("{host} must be upgraded to say what it holds")
+            }
+            None => format!("{host} has not said what it holds; start or join that host"),
+        })
+    }
+
+    fn wait(&self, cause: &str) -> Verdict {
+        let waiting =
+            Some(format!("is not restored yet on {}, because {cause}", self.destination()));
+        let record = SurveyRecord { waiting, ..self.record.clone() };
+        Verdict { annotations: json!({ SURVEY_ANNOTATION: record.to_annotation() }), event: None }
+    }
+
+    fn is_cloning(&self) -> bool {
+        VolumeTransfer::of(self.volume)
+            .is_some_and(|it| !it.is_move() && it.phase != TransferPhase::Published)
+    }
+
+    /// Leaves the PV as the snapshot has it.
+    fn release(&self) -> Verdict {
+        let hold = self.is_cloning().then_some(HOLD_FOR_CLONE);
+        let mut annotations = json!({ SURVEY_ANNOTATION: null, HOLD_ANNOTATION: hold });
+        if let Some(clone) =
+            VolumeTransfer::of(self.volume).filter(|it| it.phase == TransferPhase::Switched)
+        {
+            // Its sealed copy may be gone.
+            annotations[TRANSFER_ANNOTATION] =
+                json!(clone.in_phase(TransferPhase::Copying).to_annotation());
+        }
+        Verdict { annotations, event: None }
+    }
+
+    /// A host of 0.2 keeps its directory if it has one, and restores it otherwise.
+    fn leave_to_host(&self, chosen: Option<&Candidate>) -> Verdict {
+        let backup = chosen.and_then(Candidate::as_backup).map(|it| it.id.clone());
+        if backup.is_none() && !self.record.expects_backup && self.record.unfinished.is_none() {
+            return self.release();
+        }
+        let order = RestoreOrder::for_lost_volume(self.volume, self.destination(), self.stamp.now);
+        let resumed = self.resumed_order().filter(|_| backup.is_none());
+        let mut verdict = self.order(resumed.unwrap_or(RestoreOrder { backup, ..order }));
+        verdict.annotations[HOLD_ANNOTATION] = Value::Null;
+        verdict
+    }
+
+    fn resumed_order(&self) -> Option<RestoreOrder> {
+        let RestoreOrder { source, backup, .. } = self.record.unfinished.clone()?;
+        let empty = self.evidence.current(self.volume).copied_at(Point(0));
+        let next = Some(successor(&empty, &[], self.stamp));
+        let order = RestoreOrder::for_lost_volume(self.volume, self.destination(), self.stamp.now);
+        Some(RestoreOrder { source, backup, next, ..order })
+    }
+
+    fn without_copy(&self) -> Verdict {
+        if let Some(order) = self.resumed_order() {
+            return self.order(order);
+        }
+        if self.record.expects_backup && !self.is_cloning() {
+            return self.wait(
+                "no backup of it was found; check the flags of the backups, or cancel the restore",
+            );
+        }
+        let is_unused = self.is_cloning()
+            || meta::annotation(self.volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING);
+        let message = "no directory, trash entry or backup of the volume was found".to_owned();
+        self.with_notice(Verdict {
+            event: (!is_unused).then_some(("Warning", "VolumeLost", message)),
+            ..self.release()
+        })
+    }
+
+    fn take(&self, chosen: &Candidate, next: CopyIdentity) -> Verdict {
+        let Self { volume, evidence, stamp, .. } = *self;
+        if chosen.is_directory_of(volume) {
+            let event = self.backups_error.map(|error| {
+                let message = format!("the volume keeps its directory, which was not compared with its backups: {error}");
+                ("Warning", "BackupsUnreadable", message)
+            });
+            return self.with_notice(Verdict { annotations: keep_directory(volume, &next), event });
+        }
+        let order = order_for(volume, chosen, self.destination(), stamp);
+        let only_if_missing = order.host == host_of(volume)
+            && evidence.is_known(&order.host)
+            && evidence.directory(volume).is_none();
+        let event =
+            Some(("Normal", "RestoringVolume", format!("the volume's newest copy is {chosen}")));
+        let order = RestoreOrder { next: Some(next), only_if_missing, ..order };
+        self.with_notice(Verdict { event, ..self.order(order) })
+    }
+
+    fn order(&self, order: RestoreOrder) -> Verdict {
+        let order = RestoreOrder { is_required: true, ..order };
+        let mut annotations = ending_survey(in_use(self.volume));
+        annotations[RESTORE_ANNOTATION] = json!(order.to_annotation());
+        annotations[HOLD_ANNOTATION] = json!(HOLD_REASON);
+        Verdict { annotations, event: None }
+    }
+
+    fn with_notice(&self, mut verdict: Verdict) -> Verdict {
+        if let Some(backup) = newer_backup(self.evidence, self.volume) {
+            verdict.annotations[NEWER_BACKUP_ANNOTATION] = json!(backup.short_id());
+        }
+        verdict
+    }
+}
+
+/// The backups that a survey would come to if all hosts were blank. If there are several, the user must choose.
+pub fn rebuild_choice(evidence: &Evidence, volume: &Value) -> Vec<Candidate> {
+    let candidates = evidence.own_backups(volume);
+    match select(&candidates, &[evidence.lost_directory(volume)]) {
+        Selection::Use(chosen) => vec![chosen.clone()],
+        Selection::Diverged(heads) => heads.into_iter().cloned().collect(),
+        Selection::WaitFor(_) | Selection::Nothing => Vec::new(),
+    }
+}
+
+/// The newest backup of this cluster under the PVC's name, if a later PVC with other data has made it.
+pub fn newer_backup<'a>(evidence: &'a Evidence, volume: &Value) -> Option<&'a Backup> {
+    let last = evidence
+        .backups
+        .iter()
+        .rfind(|it| it.tagged_identity().is_none() || evidence.is_ours(it) != Some(false))?;
+    let is_own = evidence.own_backups(volume).iter().any(|it| it.as_backup() == Some(last));
+    (!is_own && Some(last.time) > meta::creation_timestamp(volume)).then_some(last)
+}
+
+fn diverge(volume: &Value, record: SurveyRecord, mut diverged: Vec<String>) -> Verdict {
+    assert!(!diverged.is_empty());
+    diverged.truncate(DIVERGED_NAMED_MAX);
+    let record = SurveyRecord { diverged, waiting: None, ..record };
+    let message = format!("the volume {}; {}", record.cause(), record.advice(&claim_of(volume)));
+    Verdict {
+        annotations: json!({ SURVEY_ANNOTATION: record.to_annotation(), HOLD_ANNOTATION: HOLD_FOR_SURVEY }),
+        event: Some(("Warning", "VolumeDiverged", message)),
+    }
+}
+
+/// Compares an idle PV with the hosts' copies. The PV must have been read before the hosts were asked.
+pub fn check(evidence: &Evidence, volume: &Value, stamp: Stamp) -> Option<Verdict> {
+    let (name, host) = (meta::name(volume), host_of(volume));
+    let is_busy = [HOLD_ANNOTATION, RESTORE_ANNOTATION, TRANSFER_ANNOTATION]
+        .iter()
+        .any(|it| meta::annotation(volume, it).is_some());
+    let (named, directory) = (CopyIdentity::of(volume), evidence.directory(volume));
+    // Without either, the volume is new or is coming back from the trash.
+    if is_busy || is_released(volume) || (named.is_none() && directory.is_none()) {
+        return None;
+    }
+    let mut current = evidence.current(volume);
+    if let Some(label) = directory.and_then(|it| it.identity.clone())
+        && label.extent == Extent::All
+        && label.outdates(&current)
+    {
+        current = label; // A control host of 0.2 has ended a restore.
+    }
+    let (mut rivals, mut displaced) = (Vec::new(), Vec::new());
+    for (other_host, copy) in evidence.copies().filter(|it| !is_directory_of(volume, it.0, it.1)) {
+        let identity = copy
+            .identity
+            .as_ref()
+            .filter(|it| it.lineage == current.lineage && !current.outdates(it));
+        let Some(identity) = identity else { continue };
+        let is_stray = copy.state == CopyState::Orphan && !evidence.volumes.contains(&copy.volume);
+        if copy.volume != name && !is_stray {
+            displaced.push(identity.clone());
+        } else if !copy.is_in_trash() || !identity.is_same_state(&current) {
+            rivals.push(Candidate::local(other_host, copy).to_string());
+        }
+    }
+    if !rivals.is_empty() {
+        let own = directory.map(|it| format!("{} (in use)", Candidate::local(host, it)));
+        return Some(diverge(
+            volume,
+            SurveyRecord::default(),
+            own.into_iter().chain(rivals).collect(),
+        ));
+    }
+    if named.is_none() && !displaced.is_empty() {
+        // An undo has brought the PV back, in place of one that was made from its backup.
+        current = successor(&current, &displaced, stamp);
+    }
+    let is_named = current.is_same_state(&named.unwrap_or_else(|| CopyIdentity::first(None, name)));
+    (!is_named).then(|| Verdict {
+        annotations: json!({ COPY_ANNOTATION: current.to_annotation() }),
+        event: None,
+    })
+}

@@ -1,0 +1,109 @@
+//! The verdict for each kind of history.
+
+use super::*;
+use crate::fixture::{STAMP, describe, evidence, volume};
+
+fn outcome(verdict: &Verdict) -> String {
+    let patch = annotate(&Value::Null, &verdict.annotations);
+    let text = match (SurveyRecord::of(&patch), RestoreOrder::of(&patch), CopyIdentity::of(&patch))
+    {
+        (Some(record), ..) => record.cause(),
+        (_, Some(order), _) => describe(&order),
+        (_, _, Some(identity)) => format!("keep {}", identity.generation.number),
+        _ => "release".to_owned(),
+    };
+    format!("{text}, newer {}", meta::annotation(&patch, NEWER_BACKUP_ANNOTATION).unwrap_or("none"))
+}
+
+#[test]
+fn survey_finds_the_newest_copy_or_waits() {
+    for (words, options, expected) in [
+        ("", "", "release"),
+        ("", "selected", "no backup of it"),
+        ("a:dir:first a:backup:first", "early", "keep 0, newer none"),
+        ("a:dir", "", "keep 0"),
+        ("a:dir:first b:dir", "", "keep 0"),
+        ("b:dir a:backup:first", "", "diverged"),
+        ("a:trash:first a:backup:first", "", "fill trash on a"),
+        ("a:backup:first a:backup:moved", "", "fill 2 on a"),
+        ("a:untagged:first a:untagged:first", "", "fill 2 on a"),
+        ("a:backup:moved a:untagged:first", "", "fill 2 on a"),
+        ("a:backup:first a:backup:later", "", "fill 1 on a, newer 2"),
+        ("a:backup:first a:backup:them", "", "fill 1 on a, newer none"),
+        ("a:backup:first a:live:first", "", "diverged"),
+        ("a:trash:first a:sent:moved b:dir:moved a:backup:first", "", "take dir on b"),
+        ("a:trash:first a:sent:moved b:silent", "", "b has not said"),
+        ("a:trash:first a:sent:moved b:old", "", "b must be upgraded"),
+        ("a:trash:first a:sent:moved", "", "fill trash on a"),
+        ("a:dir:first c:backup:moved", "", "c has not said"),
+        ("a:dir:first b:backup:moved", "", "take 1 on a"),
+        ("a:dir:first b:dir:rebuilt", "", "diverged"),
+        ("a:dir:first b:silent", "early", "b has not said"),
+        ("a:dir:first b:silent", "", "keep 1"),
+        ("a:dir:first", "unreadable early", "cannot be read"),
+        ("a:dir:first", "unreadable", "keep 1"),
+        ("", "unreadable", "cannot be read"),
+        ("a:unmounted a:backup:first", "", "mount it"),
+        ("a:gone a:backup:first", "", "a has not said"),
+        ("a:silent b:dir:moved", "", "take dir on b"),
+        ("a:silent a:backup:first", "replaced early", "take 1 on b"),
+        ("a:silent b:dir a:backup:first", "replaced", "take dir on b"),
+        ("a:old", "", "release"),
+        ("a:old a:untagged:first", "", "fill 1 on a"),
+        ("a:old b:dir:moved", "", "take dir on b"),
+        ("a:dir:first a:backup:first", "ordered", "keep 0"),
+        ("", "ordered", "fill 7 on a"),
+    ] {
+        let (mut volume, evidence) = (volume(""), evidence(words));
+        if options.contains("ordered") {
+            let order = RestoreOrder {
+                backup: Some("7".to_owned()),
+                ..RestoreOrder::new(&volume, "a", STAMP.now)
+            };
+            meta::set_annotation(&mut volume, RESTORE_ANNOTATION, &order.to_annotation());
+        }
+        let heir = if options.contains("replaced") { "b" } else { "a" };
+        let patch = begin(
+            &volume,
+            &[("a".to_owned(), heir.to_owned())].into(),
+            options.contains("selected"),
+        );
+        let survey = Survey {
+            volume: &volume,
+            record: &SurveyRecord::of(&patch).unwrap(),
+            evidence: &evidence,
+            backups_error: options.contains("unreadable").then_some("down"),
+            waited: if options.contains("early") { Duration::ZERO } else { PATIENCE },
+            stamp: STAMP,
+        };
+        let found = outcome(&survey.decide());
+        assert!(found.contains(expected), "{words} ({options}): {found}");
+        if let [chosen] = &rebuild_choice(&evidence, &volume)[..]
+            && evidence.copies().next().is_none()
+            && evidence.is_known("a")
+        {
+            let id = &chosen.as_backup().unwrap().id;
+            assert!(found.starts_with(&format!("fill {id} ")), "the drill differs for {words}");
+        }
+    }
+}
+
+#[test]
+fn copy_that_appears_later_needs_a_choice_unless_it_is_outdated() {
+    for (named, words, expected) in [
+        ("", "a:dir:first", "nothing"),
+        ("", "a:trash:moved", "nothing"),
+        ("", "a:dir:moved b:trash:first", "keep 1"),
+        ("first", "a:dir:moved a:trash:first", "keep 1"),
+        ("first", "a:trash:first", "nothing"),
+        ("moved", "a:dir:moved b:dir:first", "nothing"),
+        ("moved", "a:dir:moved b:dir", "nothing"),
+        ("rebuilt", "a:dir:rebuilt b:dir:first", "diverged"),
+        ("rebuilt", "a:dir:rebuilt b:trash:first", "diverged"),
+        ("", "a:dir:first b:dir:moved", "diverged"),
+    ] {
+        let verdict = check(&evidence(words), &volume(named), STAMP);
+        let found = verdict.as_ref().map_or_else(|| "nothing".to_owned(), outcome);
+        assert!(found.contains(expected), "{named} {words}: {found}");
+    }
+}

@@ -1,0 +1,299 @@
+//! `kactor snapshot drill`: reads all that a rebuild on blank hosts would need, and writes nothing.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use kactor_backups::engine::{BackupStore, Repository};
+use kactor_client::blocking::block_on;
+use kactor_fork::SourceCluster;
+use kactor_json::{Value, json};
+use kactor_model::{json, meta};
+use kactor_protocol::node_calls::{ClaimName, ClaimSelection, ClusterIds};
+use kactor_protocol::store::Key;
+use kactor_replica::snapshot_file::SnapshotFileInfo;
+use kactor_runtime::env::{Env, HostRuntime};
+use kactor_snapshots::cluster_settings::SettingsRecord;
+use kactor_snapshots::encode::check_keys;
+use kactor_snapshots::listing::{FileEntry, list_dir};
+use kactor_snapshots::s3::S3Client;
+use kactor_snapshots::settings::HostBackupFlags;
+use kactor_state::ClusterState;
+use kactor_text::format::{error_chain, format_duration};
+use kactor_text::terminal::escape;
+use kactor_volume_model::backup::{Backup, Verification};
+use kactor_volume_model::records::{
+    BackupRecord, KEY_SECRET_NAME, KEY_SECRET_NAMESPACE, RestoreOrder, claim_of, host_of,
+};
+use kactor_volume_ops::backups::key_in;
+use kactor_volume_ops::evidence::{Candidate, Evidence};
+use kactor_volume_ops::settings::{is_selected, read_key};
+use kactor_volume_ops::survey::{newer_backup, rebuild_choice};
+use serde::Serialize;
+
+use super::source;
+use crate::flags::OutputFormat;
+use crate::flags::backup::SnapshotDrillArgs;
+use crate::print;
+use crate::progress::Progress;
+
+const REPOSITORIES_DIR: &str = "volumes";
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct VolumeResult {
+    namespace: String,
+    claim: String,
+    selected: bool,
+    /// All data of the backup was read. Otherwise the volume would be lost.
+    restorable: bool,
+    backup: Option<String>,
+    time: Option<String>,
+    age_seconds: Option<u64>,
+    has_guarantee: bool,
+    notes: Vec<String>,
+}
+
+struct Drill<'a> {
+    env: &'a Env,
+    store: Option<BackupStore>,
+    key: Option<String>,
+    /// Without backups.
+    evidence: Evidence,
+}
+
+pub fn run(args: &SnapshotDrillArgs) -> anyhow::Result<ExitCode> {
+    let env = Env::host();
+    let file = args.file.clone().map_or_else(|| newest_snapshot(&env, args), Ok)?;
+    let (snapshot, state) = match args.snapshot_dir {
+        Some(_) => source::read_local(&file, args.source.age_identity.as_deref())?,
+        None => source::read(&file, &args.source)?,
+    };
+    check_keys(&snapshot.header.keys)?;
+    let stored_key = stored_key(&snapshot, &state)?;
+    let key = args.volume_backup_key_file.as_deref().map(read_key).transpose()?.or(stored_key);
+    let store = match &args.volume_backup_dir {
+        Some(dir) => Some(BackupStore::Directory(std::path::absolute(dir)?)),
+        None => args.source.s3.to_config()?.map(|it| BackupStore::S3(Box::new(it))),
+    };
+    let (volumes, claims) =
+        (objects(&state, "persistentvolumes")?, objects(&state, "persistentvolumeclaims")?);
+    let system = state.get(&Key::new("", "namespaces", "", "kube-system")?);
+    let cluster = system.map(|it| ClusterIds {
+        uid: it.value.uid.as_str().to_owned(),
+        store: snapshot.header.cluster.clone(),
+    });
+    let evidence = Evidence { cluster, ..Evidence::new(BTreeMap::new(), &volumes) };
+    let (drill, selection) =
+        (Drill { env: &env, store, key, evidence }, selection(&snapshot, &state)?);
+    let (results, warnings) = block_on(async {
+        let mut results = Vec::new();
+        for claim in &claims {
+            let volume =
+                volumes.iter().find(|it| json::text(it, "spec.claimRef.uid") == meta::uid(claim));
+            let Some(volume) = volume else { continue };
+            // A snapshot of 0.2 has no selection, but shows which volumes were due.
+            let selected = is_selected(&selection, claim)
+                || BackupRecord::of(volume).is_some_and(|it| it.due_at.is_some());
+            results.push(VolumeResult { selected, ..drill.check(volume).await });
+        }
+        let warnings = drill.other_claims(&results).await;
+        Ok((results, warnings.unwrap_or_else(|it| vec![error_chain(&it)])))
+    })?;
+    let n_missing = results.iter().filter(|it| it.selected && !it.restorable).count();
+    let age = env.wall().since(snapshot.header.saved_at).as_secs();
+    if args.output == OutputFormat::Json {
+        let snapshot = super::summary(&file, &snapshot);
+        print::json(&json!({
+            "snapshot": snapshot,
+            "ageSeconds": age,
+            "volumes": results,
+            "missing": n_missing,
+            "warnings": warnings,
+        }));
+    } else {
+        let (name, age) = (file.to_string_lossy(), format_duration(age));
+        println!(
+            "{} is intact and {age} old; later changes of objects would be lost\n",
+            escape(&name)
+        );
+        print_results(&results, &warnings, n_missing);
+    }
+    Ok(if n_missing == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn print_results(results: &[VolumeResult], warnings: &[String], n_missing: usize) {
+    let cells = |it: &VolumeResult| {
+        vec![
+            it.namespace.clone(),
+            it.claim.clone(),
+            if it.selected { "yes" } else { "no" }.to_owned(),
+            if it.restorable { "restorable" } else { "lost" }.to_owned(),
+            it.backup.as_deref().unwrap_or("-").chars().take(8).collect(),
+            it.age_seconds.map_or_else(|| "-".to_owned(), format_duration),
+            it.notes.join("; "),
+        ]
+    };
+    let rows: Vec<Vec<String>> = results.iter().map(cells).collect();
+    println!(
+        "{}",
+        print::table(
+            &["NAMESPACE", "CLAIM", "SELECTED", "RESULT", "BACKUP", "AGE", "NOTES"],
+            &rows
+        )
+    );
+    warnings.iter().for_each(|it| eprintln!("warning: {}", escape(it)));
+    let n_lost = results.iter().filter(|it| !it.restorable).count();
+    println!(
+        "{n_lost} of {} volumes would be lost, {n_missing} of them selected for backups",
+        results.len()
+    );
+}
+
+fn newest_snapshot(env: &Env, args: &SnapshotDrillArgs) -> anyhow::Result<PathBuf> {
+    let (location, files) = match &args.snapshot_dir {
+        Some(dir) => (dir.display().to_string(), list_dir(dir)?),
+        None => {
+            let config = args
+                .source
+                .s3
+                .to_config()?
+                .context("pass the --s3 flags, --snapshot-dir or a FILE")?;
+            (config.location(""), block_on(async { S3Client::new(env, &config)?.list("").await })?)
+        }
+    };
+    let newest =
+        files.into_iter().filter(FileEntry::is_snapshot).map(|it| (it.modified, it.name)).max();
+    let (_, name) = newest.with_context(|| format!("there are no snapshots in {location}"))?;
+    Ok(args.snapshot_dir.clone().unwrap_or_default().join(name))
+}
+
+fn objects(state: &ClusterState, resource: &str) -> anyhow::Result<Vec<Value>> {
+    let items = state.range(&format!("//{resource}/"), None, usize::MAX, None)?.items;
+    items
+        .iter()
+        .map(|it| {
+            kactor_json::parse(&it.value.body)
+                .with_context(|| format!("failed to parse {}", it.key))
+        })
+        .collect()
+}
+
+fn selection(snapshot: &SnapshotFileInfo, state: &ClusterState) -> anyhow::Result<ClaimSelection> {
+    let record = state
+        .get(&SettingsRecord::key())
+        .map(|it| serde_json::from_slice::<SettingsRecord>(&it.value.body));
+    let record = record.transpose().context("failed to read the snapshot's backup settings")?;
+    let shared = record.map(|it| it.shared(&snapshot.header.cluster)).unwrap_or_default();
+    Ok(HostBackupFlags::default().resolve(&shared)?.volumes.selection)
+}
+
+/// Also shows that the snapshot's keys can be loaded.
+fn stored_key(snapshot: &SnapshotFileInfo, state: &ClusterState) -> anyhow::Result<Option<String>> {
+    let runtime = HostRuntime::start();
+    let key = runtime.block_on(async {
+        let (_, api) = SourceCluster::open_keys(runtime.env(), &snapshot.header, state).await?;
+        let key = Key::new("", "secrets", KEY_SECRET_NAMESPACE, KEY_SECRET_NAME)?;
+        let Some(stored) = state.get(&key) else { return Ok(None) };
+        let secret = api
+            .decrypt_stored(&stored)
+            .context("failed to decrypt the key of the volumes' backups")?;
+        key_in(&kactor_json::parse(&secret)?).map(Some)
+    });
+    runtime.stop();
+    key.context("failed to start the async runtime")?
+}
+
+impl Drill<'_> {
+    async fn check(&self, volume: &Value) -> VolumeResult {
+        let (claim, mut notes) = (claim_of(volume), Vec::new());
+        let message = format!("reading the backup of {claim}");
+        let read =
+            Progress::new(self.env).during(&message, self.read_backup(volume, &mut notes)).await;
+        let mut result = VolumeResult {
+            namespace: claim.namespace,
+            claim: claim.name,
+            notes,
+            ..VolumeResult::default()
+        };
+        match read {
+            Ok(backup) => {
+                result.restorable = true;
+                result.has_guarantee = backup.has_guarantee();
+                result.notes.extend(
+                    (!result.has_guarantee).then(|| "the backup has no guarantee".to_owned()),
+                );
+                result.time = Some(backup.time.rfc3339());
+                result.age_seconds = Some(self.env.wall().since(backup.time).as_secs());
+                result.backup = Some(backup.id);
+            }
+            Err(error) => result.notes.push(error_chain(&error)),
+        }
+        result
+    }
+
+    fn repository(&self, claim: &ClaimName) -> anyhow::Result<Repository> {
+        let password = self
+            .key
+            .clone()
+            .context("the snapshot has no key for backups; pass --volume-backup-key-file")?;
+        let store = self.store.clone().context("pass the --s3 flags or --volume-backup-dir")?;
+        Ok(Repository { store, path: format!("{REPOSITORIES_DIR}/{claim}"), password })
+    }
+
+    async fn read_backup(&self, volume: &Value, notes: &mut Vec<String>) -> anyhow::Result<Backup> {
+        ensure!(
+            !host_of(volume).is_empty(),
+            "it is not a local volume, so kactor does not back it up"
+        );
+        let mut repository = self.repository(&claim_of(volume))?;
+        let evidence = Evidence { backups: repository.list().await?, ..self.evidence.clone() };
+        let newer = newer_backup(&evidence, volume);
+        notes.extend(
+            newer.map(|it| {
+                format!("a later PVC of this name has the newer backup {}", it.short_id())
+            }),
+        );
+        let heads = rebuild_choice(&evidence, volume);
+        if heads.len() > 1 {
+            let names: Vec<String> = heads.iter().map(ToString::to_string).collect();
+            notes.push(format!("a rebuild would wait for you to choose {}", names.join(" or ")));
+        }
+        let mut backups: Vec<Backup> =
+            heads.iter().filter_map(Candidate::as_backup).cloned().collect();
+        if let Some(unfinished) = RestoreOrder::of(volume).filter(|_| backups.is_empty()) {
+            repository = self.repository(&unfinished.source)?;
+            backups = repository.list().await?;
+            backups.retain(|it| Some(&it.id) == unfinished.backup.as_ref());
+        }
+        for backup in &backups {
+            let read =
+                repository.verify(Verification::OneBackup(backup.id.clone()), &mut |_| ()).await;
+            read.with_context(|| format!("failed to read backup {}", backup.short_id()))?;
+        }
+        backups
+            .into_iter()
+            .max_by_key(|it| (it.has_guarantee(), it.time))
+            .context("it has no backup")
+    }
+
+    /// Names the PVCs that were deleted before the snapshot, or got their volume after it.
+    async fn other_claims(&self, results: &[VolumeResult]) -> anyhow::Result<Vec<String>> {
+        let mut warnings = Vec::new();
+        let Some(store) = &self.store else { return Ok(warnings) };
+        for namespace in store.list_directories(self.env, REPOSITORIES_DIR).await? {
+            for name in
+                store.list_directories(self.env, &format!("{REPOSITORIES_DIR}/{namespace}")).await?
+            {
+                if !results.iter().any(|it| it.namespace == namespace && it.claim == name) {
+                    warnings.push(format!(
+                        "{namespace}/{name} has backups but no volume in the snapshot; they were not read, and only \
+                         `kactor volume restore` would bring it back"
+                    ));
+                }
+            }
+        }
+        Ok(warnings)
+    }
+}

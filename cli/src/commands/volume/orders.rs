@@ -1,0 +1,302 @@
+//! Announces, stores and follows what `kactor volume restore` and `kactor volume use` have planned.
+//!
+//! A stored order is carried out without the command.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, bail, ensure};
+use kactor_json::Value;
+use kactor_model::{json, meta};
+use kactor_protocol::node_calls::ClaimName;
+use kactor_text::format::{error_chain, format_duration};
+use kactor_text::terminal::escape;
+use kactor_volume_model::commands::HostCommand;
+use kactor_volume_model::records::{RestoreOrder, claim_of, host_of, uses_claim};
+use kactor_volume_model::report::CopyState;
+use kactor_volume_ops::evidence::{Candidate, Evidence, HostAnswer};
+use kactor_volume_ops::plan::{self, NewClaim, Stamp, VolumePlan};
+
+use super::backup::{BackupRow, describe, print_json};
+use super::backup_hosts::{BackupHosts, VOLUMES_PATH, claims_path};
+use crate::flags::OutputFormat;
+use crate::prompt::confirm;
+
+/// How often a write is tried while a host's writes to the PV come first.
+pub(super) const WRITE_TRIES_MAX: u32 = 8;
+
+/// A PV and the order that was put on it, if it needed one.
+pub(super) type OrderedVolume = (Value, Option<RestoreOrder>);
+
+pub(super) struct Orders<'a> {
+    pub hosts: &'a BackupHosts,
+    pub is_confirmed: bool,
+}
+
+/// Says what becomes of the volume's directories.
+fn describe_losers(evidence: &Evidence, volume: &Value, order: &RestoreOrder) -> Vec<String> {
+    let (host, old_host, mut lines) = (order.host.as_str(), host_of(volume), Vec::new());
+    let subject = match host == old_host {
+        true => "its current data".to_owned(),
+        false => {
+            lines.push(format!("its data on {old_host} is no longer used"));
+            format!("its other directory on {host}")
+        }
+    };
+    let Some(report) = evidence.report(host) else {
+        lines.push(match order.only_if_missing {
+            true => format!("if {host} has a directory of it, that is kept instead"),
+            false => format!("{subject} goes to the trash, which a host of 0.2 may empty at once"),
+        });
+        return lines;
+    };
+    let is_in_the_way = report.copies.iter().any(|it| {
+        it.volume == meta::name(volume) && !it.is_in_trash() && order.local != Some(it.to_ref())
+    });
+    if is_in_the_way {
+        lines.push(match report.trash_retention_ms {
+            _ if order.only_if_missing && host == old_host => format!("{subject} is kept instead"),
+            0 => format!("{subject} is DELETED, because the trash of {host} is switched off"),
+            ms => format!("{subject} goes to the trash for {}", format_duration(ms / 1000)),
+        });
+    }
+    lines
+}
+
+fn warn(evidence: &Evidence, chosen: &Candidate) {
+    for warning in plan::warnings(evidence, chosen) {
+        eprintln!("warning: {}", escape(&warning));
+    }
+}
+
+impl Orders<'_> {
+    pub fn confirm(&self) -> anyhow::Result<()> {
+        ensure!(self.is_confirmed || confirm("a restore")?, "nothing was changed");
+        Ok(())
+    }
+
+    /// Fails if the host lacks the disk or the space.
+    async fn check(
+        &self,
+        evidence: &Evidence,
+        order: &RestoreOrder,
+        volume: Option<&Value>,
+    ) -> anyhow::Result<()> {
+        let host = order.host.as_str();
+        if let Some(HostAnswer::Silent(error)) = evidence.hosts.get(host) {
+            bail!("{host} does not say what it holds: {error}");
+        }
+        let backup =
+            order.backup.clone().filter(|_| order.local.is_none() && !evidence.runs_0_2(host));
+        let Some(backup) = backup else { return Ok(()) };
+        let (source, volume) = (order.source.clone(), volume.map(|it| meta::name(it).to_owned()));
+        let checked =
+            self.hosts.send(host, HostCommand::CheckRestore { source, backup, volume }).await;
+        checked
+            .map(drop)
+            .with_context(|| format!("failed to restore {}; nothing was changed", order.source))
+    }
+
+    /// Checks the plan, and prints what it does.
+    pub async fn announce(
+        &self,
+        evidence: &Evidence,
+        volume: &Value,
+        plan: &VolumePlan,
+    ) -> anyhow::Result<()> {
+        let claim = claim_of(volume);
+        let what = plan
+            .chosen
+            .as_ref()
+            .map_or_else(|| "its unfinished restore".to_owned(), ToString::to_string);
+        let Some(order) = &plan.order else {
+            eprintln!(
+                "{claim} keeps {}; its other copies stay where they are, as outdated",
+                escape(&what)
+            );
+            return Ok(());
+        };
+        self.check(evidence, order, Some(volume)).await?;
+        let mut lines = describe_losers(evidence, volume, order);
+        if !order.only_if_missing || order.host != host_of(volume) {
+            let pods = self
+                .hosts
+                .client
+                .get(&format!("/api/v1/namespaces/{}/pods", claim.namespace))
+                .await?
+                .json()?;
+            for pod in json::list(&pods, "items").iter().filter(|it| uses_claim(it, &claim.name)) {
+                let (name, node) = (meta::name(pod), json::text(pod, "spec.nodeName"));
+                if !json::list(pod, "metadata.ownerReferences").is_empty() {
+                    lines.push(format!("pod {name} is restarted"));
+                    continue;
+                }
+                ensure!(
+                    evidence.report(node).is_none() && !evidence.runs_0_2(node),
+                    "pod {name} uses the volume, and nothing would create it again; delete it first"
+                );
+                lines.push(format!("pod {name} has no controller; create it again"));
+            }
+        }
+        eprintln!("{claim} gets the data of {} on {}", escape(&what), order.host);
+        lines.iter().for_each(|it| eprintln!("  - {}", escape(it)));
+        plan.chosen.iter().for_each(|it| warn(evidence, it));
+        Ok(())
+    }
+
+    /// Returns `false` if the PV has changed since it was read.
+    pub async fn annotate(&self, volume: &Value, annotations: &Value) -> anyhow::Result<bool> {
+        let path = format!("{VOLUMES_PATH}/{}", meta::name(volume));
+        let response =
+            self.hosts.client.merge_patch(&path, &plan::annotate(volume, annotations)).await?;
+        if response.code == 409 { Ok(false) } else { response.json().map(|_| true) }
+    }
+
+    pub async fn store(&self, volume: &Value, plan: VolumePlan) -> anyhow::Result<OrderedVolume> {
+        for _ in 0..WRITE_TRIES_MAX {
+            let current = self.hosts.get(&format!("{VOLUMES_PATH}/{}", meta::name(volume))).await?;
+            let Some(current) = current.filter(|it| plan::is_still_valid(volume, it)) else {
+                break;
+            };
+            if self.annotate(&current, &plan.annotations).await? {
+                if let Some(order) = &plan.order {
+                    self.hosts.send(&order.host, HostCommand::StartRestores).await?;
+                }
+                return Ok((current, plan.order));
+            }
+        }
+        bail!("the volume of {} has changed; try again", claim_of(volume))
+    }
+
+    /// Gives an existing PVC the data of `chosen`, once the user agrees.
+    pub async fn replace(
+        &self,
+        evidence: &Evidence,
+        volume: &Value,
+        chosen: Candidate,
+        host: &str,
+    ) -> anyhow::Result<OrderedVolume> {
+        let plan = plan::replace(evidence, volume, chosen, host, Stamp::new(&self.hosts.env))?;
+        self.announce(evidence, volume, &plan).await?;
+        self.confirm()?;
+        self.store(volume, plan).await
+    }
+
+    /// Creates the PVC `name` with the data of a copy of the PVC `source`.
+    pub async fn create(
+        &self,
+        evidence: &Evidence,
+        (source, chosen): (&ClaimName, &Candidate),
+        name: &ClaimName,
+        node: &Value,
+    ) -> anyhow::Result<OrderedVolume> {
+        let BackupHosts { env, client } = self.hosts;
+        let volume_name = format!("pvc-{}", env.random_uuid());
+        let new = NewClaim::new(
+            evidence,
+            (source, chosen),
+            (name, volume_name.as_str()),
+            node,
+            Stamp::new(env),
+        )?;
+        self.check(evidence, &new.order, None).await?;
+        let (class, size) = (&new.description.storage_class, &new.description.size);
+        eprintln!(
+            "{}",
+            escape(&format!(
+                "{name} is created ({size}, class {class}) with {chosen}, the data of {source}"
+            ))
+        );
+        warn(evidence, chosen);
+        self.confirm()?;
+        let class =
+            self.hosts.get(&format!("/apis/storage.k8s.io/v1/storageclasses/{class}")).await?;
+        let policy = match chosen.as_local() {
+            Some((_, copy)) if copy.state == CopyState::Retained => "Retain",
+            _ => class
+                .as_ref()
+                .and_then(|it| json::opt_text(it, "reclaimPolicy"))
+                .unwrap_or("Delete"),
+        };
+        let claims = claims_path(&name.namespace);
+        let claim = client.post(&claims, &new.claim()).await?.json();
+        let claim = claim.with_context(|| format!("failed to create PVC {name}"))?;
+        let volume = client.post(VOLUMES_PATH, &new.volume(meta::uid(&claim), policy)).await?;
+        // After any other error, the PV may exist.
+        if (400..500).contains(&volume.code) {
+            client.delete(&format!("{claims}/{}", name.name)).await?;
+        }
+        let volume = volume.json().with_context(|| format!("failed to create the PV of {name}"))?;
+        self.hosts.send(&new.order.host, HostCommand::StartRestores).await?;
+        Ok((volume, Some(new.order)))
+    }
+
+    pub async fn follow(
+        &self,
+        ordered: &[OrderedVolume],
+        output: OutputFormat,
+    ) -> anyhow::Result<ExitCode> {
+        let (mut rows, mut code) = (Vec::new(), ExitCode::SUCCESS);
+        for (volume, order) in ordered {
+            let (claim, name) = (claim_of(volume), meta::name(volume));
+            let host = order.as_ref().map_or(host_of(volume), |it| it.host.as_str());
+            let result = match order {
+                Some(order) => self
+                    .hosts
+                    .follow(&claim, (host, &order.job(name)), Some(name))
+                    .await
+                    .map(|it| it.backup),
+                None => Ok(None),
+            };
+            match result {
+                Ok(backup) => {
+                    if output == OutputFormat::Text {
+                        let what = backup.as_ref().map(|it| format!("restored {}", describe(it)));
+                        println!("{claim}: {} on {host}", what.as_deref().unwrap_or("its data is"));
+                    }
+                    rows.extend(backup.map(|it| BackupRow::new(&claim, &it)));
+                }
+                Err(error) => {
+                    eprintln!("kactor: failed to restore {claim}: {}", error_chain(&error));
+                    code = ExitCode::FAILURE;
+                }
+            }
+        }
+        if output == OutputFormat::Json {
+            print_json(&rows)?;
+        }
+        Ok(code)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_json::json;
+    use kactor_protocol::Timestamp;
+    use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
+
+    use super::*;
+
+    #[test]
+    fn promises_the_trash_only_for_data_that_goes_there() {
+        let volume =
+            json!({ "metadata": { "name": "pvc-1", "labels": { LOCAL_PV_NODE_LABEL: "a" } } });
+        for (host, name, retention_ms, expected) in [
+            ("a", "pvc-1", 60_000, "its current data goes to the trash"),
+            ("a", "pvc-1", 0, "its current data is DELETED"),
+            ("a", "pvc-2", 60_000, ""),
+            (
+                "b",
+                "pvc-1",
+                60_000,
+                "its data on a is no longer used; its other directory on b goes",
+            ),
+        ] {
+            let report = json!({ "copies": [{ "volume": name, "path": "/", "state": "orphan" }], "trashRetentionMs": retention_ms });
+            let answer = HostAnswer::of_response(200, report.to_string().as_bytes());
+            let evidence = Evidence::new([(host.to_owned(), answer)].into(), &[]);
+            let order = RestoreOrder::new(&volume, host, Timestamp::EPOCH);
+            let text = describe_losers(&evidence, &volume, &order).join("; ");
+            assert!(text.starts_with(expected) && text.is_empty() == expected.is_empty(), "{text}");
+        }
+    }
+}
