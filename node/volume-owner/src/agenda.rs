@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const RUNNING_VOLUMES_MAX: usize = 16;
+/// Work fails for a moment at every start and election.
+const QUIET_FAILURES_MAX: u32 = 4;
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Each try may download a backup.
 const ORDER_RETRY_MAX: Duration = Duration::from_secs(300);
@@ -81,7 +83,7 @@ impl Agenda {
     /// Errors of orders are left out, because they are on their PVs.
     pub fn first_error(&self) -> Option<String> {
         let mut items = self.0.iter().filter(|it| !matches!(it.0, Work::Order(_)));
-        items.find_map(|it| it.1.error.clone())
+        items.find(|it| it.1.n_failures > QUIET_FAILURES_MAX)?.1.error.clone()
     }
 }
 

@@ -48,13 +48,6 @@ pub(crate) struct BackupQueue {
     stored_but_failed: RefCell<BTreeMap<String, Timestamp>>,
     /// The time from which the next round is scheduled. `None` while a backup is missing.
     complete_at: Cell<Option<Timestamp>>,
-    started_at: Duration,
-}
-
-impl BackupQueue {
-    pub fn new(started_at: Duration) -> Self {
-        Self { started_at, ..Self::default() }
-    }
 }
 
 /// A volume of a group.
@@ -182,7 +175,10 @@ impl Owner {
                 tracing::warn!(volume = name, error = record.error, "failed to back up a volume");
             }
             // Without a place for backups, only a mistaken command gets here.
-            if self.host.setup.backups.policy().has_store || member.jobs.is_empty() {
+            let is_expected = self.host.setup.backups.policy().has_store || member.jobs.is_empty();
+            // Giving way to a move is no problem of the volume, whose next host backs it up.
+            let has_given_way = result.is_err() && self.host.states.borrow().is_doing(name, Activity::Sending);
+            if is_expected && !has_given_way {
                 self.save_record(name, record).await;
             }
             member.jobs.iter().for_each(|it| self.jobs.finish(it, &result));

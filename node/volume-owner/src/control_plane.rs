@@ -108,7 +108,12 @@ impl Owner {
         let BackupReply::Cluster(cluster) = self.call(BackupCall::ReadCluster).await? else {
             bail!(WRONG_REPLY)
         };
-        self.cluster.lock().clone_from(&cluster);
+        let before = cluster.clone().and_then(|it| self.cluster.lock().replace(it));
+        if before.is_some() && before != cluster {
+            // The store was restored from a snapshot, which ends all transfers.
+            self.transfers.clear();
+            self.copies_changed();
+        }
         Ok(cluster)
     }
 

@@ -36,7 +36,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 #[derive(Clone)]
 struct Restore {
     order: RestoreOrder,
-    assigned: VolumeAssignment,
+    claim_uid: String,
     job: String,
     /// The volume's directory so far. `None` in a takeover.
     own: Option<Volume>,
@@ -77,7 +77,7 @@ impl Restore {
         if is_labeled || state == StagingState::Published {
             return Ok(NextStep::Finish);
         }
-        if let Some(own) = self.own.as_ref().filter(|_| order.only_if_missing)
+        if let Some(own) = self.own.as_ref().filter(|_| order.only_if_missing && !self.is_in_place())
             && store.disk.exists(&own.dir)?
         {
             return Ok(NextStep::Keep);
@@ -99,6 +99,7 @@ impl Restore {
         if let Some(own) = self.own.as_ref().filter(|_| !self.is_in_place())
             && store.check_disk(own.parent())?.is_none()
         {
+            let _ = store.settle(own, |_| ()); // A directory that is not the current copy keeps its label.
             store.put_in_trash(own, TrashCause::Replaced, extent, now)?;
         }
         let label = Label::new(target, order.next.clone().unwrap_or_else(|| target.current()));
@@ -127,10 +128,8 @@ impl Restore {
 
 impl Owner {
     pub async fn find_orders(&self) -> WorkResult {
-        if self.cluster.lock().is_none() {
-            self.read_cluster().await?;
-        }
-        let mut orders = BTreeMap::new();
+        self.read_cluster().await?;
+        let mut orders: BTreeMap<String, RestoreOrder> = BTreeMap::new();
         for volume in self.list_volumes().await? {
             orders.extend(self.order_of(&volume).map(|it| (volume.name, it)));
         }
@@ -159,15 +158,16 @@ impl Owner {
         let assigned = self.list_volumes().await?.into_iter().find(|it| it.name == name);
         let order = assigned.as_ref().and_then(|it| self.order_of(it));
         self.discard_staged(name, order.as_ref().map(|it| it.attempt)).await?;
-        let (Some(assigned), Some(order)) = (assigned, order) else { return Ok(None) };
+        let (Some(assigned), Some(mut order)) = (assigned, order) else { return Ok(None) };
         if !self.is_listed(name, &order) || !self.host.observed.lock().is_listed {
             self.host.wake(Work::FindOrders);
             return Ok(Some(POLL_INTERVAL));
         }
         let volume = self.assigned_volume(&assigned)?;
+        self.locate_copy(&mut order, &volume).await?;
         let target = Volume { dir: target_dir(&order, &volume), ..volume.clone() };
         let own = (assigned.host == self.host.setup.host).then_some(volume);
-        let restore = Restore { job: order.job(name), order, assigned, own, target };
+        let restore = Restore { job: order.job(name), order, claim_uid: assigned.claim_uid, own, target };
         // Without a job, only the progress is missing.
         let _ = self.jobs.add(&restore.job, "a backup of the volume");
         let permit = self.begin(&[name], Activity::Restoring).await;
@@ -183,6 +183,18 @@ impl Owner {
         self.discard_staged(name, None).await.map(|()| None)
     }
 
+    /// An undo names its copy only by identity. After a crash, that may be in place already.
+    async fn locate_copy(&self, order: &mut RestoreOrder, volume: &Volume) -> anyhow::Result<()> {
+        let Some(local) = order.local.as_mut().filter(|it| it.path.is_empty()) else { return Ok(()) };
+        let found = self.report().await?.copies.into_iter().find(|it| {
+            let wanted = if it.is_in_trash() { &local.identity } else { &order.next };
+            it.volume == volume.name && it.identity.as_ref().zip(wanted.as_ref()).is_some_and(|(a, b)| a.is_same_state(b))
+        });
+        // Without a copy, the order then fails like any other whose copy is gone.
+        local.path = found.map_or_else(|| volume.dir.display().to_string(), |it| it.path);
+        Ok(())
+    }
+
     /// Also returns whether the order is gone.
     async fn run_order(&self, restore: &Restore, permit: &Permit) -> (anyhow::Result<JobResult>, bool) {
         let result = match self.prepare(restore, permit).await {
@@ -195,6 +207,7 @@ if !is_ended { self.note_failure(restore, &error).await; }
         };
         match self.put_in_place(restore, permit).await {
             Ok(step) => {
+                let _ = self.publish().await; // An undo looks for the replaced data there. The agenda retries it.
                 let finished = self.finish_order(restore, step).await;
                 let is_ended = finished.is_ok();
                 (finished.map(|()| result), is_ended)
@@ -216,8 +229,8 @@ if !is_ended { self.note_failure(restore, &error).await; }
         let Restore { order, own, target, .. } = restore;
         let is_known = order.local.is_none() || self.parents().await?.contains(target.parent());
         ensure!(is_known, "{:?} is not a directory for volumes", target.parent());
-        if let Some(own) = own.as_ref().filter(|_| order.only_if_missing && order.local.is_none()) {
-            // What the claim had when it was deleted is newer than its backups.
+        if let Some(own) = own.as_ref().filter(|_| order.only_if_missing && order.next.is_none()) {
+            // What the claim had when it was deleted is newer than its backups, but 0.2 does not look for it.
             let _permit = self.begin(&[own.name.as_str()], Activity::Checking).await;
             self.on_volume(own, Store::recover_deleted).await?;
         }

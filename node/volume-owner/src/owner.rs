@@ -113,6 +113,7 @@ impl Drop for Permit {
 /// One life of the actor.
 pub(crate) struct Owner {
     pub host: Arc<Host>,
+    pub started_at: Duration,
     pub cluster: Mutex<Option<ClusterIds>>,
     /// The orders for this host as of the last list, by volume.
     pub orders: Mutex<BTreeMap<String, RestoreOrder>>,
@@ -133,7 +134,8 @@ impl Owner {
             [Work::FindOrders, Work::ScheduledBackups, Work::Leftovers, Work::Sweep, Work::Publish, Work::Events];
         volumes.into_iter().map(Work::Volume).chain(standing).for_each(|it| host.wake(it));
         Self {
-            backups: BackupQueue::new(host.env.monotonic()),
+            backups: BackupQueue::default(),
+started_at: host.env.monotonic(),
             host,
             cluster: Mutex::default(),
             orders: Mutex::default(),

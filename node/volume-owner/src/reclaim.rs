@@ -45,7 +45,9 @@ impl Host {
 impl Owner {
     pub async fn reclaim(&self, name: &str) -> WorkResult {
         let _permit = self.begin(&[name], Activity::Trashing).await;
-        let Some(pv) = self.read_own_pv(name).await? else { return Ok(None) };
+        let Some(pv) = self.read_own_pv(name).await? else {
+ return Ok(Some(SWEEP_PERIOD)); // Until the watch confirms that it is gone.
+};
         let (action, volume) = (reclaim_action(&pv, &self.host.setup.host), self.volume_of(&pv)?);
         if action == ReclaimAction::Nothing {
             return Ok(None);
@@ -103,9 +105,10 @@ impl Owner {
 
     pub async fn sweep(&self) -> WorkResult {
         // One disk that fails must not keep the others full.
-        let mut cleared = Ok(());
+        let mut has_copies: anyhow::Result<bool> = Ok(false);
         for parent in self.parents().await? {
-            cleared = self.clear_unfinished_copies(parent).await.and(cleared);
+            let result = self.clear_unfinished_copies(parent).await;
+has_copies = has_copies.and_then(|before| Ok(result? || before));
         }
         let (is_listed, mut held) = {
             let observed = self.host.observed.lock();
@@ -134,6 +137,6 @@ impl Owner {
             })
         });
         let has_entries = sweep.await?;
-        cleared.map(|()| has_entries.then_some(SWEEP_PERIOD))
+        Ok((has_copies? || has_entries).then_some(SWEEP_PERIOD))
     }
 }

@@ -119,7 +119,7 @@ impl Owner {
     pub async fn find_copy(&self, wanted: &CopyRef) -> anyhow::Result<HostCopy> {
         let mut copies = self.report().await?.copies.into_iter();
         let found = copies.find(|it| is_named(wanted, Path::new(&it.path), it.identity.as_ref()));
-        found.with_context(|| format!("the copy at {:?} is gone; see `kactor volume list`", wanted.path))
+        found.context("this host no longer has that copy; see `kactor volume list`")
     }
 
     pub async fn publish(&self) -> WorkResult {

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use kactor_disk_budget::{FileSystem, Ladder, Space};
+use kactor_model::meta;
+use kactor_model::well_known::TRANSFER_ANNOTATION;
 
 use crate::owner::{Host, Owner, Permit};
 use crate::states::Activity;
@@ -18,6 +20,8 @@ pub(crate) const BLOCK_BYTES: u64 = 4096;
 const RECORDS_SPACE: Space = Space { bytes: 16 * BLOCK_BYTES, inodes: 16 };
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const GIVE_UP_TIMEOUT: Duration = Duration::from_secs(60);
+/// After this time without a request, no leader is about to switch a PV to a sealed copy.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(3600);
 
 impl Host {
     /// Whether the trash must give way.
@@ -83,7 +87,8 @@ impl Owner {
     }
 
     /// Removes the partial copies that nothing will continue and, on a disk that is short of space, all of them.
-    pub async fn clear_unfinished_copies(&self, parent: PathBuf) -> anyhow::Result<()> {
+    /// Returns whether a later sweep must look again.
+    pub async fn clear_unfinished_copies(&self, parent: PathBuf) -> anyhow::Result<bool> {
         let ladder = self.enforce_budget(&parent).await?;
         let is_short = ladder.must_trash_give_way();
         if is_short {
@@ -95,21 +100,40 @@ impl Owner {
             Some(_) => Ok(Vec::new()),
             None => store.finish_destroying(&parent).and_then(|()| store.attempts(&parent)),
         });
-        for (volume, attempt) in attempts.await? {
+        let attempts = attempts.await?;
+        let has_attempts = !attempts.is_empty();
+for (volume, attempt) in attempts {
+            // Freeing a full disk must not wait for a control host.
+let is_forgotten = !is_short && self.is_forgotten(&volume.name).await;
             if !self.host.states.borrow().is_idle(&volume.name) {
                 continue;
             }
             let _permit = self.begin(&[volume.name.as_str()], Activity::Receiving).await;
+            let host = self.host.clone();
             let clear = self.on_volume(&volume, move |store, volume| {
                 let (staging, staged) = (store.staging(volume, attempt), store.unfinished()?.staged);
-                let resumes = !is_short && staged.iter().any(|it| it.dir == volume.dir && it.attempt == attempt);
-                if !resumes && staging.state()? == StagingState::Partial {
-                    staging.discard()?;
+                let is_ordered = staged.iter().any(|it| it.dir == volume.dir && it.attempt == attempt);
+                match staging.state()? {
+                    StagingState::Partial if is_short || !is_ordered => {}
+                    _ if is_ordered || !is_forgotten => return Ok(()),
+                    StagingState::Sealed => {
+                        host.warn(None, "VolumeCopyRemoved", "removed the copy of a move or clone that never ended");
+                    }
+                    _ => {}
                 }
-                Ok(())
+                staging.discard()
             });
             clear.await?;
         }
-        Ok(())
+        Ok(has_attempts)
+    }
+
+    /// Whether no transfer can still want a copy of this volume.
+    async fn is_forgotten(&self, name: &str) -> bool {
+        if self.host.env.monotonic() < self.started_at + SWITCH_TIMEOUT {
+            return false;
+        }
+        let Ok(pv) = self.read_own_pv(name).await else { return false };
+        pv.is_none_or(|it| meta::annotation(&it, TRANSFER_ANNOTATION).is_none()) && !self.transfers.has(name)
     }
 }

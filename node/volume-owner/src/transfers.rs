@@ -60,6 +60,10 @@ impl Transfers {
         self.0.borrow().keys().map(|it| it.0.clone()).collect()
     }
 
+    pub fn clear(&self) {
+ self.0.borrow_mut().clear();
+}
+
     pub fn has(&self, volume: &str) -> bool {
         self.0.borrow().keys().any(|it| it.0 == volume)
     }
@@ -110,7 +114,7 @@ struct IncomingCopy {
     permit: Permit,
 }
 
-/// On average, each file leaves half of its last block unused, and small files leave more.
+/// Each file may leave most of its last block unused.
 fn on_disk_size(bytes: u64, inodes: u64) -> Space {
     Space { bytes: bytes.saturating_add(inodes.saturating_mul(BLOCK_BYTES)), inodes }
 }
@@ -165,7 +169,7 @@ impl Owner {
         // With more than the map and the caller, a request waits for it.
         if Rc::strong_count(side) == 2 {
             self.transfers.0.borrow_mut().remove(key);
-            self.host.wake(Work::Publish);
+            self.copies_changed();
         }
     }
 

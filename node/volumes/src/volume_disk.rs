@@ -49,7 +49,7 @@ pub trait VolumeDisk: Send + Sync {
     fn create_private_dir(&self, dir: &Path) -> io::Result<()>;
     /// Creates a directory for pods unless it exists. It gets the quota if that is possible and not 0.
     fn create_volume_dir(&self, dir: &Path, quota_bytes: u64) -> io::Result<()>;
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    fn rename_synced(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Succeeds if the directory does not exist. A crash can leave a part of it.
     fn remove_tree(&self, dir: &Path) -> io::Result<()>;
     /// Makes all of the directory's file system durable.
@@ -144,7 +144,7 @@ impl VolumeDisk for HostDisk {
         Ok(())
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+    fn rename_synced(&self, from: &Path, to: &Path) -> io::Result<()> {
         if fs::symlink_metadata(from)?.is_dir() {
             unmount_below(from)?;
         }

@@ -339,7 +339,7 @@ fn worker_without_flags_gets_the_clusters_bucket_without_a_restart() {
         ["--s3-endpoint", endpoint.as_str()],
         ["--s3-bucket", BUCKET],
         ["--volume-backup-key-file", key.as_str()],
-        ["--volume-backup-schedule", "@every 100h"],
+        ["--volume-backup-schedule", "@every 5s"],
         ["--volume-backup-class", "local"],
     ];
     for (access, lacks_credentials) in [
@@ -356,9 +356,10 @@ fn worker_without_flags_gets_the_clusters_bucket_without_a_restart() {
                 .ok_or(problems)
         });
     }
-    wait_until("the worker backs up its volume", || {
-        let output = hosts.all()[0].kactor(&["volume", "backup", "data"]);
-        if output.is_ok() { Ok(()) } else { Err(output.combined()) }
+    wait_until("the worker backs up its volume on the cluster's schedule", || {
+        let record = kubectl.ok(&["get", "pv", "-o", "yaml"]);
+        if record.contains("lastSuccess") { Ok(()) } else { Err(record) }
     });
+    stdout_of(hosts.all()[0].kactor(&["volume", "restore", "data", "--to", "copy", "--yes"]));
     server.curl("GET", "/volumes/default/data/config").unwrap();
 }

@@ -24,7 +24,7 @@ use crate::store::unless_full;
 /// Beside the volumes, so that file system snapshots and reflinks are possible.
 const SCRATCH_DIR: &str = ".backup";
 /// For what a volume grows by while it is read.
-const GROWTH_BYTES: u64 = 256 << 20;
+const GROWTH_BYTES: u64 = 64 << 20;
 const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct Captured {

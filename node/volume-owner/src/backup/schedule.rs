@@ -46,7 +46,7 @@ impl Owner {
         let wait = match queue.complete_at.get() {
             Some(last) => schedule.due_at(last, now).map_or(CLOCK_CHECK_INTERVAL, |it| it.since(now)),
             // A backup would slow down the recovery of pods.
-            None => (queue.started_at + schedule.delay(now)).saturating_sub(env.monotonic()),
+            None => (self.started_at + schedule.delay(now)).saturating_sub(env.monotonic()),
         };
         if !wait.is_zero() {
             return Ok(Some(wait.min(CLOCK_CHECK_INTERVAL)));

@@ -59,15 +59,14 @@ impl Owner {
     }
 
     /// The cause may be damage that the samples have missed, and that new backups would share.
-    async fn mark_damaged(&self, Restore { order, assigned, own, .. }: &Restore) {
-        if own.is_none() || order.source != assigned.claim {
-            return;
-        }
-        // A backup may have ended meanwhile. An outdated record does less harm than damage that is forgotten.
+    async fn mark_damaged(&self, Restore { order, own, .. }: &Restore) {
+        let Some(own) = own.as_ref().filter(|it| it.claim.as_ref() == Some(&order.source)) else { return };
+        // A backup may have just ended. An outdated record does less harm than damage that is forgotten.
         let volumes = self.list_volumes().await.unwrap_or_default();
-        let record = volumes.iter().find(|it| it.name == assigned.name).unwrap_or(assigned).record();
+        let record = volumes.iter().find(|it| it.name == own.name).map(|it| it.record());
+        let record = record.or_else(|| BackupRecord::of(&self.observed_pv(&own.name)?)).unwrap_or_default();
         if !record.is_damaged {
-            self.save_record(&assigned.name, BackupRecord { is_damaged: true, ..record }).await;
+            self.save_record(&own.name, BackupRecord { is_damaged: true, ..record }).await;
         }
     }
 
@@ -91,13 +90,13 @@ impl Owner {
     }
 
     async fn find_backup(&self, restore: &Restore, store: &dyn Repositories) -> anyhow::Result<(String, Space)> {
-        let Restore { order, assigned, .. } = restore;
+        let Restore { order, target, claim_uid, .. } = restore;
         let id = match &order.backup {
             Some(id) => id.clone(),
             None => {
                 // An earlier PVC of this name may have belonged to somebody else.
                 let mut backups = store.list(&order.source, OnOutage::Wait).await?.into_iter();
-                let newest = backups.rfind(|it| it.is_of(&assigned.name, &assigned.claim_uid));
+                let newest = backups.rfind(|it| it.is_of(&target.name, claim_uid));
                 let location = store.location(&order.source);
                 newest.with_context(|| format!("{location} has no backup of this volume"))?.id
             }

@@ -45,7 +45,7 @@ impl Store {
         }
     }
 
-    /// Comes before anything is created in `parent`.
+    /// Comes before a label or a copy is created in `parent`.
     pub fn prepare_disk(&self, parent: &Path) -> anyhow::Result<()> {
         self.require_disk(parent)?;
         unless_full(self.keep_spare_blocks())?;

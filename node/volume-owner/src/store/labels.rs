@@ -92,16 +92,17 @@ impl Store {
     pub fn move_in(&self, from: &Path, volume: &Volume, label: Option<&Label>) -> anyhow::Result<()> {
         ensure!(!self.disk.exists(&volume.dir)?, "{} exists already", volume.dir.display());
         self.set_label(volume, label)?;
-        Ok(self.disk.rename(from, &volume.dir)?)
+        Ok(self.disk.rename_synced(from, &volume.dir)?)
     }
 
     /// Creates the directory of a volume that no pod has used, unless it exists.
     pub fn create(&self, volume: &Volume) -> anyhow::Result<()> {
-        self.prepare_disk(volume.parent())?;
+        self.require_disk(volume.parent())?;
         if !self.disk.exists(&volume.dir)? {
             self.set_label(volume, None)?;
         }
-        Ok(self.disk.create_volume_dir(&volume.dir, 0)?)
+        self.disk.create_volume_dir(&volume.dir, 0)?;
+        self.require_disk(volume.parent()) // This marks a new disk.
     }
 
     /// Fails unless the directory is the PV's current copy. Brings its label up to date, and applies `change` to it.

@@ -92,7 +92,7 @@ impl Staging<'_> {
     pub fn seal(&self) -> anyhow::Result<()> {
         self.store.disk.sync(self.volume.parent())?;
         if self.state()? != StagingState::Sealed {
-            self.store.disk.rename(&self.attempt_dir(PARTIAL), &self.attempt_dir(SEALED))?;
+            self.store.disk.rename_synced(&self.attempt_dir(PARTIAL), &self.attempt_dir(SEALED))?;
         }
         Ok(())
     }
@@ -115,7 +115,7 @@ impl Staging<'_> {
         }
         if disk.exists(&self.attempt_dir(SEALED))? {
             // A half-removed copy must not look complete.
-            disk.rename(&self.attempt_dir(SEALED), &self.attempt_dir(PARTIAL))?;
+            disk.rename_synced(&self.attempt_dir(SEALED), &self.attempt_dir(PARTIAL))?;
         }
         disk.remove_tree(&self.partial_dir())?; // This also ends its quota.
         Ok(disk.remove_tree(&self.attempt_dir(PARTIAL))?)

@@ -270,7 +270,7 @@ impl Store {
             self.disk.create_private_dir(&dir)?;
         }
         self.disk.write(&self.record_file(record), &serde_json::to_vec(record)?)?;
-        Ok(self.disk.rename(from, &self.data_dir(record))?)
+        Ok(self.disk.rename_synced(from, &self.data_dir(record))?)
     }
 
     /// Gives a volume without a directory the data that its claim had when it was deleted. Returns whether it did.
@@ -371,7 +371,7 @@ impl Store {
     fn remove_entry(&self, record: &TrashRecord) -> anyhow::Result<()> {
         let condemned = TrashRecord { is_condemned: true, ..record.clone() };
         let file = self.record_file(record);
-        if !record.is_condemned && self.disk.rename(&file, &self.record_file(&condemned)).is_err() {
+        if !record.is_condemned && self.disk.rename_synced(&file, &self.record_file(&condemned)).is_err() {
             // A full disk may refuse the rename. Without a record, the data cannot be restored either.
             self.disk.remove_file(&file)?;
         }
@@ -394,7 +394,7 @@ impl Store {
         let is_moved = self.disk.exists(&volume.dir)?
             && self.fits_in_trash(&volume.dir)?
             && self.prepare_disk(volume.parent()).is_ok()
-            && self.disk.rename(&volume.dir, &doomed).is_ok();
+            && self.disk.rename_synced(&volume.dir, &doomed).is_ok();
         self.disk.remove_tree(if is_moved { &doomed } else { &volume.dir })?;
         self.set_label(volume, None)?;
         self.flush_notes()

@@ -1,137 +1,161 @@
 //! Tests of the trash, on real directories.
 
-use kactor_json::json;
+use std::cell::RefCell;
+use std::os::unix::fs::MetadataExt;
+use std::{fs, io};
+
+use kactor_volumes::host::unmount_below;
 use nix::mount::{MsFlags, mount};
 
+use super::RemovalCause::{DiskShort, Expired};
 use super::*;
+use crate::store::is_disk_full;
+use crate::tests::{check_format, real_store};
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY_S: u64 = 86_400;
 
 struct Fixture {
     temp: tempfile::TempDir,
-    trash: Trash,
+    store: Store,
+}
+
+fn claim(namespace: &str, name: &str) -> Option<ClaimName> {
+    Some(ClaimName { namespace: namespace.to_owned(), name: name.to_owned() })
 }
 
 impl Fixture {
     fn new() -> Self {
         let temp = tempfile::tempdir().unwrap();
-        fs::create_dir(temp.path().join("kubelet")).unwrap();
-        Self { trash: Trash::new(temp.path().join("kubelet")), temp }
+        Self { store: real_store(temp.path()), temp }
     }
 
-    fn restart(&mut self) {
-        self.trash = Trash::new(self.trash.root.clone());
+    /// Creates a volume of 100 MiB with one file.
+    fn create(&self, path: &str) -> Volume {
+        let (claim, capacity_bytes) = (claim("shop", "db"), Some(100 << 20));
+        let volume = Volume { claim, capacity_bytes, ..Volume::at(self.temp.path().join(path)) };
+        self.store.create(&volume).unwrap();
+        self.store.settle(&volume, |_| ()).unwrap();
+        fs::write(volume.dir.join("file"), &volume.name).unwrap();
+        volume
     }
 
-    /// Creates a volume at `path` with one file. Returns its record for a deletion at `seconds`.
-    fn create(&self, name: &str, path: &str, seconds: u64) -> TrashRecord {
-        let path = self.temp.path().join(path).display().to_string();
-        let volume = json!({
-            "metadata": {"name": name, "uid": "old"},
-            "spec": {"local": {"path": path}, "claimRef": {"namespace": "shop", "name": "db"}},
-        });
-        let record = TrashRecord::from_pv(&volume, Timestamp::from_seconds(seconds));
-        local_dir::create(&self.trash.root, &record.local_volume()).unwrap();
-        fs::write(self.trash.volume_dir(&record).join("file"), name).unwrap();
-        record
+    fn put(&self, volume: &Volume, cause: TrashCause, seconds: u64) -> anyhow::Result<()> {
+        self.store.put_in_trash(volume, cause, Extent::All, Timestamp::from_seconds(seconds))
     }
 
-    fn delete(&self, name: &str, path: &str, seconds: u64) -> TrashRecord {
-        let record = self.create(name, path, seconds);
-        self.trash.put(&record, &|_| false).unwrap();
-        record
+    fn delete(&self, path: &str, seconds: u64) -> Volume {
+        let volume = self.create(path);
+        self.put(&volume, TrashCause::Deleted, seconds).unwrap();
+        volume
+    }
+
+    fn entries(&self) -> Vec<TrashRecord> {
+        self.store.entries(None).unwrap()
     }
 
     fn names(&self) -> Vec<String> {
-        self.trash.entries().unwrap().into_iter().map(|it| it.volume).collect()
+        self.entries().into_iter().map(|it| it.volume).collect()
+    }
+
+    fn sweep(&self, seconds: u64, is_short: &dyn Fn(FileSystem) -> bool) -> Vec<RemovalCause> {
+        let causes = RefCell::new(Vec::new());
+        let rules = SweepRules {
+            now: Timestamp::from_seconds(seconds),
+            retention: Duration::from_secs(DAY_S),
+            is_needed: &|it| it.volume == "pvc-held",
+            is_short,
+            announce: &|_, cause| causes.borrow_mut().push(cause),
+        };
+        self.store.sweep(&rules).unwrap();
+        causes.take()
     }
 }
 
 #[test]
 fn a_smaller_claim_gets_no_data_and_deleting_it_loses_none() {
-    let mut fixture = Fixture::new();
-    let record = fixture.create("pvc-1", "disk/pvc-1", 0);
-    let sized = |uid: &str, mib: u64| TrashRecord {
-        uid: uid.to_owned(),
-        capacity_bytes: Some(mib << 20),
-        ..record.clone()
-    };
-    fixture.trash.put(&sized("old", 100), &|_| false).unwrap();
-    fixture.restart();
-    let error = fixture.trash.restore(&sized("small", 1), true).unwrap_err();
-    assert!(error.to_string().ends_with("at least 100Mi"), "{error}");
-    fixture.trash.put(&sized("small", 1), &|_| false).unwrap();
-    assert!(fixture.trash.restore(&sized("new", 100), true).unwrap());
+    let fixture = Fixture::new();
+    let volume = fixture.delete("disk/pvc-1", 0);
+    let small = Volume { capacity_bytes: Some(1), ..volume.clone() };
+    let error = fixture.store.recover_deleted(&small).unwrap_err();
+    assert!(error.is::<ClaimTooSmall>() && error.to_string().ends_with("at least 100Mi"), "{error}");
+    fixture.put(&small, TrashCause::Deleted, 1).unwrap();
+    assert!(fixture.store.recover_deleted(&volume).unwrap());
 }
 
 #[test]
 fn restores_a_volume_only_for_its_claim() {
     for path in ["kubelet/volumes/pvc-1", "disk/pvc-1", "k3s/pvc-1_shop_db"] {
-        let mut fixture = Fixture::new();
-        let deleted = fixture.delete("pvc-1", path, 0);
-        fixture.restart();
-        let (trash, dir) = (&fixture.trash, fixture.temp.path().join(path));
-        trash.put(&deleted, &|_| false).unwrap(); // The reclaim is repeated after a crash.
-        assert!(!dir.exists());
-        assert_eq!(fs::metadata(trash.trash_dir(&deleted)).unwrap().mode() & 0o777, 0o700);
-
-        let wanted = TrashRecord { uid: "new".to_owned(), ..deleted.clone() };
-        let other_namespace = TrashRecord { namespace: "other".to_owned(), ..wanted.clone() };
-        let other_claim = TrashRecord { claim: "other".to_owned(), ..wanted.clone() };
-        for refused in [&deleted, &other_namespace, &other_claim] {
-            assert!(!trash.restore(refused, false).unwrap(), "{refused:?}");
+        let fixture = Fixture::new();
+        let (volume, store) = (fixture.delete(path, 0), &fixture.store);
+        fixture.put(&volume, TrashCause::Deleted, 0).unwrap(); // The reclaim is repeated after a crash.
+        assert_eq!(fs::metadata(volume.parent().join(TRASH_DIR)).unwrap().mode() & 0o777, 0o700);
+        for refused in [
+            Volume { claim: claim("other", "db"), ..volume.clone() },
+            Volume { claim: claim("shop", "other"), ..volume.clone() },
+            Volume { identity: Some(CopyIdentity::first(None, "pvc-2")), ..volume.clone() },
+        ] {
+            assert!(!store.recover_deleted(&refused).unwrap(), "{refused:?}");
         }
-        fs::create_dir(&dir).unwrap();
-        assert!(!trash.restore(&wanted, true).unwrap(), "a directory is never replaced");
-        fs::remove_dir(&dir).unwrap();
-        assert!(trash.restore(&wanted, false).unwrap());
-        assert_eq!(fs::read_to_string(dir.join("file")).unwrap(), "pvc-1");
+        fs::create_dir(&volume.dir).unwrap();
+        assert!(!store.recover_deleted(&volume).unwrap(), "a directory is never replaced");
+        fs::remove_dir(&volume.dir).unwrap();
+        assert!(store.recover_deleted(&volume).unwrap());
+        assert_eq!(fs::read_to_string(volume.dir.join("file")).unwrap(), "pvc-1");
         assert!(fixture.names().is_empty());
     }
 }
 
 #[test]
-fn removes_expired_entries_and_then_the_oldest_until_there_is_space() {
+fn deleted_data_is_where_the_released_version_looks_and_no_entry_is_lost() {
     let fixture = Fixture::new();
-    let records: Vec<TrashRecord> = (0..4)
-        .map(|it| fixture.delete(&format!("pvc-{it}"), &format!("disk/pvc-{it}"), it))
-        .collect();
-    let is_short = |_: FileSystem| fixture.trash.data_dir(&records[1]).exists();
-    let sweep = fixture.trash.sweep(Timestamp::EPOCH.plus(DAY), DAY, &is_short).unwrap();
-    let causes: Vec<RemovalCause> = sweep.removals.iter().map(|it| it.1).collect();
-    assert_eq!(causes, [RemovalCause::Expired, RemovalCause::DiskShort]);
-    assert!(sweep.has_entries);
-    assert_eq!(fixture.names(), ["pvc-2", "pvc-3"]);
+    for cause in [TrashCause::Replaced, TrashCause::Moved] {
+        let volume = fixture.create("kubelet/volumes/pvc-1");
+        fixture.put(&volume, cause, 1).unwrap();
+        assert!(!fixture.store.recover_deleted(&volume).unwrap());
+    }
+    fixture.delete("kubelet/volumes/pvc-1", 1);
+    let files: Vec<String> = fixture.entries().iter().map(TrashRecord::file_name).collect();
+    assert_eq!(files, ["pvc-1.1000.json", "pvc-1.1001.json", "pvc-1.json"]);
+    assert!(fixture.store.root.join("volumes/.trash/pvc-1/file").exists());
+    fixture.create("kubelet/volumes/pvc-2");
+    let inventory = kactor_volumes::inventory::list(&fixture.store.root).unwrap();
+    assert_eq!(inventory.iter().filter(|it| it.claim.is_some()).count(), 4);
+    assert!(fixture.store.purge(&|_| true).unwrap() && !fixture.store.purge(&|_| true).unwrap());
+    assert_eq!(fs::read_dir(fixture.store.root.join("volumes/.trash")).unwrap().count(), 0);
+}
 
-    assert!(fixture.trash.purge("pvc-3").unwrap() && !fixture.trash.purge("../disk").unwrap());
-    let sweep = fixture.trash.sweep(Timestamp::from_seconds(9), Duration::ZERO, &|_| false);
-    assert!(!sweep.unwrap().has_entries);
-    assert_eq!(fs::read_dir(fixture.trash.trash_dir(&records[0])).unwrap().count(), 0);
+#[test]
+fn removes_expired_entries_and_then_the_outdated_and_oldest_until_there_is_space() {
+    let fixture = Fixture::new();
+    for (name, seconds) in [("held", 0), ("0", 0), ("1", 1), ("2", 2)] {
+        fixture.delete(&format!("disk/pvc-{name}"), seconds);
+    }
+    fixture.put(&fixture.create("disk/pvc-3"), TrashCause::Moved, 3).unwrap();
+    assert_eq!(fixture.sweep(DAY_S, &|_| fixture.names().len() > 2), [Expired, DiskShort, DiskShort]);
+    assert_eq!(fixture.names(), ["pvc-held", "pvc-2"]);
 }
 
 #[test]
 fn interrupted_removal_is_finished_and_never_restored() {
-    let mut fixture = Fixture::new();
-    let record = fixture.delete("pvc-1", "disk/pvc-1", 0);
-    let kept = fixture.trash.record_path(&record);
-    durable::rename_synced(&kept, &kept.with_extension(CONDEMNED)).unwrap();
-    fixture.restart();
-    assert!(!fixture.trash.restore(&record, true).unwrap() && fixture.names().is_empty());
-    fixture.trash.sweep(Timestamp::EPOCH, DAY, &|_| false).unwrap();
-    assert!(!fixture.trash.data_dir(&record).exists());
+    let fixture = Fixture::new();
+    let (volume, store) = (fixture.delete("disk/pvc-1", 0), &fixture.store);
+    let record = fixture.entries().remove(0);
+    let file = store.record_file(&record);
+    store.disk.rename_synced(&file, &file.with_extension("gone")).unwrap();
+    assert!(!store.recover_deleted(&volume).unwrap() && fixture.names().is_empty());
+    fixture.sweep(0, &|_| false);
+    assert!(!store.data_dir(&record).exists());
 }
 
 #[test]
 fn leftover_record_never_removes_the_live_volume() {
-    let mut fixture = Fixture::new();
-    let record = fixture.delete("pvc-1", "disk/pvc-1", 0);
+    let fixture = Fixture::new();
+    let (volume, store) = (fixture.delete("disk/pvc-1", 0), &fixture.store);
     // The state after a crash just before the move into the trash, or just after the move back.
-    let dir = fixture.trash.volume_dir(&record);
-    durable::rename_synced(&fixture.trash.data_dir(&record), &dir).unwrap();
-    fixture.restart();
-    assert!(fixture.names().is_empty());
-    fixture.trash.sweep(Timestamp::EPOCH.plus(DAY), DAY, &|_| true).unwrap();
-    assert!(dir.join("file").exists() && !fixture.trash.record_path(&record).exists());
+    let record = fixture.entries().remove(0);
+    store.disk.rename_synced(&store.data_dir(&record), &volume.dir).unwrap();
+    assert!(fixture.sweep(DAY_S, &|_| true).is_empty());
+    assert!(volume.dir.join("file").exists() && !store.record_file(&record).exists());
 }
 
 /// A file system of 1 MiB.
@@ -163,45 +187,47 @@ fn full_disk_costs_only_the_data_on_that_disk() {
     }
     let fixture = Fixture::new();
     let _disks = ["kubelet", "disk"].map(|it| SmallDisk::mount(fixture.temp.path().join(it)));
-    let (trash, is_short) =
-        (&fixture.trash, |it: FileSystem| it.free.bytes < it.capacity.bytes / 10);
-    let inner = fixture.delete("pvc-1", "kubelet/volumes/pvc-1", 0);
-    let outer = fixture.create("pvc-2", "disk/pvc-2", 1);
-    fill(&trash.volume_dir(&outer));
-    trash.put(&outer, &is_short).unwrap();
-    assert_eq!(fixture.names(), ["pvc-1", "pvc-2"]);
-    trash.sweep(Timestamp::EPOCH.plus(DAY / 2), DAY, &is_short).unwrap();
+    let (inner, outer) = (fixture.delete("kubelet/volumes/pvc-1", 0), fixture.create("disk/pvc-2"));
+    fill(&outer.dir);
+    fixture.put(&outer, TrashCause::Deleted, 1).unwrap();
+    assert_eq!(fixture.sweep(2, &|it| it.free.bytes < it.capacity.bytes / 10), [DiskShort]);
     assert_eq!(fixture.names(), ["pvc-1"]);
 
-    // Without space for its record, a volume on another disk waits, and one on the full disk is removed.
-    let waiting = fixture.create("pvc-3", "disk/pvc-3", 2);
-    let large = fixture.create("pvc-4", "kubelet/volumes/pvc-4", 3);
-    fill(&trash.volume_dir(&large));
-    assert!(trash.put(&waiting, &is_short).is_err());
-    trash.put(&large, &is_short).unwrap();
-    trash.put(&waiting, &is_short).unwrap();
-    assert_eq!(fixture.names(), ["pvc-1", "pvc-3"]);
-    for record in [&inner, &waiting] {
-        assert!(trash.restore(record, true).unwrap());
-        let file = trash.volume_dir(record).join("file");
-        assert_eq!(fs::read_to_string(file).unwrap(), record.volume);
+    // Without space for its record, a volume stays. Notes and removals still work.
+    let (waiting, large) = (fixture.create("disk/pvc-3"), fixture.create("kubelet/volumes/pvc-4"));
+    fill(&large.dir);
+    assert!(is_disk_full(&fixture.put(&waiting, TrashCause::Deleted, 2).unwrap_err()));
+    fixture.store.queue_event(kactor_json::json!({}));
+    assert_eq!(real_store(fixture.temp.path()).notes().unwrap().events.len(), 1);
+    fill(&large.dir);
+    fixture.store.destroy(&large).unwrap();
+    fixture.put(&waiting, TrashCause::Deleted, 2).unwrap();
+    for volume in [&inner, &waiting] {
+        assert!(fixture.store.recover_deleted(volume).unwrap());
+        assert_eq!(fs::read_to_string(volume.dir.join("file")).unwrap(), volume.name);
     }
 }
 
 #[test]
 fn refuses_a_symlink_in_place_of_the_trash() {
     let fixture = Fixture::new();
-    let link = fixture.temp.path().join(DATA_DIR);
-    std::os::unix::fs::symlink(&fixture.trash.root, &link).unwrap();
-    assert!(create_private_dir(&link).is_err());
+    let volume = fixture.create("disk/pvc-1");
+    std::os::unix::fs::symlink(&fixture.store.root, volume.parent().join(TRASH_DIR)).unwrap();
+    assert!(fixture.put(&volume, TrashCause::Deleted, 0).is_err() && volume.dir.exists());
 }
 
 #[test]
 fn reads_the_released_record_and_limits_the_largest_namespace() {
-    let golden = include_str!("../../testdata/trash-record-v1.json");
-    let record: TrashRecord = serde_json::from_str(golden).unwrap();
-    assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim());
-    let records =
-        ["a", "b", "b"].map(|it| TrashRecord { namespace: it.to_owned(), ..record.clone() });
-    assert_eq!(oldest_of_largest_namespace(&records), 1);
+    check_format::<TrashRecord>(include_str!("../../formats/trash-record-with-identity.json"));
+    let record: TrashRecord = check_format(include_str!("../../formats/trash-record-v1.json"));
+    for (name, capacity_bytes, cause, extent) in [
+        ("db", Some(1), TrashCause::Deleted, Extent::All),
+        ("db", None, TrashCause::Replaced, Extent::UpTo(Point(1000))),
+        ("db (moved)", Some(1), TrashCause::Moved, Extent::UpTo(Point(1000))),
+    ] {
+        let it = TrashRecord { claim: name.to_owned(), capacity_bytes, ..record.clone() };
+        assert_eq!((it.cause(), it.identity().extent, it.claim_name()), (cause, extent, claim("shop", "db")));
+    }
+    let records = ["a", "b", "b"].map(|it| TrashRecord { namespace: it.to_owned(), ..record.clone() });
+    assert_eq!(first_of_largest_namespace(&records), 1);
 }

@@ -1,0 +1,270 @@
+//! Tests of the gate and of transfers on real directories, and the fixtures of this crate's other tests.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use kactor_disk_budget::{FileSystem, Ladder, Space};
+use kactor_interfaces::{ControlPlaneClient, NoResponseError, SessionClient, VolumeReply};
+use kactor_json::{Value, json};
+use kactor_model::meta;
+use kactor_model::well_known::{COPY_ANNOTATION, HOLD_ANNOTATION};
+use kactor_protocol::HostId;
+use kactor_protocol::node::{ApiReply, CallApi, Heartbeat, LOCAL_PV_NODE_LABEL, StartNodeWatch, StartNodeWatchReply};
+use kactor_protocol::node_calls::{BackupCall, BackupReply, Hook, NodeCallError};
+use kactor_runtime::env::HostRuntime;
+use kactor_text::format::error_chain;
+use kactor_volume_model::identity::{CopyIdentity, GenerationId, Point};
+use kactor_volume_model::transfer::TransferStep::*;
+use kactor_volume_model::transfer::{Fence, TransferIdentities, TransferRequest, TransferStep};
+use kactor_volumes::volume_disk::HostDisk;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::owner::{Host, Owner};
+use crate::ports::{BackupBackend, BackupPolicy, HookError, OwnerSetup, PodRuntime, Repositories, StoreAccess};
+use crate::store::{Store, Volume};
+
+pub(crate) fn real_store(data_dir: &Path) -> Store {
+    let root = data_dir.join("kubelet");
+    fs::create_dir_all(&root).unwrap();
+    Store::new(Arc::new(HostDisk { root: root.clone() }), root, "n1")
+}
+
+pub(crate) fn check_format<T: Serialize + DeserializeOwned>(golden: &str) -> T {
+    let value: T = serde_json::from_str(golden).unwrap();
+    assert_eq!(serde_json::to_value(&value).unwrap(), serde_json::from_str::<serde_json::Value>(golden).unwrap());
+    value
+}
+
+pub(crate) fn hook(pod: &str, continue_on_error: bool) -> Hook {
+    Hook {
+        pod: pod.to_owned(),
+        pod_uid: pod.to_owned(),
+        container: String::new(),
+        command: Vec::new(),
+        timeout_ms: 1,
+        continue_on_error,
+    }
+}
+
+/// A cluster with one PV, no running pods and no backups.
+struct OneVolume(Mutex<Value>);
+
+#[async_trait]
+impl ControlPlaneClient for OneVolume {
+    async fn call(&self, _: CallApi) -> Result<ApiReply, NoResponseError> {
+        let body = self.0.lock().to_string();
+        Ok(ApiReply { code: 200, body: body.into() })
+    }
+}
+
+#[async_trait]
+impl SessionClient for OneVolume {
+    async fn start_watch(&self, _: StartNodeWatch) -> Result<StartNodeWatchReply, NoResponseError> {
+        unreachable!()
+    }
+
+    async fn call_backups(&self, _: BackupCall) -> Result<BackupReply, NodeCallError> {
+        unreachable!()
+    }
+
+    fn host(&self) -> Option<HostId> {
+        None
+    }
+
+    async fn send_heartbeat(&self, _: Heartbeat) {}
+}
+
+#[async_trait]
+impl PodRuntime for OneVolume {
+    async fn users(&self, _: &str, _: &Path) -> anyhow::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    async fn run_hook(&self, _: &Hook) -> Result<(), HookError> {
+        Err(HookError::NoPod)
+    }
+}
+
+#[async_trait]
+impl BackupBackend for OneVolume {
+    fn policy(&self) -> BackupPolicy {
+        unreachable!()
+    }
+
+    async fn confirm_policy(&self) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    async fn open(&self, _: StoreAccess) -> anyhow::Result<Box<dyn Repositories>> {
+        anyhow::bail!("there is no store")
+    }
+
+    async fn list_claims(&self, _: &str) -> anyhow::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    fn remove_scratch(&self, _: &Path) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+fn pv_on(host: &str) -> Value {
+    json!({ "metadata": { "name": "pvc-1", "uid": "u", "labels": { LOCAL_PV_NODE_LABEL: host } } })
+}
+
+fn identities() -> TransferIdentities {
+    let source = CopyIdentity::first(None, "pvc-1");
+    let copy = source.copied_at(Point(5));
+    TransferIdentities { next: copy.succeed(GenerationId(1), &[&source]), source, copy }
+}
+
+struct Fixture {
+    runtime: HostRuntime,
+    temp: tempfile::TempDir,
+    cluster: Arc<OneVolume>,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let cluster = Arc::new(OneVolume(Mutex::new(pv_on("a"))));
+        Self { runtime: HostRuntime::start(), temp: tempfile::tempdir().unwrap(), cluster }
+    }
+
+    fn dir(&self, host: &str) -> PathBuf {
+        self.temp.path().join(host).join("volumes/pvc-1")
+    }
+
+    /// The disk has 1 GiB, whatever the machine has.
+    fn start(&self, host: &str) -> Owner {
+        let (root, size) = (self.temp.path().join(host), Space::from_bytes(1 << 30));
+        let disk = FileSystem { capacity: size, free: size, ..FileSystem::default() };
+        let setup = OwnerSetup {
+            host: host.to_owned(),
+            volumes_dir: root.join("volumes"),
+            disk: Arc::new(HostDisk { root: root.clone() }),
+            root,
+            trash_retention: Duration::from_secs(60),
+            ladder: Arc::new(move |_: FileSystem| Ladder { disk, eviction: Space::ZERO }),
+            backups: self.cluster.clone(),
+            pods: self.cluster.clone(),
+            control_plane: self.cluster.clone(),
+        };
+        Owner::new(Host::new(self.runtime.env().clone(), setup))
+    }
+
+    /// The attempt is also the leader's epoch.
+    fn send(&self, host: &Owner, (attempt, sequence): (u64, u64), step: TransferStep, data: &[u8]) -> Result<Bytes, String> {
+        let request = TransferRequest {
+            transfer: "pvc-1".to_owned(),
+            attempt,
+            volume: pv_on("a"),
+            step,
+            sequence,
+            fence: Some(Fence { store: String::new(), epoch: attempt }),
+            identities: Some(identities()),
+        };
+        match self.runtime.block_on(host.serve_transfer(request, Bytes::copy_from_slice(data))).unwrap() {
+            Ok(VolumeReply::Json(reply)) => Ok(reply["digest"].to_string().into()),
+            Ok(VolumeReply::Stream(mut parts)) => Ok(parts.try_recv().unwrap()),
+            Err(error) => Err(error_chain(&error)),
+        }
+    }
+
+    fn step(&self, host: &Owner, attempt: u64, step: TransferStep) -> Result<Bytes, String> {
+        self.send(host, (attempt, 0), step, &[])
+    }
+
+    fn admit(&self, host: &Owner, pv: Value) -> Result<(), String> {
+        host.host.observed.lock().pods.insert("pod".to_owned());
+        self.runtime.block_on(host.admit("pod", pv)).unwrap().map_err(|it| error_chain(&it))
+    }
+}
+
+#[track_caller]
+fn assert_fails<T: std::fmt::Debug>(result: Result<T, String>, text: &str) {
+    assert!(result.as_ref().is_err_and(|it| it.contains(text)), "{result:?}");
+}
+
+#[test]
+fn a_restart_or_a_full_disk_fails_the_attempt_and_the_next_one_succeeds() {
+    let it = Fixture::new();
+    let prepare = |needed_bytes| Prepare { quota_bytes: 0, needed_bytes, needed_inodes: 1 };
+    let (source, target) = (it.start("a"), it.start("b"));
+    assert_fails(it.step(&source, 1, Measure), "does not exist");
+    fs::create_dir_all(it.dir("a")).unwrap();
+    fs::write(it.dir("a").join("file"), "rows").unwrap();
+    let stream = it.step(&source, 1, Read).unwrap();
+    assert!(it.send(&source, (1, 1), Read, &[]).unwrap().is_empty());
+
+    assert_fails(it.step(&target, 1, prepare(1 << 30)), "must stay free");
+    it.step(&target, 2, prepare(4)).unwrap();
+    it.step(&target, 2, Write).unwrap();
+    let target = it.start("b");
+    assert_fails(it.send(&target, (2, 1), Write, &stream), "restarted");
+    assert_fails(it.step(&target, 2, Seal), "restarted");
+    assert_fails(it.step(&target, 2, Publish), "no complete copy");
+
+    it.step(&target, 3, prepare(4)).unwrap();
+    it.send(&target, (3, 0), Write, &stream).unwrap();
+    assert_eq!(it.step(&target, 3, Verify).unwrap(), it.step(&source, 3, Digest).unwrap());
+    it.step(&target, 3, Seal).unwrap();
+    let target = it.start("b");
+    assert_fails(it.step(&target, 2, Discard), "former leader");
+    for step in [Publish, Publish, Discard] {
+        it.step(&target, 3, step).unwrap();
+    }
+    assert_eq!(fs::read(it.dir("b").join("file")).unwrap(), b"rows");
+
+    let mut moved = pv_on("b");
+    meta::set_annotation(&mut moved, COPY_ANNOTATION, &identities().next.to_annotation());
+    *it.cluster.0.lock() = moved.clone();
+    it.admit(&target, moved).unwrap();
+    assert_eq!(target.host.store.identity(&it.dir("b")).unwrap(), Some(identities().next));
+    assert_fails(it.step(&target, 4, prepare(4)), "exists already");
+}
+
+#[test]
+fn no_pod_with_an_old_pv_gets_a_volume_that_is_leaving() {
+    let it = Fixture::new();
+    let (source, depart) = (it.start("a"), Depart { target: "b".to_owned() });
+    fs::create_dir_all(it.dir("a")).unwrap();
+    it.admit(&source, pv_on("a")).unwrap();
+    it.step(&source, 1, Measure).unwrap();
+    meta::set_annotation(&mut it.cluster.0.lock(), HOLD_ANNOTATION, "being moved");
+    assert_fails(it.step(&source, 1, depart.clone()), "still use");
+    source.host.change_states(|states| states.remove_user("pod"));
+    assert_fails(it.admit(&source, pv_on("a")), "being moved");
+    it.step(&source, 1, depart).unwrap();
+
+    let source = it.start("a");
+    let store = &source.host.store;
+    let inode = store.disk.inode(&it.dir("a")).unwrap().unwrap();
+    assert_fails(it.step(&it.start("a"), 1, Retire { inode }), "belongs to");
+    *it.cluster.0.lock() = pv_on("b");
+    assert_fails(it.admit(&source, pv_on("a")), "no longer on this node");
+    it.step(&source, 1, Retire { inode }).unwrap();
+    assert!(store.purge(&|_| true).unwrap());
+    assert_eq!(store.notes().unwrap().departures[0].departure.target, "b");
+}
+
+#[test]
+fn nothing_is_created_below_the_mount_point_of_a_missing_disk() {
+    let temp = tempfile::tempdir().unwrap();
+    let (disk, away) = (temp.path().join("disk"), temp.path().join("away"));
+    let volume = Volume::at(disk.join("v/pvc-1"));
+    real_store(temp.path()).create(&volume).unwrap();
+    let store = real_store(temp.path());
+    store.disk.rename_synced(&disk, &away).unwrap();
+    for result in [store.create(&volume), store.staging(&volume, 1).create(0)] {
+        assert_fails(result.map_err(|it| it.to_string()), "not mounted");
+    }
+    assert!(!disk.exists());
+    store.disk.rename_synced(&away, &disk).unwrap();
+    store.require_disk(volume.parent()).unwrap();
+}
