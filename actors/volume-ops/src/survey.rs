@@ -301,7 +301,8 @@ impl Survey<'_> {
         let Self { volume, evidence, stamp, .. } = *self;
         if chosen.is_directory_of(volume) {
             let event = self.backups_error.map(|error| {
-                let message = format!("the volume keeps its directory, which was not compared with its backups: {error}");
+                let message =
+                    format!("the volume's directory was not compared with its backups: {error}");
                 ("Warning", "BackupsUnreadable", message)
             });
             return self.with_notice(Verdict { annotations: keep_directory(volume, &next), event });

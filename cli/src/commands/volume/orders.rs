@@ -291,7 +291,8 @@ mod tests {
                 "its data on a is no longer used; its other directory on b goes",
             ),
         ] {
-            let report = json!({ "copies": [{ "volume": name, "path": "/", "state": "orphan" }], "trashRetentionMs": retention_ms });
+            let copy = json!({ "volume": name, "path": "/", "state": "orphan" });
+            let report = json!({ "copies": [copy], "trashRetentionMs": retention_ms });
             let answer = HostAnswer::of_response(200, report.to_string().as_bytes());
             let evidence = Evidence::new([(host.to_owned(), answer)].into(), &[]);
             let order = RestoreOrder::new(&volume, host, Timestamp::EPOCH);
