@@ -93,7 +93,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "node/images",
         ],
     ),
-    ("node/volume-owner", &["actors/runtime", "wire", "node/interfaces", "node/pod", "node/volumes"]),
+    (
+        "node/volume-owner",
+        &["actors/runtime", "wire", "node/interfaces", "node/pod", "node/volumes"],
+    ),
     ("node/pod", &["wire", "node/drivers", "node/volumes"]),
     ("node/interfaces", &["actors/runtime", "wire", "node/csi", "node/drivers", "node/pod"]),
     (

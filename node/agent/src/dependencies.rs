@@ -11,8 +11,8 @@ use kactor_images::PullRecords;
 use kactor_images::node_credentials::NodeCredentials;
 use kactor_interfaces::{
     ControlPlaneClient, HostNetwork, HostStatsProvider, KubeletBackends, KubeletSettings,
-    LocalVolumeOwner, PodDialer, PodMetrics, PodNetworkBackend, PodStreams, ProbeCounts, Prober, RuntimeOperation,
-    ServiceLinkProvider, StaticPodSource, TerminationCounts,
+    LocalVolumeOwner, PodDialer, PodMetrics, PodNetworkBackend, PodStreams, ProbeCounts, Prober,
+    RuntimeOperation, ServiceLinkProvider, StaticPodSource, TerminationCounts,
 };
 use kactor_protocol::node::NodeWatchChange;
 use kactor_runtime::ActorSystem;

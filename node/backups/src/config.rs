@@ -12,9 +12,7 @@ use kactor_protocol::node_calls::{BackupCall, BackupReply};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_runtime::watch;
-use kactor_snapshots::settings::{
-    BackupSettings, HostBackupFlags, SharedBackupSettings,
-};
+use kactor_snapshots::settings::{BackupSettings, HostBackupFlags, SharedBackupSettings};
 use kactor_volume_ops::settings::SETTINGS_ANNOTATION;
 
 const TASK: TaskSpec =

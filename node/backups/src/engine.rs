@@ -35,7 +35,8 @@ pub async fn back_up(
     on_event: EventHandler<'_>,
 ) -> Result<Vec<Result<BackupReport, EngineError>>, EngineError> {
     let repositories = repositories.iter().map(Repository::for_job).collect::<Result<_, _>>()?;
-    let job = Job { repositories, operation: Operation::Backup(group), first_contact, host_level_bytes };
+    let job =
+        Job { repositories, operation: Operation::Backup(group), first_contact, host_level_bytes };
     match run_job(&job, Some(freeze), on_event).await? {
         Outcome::Backup(results) => Ok(results),
         _ => Err(unexpected_outcome()),
@@ -140,8 +141,12 @@ impl Repository {
 
     /// Like `list`. As a step of a backup or a restore, it should wait for the bucket, as the other operations do.
     pub async fn list_with(&self, first_contact: FirstContact) -> Result<Vec<Backup>, EngineError> {
-        let job =
-            Job { repositories: vec![self.for_job()?], operation: Operation::List, first_contact, host_level_bytes: 0 };
+        let job = Job {
+            repositories: vec![self.for_job()?],
+            operation: Operation::List,
+            first_contact,
+            host_level_bytes: 0,
+        };
         match run_job(&job, None, &mut |_| ()).await {
             Ok(Outcome::List(backups)) => Ok(backups),
             Ok(_) => Err(unexpected_outcome()),
@@ -159,7 +164,8 @@ impl Repository {
         on_event: EventHandler<'_>,
     ) -> Result<PruneReport, EngineError> {
         let (repositories, operation) = (vec![self.for_job()?], Operation::Forget(ids));
- let job = Job { repositories, operation, first_contact: FirstContact::Wait, host_level_bytes };
+        let job =
+            Job { repositories, operation, first_contact: FirstContact::Wait, host_level_bytes };
         match run_job(&job, None, on_event).await? {
             Outcome::Forget(report) => Ok(report),
             _ => Err(unexpected_outcome()),
@@ -181,7 +187,12 @@ impl Repository {
         on_event: EventHandler<'_>,
     ) -> Result<Outcome, EngineError> {
         let first_contact = FirstContact::Wait;
-        let job = Job { repositories: vec![self.for_job()?], operation, first_contact, host_level_bytes: 0 };
+        let job = Job {
+            repositories: vec![self.for_job()?],
+            operation,
+            first_contact,
+            host_level_bytes: 0,
+        };
         run_job(&job, None, on_event).await
     }
 

@@ -25,14 +25,20 @@ pub struct HostPods {
 #[async_trait]
 impl PodRuntime for HostPods {
     async fn users(&self, volume: &str, dir: &Path) -> anyhow::Result<Vec<String>> {
-        let (kubelet_dir, name, path) = (self.kubelet_dir.clone(), volume.to_owned(), dir.to_owned());
+        let (kubelet_dir, name, path) =
+            (self.kubelet_dir.clone(), volume.to_owned(), dir.to_owned());
         let find = async move { pods_with_local_volume(&kubelet_dir, &name, &path) };
         let mut users = self.env.run_on(Executor::Blocking, find).await;
         // An imported hostPath volume is not mounted in the kubelet directory.
         for pod in self.driver.list().await? {
-            let running = pod.containers.iter().filter(|it| matches!(it.state, ContainerState::Running { .. }));
+            let running = pod
+                .containers
+                .iter()
+                .filter(|it| matches!(it.state, ContainerState::Running { .. }));
             let mut mounts = running.flat_map(|it| &it.spec.mounts);
-            if mounts.any(|it| matches!(&it.source, MountSource::Host(path) if path.starts_with(dir))) {
+            if mounts
+                .any(|it| matches!(&it.source, MountSource::Host(path) if path.starts_with(dir)))
+            {
                 users.push(pod.spec.id.0.clone());
             }
         }
@@ -81,4 +87,3 @@ async fn run_hook(env: &Env, driver: &dyn Driver, hook: &Hook) -> Result<(), Hoo
         Err(error) => Err(HookError::NotStarted(ErrorChain(&error).to_string())),
     }
 }
-

@@ -6,7 +6,8 @@ use kactor_drivers::SandboxId;
 use kactor_model::names;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_volume_model::backup::{
-    Backup, BackupReport, Error, ErrorKind, RestoreReport, RestoreRequest, RestoreSize, Verification,
+    Backup, BackupReport, Error, ErrorKind, RestoreReport, RestoreRequest, RestoreSize,
+    Verification,
 };
 use kactor_volume_owner::ports::{EventHandler, GroupBackup, OnOutage, Repositories};
 
@@ -33,8 +34,13 @@ fn first_contact(on_outage: OnOutage) -> FirstContact {
 
 impl ResticRepositories {
     fn of(&self, claim: &ClaimName) -> Result<Repository, Error> {
-        if !names::dns1123_label(&claim.namespace).is_empty() || !names::dns1123_subdomain(&claim.name).is_empty() {
-            return Err(Error::new(ErrorKind::Other, format!("invalid PVC name {:?}", claim.to_string())));
+        if !names::dns1123_label(&claim.namespace).is_empty()
+            || !names::dns1123_subdomain(&claim.name).is_empty()
+        {
+            return Err(Error::new(
+                ErrorKind::Other,
+                format!("invalid PVC name {:?}", claim.to_string()),
+            ));
         }
         let path = format!("{REPOSITORIES_DIR}/{claim}");
         Ok(Repository { store: self.store.clone(), path, password: self.password.clone() })
@@ -55,20 +61,35 @@ impl Repositories for ResticRepositories {
         self.of(claim)?.list_with(first_contact(on_outage)).await
     }
 
-    async fn back_up(&self, backup: GroupBackup, on_event: EventHandler<'_>) -> Result<Vec<Result<BackupReport, Error>>, Error> {
+    async fn back_up(
+        &self,
+        backup: GroupBackup,
+        on_event: EventHandler<'_>,
+    ) -> Result<Vec<Result<BackupReport, Error>>, Error> {
         let GroupBackup { claims, group, pods, on_outage } = backup;
-        let repositories: Vec<Repository> = claims.iter().map(|it| self.of(it)).collect::<Result<_, Error>>()?;
+        let repositories: Vec<Repository> =
+            claims.iter().map(|it| self.of(it)).collect::<Result<_, Error>>()?;
         let pods: Vec<SandboxId> = pods.into_iter().map(SandboxId).collect();
         let freeze = Box::pin(self.freezer.freeze(&pods, group.freeze_limit.unwrap_or_default()));
         let target = (&repositories[..], self.host_level_bytes());
         engine::back_up(target, group, first_contact(on_outage), freeze, on_event).await
     }
 
-    async fn verify(&self, claim: &ClaimName, level: Verification, on_event: EventHandler<'_>) -> Result<(), Error> {
+    async fn verify(
+        &self,
+        claim: &ClaimName,
+        level: Verification,
+        on_event: EventHandler<'_>,
+    ) -> Result<(), Error> {
         self.of(claim)?.verify(level, on_event).await
     }
 
-    async fn forget(&self, claim: &ClaimName, ids: Vec<String>, on_event: EventHandler<'_>) -> Result<(), Error> {
+    async fn forget(
+        &self,
+        claim: &ClaimName,
+        ids: Vec<String>,
+        on_event: EventHandler<'_>,
+    ) -> Result<(), Error> {
         self.of(claim)?.forget(ids, self.host_level_bytes(), on_event).await.map(drop)
     }
 
@@ -76,7 +97,12 @@ impl Repositories for ResticRepositories {
         self.of(claim)?.measure(backup.to_owned()).await
     }
 
-    async fn restore(&self, claim: &ClaimName, request: RestoreRequest, on_event: EventHandler<'_>) -> Result<RestoreReport, Error> {
+    async fn restore(
+        &self,
+        claim: &ClaimName,
+        request: RestoreRequest,
+        on_event: EventHandler<'_>,
+    ) -> Result<RestoreReport, Error> {
         self.of(claim)?.restore(request, on_event).await
     }
 }

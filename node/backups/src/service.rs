@@ -24,7 +24,9 @@ use kactor_volume_model::records::{KEY_SECRET_NAME, KEY_SECRET_NAMESPACE, Volume
 use kactor_volume_ops::report::{BackupReporter, VolumeState};
 use kactor_volume_ops::settings::read_key;
 use kactor_volume_owner::VolumeOwner;
-use kactor_volume_owner::ports::{BackupBackend, BackupPolicy, BackupSchedule, LadderFn, Repositories, StoreAccess};
+use kactor_volume_owner::ports::{
+    BackupBackend, BackupPolicy, BackupSchedule, LadderFn, Repositories, StoreAccess,
+};
 use kactor_volumes::volume_disk::{HostDisk, VolumeDisk};
 
 use crate::config::{SettingsFeed, VolumeBackupConfig};
@@ -198,7 +200,9 @@ impl BackupBackend for VolumeBackups {
         let BackupSettings { bucket, volumes, .. } = self.settings.last_known();
         BackupPolicy {
             has_store: self.dir.is_some() || bucket.is_some(),
-            schedule: volumes.schedule.map(|it| -> Arc<dyn BackupSchedule> { Arc::new(CronSchedule(it)) }),
+            schedule: volumes
+                .schedule
+                .map(|it| -> Arc<dyn BackupSchedule> { Arc::new(CronSchedule(it)) }),
             selection: volumes.selection,
             retention: volumes.retention,
             verify_percent: volumes.verify_percent,

@@ -95,7 +95,11 @@ impl Owner {
     pub fn request_backup(&self, volume: String, verify_all: bool) -> anyhow::Result<String> {
         let job = self.host.env.random_uuid();
         self.jobs.add(&job, "other backups of this host")?;
-        self.backups.requested.borrow_mut().push(RequestedBackup { job: job.clone(), volume, verify_all });
+        self.backups.requested.borrow_mut().push(RequestedBackup {
+            job: job.clone(),
+            volume,
+            verify_all,
+        });
         self.host.wake_after(Work::RequestedBackups, GATHER_TIME);
         Ok(job)
     }
@@ -109,7 +113,8 @@ impl Owner {
     }
 
     fn take_requests(&self, volume: &str) -> Vec<RequestedBackup> {
-        let (taken, rest) = self.backups.requested.take().into_iter().partition(|it| it.volume == volume);
+        let (taken, rest) =
+            self.backups.requested.take().into_iter().partition(|it| it.volume == volume);
         self.backups.requested.replace(rest);
         taken
     }
@@ -117,18 +122,29 @@ impl Owner {
     async fn read_context(&self, volume: &str) -> anyhow::Result<BackupContext> {
         let call = BackupCall::PrepareBackup { volume: volume.to_owned() };
         let BackupReply::Context(context) = self.call(call).await? else { bail!(WRONG_REPLY) };
-        ensure!(context.volume.is_ready, "the volume is being moved or restored, or no pod has used it yet");
+        ensure!(
+            context.volume.is_ready,
+            "the volume is being moved or restored, or no pod has used it yet"
+        );
         Ok(*context)
     }
 
     /// A claim that is neither selected nor requested stays out, because its data is not meant to leave the host.
     async fn form_group(&self, first: &str) -> anyhow::Result<(Permit, Vec<BackupContext>)> {
         let mut others = self.list_volumes().await?;
-        let is_requested = |name: &str| self.backups.requested.borrow().iter().any(|it| it.volume == name);
-        others.retain(|it| it.name != first && it.is_ready && (it.is_selected || is_requested(&it.name)));
+        let is_requested =
+            |name: &str| self.backups.requested.borrow().iter().any(|it| it.volume == name);
+        others.retain(|it| {
+            it.name != first && it.is_ready && (it.is_selected || is_requested(&it.name))
+        });
         let mut group = vec![self.read_context(first).await?];
-        while let Some(at) = others.iter().position(|it| group.iter().any(|member| shares_a_pod(member, it))) {
-            ensure!(group.len() < GROUP_LEN_MAX, "its pods have more than {GROUP_LEN_MAX} PVCs to back up");
+        while let Some(at) =
+            others.iter().position(|it| group.iter().any(|member| shares_a_pod(member, it)))
+        {
+            ensure!(
+                group.len() < GROUP_LEN_MAX,
+                "its pods have more than {GROUP_LEN_MAX} PVCs to back up"
+            );
             group.push(self.read_context(&others.remove(at).name).await?);
         }
         let names: Vec<&str> = group.iter().map(|it| it.volume.name.as_str()).collect();
@@ -156,7 +172,8 @@ impl Owner {
         let mut members = Vec::new();
         for context in contexts {
             let requests = self.take_requests(&context.volume.name);
-            let verify_all = context.volume.record().is_damaged || requests.iter().any(|it| it.verify_all);
+            let verify_all =
+                context.volume.record().is_damaged || requests.iter().any(|it| it.verify_all);
             let jobs: Vec<String> = requests.into_iter().map(|it| it.job).collect();
             jobs.iter().for_each(|it| self.jobs.report(it, Event::Progress(Progress::default())));
             members.push(Member { context, jobs, verify_all });
@@ -170,14 +187,16 @@ impl Owner {
                 Err(error) => Err(anyhow!(error_chain(error))),
             };
             if let Err(error) = &result {
-                record.is_damaged |= error.downcast_ref::<Error>().is_some_and(|it| it.kind == ErrorKind::Damaged);
+                record.is_damaged |=
+                    error.downcast_ref::<Error>().is_some_and(|it| it.kind == ErrorKind::Damaged);
                 record.error = Some(error_chain(error));
                 tracing::warn!(volume = name, error = record.error, "failed to back up a volume");
             }
             // Without a place for backups, only a mistaken command gets here.
             let is_expected = self.host.setup.backups.policy().has_store || member.jobs.is_empty();
             // Giving way to a move is no problem of the volume, whose next host backs it up.
-            let has_given_way = result.is_err() && self.host.states.borrow().is_doing(name, Activity::Sending);
+            let has_given_way =
+                result.is_err() && self.host.states.borrow().is_doing(name, Activity::Sending);
             if is_expected && !has_given_way {
                 self.save_record(name, record).await;
             }
@@ -198,34 +217,48 @@ impl Owner {
         started: Timestamp,
     ) -> anyhow::Result<JobResult> {
         let (assigned, store) = (&member.context.volume, captured.store.as_ref());
-        let report = captured.reports.remove(&assigned.name).context("the backup reported nothing")??;
+        let report =
+            captured.reports.remove(&assigned.name).context("the backup reported nothing")??;
         self.backups.stored_but_failed.borrow_mut().insert(assigned.name.clone(), started);
-        let (no_guarantee, mut warnings) = (missing_guarantee(&report, &member.context), report.warnings.clone());
+        let (no_guarantee, mut warnings) =
+            (missing_guarantee(&report, &member.context), report.warnings.clone());
         if let Some(cause) = &no_guarantee {
             let changes = describe_changes(report.n_changed, &report.changed);
             let message = format!("the backup does not show one instant: {cause}");
             warnings.push(format!("{message}; {changes}"));
             self.warn_about_claim(assigned, "BackupWithoutGuarantee", message).await?;
-        } else if let Some(cause) = report.capture_failure.as_ref().filter(|_| !captured.is_quiesced) {
-            warnings.push(format!("the backups of the pod's PVCs do not show the same instant: {cause}"));
+        } else if let Some(cause) =
+            report.capture_failure.as_ref().filter(|_| !captured.is_quiesced)
+        {
+            warnings.push(format!(
+                "the backups of the pod's PVCs do not show the same instant: {cause}"
+            ));
         }
         warnings.extend(report.problem.map(|it| it.to_string()));
         warnings.extend(permit.run(self.verify_and_prune(store, member, &report)).await??);
         // Last, so that a post hook that always fails does not switch retention off.
         warnings.extend(captured.hooks.clone().map_err(anyhow::Error::msg)?);
         let (volume, location) = (self.assigned_volume(assigned)?, store.location(&assigned.claim));
-        self.on_volume(&volume, move |store, it| store.settle(it, |it| it.repository = Some(location))).await?;
+        self.on_volume(&volume, move |store, it| {
+            store.settle(it, |it| it.repository = Some(location))
+        })
+        .await?;
         for warning in &warnings {
             tracing::warn!(volume = volume.name, %warning, "a volume's backup has a warning");
         }
         let pause_ms = report.pause.and_then(|it| u64::try_from(it.as_millis()).ok());
         tracing::info!(volume = volume.name, pause_ms, "backed up a volume");
         self.backups.stored_but_failed.borrow_mut().remove(&volume.name);
-        let schedule = self.host.setup.backups.policy().schedule.filter(|_| record.due_at.is_some());
+        let schedule =
+            self.host.setup.backups.policy().schedule.filter(|_| record.due_at.is_some());
         *record = BackupRecord {
             last_success: Some(started),
             due_at: schedule.and_then(|it| it.due_at(started, self.host.env.wall())),
-            last_guaranteed: if no_guarantee.is_none() { Some(started) } else { record.last_guaranteed },
+            last_guaranteed: if no_guarantee.is_none() {
+                Some(started)
+            } else {
+                record.last_guaranteed
+            },
             no_guarantee,
             problem: report.problem,
             pause_ms,
@@ -234,7 +267,12 @@ impl Owner {
         Ok(JobResult { backup: Some(report.backup), warnings, pause_ms })
     }
 
-    async fn warn_about_claim(&self, volume: &VolumeAssignment, reason: &'static str, message: String) -> anyhow::Result<()> {
+    async fn warn_about_claim(
+        &self,
+        volume: &VolumeAssignment,
+        reason: &'static str,
+        message: String,
+    ) -> anyhow::Result<()> {
         let object = json!({
             "apiVersion": "v1", "kind": "PersistentVolumeClaim",
             "namespace": volume.claim.namespace, "name": volume.claim.name, "uid": volume.claim_uid,
@@ -257,15 +295,23 @@ impl Owner {
         let (volume, newest, jobs) = (&member.context.volume, &report.backup, &self.jobs);
         let mut on_event = |event: Event| member.jobs.iter().for_each(|it| jobs.report(it, event));
         let backups = store.list(&volume.claim, OnOutage::Wait).await?;
-        let percent = if member.verify_all { 100 } else { self.host.setup.backups.policy().verify_percent };
-        let level = retention::verification(&backups, &newest.id, volume.record().last_success, percent);
+        let percent =
+            if member.verify_all { 100 } else { self.host.setup.backups.policy().verify_percent };
+        let level =
+            retention::verification(&backups, &newest.id, volume.record().last_success, percent);
         let verified = store.verify(&volume.claim, level, &mut on_event).await;
         verified.with_context(|| format!("failed to verify {}", store.location(&volume.claim)))?;
         let prune = async {
             // An order or a longer retention may have come since the backup began.
             self.confirm_policy().await?;
-            let ordered: Vec<String> = self.list_volumes().await?.iter().filter_map(|it| it.order()?.backup).collect();
-            let ids = retention::expired(&backups, newest, &ordered, self.host.setup.backups.policy().retention);
+            let ordered: Vec<String> =
+                self.list_volumes().await?.iter().filter_map(|it| it.order()?.backup).collect();
+            let ids = retention::expired(
+                &backups,
+                newest,
+                &ordered,
+                self.host.setup.backups.policy().retention,
+            );
             let has_expired = !ids.is_empty();
             if (has_expired || report.needs_pruning)
                 && let Err(error) = store.forget(&volume.claim, ids, &mut on_event).await
@@ -276,7 +322,10 @@ impl Owner {
             anyhow::Ok(())
         };
         // Credentials that cannot delete are a sensible protection for backups, so this is not a failure.
-        Ok(prune.await.err().map(|it| format!("failed to delete old backups: {}", error_chain(&it))))
+        Ok(prune
+            .await
+            .err()
+            .map(|it| format!("failed to delete old backups: {}", error_chain(&it))))
     }
 }
 

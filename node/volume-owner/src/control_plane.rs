@@ -41,7 +41,8 @@ impl Host {
             || json!({ "apiVersion": "v1", "kind": "Node", "name": node, "uid": node }),
         );
         let name = format!("volumes.{:016x}", self.env.random_u64());
-        let event = kubelet_event(node, &name, object, ("Warning", reason), message, self.env.wall());
+        let event =
+            kubelet_event(node, &name, object, ("Warning", reason), message, self.env.wall());
         self.store.queue_event(event);
         self.wake(Work::Events);
     }
@@ -94,11 +95,13 @@ impl Owner {
     }
 
     pub async fn confirm_policy(&self) -> anyhow::Result<()> {
-        self.within(CALL_TIMEOUT, "a control host", self.host.setup.backups.confirm_policy()).await?
+        self.within(CALL_TIMEOUT, "a control host", self.host.setup.backups.confirm_policy())
+            .await?
     }
 
     pub async fn list_volumes(&self) -> anyhow::Result<Vec<VolumeAssignment>> {
-        let call = BackupCall::ListVolumes { selection: self.host.setup.backups.policy().selection };
+        let call =
+            BackupCall::ListVolumes { selection: self.host.setup.backups.policy().selection };
         let BackupReply::Volumes(volumes) = self.call(call).await? else { bail!(WRONG_REPLY) };
         Ok(volumes)
     }
@@ -118,7 +121,8 @@ impl Owner {
     }
 
     pub async fn save_record(&self, volume: &str, record: BackupRecord) {
-        let call = BackupCall::SaveRecord { volume: volume.to_owned(), record: json!(record).to_string() };
+        let call =
+            BackupCall::SaveRecord { volume: volume.to_owned(), record: json!(record).to_string() };
         if let Err(error) = self.call(call).await {
             tracing::warn!(volume, error = %error_chain(&error), "failed to save the status of a volume's backups");
         }

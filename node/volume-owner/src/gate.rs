@@ -113,7 +113,8 @@ impl Owner {
     async fn check_directory(&self, mut pv: Value, caller: Caller) -> anyhow::Result<()> {
         let (env, volume) = (&self.host.env, self.volume_of(&pv)?);
         let look = self.on_volume(&volume, |store, volume| {
-            let is_departing = store.notes()?.departures.iter().any(|it| it.is_open_for(&volume.name));
+            let is_departing =
+                store.notes()?.departures.iter().any(|it| it.is_open_for(&volume.name));
             let keeps_label = store.identity(&volume.dir)?.is_none_or(|label| {
                 writable_identity(Some(&label), volume).is_some_and(|it| it.is_same_state(&label))
             });
@@ -136,7 +137,8 @@ impl Owner {
         let action = directory_action(&pv, exists, env.wall(), env.monotonic());
         // An imported hostPath volume is new to this cluster, but has had data.
         let may_create = exists || (caller == Caller::Pod && !pv["spec"]["hostPath"].is_object());
-        let creates = may_create && !matches!(action, DirectoryAction::Use | DirectoryAction::ReportLoss);
+        let creates =
+            may_create && !matches!(action, DirectoryAction::Use | DirectoryAction::ReportLoss);
         let may_recover = !exists && !is_unused(&pv) && !meta::is_terminating(&pv);
         let settle = self.on_volume(&volume, move |store, volume| {
             if may_recover && store.recover_deleted(volume)? {
@@ -147,7 +149,8 @@ impl Owner {
             store.settle(volume, |_| ())?;
             if is_departing {
                 // The volume is here and not held, so its move was canceled.
-                store.change_notes(|it| it.departures.retain(|it| !it.is_open_for(&volume.name)))?;
+                store
+                    .change_notes(|it| it.departures.retain(|it| !it.is_open_for(&volume.name)))?;
             }
             Ok(())
         });
@@ -168,7 +171,8 @@ impl Owner {
     /// Whether this host has seen a sign that this version of the PV is out of date.
     fn may_have_changed(&self, pv: &Value) -> bool {
         let (name, observed) = (meta::name(pv), self.host.observed.lock());
-        let differs = |it: &Value| hold_of(it).is_some() || CopyIdentity::of(it) != CopyIdentity::of(pv);
+        let differs =
+            |it: &Value| hold_of(it).is_some() || CopyIdentity::of(it) != CopyIdentity::of(pv);
         observed.volumes.get(name).map_or(observed.is_listed, differs) || self.transfers.has(name)
     }
 }
@@ -186,10 +190,19 @@ mod tests {
             ("created", false, true, true),
             ("pending", false, false, true),
         ] {
-            let mut pv = json!({ "metadata": { "annotations": { DIRECTORY_ANNOTATION: directory } } });
+            let mut pv =
+                json!({ "metadata": { "annotations": { DIRECTORY_ANNOTATION: directory } } });
             assert_eq!(hold_of(&pv), None);
-            let order = RestoreOrder { is_swapping, is_required, ..RestoreOrder::new(&pv, "n1", Timestamp(1)) };
-            meta::set_annotation(&mut pv, kactor_model::well_known::RESTORE_ANNOTATION, &order.to_annotation());
+            let order = RestoreOrder {
+                is_swapping,
+                is_required,
+                ..RestoreOrder::new(&pv, "n1", Timestamp(1))
+            };
+            meta::set_annotation(
+                &mut pv,
+                kactor_model::well_known::RESTORE_ANNOTATION,
+                &order.to_annotation(),
+            );
             assert_eq!(hold_of(&pv).is_some(), expected, "{pv}");
         }
     }

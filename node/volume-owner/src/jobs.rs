@@ -32,7 +32,8 @@ impl Jobs {
     }
 
     pub fn update(&self, job: &str, status: JobStatus) {
-        if let Some(entry) = self.0.lock().iter_mut().find(|it| it.0 == job && !is_finished(&it.1)) {
+        if let Some(entry) = self.0.lock().iter_mut().find(|it| it.0 == job && !is_finished(&it.1))
+        {
             entry.1 = status;
         }
     }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use kactor_disk_budget::Space;
 use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::{BackupCall, BackupReply, VolumeAssignment};
 use kactor_text::format::error_chain;
@@ -72,18 +73,22 @@ impl Restore {
 
     fn next_step(&self, store: &Store) -> anyhow::Result<NextStep> {
         let Self { order, target, .. } = self;
-        let (state, label) = (store.staging(target, order.attempt).state()?, store.identity(&target.dir)?);
-        let is_labeled = order.next.as_ref().zip(label).is_some_and(|(next, it)| it.is_same_state(next));
+        let (state, label) =
+            (store.staging(target, order.attempt).state()?, store.identity(&target.dir)?);
+        let is_labeled =
+            order.next.as_ref().zip(label).is_some_and(|(next, it)| it.is_same_state(next));
         if is_labeled || state == StagingState::Published {
             return Ok(NextStep::Finish);
         }
-        if let Some(own) = self.own.as_ref().filter(|_| order.only_if_missing && !self.is_in_place())
+        if let Some(own) =
+            self.own.as_ref().filter(|_| order.only_if_missing && !self.is_in_place())
             && store.disk.exists(&own.dir)?
         {
             return Ok(NextStep::Keep);
         }
         ensure!(
-            self.local_path() == Some(target.dir.as_path()) || !store.disk.is_mount_point(&target.dir)?,
+            self.local_path() == Some(target.dir.as_path())
+                || !store.disk.is_mount_point(&target.dir)?,
             "{} is a mount point; restore with --to instead",
             target.dir.display()
         );
@@ -119,7 +124,10 @@ impl Restore {
                 store.set_label(&Volume::at(path.to_owned()), None)
             }
             Some(path) => {
-                ensure!(store.take_from_trash(path, target, label.identity)?, "the copy has left the trash");
+                ensure!(
+                    store.take_from_trash(path, target, label.identity)?,
+                    "the copy has left the trash"
+                );
                 Ok(())
             }
         }
@@ -167,7 +175,8 @@ impl Owner {
         self.locate_copy(&mut order, &volume).await?;
         let target = Volume { dir: target_dir(&order, &volume), ..volume.clone() };
         let own = (assigned.host == self.host.setup.host).then_some(volume);
-        let restore = Restore { job: order.job(name), order, claim_uid: assigned.claim_uid, own, target };
+        let restore =
+            Restore { job: order.job(name), order, claim_uid: assigned.claim_uid, own, target };
         // Without a job, only the progress is missing.
         let _ = self.jobs.add(&restore.job, "a backup of the volume");
         let permit = self.begin(&[name], Activity::Restoring).await;
@@ -185,10 +194,17 @@ impl Owner {
 
     /// An undo names its copy only by identity. After a crash, that may be in place already.
     async fn locate_copy(&self, order: &mut RestoreOrder, volume: &Volume) -> anyhow::Result<()> {
-        let Some(local) = order.local.as_mut().filter(|it| it.path.is_empty()) else { return Ok(()) };
+        let Some(local) = order.local.as_mut().filter(|it| it.path.is_empty()) else {
+            return Ok(());
+        };
         let found = self.report().await?.copies.into_iter().find(|it| {
             let wanted = if it.is_in_trash() { &local.identity } else { &order.next };
-            it.volume == volume.name && it.identity.as_ref().zip(wanted.as_ref()).is_some_and(|(a, b)| a.is_same_state(b))
+            it.volume == volume.name
+                && it
+                    .identity
+                    .as_ref()
+                    .zip(wanted.as_ref())
+                    .is_some_and(|(a, b)| a.is_same_state(b))
         });
         // Without a copy, the order then fails like any other whose copy is gone.
         local.path = found.map_or_else(|| volume.dir.display().to_string(), |it| it.path);
@@ -196,12 +212,18 @@ impl Owner {
     }
 
     /// Also returns whether the order is gone.
-    async fn run_order(&self, restore: &Restore, permit: &Permit) -> (anyhow::Result<JobResult>, bool) {
+    async fn run_order(
+        &self,
+        restore: &Restore,
+        permit: &Permit,
+    ) -> (anyhow::Result<JobResult>, bool) {
         let result = match self.prepare(restore, permit).await {
             Ok(result) => result,
             Err(error) => {
                 let is_ended = self.give_up(restore).await;
-if !is_ended { self.note_failure(restore, &error).await; }
+                if !is_ended {
+                    self.note_failure(restore, &error).await;
+                }
                 return (Err(error), is_ended);
             }
         };
@@ -234,10 +256,21 @@ if !is_ended { self.note_failure(restore, &error).await; }
             let _permit = self.begin(&[own.name.as_str()], Activity::Checking).await;
             self.on_volume(own, Store::recover_deleted).await?;
         }
-        match (self.next_step(restore).await?, &order.local) {
-            (NextStep::Fill, _) => return self.fill(restore, permit).await,
-            (NextStep::Swap, Some(local)) => drop(self.find_copy(local).await?),
-            _ => {}
+        match self.next_step(restore).await? {
+            NextStep::Fill => return self.fill(restore, permit).await,
+            NextStep::Finish | NextStep::Keep => return Ok(JobResult::default()),
+            NextStep::Swap => {}
+        }
+        if let Some(local) = &order.local {
+            self.find_copy(local).await?;
+        }
+        // On a disk that is short of space, the trash would not keep what the swap displaces.
+        for volume in own.iter().chain([target]) {
+            let (dir, stays) =
+                (volume.dir.clone(), restore.local_path() == Some(volume.dir.as_path()));
+            if !stays && self.on_disk(move |store| store.has_dir(&dir)).await? {
+                self.reserve(permit, volume, Space::ZERO, Space::ZERO).await?;
+            }
         }
         Ok(JobResult::default())
     }
@@ -253,7 +286,9 @@ if !is_ended { self.note_failure(restore, &error).await; }
     async fn note_failure(&self, restore: &Restore, error: &anyhow::Error) {
         let (volume, attempt) = (restore.target.name.clone(), restore.order.attempt);
         // The next try stores it again.
-        let _ = self.call(BackupCall::UpdateOrder { volume, attempt, error: Some(error_chain(error)) }).await;
+        let _ = self
+            .call(BackupCall::UpdateOrder { volume, attempt, error: Some(error_chain(error)) })
+            .await;
     }
 
     async fn finish_order(&self, restore: &Restore, step: NextStep) -> anyhow::Result<()> {
@@ -276,15 +311,19 @@ if !is_ended { self.note_failure(restore, &error).await; }
         // Pods that wait for a missing directory need no restart.
         let stops_pods = own.is_none() || !(order.only_if_missing || restore.is_in_place());
         if stops_pods {
-            self.jobs.update(&restore.job, JobStatus::Waiting("the volume's pods to stop".to_owned()));
-            let stop = self.within(STOP_TIMEOUT, "the volume's pods to stop", self.stop_pods(restore));
+            self.jobs
+                .update(&restore.job, JobStatus::Waiting("the volume's pods to stop".to_owned()));
+            let stop =
+                self.within(STOP_TIMEOUT, "the volume's pods to stop", self.stop_pods(restore));
             let stopped = permit.run(stop).await;
             if stopped.is_err() && !order.is_swapping {
                 self.discard_staged(&target.name, None).await?;
             }
             stopped???;
         }
-        let orphan = restore.local_path().filter(|it| it.parent() == Some(target.parent()) && *it != target.dir);
+        let orphan = restore
+            .local_path()
+            .filter(|it| it.parent() == Some(target.parent()) && *it != target.dir);
         let orphan = orphan.map(|it| Volume::at(it.to_owned()));
         let names: Vec<&str> = orphan.iter().chain([target]).map(|it| it.name.as_str()).collect();
         let _permit = self.begin(&names, Activity::Swapping).await;
@@ -303,7 +342,8 @@ if !is_ended { self.note_failure(restore, &error).await; }
             self.find_copy(local).await?;
         }
         // This and a cancellation are both conditional writes of the PV, so only one of them succeeds.
-        self.call(BackupCall::BeginSwap { volume: target.name.clone(), attempt: order.attempt }).await?;
+        self.call(BackupCall::BeginSwap { volume: target.name.clone(), attempt: order.attempt })
+            .await?;
         let (copy, now) = (restore.clone(), self.host.env.wall());
         let swapped = self.on_volume(target, move |store, _| copy.swap(store, now)).await;
         self.copies_changed();
@@ -315,7 +355,10 @@ if !is_ended { self.note_failure(restore, &error).await; }
     async fn stop_pods(&self, restore: &Restore) -> anyhow::Result<()> {
         let volume = restore.own.as_ref().unwrap_or(&restore.target);
         loop {
-            let call = BackupCall::StopPods { volume: volume.name.clone(), attempt: restore.order.attempt };
+            let call = BackupCall::StopPods {
+                volume: volume.name.clone(),
+                attempt: restore.order.attempt,
+            };
             let BackupReply::PodsLeft(n_pods) = self.call(call).await? else { bail!(WRONG_REPLY) };
             if n_pods == 0 && self.users(volume).await?.is_empty() {
                 return Ok(());
@@ -331,7 +374,9 @@ if !is_ended { self.note_failure(restore, &error).await; }
                 let volume = Volume::at(copy.dir.clone());
                 let discard = self.on_volume(&volume, move |store, volume| {
                     store.staging(volume, copy.attempt).discard()?;
-                    unless_full(store.change_unfinished(|work| work.staged.retain(|it| *it != copy)))
+                    unless_full(
+                        store.change_unfinished(|work| work.staged.retain(|it| *it != copy)),
+                    )
                 });
                 discard.await?;
             }

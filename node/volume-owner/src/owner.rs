@@ -130,12 +130,18 @@ impl Owner {
     pub fn new(host: Arc<Host>) -> Self {
         *host.agenda.lock() = Agenda::default();
         let volumes = Vec::from_iter(host.observed.lock().volumes.keys().cloned());
-        let standing =
-            [Work::FindOrders, Work::ScheduledBackups, Work::Leftovers, Work::Sweep, Work::Publish, Work::Events];
+        let standing = [
+            Work::FindOrders,
+            Work::ScheduledBackups,
+            Work::Leftovers,
+            Work::Sweep,
+            Work::Publish,
+            Work::Events,
+        ];
         volumes.into_iter().map(Work::Volume).chain(standing).for_each(|it| host.wake(it));
         Self {
             backups: BackupQueue::default(),
-started_at: host.env.monotonic(),
+            started_at: host.env.monotonic(),
             host,
             cluster: Mutex::default(),
             orders: Mutex::default(),

@@ -35,7 +35,9 @@ impl Host {
                 return tracing::info!(claim, "removing an expired volume from the trash");
             }
             RemovalCause::Expired => ("VolumeTrashExpired", "its time has ended"),
-            RemovalCause::TooManyEntries => ("VolumeTrashRemoved", "the trash has too many entries"),
+            RemovalCause::TooManyEntries => {
+                ("VolumeTrashRemoved", "the trash has too many entries")
+            }
             RemovalCause::DiskShort => ("VolumeTrashRemoved", "its disk is almost full"),
         };
         self.warn(None, reason, &format!("removed {data} from the trash, because {why}"));
@@ -46,8 +48,8 @@ impl Owner {
     pub async fn reclaim(&self, name: &str) -> WorkResult {
         let _permit = self.begin(&[name], Activity::Trashing).await;
         let Some(pv) = self.read_own_pv(name).await? else {
- return Ok(Some(SWEEP_PERIOD)); // Until the watch confirms that it is gone.
-};
+            return Ok(Some(SWEEP_PERIOD)); // Until the watch confirms that it is gone.
+        };
         let (action, volume) = (reclaim_action(&pv, &self.host.setup.host), self.volume_of(&pv)?);
         if action == ReclaimAction::Nothing {
             return Ok(None);
@@ -77,7 +79,12 @@ impl Owner {
     }
 
     /// Moves a deleted or moved volume into the trash, or removes it if the trash is off or the disk is full.
-    pub async fn discard(&self, volume: &Volume, cause: TrashCause, extent: Extent) -> anyhow::Result<()> {
+    pub async fn discard(
+        &self,
+        volume: &Volume,
+        cause: TrashCause,
+        extent: Extent,
+    ) -> anyhow::Result<()> {
         let host = self.host.clone();
         assert!(host.states.borrow().is_doing(&volume.name, Activity::Trashing));
         let discard = self.on_volume(volume, move |store, volume| {
@@ -86,7 +93,9 @@ impl Owner {
             }
             match store.put_in_trash(volume, cause, extent, host.env.wall()) {
                 // The next sweep would remove it anyway.
-                Err(error) if is_disk_full(&error) && host.is_short(store.measure(volume.parent())?) => {
+                Err(error)
+                    if is_disk_full(&error) && host.is_short(store.measure(volume.parent())?) =>
+                {
                     host.announce_removal(volume.claim.clone(), cause, RemovalCause::DiskShort);
                     store.destroy(volume)
                 }
@@ -108,7 +117,7 @@ impl Owner {
         let mut has_copies: anyhow::Result<bool> = Ok(false);
         for parent in self.parents().await? {
             let result = self.clear_unfinished_copies(parent).await;
-has_copies = has_copies.and_then(|before| Ok(result? || before));
+            has_copies = has_copies.and_then(|before| Ok(result? || before));
         }
         let (is_listed, mut held) = {
             let observed = self.host.observed.lock();

@@ -51,7 +51,8 @@ fn trashed_copy(store: &Store, record: &TrashRecord, retention: Duration) -> Hos
 fn trash_annotation(store: &Store) -> anyhow::Result<Option<String>> {
     let (entries, mut volumes) = (store.with_trash(Ok)?, Vec::new());
     for it in entries.iter().filter(|it| it.cause() == TrashCause::Deleted) {
-        let volume = DeletedVolume { namespace: &it.namespace, claim: &it.claim, volume: &it.volume };
+        let volume =
+            DeletedVolume { namespace: &it.namespace, claim: &it.claim, volume: &it.volume };
         volumes.push((volume, store.former_dir(it).display().to_string()));
     }
     Ok(volume_trash::annotation(&volumes))
@@ -60,13 +61,18 @@ fn trash_annotation(store: &Store) -> anyhow::Result<Option<String>> {
 impl Owner {
     fn assigned_dirs(&self) -> BTreeSet<PathBuf> {
         let observed = self.host.observed.lock();
-        observed.volumes.values().map(|it| LocalVolume::from_pv(it).dir(&self.host.setup.root)).collect()
+        observed
+            .volumes
+            .values()
+            .map(|it| LocalVolume::from_pv(it).dir(&self.host.setup.root))
+            .collect()
     }
 
     /// All directories that may have volumes in them.
     pub async fn parents(&self) -> anyhow::Result<BTreeSet<PathBuf>> {
         let dirs = self.assigned_dirs();
-        let mut in_use: BTreeSet<PathBuf> = dirs.iter().filter_map(|it| it.parent()).map(Path::to_owned).collect();
+        let mut in_use: BTreeSet<PathBuf> =
+            dirs.iter().filter_map(|it| it.parent()).map(Path::to_owned).collect();
         in_use.insert(self.host.setup.volumes_dir.clone());
         self.on_disk(move |store| store.parents(in_use)).await
     }
@@ -87,13 +93,17 @@ impl Owner {
         let read = move |store: &Store, entries: Vec<TrashRecord>| -> anyhow::Result<HostReport> {
             for parent in parents {
                 if let Some(advice) = store.check_disk(&parent)? {
-                    report.missing_disks.push(MissingDisk { dir: parent.display().to_string(), advice });
+                    report
+                        .missing_disks
+                        .push(MissingDisk { dir: parent.display().to_string(), advice });
                     continue;
                 }
                 for it in store.directories(&parent)? {
                     let label = store.label(&it.dir)?;
                     let state = match &label {
-                        _ if assigned.contains(&it.dir) || busy.contains(&it.name) => CopyState::Assigned,
+                        _ if assigned.contains(&it.dir) || busy.contains(&it.name) => {
+                            CopyState::Assigned
+                        }
                         Some(label) if label.is_retained => CopyState::Retained,
                         _ => CopyState::Orphan,
                     };
@@ -109,7 +119,8 @@ impl Owner {
                 }
             }
             report.copies.extend(entries.iter().map(|it| trashed_copy(store, it, retention)));
-            report.departures = store.notes()?.departures.into_iter().map(|it| it.departure).collect();
+            report.departures =
+                store.notes()?.departures.into_iter().map(|it| it.departure).collect();
             Ok(report)
         };
         self.on_disk(move |store| store.with_trash(|entries| read(store, entries))).await
@@ -141,7 +152,8 @@ impl Owner {
             || meta::annotation(&node, SUMMARY_ANNOTATION) != summary.as_deref()
         {
             let annotations = json!({ TRASH_ANNOTATION: trash, SUMMARY_ANNOTATION: summary });
-            self.patch("nodes", name, json!({ "metadata": { "annotations": annotations } })).await?;
+            self.patch("nodes", name, json!({ "metadata": { "annotations": annotations } }))
+                .await?;
         }
         Ok(next)
     }

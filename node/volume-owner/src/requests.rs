@@ -25,7 +25,8 @@ use crate::states::Activity;
 use crate::store::Volume;
 
 fn parse<T: DeserializeOwned>(body: Value) -> Result<T, VolumeRequestError> {
-    kactor_json::from_value(body).map_err(|it| VolumeRequestError::BadRequest(format!("invalid request: {it}")))
+    kactor_json::from_value(body)
+        .map_err(|it| VolumeRequestError::BadRequest(format!("invalid request: {it}")))
 }
 
 fn failed(error: anyhow::Error) -> VolumeRequestError {
@@ -37,7 +38,9 @@ impl Owner {
         let VolumeRequest { operation, body, data } = request;
         let reply = match operation.as_str() {
             "" => self.list_trash().await,
-            COPIES_OPERATION => self.list_copies(parse::<Option<ReportRequest>>(body)?.unwrap_or_default()).await,
+            COPIES_OPERATION => {
+                self.list_copies(parse::<Option<ReportRequest>>(body)?.unwrap_or_default()).await
+            }
             USAGE_OPERATION => self.measure_volumes(parse(body)?).await,
             PURGE_OPERATION => self.purge(parse(body)?).await,
             REMOVE_OPERATION => self.remove_copy(parse(body)?).await,
@@ -46,7 +49,9 @@ impl Owner {
                 return Box::pin(self.serve_transfer(parse(body)?, data)).await.map_err(failed);
             }
             other => {
-                let message = format!("this host does not support the volume operation {other:?}; upgrade it");
+                let message = format!(
+                    "this host does not support the volume operation {other:?}; upgrade it"
+                );
                 return Err(VolumeRequestError::NotFound(message));
             }
         };
@@ -103,7 +108,8 @@ impl Owner {
     async fn purge(&self, names: VolumeNames) -> anyhow::Result<Value> {
         // A command of 0.2 names a volume once for each of its entries.
         for name in BTreeSet::from_iter(names.volumes) {
-            let missing = VolumeRequestError::NotFound(format!("{name:?} is not in this host's trash"));
+            let missing =
+                VolumeRequestError::NotFound(format!("{name:?} is not in this host's trash"));
             let purged = self.on_disk(move |store| store.purge(&|it| it.volume == name)).await;
             self.copies_changed();
             ensure!(purged?, missing);
@@ -114,7 +120,11 @@ impl Owner {
 
     async fn remove_copy(&self, wanted: CopyRef) -> anyhow::Result<Value> {
         let copy = self.find_copy(&wanted).await?;
-        let is_ordered = self.orders.lock().values().any(|it| it.local.as_ref().is_some_and(|it| it.path == copy.path));
+        let is_ordered = self
+            .orders
+            .lock()
+            .values()
+            .any(|it| it.local.as_ref().is_some_and(|it| it.path == copy.path));
         ensure!(copy.state != CopyState::Assigned && !is_ordered, "the copy is in use");
         let is_removed = if copy.is_in_trash() {
             let purge = self.on_disk(move |store| {

@@ -26,7 +26,8 @@ const SWITCH_TIMEOUT: Duration = Duration::from_secs(3600);
 impl Host {
     /// Whether the trash must give way.
     pub fn is_short(&self, disk: FileSystem) -> bool {
-        (self.setup.ladder)(disk).must_trash_give_way() && !self.states.borrow().has_reservation(disk.device)
+        (self.setup.ladder)(disk).must_trash_give_way()
+            && !self.states.borrow().has_reservation(disk.device)
     }
 }
 
@@ -50,7 +51,8 @@ impl Owner {
             bytes: size.bytes.saturating_add(RECORDS_SPACE.bytes),
             inodes: size.inodes.saturating_add(RECORDS_SPACE.inodes),
         };
-        let reserved = self.host.change_states(|it| it.reserve(permit.ticket, &ladder, total, written));
+        let reserved =
+            self.host.change_states(|it| it.reserve(permit.ticket, &ladder, total, written));
         let Err(refusal) = reserved else { return Ok(()) };
         let trash = self.on_volume(volume, |store, volume| {
             let dirs = store.with_trash(Ok)?.into_iter().map(|it| store.data_dir(&it));
@@ -61,7 +63,12 @@ impl Owner {
     }
 
     /// Creates the directory for a copy whose space is reserved, and returns it.
-    pub async fn stage(&self, volume: &Volume, attempt: u64, bytes: u64) -> anyhow::Result<PathBuf> {
+    pub async fn stage(
+        &self,
+        volume: &Volume,
+        attempt: u64,
+        bytes: u64,
+    ) -> anyhow::Result<PathBuf> {
         let create = self.on_volume(volume, move |store, volume| {
             let staging = store.staging(volume, attempt);
             staging.create(volume.capacity_bytes.unwrap_or(0))?;
@@ -102,22 +109,28 @@ impl Owner {
         });
         let attempts = attempts.await?;
         let has_attempts = !attempts.is_empty();
-for (volume, attempt) in attempts {
+        for (volume, attempt) in attempts {
             // Freeing a full disk must not wait for a control host.
-let is_forgotten = !is_short && self.is_forgotten(&volume.name).await;
+            let is_forgotten = !is_short && self.is_forgotten(&volume.name).await;
             if !self.host.states.borrow().is_idle(&volume.name) {
                 continue;
             }
             let _permit = self.begin(&[volume.name.as_str()], Activity::Receiving).await;
             let host = self.host.clone();
             let clear = self.on_volume(&volume, move |store, volume| {
-                let (staging, staged) = (store.staging(volume, attempt), store.unfinished()?.staged);
-                let is_ordered = staged.iter().any(|it| it.dir == volume.dir && it.attempt == attempt);
+                let (staging, staged) =
+                    (store.staging(volume, attempt), store.unfinished()?.staged);
+                let is_ordered =
+                    staged.iter().any(|it| it.dir == volume.dir && it.attempt == attempt);
                 match staging.state()? {
                     StagingState::Partial if is_short || !is_ordered => {}
                     _ if is_ordered || !is_forgotten => return Ok(()),
                     StagingState::Sealed => {
-                        host.warn(None, "VolumeCopyRemoved", "removed the copy of a move or clone that never ended");
+                        host.warn(
+                            None,
+                            "VolumeCopyRemoved",
+                            "removed the copy of a move or clone that never ended",
+                        );
                     }
                     _ => {}
                 }
@@ -134,6 +147,7 @@ let is_forgotten = !is_short && self.is_forgotten(&volume.name).await;
             return false;
         }
         let Ok(pv) = self.read_own_pv(name).await else { return false };
-        pv.is_none_or(|it| meta::annotation(&it, TRANSFER_ANNOTATION).is_none()) && !self.transfers.has(name)
+        pv.is_none_or(|it| meta::annotation(&it, TRANSFER_ANNOTATION).is_none())
+            && !self.transfers.has(name)
     }
 }

@@ -100,7 +100,8 @@ impl VolumeStates {
     pub fn request(&mut self, volumes: Vec<String>, activity: Activity) -> Ticket {
         self.last_ticket.0 += 1;
         let devices = BTreeSet::new();
-        let new = Operation { volumes, activity, is_running: false, canceled_because: None, devices };
+        let new =
+            Operation { volumes, activity, is_running: false, canceled_because: None, devices };
         self.operations.insert(self.last_ticket, new);
         self.advance();
         self.last_ticket
@@ -210,7 +211,10 @@ impl VolumeStates {
                 (true, None) => "",
             };
             for volume in &it.volumes {
-                states.entry(volume.clone()).or_default().push(format!("{:?}{suffix}", it.activity));
+                states
+                    .entry(volume.clone())
+                    .or_default()
+                    .push(format!("{:?}{suffix}", it.activity));
             }
         }
         states

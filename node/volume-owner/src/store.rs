@@ -54,7 +54,9 @@ impl Volume {
 
     /// The identity that pods may write to.
     pub fn current(&self) -> CopyIdentity {
-        self.identity.clone().unwrap_or_else(|| CopyIdentity::first(self.cluster.clone(), &self.name))
+        self.identity
+            .clone()
+            .unwrap_or_else(|| CopyIdentity::first(self.cluster.clone(), &self.name))
     }
 }
 

@@ -13,7 +13,9 @@ use kactor_json::{Value, json};
 use kactor_model::meta;
 use kactor_model::well_known::{COPY_ANNOTATION, HOLD_ANNOTATION};
 use kactor_protocol::HostId;
-use kactor_protocol::node::{ApiReply, CallApi, Heartbeat, LOCAL_PV_NODE_LABEL, StartNodeWatch, StartNodeWatchReply};
+use kactor_protocol::node::{
+    ApiReply, CallApi, Heartbeat, LOCAL_PV_NODE_LABEL, StartNodeWatch, StartNodeWatchReply,
+};
 use kactor_protocol::node_calls::{BackupCall, BackupReply, Hook, NodeCallError};
 use kactor_runtime::env::HostRuntime;
 use kactor_text::format::error_chain;
@@ -26,7 +28,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::owner::{Host, Owner};
-use crate::ports::{BackupBackend, BackupPolicy, HookError, OwnerSetup, PodRuntime, Repositories, StoreAccess};
+use crate::ports::{
+    BackupBackend, BackupPolicy, HookError, OwnerSetup, PodRuntime, Repositories, StoreAccess,
+};
 use crate::store::{Store, Volume};
 
 pub(crate) fn real_store(data_dir: &Path) -> Store {
@@ -37,7 +41,10 @@ pub(crate) fn real_store(data_dir: &Path) -> Store {
 
 pub(crate) fn check_format<T: Serialize + DeserializeOwned>(golden: &str) -> T {
     let value: T = serde_json::from_str(golden).unwrap();
-    assert_eq!(serde_json::to_value(&value).unwrap(), serde_json::from_str::<serde_json::Value>(golden).unwrap());
+    assert_eq!(
+        serde_json::to_value(&value).unwrap(),
+        serde_json::from_str::<serde_json::Value>(golden).unwrap()
+    );
     value
 }
 
@@ -159,7 +166,13 @@ impl Fixture {
     }
 
     /// The attempt is also the leader's epoch.
-    fn send(&self, host: &Owner, (attempt, sequence): (u64, u64), step: TransferStep, data: &[u8]) -> Result<Bytes, String> {
+    fn send(
+        &self,
+        host: &Owner,
+        (attempt, sequence): (u64, u64),
+        step: TransferStep,
+        data: &[u8],
+    ) -> Result<Bytes, String> {
         let request = TransferRequest {
             transfer: "pvc-1".to_owned(),
             attempt,
@@ -169,7 +182,11 @@ impl Fixture {
             fence: Some(Fence { store: String::new(), epoch: attempt }),
             identities: Some(identities()),
         };
-        match self.runtime.block_on(host.serve_transfer(request, Bytes::copy_from_slice(data))).unwrap() {
+        match self
+            .runtime
+            .block_on(host.serve_transfer(request, Bytes::copy_from_slice(data)))
+            .unwrap()
+        {
             Ok(VolumeReply::Json(reply)) => Ok(reply["digest"].to_string().into()),
             Ok(VolumeReply::Stream(mut parts)) => Ok(parts.try_recv().unwrap()),
             Err(error) => Err(error_chain(&error)),

@@ -61,8 +61,8 @@ impl Transfers {
     }
 
     pub fn clear(&self) {
- self.0.borrow_mut().clear();
-}
+        self.0.borrow_mut().clear();
+    }
 
     pub fn has(&self, volume: &str) -> bool {
         self.0.borrow().keys().any(|it| it.0 == volume)
@@ -125,7 +125,11 @@ fn is_source(request: &TransferRequest, label: Option<CopyIdentity>) -> bool {
 }
 
 impl Owner {
-    pub async fn serve_transfer(&self, request: TransferRequest, data: Bytes) -> anyhow::Result<VolumeReply> {
+    pub async fn serve_transfer(
+        &self,
+        request: TransferRequest,
+        data: Bytes,
+    ) -> anyhow::Result<VolumeReply> {
         let volume = self.volume_of(&request.volume)?;
         let key = (request.transfer.clone(), role_of(&request.step));
         self.check_fence(request.fence.clone()).await?;
@@ -149,7 +153,8 @@ impl Owner {
             self.abandon(&mut session).await;
         }
         let (mut reply, output) = result?;
-        reply.inode = self.on_disk(move |store| Ok(store.disk.inode(&volume.dir)?)).await?.unwrap_or(0);
+        reply.inode =
+            self.on_disk(move |store| Ok(store.disk.inode(&volume.dir)?)).await?.unwrap_or(0);
         side.last_reply.replace(reply.clone());
         match request.step {
             TransferStep::Read => {
@@ -191,7 +196,8 @@ impl Owner {
 
     async fn take_turn(&self, volume: &Volume, activity: Activity) -> anyhow::Result<Permit> {
         let names = [volume.name.as_str()];
-        self.within(TURN_TIMEOUT, "another operation on the volume", self.begin(&names, activity)).await
+        self.within(TURN_TIMEOUT, "another operation on the volume", self.begin(&names, activity))
+            .await
     }
 
     /// Also returns the output of `Read`.
@@ -212,7 +218,10 @@ impl Owner {
             _ => {
                 session.pass = None;
                 self.perform_single_step(request, volume, session).await?;
-                return Ok((TransferReply { is_done: true, ..TransferReply::default() }, Vec::new()));
+                return Ok((
+                    TransferReply { is_done: true, ..TransferReply::default() },
+                    Vec::new(),
+                ));
             }
         };
         if request.sequence == 0 {
@@ -220,7 +229,10 @@ impl Owner {
             session.pass = Some(self.open_pass(request, volume, kind.clone(), session).await?);
         }
         session.check_permits()?;
-        let pass = session.pass.take().filter(|it| it.kind == kind && it.next_sequence == request.sequence);
+        let pass = session
+            .pass
+            .take()
+            .filter(|it| it.kind == kind && it.next_sequence == request.sequence);
         let mut pass = pass.with_context(|| session.interruption())?;
         let step = self.on_disk(move |_| {
             let progress = (pass.step)(&data[..])?;
@@ -233,7 +245,8 @@ impl Owner {
         if let Some(copy) = session.incoming.as_ref().filter(|_| kind != PassKind::Verify) {
             let ladder = self.ladder(volume.parent()).await?;
             let written = on_disk_size(progress.bytes, progress.files);
-            self.host.change_states(|it| it.check_progress(copy.permit.ticket, &ladder, written))?;
+            self.host
+                .change_states(|it| it.check_progress(copy.permit.ticket, &ladder, written))?;
         }
         let reply = TransferReply {
             is_done: progress.is_done,
@@ -268,8 +281,10 @@ impl Owner {
             permit = Some(self.take_turn(&self.volume_of(source)?, Activity::Cloning).await?);
         }
         if kind == PassKind::Measure {
-            let pv = self.read_own_pv(&volume.name).await?.context("the volume is not on this host")?;
-            let (current, is_new, now) = (self.volume_of(&pv)?, is_unused(&pv), self.host.env.wall());
+            let pv =
+                self.read_own_pv(&volume.name).await?.context("the volume is not on this host")?;
+            let (current, is_new, now) =
+                (self.volume_of(&pv)?, is_unused(&pv), self.host.env.wall());
             let settle = self.on_volume(&current, move |store, volume| {
                 if is_new {
                     store.create(volume)?; // No pod has used it, so it is empty rather than lost.
@@ -279,7 +294,9 @@ impl Owner {
             session.measured = Some(settle.await?);
         }
         let wanted = kind.clone();
-        let step = self.on_volume(volume, move |store, _| Ok(store.disk.open_pass(&wanted, &dir)?)).await?;
+        let step = self
+            .on_volume(volume, move |store, _| Ok(store.disk.open_pass(&wanted, &dir)?))
+            .await?;
         Ok(OpenPass { kind, next_sequence: 0, step, permit })
     }
 
@@ -293,11 +310,11 @@ impl Owner {
         match &request.step {
             TransferStep::Prepare { quota_bytes, needed_bytes, needed_inodes } => {
                 self.abandon(session).await;
-                self.clear_place(request, volume).await?;
+                let size = on_disk_size(*needed_bytes, *needed_inodes);
+                self.clear_place(request, volume, size).await?;
                 let volume = Volume { capacity_bytes: Some(*quota_bytes), ..volume.clone() };
                 let permit = self.take_turn(&volume, Activity::Receiving).await?;
                 self.discard_attempts(&volume, attempt).await?;
-                let size = on_disk_size(*needed_bytes, *needed_inodes);
                 self.reserve(&permit, &volume, size, Space::ZERO).await?;
                 let copy = session.incoming.insert(IncomingCopy { volume, attempt, permit });
                 self.stage(&copy.volume, attempt, *needed_bytes).await.map(drop)
@@ -318,8 +335,12 @@ impl Owner {
             TransferStep::Publish => {
                 ensure!(session.incoming.is_none(), "the copy is not complete");
                 let _permit = self.take_turn(volume, Activity::Publishing).await?;
-                let label = request.identities.as_ref().map(|it| Label::new(volume, it.copy.clone()));
-                self.on_volume(volume, move |store, it| store.staging(it, attempt).publish(label.as_ref())).await
+                let label =
+                    request.identities.as_ref().map(|it| Label::new(volume, it.copy.clone()));
+                self.on_volume(volume, move |store, it| {
+                    store.staging(it, attempt).publish(label.as_ref())
+                })
+                .await
             }
             TransferStep::Discard => {
                 self.abandon(session).await;
@@ -333,34 +354,56 @@ impl Owner {
             TransferStep::Retire { inode } => self.retire(request, volume, *inode).await,
             TransferStep::Close => {
                 let name = request.transfer.clone();
-                let stays = move |it: &DepartureNote| !it.is_open_for(&name) || it.attempt > attempt;
-                self.on_disk(move |store| store.change_notes(|it| it.departures.retain(stays))).await
+                let stays =
+                    move |it: &DepartureNote| !it.is_open_for(&name) || it.attempt > attempt;
+                self.on_disk(move |store| store.change_notes(|it| it.departures.retain(stays)))
+                    .await
             }
             _ => bail!("the step is a repeated one"),
         }
     }
 
     async fn discard_attempts(&self, volume: &Volume, attempt: u64) -> anyhow::Result<()> {
-        self.on_volume(volume, move |store, it| store.staging(it, attempt).discard_with_earlier()).await
+        self.on_volume(volume, move |store, it| store.staging(it, attempt).discard_with_earlier())
+            .await
     }
 
-    /// Moves a directory that is in the way into the trash, if the source has all that it has.
-    async fn clear_place(&self, request: &TransferRequest, volume: &Volume) -> anyhow::Result<()> {
+    /// Moves a directory that is in the way into the trash, if the source outdates it.
+    async fn clear_place(
+        &self,
+        request: &TransferRequest,
+        volume: &Volume,
+        size: Space,
+    ) -> anyhow::Result<()> {
         if !self.on_volume(volume, |store, it| Ok(store.disk.exists(&it.dir)?)).await? {
             return Ok(());
         }
-        let _permit = self.take_turn(volume, Activity::Trashing).await?;
+        let permit = self.take_turn(volume, Activity::Trashing).await?;
         let label = self.on_volume(volume, |store, it| store.identity(&it.dir)).await?;
         ensure!(
-            request.identities.as_ref().zip(label).is_some_and(|(it, label)| it.source.outdates(&label)),
+            request
+                .identities
+                .as_ref()
+                .zip(label)
+                .is_some_and(|(it, label)| it.source.outdates(&label)),
             "{} exists already, and may have data that the volume lacks; see `kactor volume list`",
             volume.dir.display()
         );
         self.ensure_orphaned(volume).await?;
-        self.discard(volume, TrashCause::Moved, Extent::All).await
+        self.reserve(&permit, volume, size, Space::ZERO).await?; // A move that is refused displaces nothing.
+        let now = self.host.env.wall();
+        let put = self.on_volume(volume, move |store, it| {
+            store.put_in_trash(it, TrashCause::Replaced, Extent::All, now)
+        });
+        put.await.inspect(|()| self.copies_changed())
     }
 
-    async fn depart(&self, request: &TransferRequest, volume: &Volume, target: &str) -> anyhow::Result<()> {
+    async fn depart(
+        &self,
+        request: &TransferRequest,
+        volume: &Volume,
+        target: &str,
+    ) -> anyhow::Result<()> {
         let _permit = self.take_turn(volume, Activity::Checking).await?;
         self.ensure_unused(volume).await?;
         let label = self.on_volume(volume, |store, it| store.identity(&it.dir)).await?;
@@ -381,7 +424,12 @@ impl Owner {
         save.await
     }
 
-    async fn retire(&self, request: &TransferRequest, volume: &Volume, inode: u64) -> anyhow::Result<()> {
+    async fn retire(
+        &self,
+        request: &TransferRequest,
+        volume: &Volume,
+        inode: u64,
+    ) -> anyhow::Result<()> {
         let _permit = self.take_turn(volume, Activity::Trashing).await?;
         self.ensure_orphaned(volume).await?;
         let look = self.on_volume(volume, |store, volume| {

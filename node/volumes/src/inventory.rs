@@ -69,7 +69,11 @@ pub fn list(root: &Path) -> io::Result<Vec<StoredVolume>> {
         for name in subdirectories(&trash.join(&slot))?.into_iter().filter(is_volume) {
             let record = read::<RecordClaim>(root.join(format!("volume-trash/{name}{slot}.json")));
             let claim = record.map(|it| format!("{}/{}", it.namespace, it.claim));
-            volumes.push(StoredVolume { is_trashed: true, dir: trash.join(&slot).join(name), claim });
+            volumes.push(StoredVolume {
+                is_trashed: true,
+                dir: trash.join(&slot).join(name),
+                claim,
+            });
         }
     }
     volumes.sort();
@@ -85,7 +89,9 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let (root, parent) = (temp.path(), volumes_dir(temp.path()));
         assert!(list(root).unwrap().is_empty());
-        for dir in ["c", ".backup/c", ".trash/a", ".trash/.7/b", ".copies/removing", "../volume-trash"] {
+        for dir in
+            ["c", ".backup/c", ".trash/a", ".trash/.7/b", ".copies/removing", "../volume-trash"]
+        {
             fs::create_dir_all(parent.join(dir)).unwrap();
         }
         std::os::unix::fs::symlink(root, parent.join("link")).unwrap();
@@ -93,8 +99,11 @@ mod tests {
         fs::write(root.join("volume-trash/a.json"), record).unwrap();
         let label = r#"{"claim":{"namespace":"shop","name":"web"}}"#;
         fs::write(parent.join(".copies/c.json"), label).unwrap();
-        let expected =
-            [(false, "c", Some("shop/web")), (true, ".trash/.7/b", None), (true, ".trash/a", Some("shop/db"))];
+        let expected = [
+            (false, "c", Some("shop/web")),
+            (true, ".trash/.7/b", None),
+            (true, ".trash/a", Some("shop/db")),
+        ];
         let expected = expected.map(|(is_trashed, dir, claim)| StoredVolume {
             is_trashed,
             dir: parent.join(dir),

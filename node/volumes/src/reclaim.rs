@@ -75,5 +75,4 @@ mod tests {
             assert_eq!(reclaim_action(&volume, node), expected, "{node} {volume}");
         }
     }
-
 }

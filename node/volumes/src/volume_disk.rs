@@ -167,7 +167,10 @@ impl VolumeDisk for HostDisk {
         Ok(FileSystem {
             device,
             capacity: Space { bytes: to_bytes(disk.blocks()), inodes: disk.files() },
-            free: Space { bytes: to_bytes(disk.blocks_available()), inodes: disk.files_available() },
+            free: Space {
+                bytes: to_bytes(disk.blocks_available()),
+                inodes: disk.files_available(),
+            },
             holds_pods: holds(&self.root),
             holds_store: holds(&self.root.with_file_name(STORE_DIR)),
         })

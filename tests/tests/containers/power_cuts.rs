@@ -261,7 +261,10 @@ impl CheckedHost {
             let count = |dir| {
                 let entries =
                     fs::read_dir(self.host.cluster.data_dir().join(dir)).into_iter().flatten();
-                entries.flatten().filter(|it| it.file_name() != ".trash" && it.file_name() != ".copies").count()
+                entries
+                    .flatten()
+                    .filter(|it| it.file_name() != ".trash" && it.file_name() != ".copies")
+                    .count()
             };
             let count_kind = |kind| self.pods.iter().filter(|it| it.kind == kind).count();
             let n_volumes = count_kind(PodKind::WithVolume);

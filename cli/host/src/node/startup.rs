@@ -214,7 +214,11 @@ fn start_volume_owner(
         ladder,
         disk: Arc::new(HostDisk { root: config.dir.kubelet() }),
         backups: backups.clone(),
-        pods: Arc::new(HostPods { env: env.clone(), driver, kubelet_dir: node.volumes.kubelet_dir() }),
+        pods: Arc::new(HostPods {
+            env: env.clone(),
+            driver,
+            kubelet_dir: node.volumes.kubelet_dir(),
+        }),
         control_plane: session,
     };
     let owner = VolumeOwner::start(context.system, setup)?;

@@ -319,7 +319,11 @@ mod tests {
             let capacity = Space { bytes: size * GIB, inodes };
             let free = Space { bytes: available * GIB, inodes: available_inodes };
             let disk = FileSystem { capacity, free, holds_pods, ..FileSystem::default() };
-            assert_eq!(disk_ladder(&parse_hard(thresholds).unwrap(), disk).must_trash_give_way(), expected, "{disk:?}");
+            assert_eq!(
+                disk_ladder(&parse_hard(thresholds).unwrap(), disk).must_trash_give_way(),
+                expected,
+                "{disk:?}"
+            );
         }
     }
 }

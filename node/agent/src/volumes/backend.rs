@@ -17,7 +17,6 @@ use kactor_volumes::quota::{QuotaUnavailable, QuotaUsage};
 use kactor_volumes::sub_path::SubPath;
 use kactor_volumes::volume_spec::{Volume, VolumeSource};
 
-
 /// The standard kubelet directory.
 pub(crate) const KUBELET_DIR: &str = "/var/lib/kubelet";
 

@@ -50,7 +50,8 @@ impl Drop for ReclaimGuard<'_> {
 
 /// Passes a change of a PV to the owner at once, so that it sees them in order. Returns the agent's own part.
 pub(crate) fn observe(ctx: VolumeContext, change: NodeWatchChange) -> impl Future<Output = ()> {
-    let volume: Option<Value> = change.object.as_ref().and_then(|it| serde_json::from_slice(it).ok());
+    let volume: Option<Value> =
+        change.object.as_ref().and_then(|it| serde_json::from_slice(it).ok());
     ctx.owner.iter().for_each(|it| it.observe_volume(&change.name, volume.clone()));
     expand_or_reclaim(ctx, change, volume)
 }
@@ -60,7 +61,9 @@ async fn expand_or_reclaim(ctx: VolumeContext, change: NodeWatchChange, volume: 
     if local_volume_quota::is_expanded(&volume) {
         return expand_with_retry(&ctx, &volume).await;
     }
-    if ctx.owner.is_some() || reclaim_action(&volume, &ctx.config.node_name) == ReclaimAction::Nothing {
+    if ctx.owner.is_some()
+        || reclaim_action(&volume, &ctx.config.node_name) == ReclaimAction::Nothing
+    {
         return;
     }
     let uid = change.uid.as_str();

@@ -3,7 +3,9 @@
 use async_trait::async_trait;
 use kactor_interfaces::{VolumeReply, VolumeRequest, VolumeRequestError, VolumeRequestHandler};
 use kactor_json::json;
-use kactor_volume_model::report::{COPIES_OPERATION, HostReport, TrashReport, USAGE_OPERATION, VolumeUsage};
+use kactor_volume_model::report::{
+    COPIES_OPERATION, HostReport, TrashReport, USAGE_OPERATION, VolumeUsage,
+};
 use kactor_volume_model::transfer::TRANSFER_OPERATION;
 
 use crate::volumes::VolumeContext;

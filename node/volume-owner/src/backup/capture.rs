@@ -9,7 +9,9 @@ use anyhow::{Context, anyhow};
 use kactor_disk_budget::Space;
 use kactor_protocol::node_calls::{PodHooks, VolumeUser};
 use kactor_text::format::error_chain;
-use kactor_volume_model::backup::{BackupGroup, BackupReport, BackupRequest, Error, ErrorKind, Event, FREEZE_LIMIT_DEFAULT};
+use kactor_volume_model::backup::{
+    BackupGroup, BackupReport, BackupRequest, Error, ErrorKind, Event, FREEZE_LIMIT_DEFAULT,
+};
 use kactor_volume_model::identity::Point;
 use kactor_volume_model::records::{RECORD_ANNOTATION, VolumeRecords};
 use kactor_volume_model::tags::{HOOKS_TAG, backup_tags};
@@ -45,7 +47,8 @@ struct GroupPods {
 
 impl GroupPods {
     fn of(members: &[Member]) -> Self {
-        let users: Vec<&VolumeUser> = members.iter().flat_map(|it| it.context.users.iter().flatten()).collect();
+        let users: Vec<&VolumeUser> =
+            members.iter().flat_map(|it| it.context.users.iter().flatten()).collect();
         // A control host of 0.2 does not say whether a pod has opted out.
         let is_known = members.iter().all(|it| it.context.users.is_some());
         let limits = users.iter().map(|it| it.freeze_limit_ms.map(Duration::from_millis));
@@ -61,7 +64,8 @@ impl GroupPods {
 
     /// Whether the application has opted out of the freeze, and has a pre hook in each of its pods instead.
     fn relies_on_hooks(&self) -> bool {
-        let has_hook = |uid: &String| self.hooks.iter().flat_map(|it| &it.pre).any(|it| it.pod_uid == *uid);
+        let has_hook =
+            |uid: &String| self.hooks.iter().flat_map(|it| &it.pre).any(|it| it.pod_uid == *uid);
         self.freeze_limit.is_none() && !self.users.is_empty() && self.users.iter().all(has_hook)
     }
 }
@@ -77,7 +81,11 @@ fn explain(error: Error, location: &str, volume: &str) -> anyhow::Error {
 }
 
 impl Owner {
-    pub(super) async fn capture(&self, permit: &Permit, members: &[Member]) -> anyhow::Result<Captured> {
+    pub(super) async fn capture(
+        &self,
+        permit: &Permit,
+        members: &[Member],
+    ) -> anyhow::Result<Captured> {
         let store = permit.run(self.open_store(StoreAccess::Write)).await??;
         self.read_cluster().await?;
         let (reports, hooks) = (BTreeMap::new(), Ok(Vec::new()));
@@ -89,7 +97,9 @@ impl Owner {
                     readable.push(member);
                     requests.push(request);
                 }
-                Err(error) => drop(captured.reports.insert(member.context.volume.name.clone(), Err(error))),
+                Err(error) => {
+                    drop(captured.reports.insert(member.context.volume.name.clone(), Err(error)))
+                }
             }
         }
         if readable.is_empty() {
@@ -97,27 +107,39 @@ impl Owner {
         }
         self.reserve_scratch(permit, &mut requests).await?;
         let pods = GroupPods::of(members);
-        let result = self.store_between_hooks(permit, (&readable[..], requests), &pods, &mut captured).await;
+        let result =
+            self.store_between_hooks(permit, (&readable[..], requests), &pods, &mut captured).await;
         let _ = self.clear_scratch().await; // `clear_leftovers` retries and reports it.
         self.host.change_states(|it| it.release_space(permit.ticket));
         result.map(|()| captured)
     }
 
     /// Its `scratch_bytes_max` is what the volume could need.
-    async fn request_for(&self, store: &dyn Repositories, member: &Member) -> anyhow::Result<BackupRequest> {
+    async fn request_for(
+        &self,
+        store: &dyn Repositories,
+        member: &Member,
+    ) -> anyhow::Result<BackupRequest> {
         let (context, assigned) = (&member.context, &member.context.volume);
-        let (volume, record, now) = (self.assigned_volume(assigned)?, assigned.record(), self.host.env.wall());
+        let (volume, record, now) =
+            (self.assigned_volume(assigned)?, assigned.record(), self.host.env.wall());
         let recorded = Point(record.last_success.map_or(0, |it| it.0));
         let prepare = self.on_volume(&volume, move |store, volume| {
-            let label = store.settle(volume, |it| it.last_point = it.last_point.max(recorded).next(now.0))?;
+            let label = store
+                .settle(volume, |it| it.last_point = it.last_point.max(recorded).next(now.0))?;
             // An administrator may have moved the data and left a symlink. No pod can do that.
             let source = store.disk.resolve(&volume.dir)?;
             let parent = source.with_file_name(SCRATCH_DIR);
             // A full disk must not prevent a backup.
-            let scratch = store.disk.create_private_dir(&parent).ok().map(|()| parent.join(&volume.name));
+            let scratch =
+                store.disk.create_private_dir(&parent).ok().map(|()| parent.join(&volume.name));
             unless_full(store.change_unfinished(|it| it.scratch.extend(scratch.clone())))?;
-            let scratch_bytes_max = store.disk.used_bytes(&source).unwrap_or(0).saturating_add(GROWTH_BYTES);
-            Ok((label, BackupRequest { source, scratch, scratch_bytes_max, ..BackupRequest::default() }))
+            let scratch_bytes_max =
+                store.disk.used_bytes(&source).unwrap_or(0).saturating_add(GROWTH_BYTES);
+            Ok((
+                label,
+                BackupRequest { source, scratch, scratch_bytes_max, ..BackupRequest::default() },
+            ))
         });
         let (label, request) = prepare.await?;
         // Other settings, or another host after a move, may have another place for backups.
@@ -128,7 +150,9 @@ impl Owner {
         let identity = label.identity.copied_at(label.last_point);
         Ok(BackupRequest {
             // The remedy for a damaged repository is to move it away.
-            requires_repository: is_same_place && record.last_success.is_some() && !record.is_damaged,
+            requires_repository: is_same_place
+                && record.last_success.is_some()
+                && !record.is_damaged,
             hostname: self.host.setup.host.clone(),
             tags: backup_tags(&identity, &context.cluster, &assigned.name, &assigned.claim_uid),
             description: Some(context.description.clone()),
@@ -137,12 +161,21 @@ impl Owner {
     }
 
     /// Reduces each limit to what can be reserved. A backup without space may lose its guarantee, but still runs.
-    async fn reserve_scratch(&self, permit: &Permit, requests: &mut [BackupRequest]) -> anyhow::Result<()> {
+    async fn reserve_scratch(
+        &self,
+        permit: &Permit,
+        requests: &mut [BackupRequest],
+    ) -> anyhow::Result<()> {
         let (mut totals, mut n_left) = (BTreeMap::<u64, u64>::new(), requests.len() as u64);
         for request in requests {
             let ladder = self.ladder(request.source.parent().unwrap_or(&request.source)).await?;
             let total = totals.entry(ladder.disk.device).or_default();
-            let spare = ladder.disk.free.bytes.saturating_sub(ladder.kept_free().bytes).saturating_sub(*total);
+            let spare = ladder
+                .disk
+                .free
+                .bytes
+                .saturating_sub(ladder.kept_free().bytes)
+                .saturating_sub(*total);
             // The pods write on meanwhile, so they keep a part.
             let mut bytes = request.scratch_bytes_max.min(spare / 4 * 3 / n_left);
             let reserve = |bytes: u64| {
@@ -177,8 +210,10 @@ impl Owner {
         pods: &GroupPods,
         captured: &mut Captured,
     ) -> anyhow::Result<()> {
-        let (first, store, jobs) = (&members[0].context.volume.name, captured.store.as_ref(), &self.jobs);
-        let dirs: BTreeSet<PathBuf> = volumes.iter().filter_map(|it| it.source.parent()).map(PathBuf::from).collect();
+        let (first, store, jobs) =
+            (&members[0].context.volume.name, captured.store.as_ref(), &self.jobs);
+        let dirs: BTreeSet<PathBuf> =
+            volumes.iter().filter_map(|it| it.source.parent()).map(PathBuf::from).collect();
         // Nothing is sent: dropping the sender is the signal.
         let (reading, read_ended) = tokio::sync::oneshot::channel::<()>();
         let upload = async move {
@@ -215,10 +250,12 @@ impl Owner {
         let (results, warnings, is_quiesced) = uploaded?;
         for (member, result) in members.iter().zip(results) {
             let volume = &member.context.volume;
-            let result = result.map_err(|it| explain(it, &store.location(&volume.claim), &volume.name));
+            let result =
+                result.map_err(|it| explain(it, &store.location(&volume.claim), &volume.name));
             captured.reports.insert(volume.name.clone(), result);
         }
-        captured.hooks = post_hooks.map(|it| [warnings, it].concat()).map_err(|it| error_chain(&it));
+        captured.hooks =
+            post_hooks.map(|it| [warnings, it].concat()).map_err(|it| error_chain(&it));
         captured.is_quiesced = is_quiesced;
         Ok(())
     }
@@ -228,7 +265,9 @@ impl Owner {
         let backend = self.host.setup.backups.clone();
         let clear = self.on_disk(move |store| {
             for path in store.unfinished()?.scratch {
-                backend.remove_scratch(&path).context("failed to remove a backup's temporary copy")?;
+                backend
+                    .remove_scratch(&path)
+                    .context("failed to remove a backup's temporary copy")?;
                 unless_full(store.change_unfinished(|it| _ = it.scratch.remove(&path)))?;
             }
             Ok(())

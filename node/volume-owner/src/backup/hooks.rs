@@ -38,12 +38,18 @@ impl Owner {
     }
 
     /// `volume` stands for its group. The caller must call `run_post_hooks` whatever this returns.
-    pub(super) async fn run_pre_hooks(&self, volume: &str, pods: &[PodHooks]) -> anyhow::Result<Vec<String>> {
+    pub(super) async fn run_pre_hooks(
+        &self,
+        volume: &str,
+        pods: &[PodHooks],
+    ) -> anyhow::Result<Vec<String>> {
         let pending = |hook| PendingHook { volume: volume.to_owned(), hook };
-        let post: Vec<PendingHook> = pods.iter().filter_map(|it| it.post.clone()).map(pending).collect();
+        let post: Vec<PendingHook> =
+            pods.iter().filter_map(|it| it.post.clone()).map(pending).collect();
         if !post.is_empty() {
             let add = move |work: &mut UnfinishedWork| {
-                work.post_hooks.retain(|old| post.iter().all(|it| it.hook.pod_uid != old.hook.pod_uid));
+                work.post_hooks
+                    .retain(|old| post.iter().all(|it| it.hook.pod_uid != old.hook.pod_uid));
                 work.post_hooks.extend(post);
             };
             let saved = self.on_disk(move |store| store.change_unfinished(add)).await;
@@ -59,10 +65,14 @@ impl Owner {
         pending.retain(|it| it.volume == volume);
         let hooks: Vec<Hook> = pending.iter().map(|it| it.hook.clone()).collect();
         let results = self.run_hooks(&hooks).await;
-        let ran = pending.into_iter().zip(&results).filter(|it| !matches!(it.1, Err(HookError::NotStarted(_))));
+        let ran = pending
+            .into_iter()
+            .zip(&results)
+            .filter(|it| !matches!(it.1, Err(HookError::NotStarted(_))));
         let ran: Vec<PendingHook> = ran.map(|it| it.0).collect();
         if !ran.is_empty() {
-            let remove = move |work: &mut UnfinishedWork| work.post_hooks.retain(|it| !ran.contains(it));
+            let remove =
+                move |work: &mut UnfinishedWork| work.post_hooks.retain(|it| !ran.contains(it));
             if let Err(error) = self.on_disk(move |store| store.change_unfinished(remove)).await {
                 tracing::warn!(error = %error_chain(&error), "post-backup hooks may run again after a restart");
             }

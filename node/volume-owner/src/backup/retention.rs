@@ -6,7 +6,12 @@ use kactor_volume_model::tags::STORE_TAG;
 
 /// Returns the IDs to delete. A backup displaces only backups of its own cluster whose data it has superseded.
 /// `backups` are oldest first, and `ordered` are the IDs that restores have chosen.
-pub(super) fn expired(backups: &[Backup], newest: &Backup, ordered: &[String], retention: usize) -> Vec<String> {
+pub(super) fn expired(
+    backups: &[Backup],
+    newest: &Backup,
+    ordered: &[String],
+    retention: usize,
+) -> Vec<String> {
     let Some(current) = newest.tagged_identity() else { return Vec::new() };
     let is_superseded = |it: &&Backup| {
         it.identity().is_some_and(|identity| {
@@ -19,8 +24,11 @@ pub(super) fn expired(backups: &[Backup], newest: &Backup, ordered: &[String], r
     };
     let mut older: Vec<&Backup> = backups.iter().rev().filter(is_superseded).collect();
     // The times may come from different clocks.
-    older.sort_by_cached_key(|it| std::cmp::Reverse(it.identity().map(|it| (it.generation.number, it.extent))));
-    let last_guaranteed = [newest].into_iter().chain(older.iter().copied()).find(|it| it.has_guarantee());
+    older.sort_by_cached_key(|it| {
+        std::cmp::Reverse(it.identity().map(|it| (it.generation.number, it.extent)))
+    });
+    let last_guaranteed =
+        [newest].into_iter().chain(older.iter().copied()).find(|it| it.has_guarantee());
     let is_needed = |it: &Backup| {
         last_guaranteed.is_some_and(|last| last.id == it.id)
             || ordered.contains(&it.id)
@@ -32,7 +40,12 @@ pub(super) fn expired(backups: &[Backup], newest: &Backup, ordered: &[String], r
 
 /// A backup counts as verified only if the PV's record knows it: a verification that found damage may have gone
 /// unrecorded, and the record is lost when a PVC is created again.
-pub(super) fn verification(backups: &[Backup], newest: &str, last_success: Option<Timestamp>, percent: u8) -> Verification {
+pub(super) fn verification(
+    backups: &[Backup],
+    newest: &str,
+    last_success: Option<Timestamp>,
+    percent: u8,
+) -> Verification {
     let earlier = || backups.iter().filter(|it| it.id != newest && it.tag(STORE_TAG).is_some());
     // The first one since the last success began is that success.
     let verified = last_success.and_then(|time| earlier().find(|it| it.time >= time));
@@ -42,7 +55,11 @@ pub(super) fn verification(backups: &[Backup], newest: &str, last_success: Optio
         _ if n_since > usize::from(verified.is_some()) => Verification::AllData,
         0 => Verification::Structure,
         100.. => Verification::AllData,
-        _ => Verification::Added { backup: newest.to_owned(), since: verified.map(|it| it.id.clone()), percent },
+        _ => Verification::Added {
+            backup: newest.to_owned(),
+            since: verified.map(|it| it.id.clone()),
+            percent,
+        },
     }
 }
 
@@ -57,7 +74,8 @@ mod tests {
     /// The ID is a letter for its kind, and its time.
     fn backup(id: &str) -> Backup {
         let (kind, time) = (&id[..1], id[1..].parse().unwrap());
-        let first = |cluster: &str, lineage: &str| CopyIdentity::first(Some(cluster.to_owned()), lineage);
+        let first =
+            |cluster: &str, lineage: &str| CopyIdentity::first(Some(cluster.to_owned()), lineage);
         let own = first("c", "a");
         let identity = match kind {
             "c" => first("other", "a"),
@@ -82,7 +100,11 @@ mod tests {
             description: None,
             bytes: None,
             files: 0,
-            consistency: Some(if matches!(kind, "l" | "h") { Consistency::Live } else { Consistency::Frozen }),
+            consistency: Some(if matches!(kind, "l" | "h") {
+                Consistency::Live
+            } else {
+                Consistency::Frozen
+            }),
         }
     }
 
@@ -110,7 +132,11 @@ mod tests {
 
     #[test]
     fn backups_without_a_recorded_success_are_read_whole() {
-        let added = |since: Option<&str>| Verification::Added { backup: "g40".to_owned(), since: since.map(str::to_owned), percent: 5 };
+        let added = |since: Option<&str>| Verification::Added {
+            backup: "g40".to_owned(),
+            since: since.map(str::to_owned),
+            percent: 5,
+        };
         for (ids, last_success, expected) in [
             ("g40", None, added(None)),
             ("g11 g40", None, Verification::AllData),
@@ -118,7 +144,11 @@ mod tests {
             ("g11 g21 g40", Some(10), Verification::AllData),
         ] {
             let backups: Vec<Backup> = ids.split(' ').map(backup).collect();
-            assert_eq!(verification(&backups, "g40", last_success.map(Timestamp), 5), expected, "{ids}");
+            assert_eq!(
+                verification(&backups, "g40", last_success.map(Timestamp), 5),
+                expected,
+                "{ids}"
+            );
         }
     }
 }

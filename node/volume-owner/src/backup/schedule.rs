@@ -19,7 +19,11 @@ fn is_due(schedule: &dyn BackupSchedule, last: Timestamp, now: Timestamp) -> boo
 
 /// Takes the time of each volume's last backup, and returns the time from which the next check is scheduled. With
 /// `@every`, each volume has its own due time.
-fn next_check_from(schedule: &dyn BackupSchedule, times: &[Timestamp], now: Timestamp) -> Timestamp {
+fn next_check_from(
+    schedule: &dyn BackupSchedule,
+    times: &[Timestamp],
+    now: Timestamp,
+) -> Timestamp {
     times.iter().copied().filter(|it| !is_due(schedule, *it, now)).min().unwrap_or(now)
 }
 
@@ -32,7 +36,6 @@ fn due_since_selection(
     due_at.max(published.map_or(now, |it| it.min(now)))
 }
 
-
 impl Owner {
     pub fn reschedule_backups(&self) {
         self.backups.complete_at.set(None);
@@ -44,7 +47,9 @@ impl Owner {
         let (env, queue) = (&self.host.env, &self.backups);
         let now = env.wall();
         let wait = match queue.complete_at.get() {
-            Some(last) => schedule.due_at(last, now).map_or(CLOCK_CHECK_INTERVAL, |it| it.since(now)),
+            Some(last) => {
+                schedule.due_at(last, now).map_or(CLOCK_CHECK_INTERVAL, |it| it.since(now))
+            }
             // A backup would slow down the recovery of pods.
             None => (self.started_at + schedule.delay(now)).saturating_sub(env.monotonic()),
         };
@@ -70,10 +75,14 @@ impl Owner {
     }
 
     /// Also returns the time from which the next round is scheduled if these succeed.
-    async fn find_due(&self, schedule: &dyn BackupSchedule) -> anyhow::Result<(Vec<DueVolume>, Timestamp)> {
+    async fn find_due(
+        &self,
+        schedule: &dyn BackupSchedule,
+    ) -> anyhow::Result<(Vec<DueVolume>, Timestamp)> {
         let _turn = self.backups.turn.lock().await; // A backup writes the records too.
         let (volumes, now) = (self.list_volumes().await?, self.host.env.wall());
-        let (mut due, mut times, failed) = (Vec::new(), Vec::new(), &self.backups.stored_but_failed);
+        let (mut due, mut times, failed) =
+            (Vec::new(), Vec::new(), &self.backups.stored_but_failed);
         failed.borrow_mut().retain(|_, time| !is_due(schedule, *time, now));
         for volume in volumes {
             if volume.order.is_some() {
@@ -148,5 +157,4 @@ mod tests {
             assert_eq!(found, Timestamp(expected), "{due_at} {published:?}");
         }
     }
-
 }

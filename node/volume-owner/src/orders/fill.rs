@@ -21,7 +21,12 @@ const OUTAGE_PAUSE: Duration = Duration::from_secs(30);
 
 impl Owner {
     /// Fails if the restore would be refused now.
-    pub async fn check_restore(&self, source: &ClaimName, backup: &str, name: Option<String>) -> anyhow::Result<()> {
+    pub async fn check_restore(
+        &self,
+        source: &ClaimName,
+        backup: &str,
+        name: Option<String>,
+    ) -> anyhow::Result<()> {
         let volume = match name.and_then(|it| self.observed_pv(&it)) {
             Some(pv) => self.volume_of(&pv)?,
             None => Volume::at(self.host.setup.volumes_dir.join("new")),
@@ -29,11 +34,21 @@ impl Owner {
         self.on_volume(&volume, |_, _| Ok(())).await?;
         let size = self.open_store(StoreAccess::Read).await?.measure(source, backup).await?;
         let permit = self.begin(&[], Activity::Restoring).await;
-        self.reserve(&permit, &volume, Space { bytes: size.bytes, inodes: size.inodes }, Space::ZERO).await
+        self.reserve(
+            &permit,
+            &volume,
+            Space { bytes: size.bytes, inodes: size.inodes },
+            Space::ZERO,
+        )
+        .await
     }
 
     /// Leaves a sealed copy. After a failure it leaves none, unless the store could not even be opened.
-    pub(super) async fn fill(&self, restore: &Restore, permit: &Permit) -> anyhow::Result<JobResult> {
+    pub(super) async fn fill(
+        &self,
+        restore: &Restore,
+        permit: &Permit,
+    ) -> anyhow::Result<JobResult> {
         let error = loop {
             let store = self.open_store(StoreAccess::Read).await?;
             let error = match self.try_fill(restore, permit, store.as_ref()).await {
@@ -46,7 +61,9 @@ impl Owner {
             }
             self.jobs.report(&restore.job, Event::WaitingForStore);
             self.note_failure(restore, &error).await;
-            if let Err(error) = self.while_wanted(restore, permit, self.host.env.sleep(OUTAGE_PAUSE)).await {
+            if let Err(error) =
+                self.while_wanted(restore, permit, self.host.env.sleep(OUTAGE_PAUSE)).await
+            {
                 break error;
             }
         };
@@ -60,11 +77,14 @@ impl Owner {
 
     /// The cause may be damage that the samples have missed, and that new backups would share.
     async fn mark_damaged(&self, Restore { order, own, .. }: &Restore) {
-        let Some(own) = own.as_ref().filter(|it| it.claim.as_ref() == Some(&order.source)) else { return };
+        let Some(own) = own.as_ref().filter(|it| it.claim.as_ref() == Some(&order.source)) else {
+            return;
+        };
         // A backup may have just ended. An outdated record does less harm than damage that is forgotten.
         let volumes = self.list_volumes().await.unwrap_or_default();
         let record = volumes.iter().find(|it| it.name == own.name).map(|it| it.record());
-        let record = record.or_else(|| BackupRecord::of(&self.observed_pv(&own.name)?)).unwrap_or_default();
+        let record =
+            record.or_else(|| BackupRecord::of(&self.observed_pv(&own.name)?)).unwrap_or_default();
         if !record.is_damaged {
             self.save_record(&own.name, BackupRecord { is_damaged: true, ..record }).await;
         }
@@ -84,12 +104,19 @@ impl Owner {
                 result = &mut work => return result,
                 () = self.host.env.sleep(CHECK_INTERVAL) => {}
             }
-            ensure!(self.is_listed(&restore.target.name, &restore.order), "the restore was canceled");
+            ensure!(
+                self.is_listed(&restore.target.name, &restore.order),
+                "the restore was canceled"
+            );
             self.enforce_budget(restore.target.parent()).await?;
         }
     }
 
-    async fn find_backup(&self, restore: &Restore, store: &dyn Repositories) -> anyhow::Result<(String, Space)> {
+    async fn find_backup(
+        &self,
+        restore: &Restore,
+        store: &dyn Repositories,
+    ) -> anyhow::Result<(String, Space)> {
         let Restore { order, target, claim_uid, .. } = restore;
         let id = match &order.backup {
             Some(id) => id.clone(),
@@ -105,12 +132,18 @@ impl Owner {
         Ok((id, Space { bytes: size.bytes, inodes: size.inodes }))
     }
 
-    async fn try_fill(&self, restore: &Restore, permit: &Permit, store: &dyn Repositories) -> anyhow::Result<JobResult> {
+    async fn try_fill(
+        &self,
+        restore: &Restore,
+        permit: &Permit,
+        store: &dyn Repositories,
+    ) -> anyhow::Result<JobResult> {
         let (Restore { order, target, job, .. }, attempt) = (restore, restore.order.attempt);
         self.jobs.update(job, JobStatus::Waiting("other restores of this host".to_owned()));
         let _turn = self.while_wanted(restore, permit, self.restore_turn.lock()).await?;
         self.jobs.update(job, JobStatus::Running(Progress::default()));
-        let (id, size) = self.while_wanted(restore, permit, self.find_backup(restore, store)).await??;
+        let (id, size) =
+            self.while_wanted(restore, permit, self.find_backup(restore, store)).await??;
         let kept = self.on_volume(target, move |store, it| {
             Ok(store.disk.used_bytes(&store.staging(it, attempt).partial_dir())?)
         });
@@ -124,11 +157,16 @@ impl Owner {
             })
         });
         remember.await?;
-        let dir = self.stage(target, attempt, 0).await.context("failed to create a directory for the restored data")?;
+        let dir = self
+            .stage(target, attempt, 0)
+            .await
+            .context("failed to create a directory for the restored data")?;
         let ladder = self.ladder(target.parent()).await?;
         let (host, jobs) = (&self.host, &self.jobs);
         // The progress lags behind the disk, so it only tells other operations how much is still to come.
-        let note_written = |written: Space| _ = host.change_states(|it| it.check_progress(permit.ticket, &ladder, written));
+        let note_written = |written: Space| {
+            _ = host.change_states(|it| it.check_progress(permit.ticket, &ladder, written))
+        };
         let mut on_event = |event: Event| {
             if let Event::Progress(it) = event {
                 note_written(Space::from_bytes(it.done_bytes.max(kept)));

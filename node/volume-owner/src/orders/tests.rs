@@ -54,7 +54,8 @@ fn restores_and_takeovers_keep_all_replaced_data_and_an_order_takes_it_back() {
         store.staging(&volume, attempt).seal().unwrap();
         Restore { own, ..restore_of(&volume, attempt) }.swap(&store, Timestamp(1)).unwrap();
     }
-    let trash = || Vec::from_iter(store.with_trash(Ok).unwrap().iter().map(|it| store.data_dir(it)));
+    let trash =
+        || Vec::from_iter(store.with_trash(Ok).unwrap().iter().map(|it| store.data_dir(it)));
     let read = |dir: PathBuf| fs::read_to_string(dir.join("file")).unwrap();
     let mut undo = restore_of(&volume, 4);
     undo.order.local = Some(CopyRef { path: trash()[1].display().to_string(), identity: None });

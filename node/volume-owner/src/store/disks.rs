@@ -88,8 +88,8 @@ impl Store {
     pub fn directories(&self, parent: &Path) -> anyhow::Result<Vec<Volume>> {
         let (is_own, mut volumes) = (parent == volumes_dir(&self.root), Vec::new());
         for name in self.disk.list(parent)? {
-            let is_volume =
-                name.starts_with("pvc-") || (is_own && !name.starts_with('.') && name != "lost+found");
+            let is_volume = name.starts_with("pvc-")
+                || (is_own && !name.starts_with('.') && name != "lost+found");
             if is_volume && self.has_dir(&parent.join(&name))? {
                 volumes.push(Volume::at(parent.join(name)));
             }

@@ -43,7 +43,10 @@ impl Label {
 }
 
 /// The rule of the mount gate. Returns the identity under which pods may write to a copy with this label, if they may.
-pub(crate) fn writable_identity(label: Option<&CopyIdentity>, volume: &Volume) -> Option<CopyIdentity> {
+pub(crate) fn writable_identity(
+    label: Option<&CopyIdentity>,
+    volume: &Volume,
+) -> Option<CopyIdentity> {
     let Some(label) = label else { return Some(volume.current()) };
     let own = CopyIdentity { extent: Extent::All, ..label.clone() };
     let Some(named) = &volume.identity else { return Some(own) };
@@ -89,7 +92,12 @@ impl Store {
     }
 
     /// Makes `from` the volume's directory. Never replaces one.
-    pub fn move_in(&self, from: &Path, volume: &Volume, label: Option<&Label>) -> anyhow::Result<()> {
+    pub fn move_in(
+        &self,
+        from: &Path,
+        volume: &Volume,
+        label: Option<&Label>,
+    ) -> anyhow::Result<()> {
         ensure!(!self.disk.exists(&volume.dir)?, "{} exists already", volume.dir.display());
         self.set_label(volume, label)?;
         Ok(self.disk.rename_synced(from, &volume.dir)?)
@@ -106,7 +114,11 @@ impl Store {
     }
 
     /// Fails unless the directory is the PV's current copy. Brings its label up to date, and applies `change` to it.
-    pub fn settle(&self, volume: &Volume, change: impl FnOnce(&mut Label)) -> anyhow::Result<Label> {
+    pub fn settle(
+        &self,
+        volume: &Volume,
+        change: impl FnOnce(&mut Label),
+    ) -> anyhow::Result<Label> {
         let (_lock, dir) = (self.label_lock.lock(), volume.dir.display().to_string());
         if !self.has_dir(&volume.dir)? {
             if !self.disk.exists(&volume.dir)? {

@@ -55,7 +55,10 @@ pub(super) struct SavedNotes {
 }
 
 impl Store {
-    pub(super) fn with_notes<T>(&self, work: impl FnOnce(&mut SavedNotes) -> T) -> anyhow::Result<T> {
+    pub(super) fn with_notes<T>(
+        &self,
+        work: impl FnOnce(&mut SavedNotes) -> T,
+    ) -> anyhow::Result<T> {
         let mut saved = self.notes.lock();
         if saved.is_none() {
             let notes = self.read_json(&self.root.join(NOTES_DIR).join(NOTES_FILE))?;
@@ -87,7 +90,8 @@ impl Store {
     fn write_notes(&self, contents: &[u8]) -> anyhow::Result<()> {
         let dir = self.root.join(NOTES_DIR);
         self.disk.create_private_dir(&dir)?;
-        let write = || self.disk.write(&dir.join(NOTES_FILE), contents).map_err(anyhow::Error::from);
+        let write =
+            || self.disk.write(&dir.join(NOTES_FILE), contents).map_err(anyhow::Error::from);
         match write() {
             Err(error) if is_disk_full(&error) => {
                 self.disk.remove_file(&dir.join(SPARE_FILE))?;

@@ -222,15 +222,21 @@ impl Store {
             }
             return self.set_label(volume, None);
         }
-        ensure!(self.fits_in_trash(&volume.dir)?, "{} cannot go to the trash", volume.dir.display());
-        let label = self.label(&volume.dir)?.unwrap_or_else(|| Label::new(volume, volume.current()));
+        ensure!(
+            self.fits_in_trash(&volume.dir)?,
+            "{} cannot go to the trash",
+            volume.dir.display()
+        );
+        let label =
+            self.label(&volume.dir)?.unwrap_or_else(|| Label::new(volume, volume.current()));
         let claim = volume.claim.clone().or(label.claim);
         let (namespace, claim) = claim.map(|it| (it.namespace, it.name)).unwrap_or_default();
         let extent = label.identity.extent.min(extent);
         let mut record = TrashRecord {
             version: RECORD_VERSION,
             volume: volume.name.clone(),
-            path: Some(volume.dir.clone()).filter(|it| *it != volumes_dir(&self.root).join(&volume.name)),
+            path: Some(volume.dir.clone())
+                .filter(|it| *it != volumes_dir(&self.root).join(&volume.name)),
             uid: volume.uid.clone(),
             namespace,
             claim: if cause == TrashCause::Moved { claim + MOVED_SUFFIX } else { claim },
@@ -277,9 +283,9 @@ impl Store {
     pub fn recover_deleted(&self, volume: &Volume) -> anyhow::Result<bool> {
         let _lock = self.trash_lock.lock();
         let entries = self.entries(Some(&volume.name))?;
-        let found = entries.last().filter(|it| {
-            it.cause() == TrashCause::Deleted && it.claim_name() == volume.claim
-        });
+        let found = entries
+            .last()
+            .filter(|it| it.cause() == TrashCause::Deleted && it.claim_name() == volume.claim);
         let Some(record) = found else { return Ok(false) };
         let identity = writable_identity(record.identity.as_ref(), volume);
         let (Some(identity), false) = (identity, self.disk.exists(&volume.dir)?) else {
@@ -304,7 +310,12 @@ impl Store {
         })
     }
 
-    fn leave(&self, record: &TrashRecord, volume: &Volume, identity: CopyIdentity) -> anyhow::Result<()> {
+    fn leave(
+        &self,
+        record: &TrashRecord,
+        volume: &Volume,
+        identity: CopyIdentity,
+    ) -> anyhow::Result<()> {
         let last_point = record.last_point.unwrap_or_default();
         let label = Label { last_point, ..Label::new(volume, identity) };
         self.move_in(&self.data_dir(record), volume, Some(&label))?;
@@ -371,7 +382,9 @@ impl Store {
     fn remove_entry(&self, record: &TrashRecord) -> anyhow::Result<()> {
         let condemned = TrashRecord { is_condemned: true, ..record.clone() };
         let file = self.record_file(record);
-        if !record.is_condemned && self.disk.rename_synced(&file, &self.record_file(&condemned)).is_err() {
+        if !record.is_condemned
+            && self.disk.rename_synced(&file, &self.record_file(&condemned)).is_err()
+        {
             // A full disk may refuse the rename. Without a record, the data cannot be restored either.
             self.disk.remove_file(&file)?;
         }

@@ -45,7 +45,10 @@ impl Store {
     }
 
     /// After an error, the change is only in memory.
-    pub fn change_unfinished(&self, change: impl FnOnce(&mut UnfinishedWork)) -> anyhow::Result<()> {
+    pub fn change_unfinished(
+        &self,
+        change: impl FnOnce(&mut UnfinishedWork),
+    ) -> anyhow::Result<()> {
         self.unfinished()?;
         let (mut work, file) = (self.unfinished.lock(), self.root.with_file_name(FILE));
         let work = work.get_or_insert_default();

@@ -77,7 +77,10 @@ fn a_smaller_claim_gets_no_data_and_deleting_it_loses_none() {
     let volume = fixture.delete("disk/pvc-1", 0);
     let small = Volume { capacity_bytes: Some(1), ..volume.clone() };
     let error = fixture.store.recover_deleted(&small).unwrap_err();
-    assert!(error.is::<ClaimTooSmall>() && error.to_string().ends_with("at least 100Mi"), "{error}");
+    assert!(
+        error.is::<ClaimTooSmall>() && error.to_string().ends_with("at least 100Mi"),
+        "{error}"
+    );
     fixture.put(&small, TrashCause::Deleted, 1).unwrap();
     assert!(fixture.store.recover_deleted(&volume).unwrap());
 }
@@ -131,7 +134,10 @@ fn removes_expired_entries_and_then_the_outdated_and_oldest_until_there_is_space
         fixture.delete(&format!("disk/pvc-{name}"), seconds);
     }
     fixture.put(&fixture.create("disk/pvc-3"), TrashCause::Moved, 3).unwrap();
-    assert_eq!(fixture.sweep(DAY_S, &|_| fixture.names().len() > 2), [Expired, DiskShort, DiskShort]);
+    assert_eq!(
+        fixture.sweep(DAY_S, &|_| fixture.names().len() > 2),
+        [Expired, DiskShort, DiskShort]
+    );
     assert_eq!(fixture.names(), ["pvc-held", "pvc-2"]);
 }
 
@@ -226,8 +232,12 @@ fn reads_the_released_record_and_limits_the_largest_namespace() {
         ("db (moved)", Some(1), TrashCause::Moved, Extent::UpTo(Point(1000))),
     ] {
         let it = TrashRecord { claim: name.to_owned(), capacity_bytes, ..record.clone() };
-        assert_eq!((it.cause(), it.identity().extent, it.claim_name()), (cause, extent, claim("shop", "db")));
+        assert_eq!(
+            (it.cause(), it.identity().extent, it.claim_name()),
+            (cause, extent, claim("shop", "db"))
+        );
     }
-    let records = ["a", "b", "b"].map(|it| TrashRecord { namespace: it.to_owned(), ..record.clone() });
+    let records =
+        ["a", "b", "b"].map(|it| TrashRecord { namespace: it.to_owned(), ..record.clone() });
     assert_eq!(first_of_largest_namespace(&records), 1);
 }
