@@ -4,7 +4,6 @@
 //! find the group --> pre hooks --> capture, post hooks, upload --> for each volume: verify, prune, record
 //! ```
 
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use kactor_volume_model::records::{BackupRecord, VolumeRecords};
 
 use crate::agenda::{Work, WorkResult};
 use crate::control_plane::WRONG_REPLY;
+use crate::jobs::RequestedBackup;
 use crate::owner::{Owner, Permit};
 use crate::ports::{OnOutage, Repositories, StoreAccess};
 use crate::states::Activity;
@@ -32,23 +32,6 @@ mod schedule;
 const GATHER_TIME: Duration = Duration::from_millis(500);
 const TURN_TIMEOUT: Duration = Duration::from_secs(60);
 const GROUP_LEN_MAX: usize = 64;
-
-struct RequestedBackup {
-    job: String,
-    volume: String,
-    verify_all: bool,
-}
-
-#[derive(Default)]
-pub(crate) struct BackupQueue {
-    /// Held during a backup, because each takes a process with its memory.
-    turn: tokio::sync::Mutex<()>,
-    requested: RefCell<Vec<RequestedBackup>>,
-    /// When each volume got a backup that was stored but then failed. Retries would pile up, or displace older backups.
-    stored_but_failed: RefCell<BTreeMap<String, Timestamp>>,
-    /// The time from which the next round is scheduled. `None` while a backup is missing.
-    complete_at: Cell<Option<Timestamp>>,
-}
 
 /// A volume of a group.
 struct Member {

@@ -1,8 +1,10 @@
-//! The progress of the backups and restores that commands follow.
+//! The backups that wait, and the progress of the backups and restores that commands follow.
 
-use std::collections::VecDeque;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
 
 use anyhow::Context;
+use kactor_protocol::Timestamp;
 use kactor_text::format::error_chain;
 use kactor_volume_model::backup::Event;
 use kactor_volume_model::commands::{JobResult, JobStatus};
@@ -10,6 +12,23 @@ use parking_lot::Mutex;
 
 /// How many jobs are remembered, and how many may be unfinished.
 const JOBS_MAX: usize = 256;
+
+pub(crate) struct RequestedBackup {
+    pub job: String,
+    pub volume: String,
+    pub verify_all: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct BackupQueue {
+    /// Held during a backup, because each takes a process with its memory.
+    pub turn: tokio::sync::Mutex<()>,
+    pub requested: RefCell<Vec<RequestedBackup>>,
+    /// When each volume got a backup that was stored but then failed. Retries would pile up, or displace older backups.
+    pub stored_but_failed: RefCell<BTreeMap<String, Timestamp>>,
+    /// The time from which the next round is scheduled. `None` while a backup is missing.
+    pub complete_at: Cell<Option<Timestamp>>,
+}
 
 /// Oldest first.
 #[derive(Default)]

@@ -14,8 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::agenda::{Agenda, Work, WorkResult};
-use crate::backup::BackupQueue;
-use crate::jobs::Jobs;
+use crate::jobs::{BackupQueue, Jobs};
 use crate::ports::OwnerSetup;
 use crate::states::{Activity, Ticket, VolumeStates};
 use crate::store::{Store, Volume};
