@@ -14,6 +14,7 @@ use kactor_volume_model::commands::BackupListing;
 use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
 use kactor_volume_model::records::host_of;
 use kactor_volume_model::report::{CopyState, HostCopy, HostReport};
+use kactor_volume_model::survey::SurveyRecord;
 use kactor_volume_model::tags::{STORE_TAG, VOLUME_TAG};
 
 #[derive(Debug, Clone)]
@@ -223,7 +224,7 @@ impl Evidence {
     pub fn own_backups(&self, volume: &Value) -> Vec<Candidate> {
         let (current, host) = (self.current(volume), host_of(volume));
         let mut latest = CopyIdentity::first(None, &current.lineage);
-        let mut candidates = Vec::new();
+        let mut candidates: Vec<Candidate> = Vec::new();
         for backup in &self.backups {
             let is_own = backup.is_of(meta::name(volume), json::text(volume, "spec.claimRef.uid"))
                 || backup.tag(VOLUME_TAG) == Some(current.lineage.as_str());
@@ -231,17 +232,68 @@ impl Evidence {
                 Some(identity) if identity.lineage == current.lineage => latest = identity,
                 // In a mixed cluster and after a rollback, kactor 0.2 backs up later generations too.
                 None if is_own => {
-                    if backup.hostname == host && self.runs_0_2(host) && current.outdates(&latest) {
+                    let extent = Extent::UpTo(Point(backup.time.0));
+                    let previous = candidates.last().and_then(Candidate::as_backup);
+                    let has_taken_over = previous.is_some_and(|it| it.hostname != host)
+                        && current.generation.source.is_some_and(|it| it.extent < extent);
+                    if backup.hostname == host
+                        && (has_taken_over || self.runs_0_2(host))
+                        && current.outdates(&latest)
+                    {
                         latest = current.clone();
                     }
-                    latest.extent = Extent::UpTo(Point(backup.time.0));
+                    latest.extent = extent;
                 }
                 _ => continue,
             }
             candidates
                 .push(Candidate { identity: Some(latest.clone()), ..Candidate::backup(backup) });
         }
-        candidates
+        self.without_side_branches(volume, &current, candidates)
+    }
+
+    /// Leaves out the backups that a trial cluster or another PV has made while this PV went on.
+    fn without_side_branches(
+        &self,
+        volume: &Value,
+        current: &CopyIdentity,
+        mut backups: Vec<Candidate>,
+    ) -> Vec<Candidate> {
+        let is_known = |it: &Candidate| it.identity.as_ref().is_some_and(|it| current.outdates(it));
+        let maker = |it: &Candidate| {
+            [STORE_TAG, VOLUME_TAG]
+                .map(|tag| it.as_backup().and_then(|it| it.tag(tag)).map(str::to_owned))
+        };
+        let Some(home) = backups.iter().rfind(|it| is_known(it)).map(maker) else { return backups };
+        let last =
+            backups.iter().rfind(|it| maker(it) == home).cloned().expect("one has that maker");
+        // A PV in use names its latest generation. One from a snapshot may not.
+        let is_up_to_date = self.hosts.contains_key(host_of(volume))
+            && SurveyRecord::of(volume).is_none()
+            && home
+                == [
+                    self.cluster.as_ref().map(|it| it.store.clone()),
+                    Some(meta::name(volume).to_owned()),
+                ];
+        let mut is_earlier = true;
+        backups.retain_mut(|it| {
+            is_earlier &= *it != last;
+            if is_known(it) || maker(it) == home || last.outdates(it) {
+                return true;
+            }
+            if is_earlier
+                && !is_up_to_date
+                && it.outdates(&last)
+                && let Some(identity) = &mut it.identity
+            {
+                // The identities and the clocks disagree, so the user must choose.
+                let generation = last.identity.as_ref().map(|it| it.generation.id);
+                identity.generation.ancestors.retain(|it| Some(it.generation) != generation);
+                return true;
+            }
+            !is_up_to_date && !is_earlier
+        });
+        backups
     }
 
     /// Whether this cluster made the backup. `None` if the host that listed it does not know its cluster.

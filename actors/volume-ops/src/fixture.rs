@@ -23,7 +23,9 @@ pub fn identity(name: &str) -> Option<CopyIdentity> {
     let own = first("us", "pvc-1");
     Some(match name {
         "first" => own,
-        "moved" => own.copied_at(Point(50)).succeed(GenerationId(1), &[&own]),
+        "moved" => own.moved(Point(50), GenerationId(1)),
+        "restored" => own.copied_at(Point(1)).succeed(GenerationId(3), &[&own]),
+        "undone" => own.succeed(GenerationId(4), &[&identity("restored")?]),
         "rebuilt" => own.copied_at(Point(1)).succeed(GenerationId(2), &[]),
         "later" => first("us", "pvc-2"),
         "them" | "others" => first(name, name),
@@ -49,7 +51,7 @@ pub fn evidence(words: &str) -> Evidence {
         let (host, what, identity) = (parts[0].to_owned(), parts[1], identity(parts[2]));
         let mut report = evidence.report(&host).cloned().unwrap_or_default();
         match what {
-            "backup" | "live" | "untagged" => {
+            "backup" | "live" | "untagged" | "trial" => {
                 let number = evidence.backups.len() as u64 + 1;
                 evidence.backups.push(backup(host, what, &identity.unwrap(), number));
                 continue;
@@ -95,8 +97,8 @@ pub fn evidence(words: &str) -> Evidence {
 }
 
 fn backup(hostname: String, kind: &str, of: &CopyIdentity, number: u64) -> Backup {
-    let mut tags =
-        backup_tags(&of.copied_at(Point(number)), of.cluster.as_deref().unwrap(), &of.lineage, "x");
+    let store = if kind == "trial" { kind } else { of.cluster.as_deref().unwrap() };
+    let mut tags = backup_tags(&of.copied_at(Point(number)), store, &of.lineage, "x");
     tags.truncate(if kind == "untagged" { 3 } else { 4 });
     let consistency = Some(if kind == "live" { Consistency::Live } else { Consistency::Frozen });
     let (id, time) = (number.to_string(), Timestamp(number));

@@ -11,7 +11,7 @@ use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::Env;
 use kactor_volume_model::choice::Sighting;
-use kactor_volume_model::identity::{CopyIdentity, GenerationId};
+use kactor_volume_model::identity::{CopyIdentity, Extent, GenerationId, Point};
 use kactor_volume_model::records::{HOLD_REASON, NO_BACKUP, RestoreOrder, claim_of, host_of};
 use kactor_volume_model::report::CopyState;
 use kactor_volume_model::survey::{HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord};
@@ -95,7 +95,10 @@ pub fn choose_backup(
     }
     let advice = "choose one from `kactor volume backups` with --backup";
     if let Some(volume) = volume {
-        return newest(&evidence.own_backups(volume), &[])?.with_context(|| {
+        // After a backup was restored, a later one is still the newest. After an undo, what it rejected is not.
+        let choice = Some(evidence.lost_directory(volume))
+            .filter(|it| it.identity.generation.source.is_some_and(|it| it.extent == Extent::All));
+        return newest(&evidence.own_backups(volume), choice.as_slice())?.with_context(|| {
             format!(
                 "the backups are of an earlier PVC with that name, or of another cluster; {advice}"
             )
@@ -192,7 +195,13 @@ pub fn replace(
     host: &str,
     stamp: Stamp,
 ) -> anyhow::Result<VolumePlan> {
-    let (current, pending) = (evidence.current(volume), RestoreOrder::of(volume));
+    let (mut current, pending) = (evidence.current(volume), RestoreOrder::of(volume));
+    if evidence.directory(volume).is_none()
+        && (SurveyRecord::of(volume).is_some() || evidence.is_known(host_of(volume)))
+    {
+        // This may be a trial, while the real cluster still writes to that directory.
+        current = current.copied_at(Point(0));
+    }
     let mut replaced = identities(&evidence.candidates(volume, None));
     replaced.extend(pending.as_ref().and_then(|it| it.next.clone()));
     replaced.push(current.clone());
@@ -215,6 +224,7 @@ pub fn replace(
             // The PV keeps its lineage, and with it its backups and the way back.
             let mut next = successor(&current, &replaced, stamp);
             next.generation.source = None;
+            next.generation.contents.clear();
             next
         }
     };

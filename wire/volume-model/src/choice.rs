@@ -47,11 +47,11 @@ pub fn choose<'a>(copies: &'a [VolumeCopy], sightings: &'a [Sighting]) -> Choice
     if let Some(open) = sightings.iter().find(|it| it.is_open && !is_settled(&it.identity)) {
         return Choice::WaitFor(&open.host);
     }
-    let all: Vec<&VolumeCopy> = copies.iter().collect();
+    let all = wanted(copies, sightings);
     let mut candidates = newest(&all, sightings);
     if candidates.iter().any(|it| !has_guarantee(it)) {
         // Only the user can tell whether newer data that may be corrupt is better than older data that is not.
-        let sound: Vec<&VolumeCopy> = copies.iter().filter(|it| has_guarantee(it)).collect();
+        let sound: Vec<&VolumeCopy> = all.iter().copied().filter(|it| has_guarantee(it)).collect();
         for copy in newest(&sound, sightings) {
             if !candidates.contains(&copy) {
                 candidates.push(copy);
@@ -64,6 +64,17 @@ pub fn choose<'a>(copies: &'a [VolumeCopy], sightings: &'a [Sighting]) -> Choice
         [only] => Choice::Use(only),
         _ => Choice::Diverged(candidates),
     }
+}
+
+/// Leaves out what the user's latest choice has rejected, unless there is nothing else.
+fn wanted<'a>(copies: &'a [VolumeCopy], sightings: &[Sighting]) -> Vec<&'a VolumeCopy> {
+    let is_latest = |seen: &&Sighting| {
+        !copies.iter().any(|it| it.identity.generation.number > seen.identity.generation.number)
+    };
+    let latest: Vec<&Sighting> = sightings.iter().filter(is_latest).collect();
+    let (rejected, wanted): (Vec<&VolumeCopy>, Vec<&VolumeCopy>) =
+        copies.iter().partition(|copy| latest.iter().any(|it| it.identity.rejects(&copy.identity)));
+    if wanted.is_empty() { rejected } else { wanted }
 }
 
 fn has_guarantee(copy: &VolumeCopy) -> bool {

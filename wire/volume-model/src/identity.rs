@@ -64,6 +64,9 @@ pub struct Generation {
     pub ancestors: Vec<Version>,
     /// The copy that it began with. `None` for the first generation.
     pub source: Option<Version>,
+    /// The part of `ancestors` that it contains. Oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub contents: Vec<Version>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,7 +115,7 @@ impl CopyIdentity {
     }
 
     /// The identity that this copy gets when it becomes writable. The new generation also outdates the `replaced`
-    /// copies, so pass only the stopped source of a move, or what the user has chosen to give up.
+    /// copies, so pass only what the user has chosen to give up.
     pub fn succeed(&self, id: GenerationId, replaced: &[&Self]) -> Self {
         let (mut ancestors, mut number) = (Vec::<Version>::new(), 0);
         for copy in replaced.iter().copied().chain([self]) {
@@ -128,8 +131,28 @@ impl CopyIdentity {
             }
         }
         ancestors.drain(..ancestors.len().saturating_sub(ANCESTORS_MAX));
-        let generation = Generation { id, number, ancestors, source: Some(self.version()) };
+        let mut contents = self.generation.contents.clone();
+        contents.push(self.version());
+        contents.drain(..contents.len().saturating_sub(ANCESTORS_MAX));
+        let generation =
+            Generation { id, number, ancestors, source: Some(self.version()), contents };
         Self { generation, extent: Extent::All, ..self.clone() }
+    }
+
+    /// The identity after a move whose copy has this point. It is read from a stopped source, so it contains all of it.
+    pub fn moved(&self, point: Point, id: GenerationId) -> Self {
+        let mut next = self.succeed(id, &[]);
+        next.generation.source = Some(self.copied_at(point).version());
+        next
+    }
+
+    /// Whether `other` has writes that the user has given up for this generation.
+    pub fn rejects(&self, other: &Self) -> bool {
+        let contains =
+            |it: &Version| it.generation == other.generation.id && it.extent >= other.extent;
+        self.generation.id != other.generation.id
+            && self.outdates(other)
+            && !self.generation.contents.iter().any(contains)
     }
 
     /// Whether `other` has nothing that the user wants and this copy lacks, and is not the same state.

@@ -138,7 +138,7 @@ impl Transfer<'_> {
         self.commit(Some(next), switch).await
     }
 
-    /// A move is read from a stopped source, so it replaces all of that generation. A clone begins a lineage.
+    /// A clone begins a lineage.
     fn identities(&self, original: &Value, measured: &TransferReply) -> TransferIdentities {
         let Stamp { now, generation } = Stamp::new(self.coordinator.client.api.env());
         let source = measured.identity.clone().or_else(|| CopyIdentity::of(original));
@@ -147,12 +147,8 @@ impl Transfer<'_> {
             let next = CopyIdentity::first(source.cluster.clone(), self.name());
             return TransferIdentities { source, copy: next.clone(), next };
         }
-        let copy = source.copied_at(if measured.identity.is_some() {
-            measured.point
-        } else {
-            Point(now.0)
-        });
-        let next = copy.succeed(generation, &[&source]);
+        let point = if measured.identity.is_some() { measured.point } else { Point(now.0) };
+        let (copy, next) = (source.copied_at(point), source.moved(point, generation));
         TransferIdentities { source, copy, next }
     }
 

@@ -103,3 +103,33 @@ fn only_another_host_may_supersede_an_order_during_its_swap() {
         assert_eq!(ensure_not_swapping(&volume, host).is_ok(), is_allowed, "{text} {host}");
     }
 }
+
+#[test]
+fn newest_backup_is_not_one_that_was_undone_or_made_in_a_trial() {
+    for (generation, words, expected) in [
+        ("restored", "a:backup:first a:backup:first", "2"),
+        ("undone", "a:backup:first a:backup:first a:backup:restored", "2"),
+        ("first", "a:backup:first a:trial:rebuilt", "1"),
+        ("rebuilt", "a:trial:first", "1"),
+    ] {
+        let chosen = choose_backup(&evidence(words), Some(&volume(generation)), None).unwrap();
+        assert_eq!(chosen.as_backup().unwrap().id, expected, "{generation}: {words}");
+    }
+}
+
+#[test]
+fn only_a_takeover_gives_up_a_directory_that_nobody_has_seen() {
+    for (words, is_surveyed, expected) in [
+        ("a:silent a:backup:first", false, true),
+        ("a:silent a:backup:first", true, false),
+        ("a:backup:first", false, false),
+    ] {
+        let mut volume = volume("first");
+        if is_surveyed {
+            meta::set_annotation(&mut volume, SURVEY_ANNOTATION, "{}");
+        }
+        let plan = restore_lost(&evidence(words), &volume, "b", STAMP).unwrap().unwrap();
+        let next = plan.order.unwrap().next.unwrap();
+        assert_eq!(next.outdates(&identity("first").unwrap()), expected, "{words} {is_surveyed}");
+    }
+}

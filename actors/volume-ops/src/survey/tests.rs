@@ -31,6 +31,11 @@ fn survey_finds_the_newest_copy_or_waits() {
         ("a:backup:first a:backup:later", "", "fill 1 on a, newer 2"),
         ("a:backup:first a:backup:them", "", "fill 1 on a, newer none"),
         ("a:backup:first a:live:first", "", "diverged"),
+        ("a:backup:first a:trial:rebuilt", "", "fill 2 on a"),
+        ("a:backup:first c:trial:rebuilt a:backup:first", "", "fill 3 on a"),
+        ("a:dir:first a:backup:first c:trial:rebuilt a:backup:first", "", "keep 0"),
+        ("a:backup:first a:backup:first a:trial:rebuilt", "", "diverged"),
+        ("a:trial:moved a:backup:first", "", "diverged"),
         ("a:trash:first a:sent:moved b:dir:moved a:backup:first", "", "take dir on b"),
         ("a:trash:first a:sent:moved b:silent", "", "b has not said"),
         ("a:trash:first a:sent:moved b:old", "", "b must be upgraded"),
@@ -68,6 +73,7 @@ fn survey_finds_the_newest_copy_or_waits() {
             &[("a".to_owned(), heir.to_owned())].into(),
             options.contains("selected"),
         );
+        meta::set_annotation(&mut volume, SURVEY_ANNOTATION, "{}");
         let survey = Survey {
             volume: &volume,
             record: &SurveyRecord::of(&patch).unwrap(),
@@ -105,5 +111,18 @@ fn copy_that_appears_later_needs_a_choice_unless_it_is_outdated() {
         let verdict = check(&evidence(words), &volume(named), STAMP);
         let found = verdict.as_ref().map_or_else(|| "nothing".to_owned(), outcome);
         assert!(found.contains(expected), "{named} {words}: {found}");
+    }
+}
+
+#[test]
+fn rebuild_follows_the_last_choice_and_the_backups_after_it() {
+    for (named, words, expected) in [
+        ("undone", "a:backup:first a:backup:first a:backup:restored", "2"),
+        ("restored", "a:untagged:first a:untagged:first", "1"),
+        ("restored", "b:backup:first a:untagged:first a:untagged:first", "3"),
+    ] {
+        let heads = rebuild_choice(&evidence(words), &volume(named));
+        let ids: Vec<&str> = heads.iter().map(|it| it.as_backup().unwrap().id.as_str()).collect();
+        assert_eq!(ids, [expected], "{named}: {words}");
     }
 }

@@ -4,7 +4,7 @@ use kactor_protocol::Timestamp;
 use kactor_volume_model::backup::{Backup, Verification};
 use kactor_volume_model::tags::STORE_TAG;
 
-/// Returns the IDs to delete. A backup displaces only backups of its own cluster whose data it has superseded.
+/// Returns the IDs to delete. A backup displaces only backups of its own store whose data it has superseded.
 /// `backups` are oldest first, and `ordered` are the IDs that restores have chosen.
 pub(super) fn expired(
     backups: &[Backup],
@@ -14,13 +14,9 @@ pub(super) fn expired(
 ) -> Vec<String> {
     let Some(current) = newest.tagged_identity() else { return Vec::new() };
     let is_superseded = |it: &&Backup| {
-        it.identity().is_some_and(|identity| {
-            let is_own = match (&identity.cluster, &current.cluster) {
-                (Some(cluster), Some(own)) => cluster == own,
-                _ => it.tag(STORE_TAG) == newest.tag(STORE_TAG),
-            };
-            is_own && current.outdates(&identity)
-        })
+        // A restored cluster may be a trial, so it spares the backups from before its restore.
+        it.tag(STORE_TAG) == newest.tag(STORE_TAG)
+            && it.identity().is_some_and(|it| current.outdates(&it))
     };
     let mut older: Vec<&Backup> = backups.iter().rev().filter(is_superseded).collect();
     // The times may come from different clocks.
@@ -84,7 +80,7 @@ mod tests {
             "t" => own.copied_at(Point(2)).succeed(GenerationId(2), &[]),
             _ => own,
         };
-        let store = if matches!(kind, "s" | "x") { "earlier" } else { "store" };
+        let store = if matches!(kind, "c" | "s" | "x") { "earlier" } else { "store" };
         let mut tags = backup_tags(&identity.copied_at(Point(time)), store, "a", "1");
         match kind {
             "o" | "x" => tags.truncate(3),
@@ -118,7 +114,7 @@ mod tests {
             ("hooks are a guarantee", "g1 h2 l3", 1, "g1"),
             ("an order names g7", "g6 g7 g8", 1, "g6"),
             ("another cluster, another volume, made by hand", "c1 v2 m3 g4", 1, ""),
-            ("from before a snapshot restore", "s1 g2", 1, "s1"),
+            ("from before a snapshot restore", "s1 g2", 1, ""),
             ("0.2, in this store and in an unknown one", "o1 x2 g3", 1, "o1"),
             ("a restore keeps its source", "g1 g2 g3 r4", 1, "g3 g1"),
             ("a takeover spares what has diverged", "g1 g2 g3 r4 t5", 1, "g1"),

@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use kactor_disk_budget::FileSystem;
-use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::ClaimName;
-use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
+use kactor_protocol::{Timestamp, fnv};
+use kactor_volume_model::identity::{CopyIdentity, Extent, GenerationId, Point};
 use kactor_volume_model::report::TrashCause;
 use kactor_volumes::local_dir::{LocalVolume, volumes_dir};
 use serde::{Deserialize, Serialize};
@@ -288,11 +288,17 @@ impl Store {
             .filter(|it| it.cause() == TrashCause::Deleted && it.claim_name() == volume.claim);
         let Some(record) = found else { return Ok(false) };
         let identity = writable_identity(record.identity.as_ref(), volume);
-        let (Some(identity), false) = (identity, self.disk.exists(&volume.dir)?) else {
+        let (Some(mut identity), false) = (identity, self.disk.exists(&volume.dir)?) else {
             return Ok(false);
         };
         if let (Some(old), Some(new)) = (record.capacity_bytes, volume.capacity_bytes) {
             ensure!(new >= old, ClaimTooSmall(old.div_ceil(1 << 20)));
+        }
+        if volume.identity.is_none() && volume.uid != record.uid {
+            // A PVC that was made from a backup meanwhile has outdated the old generation, with all later writes.
+            let seed = format!("{} {}", volume.uid, identity.generation.id.0);
+            identity =
+                identity.succeed(GenerationId::from_random(fnv::hash_64(seed.as_bytes())), &[]);
         }
         self.leave(record, volume, identity).map(|()| true)
     }

@@ -40,9 +40,12 @@ fn describe(choice: Choice<'_>) -> String {
 fn chooses_the_newest_copy_or_leaves_it_to_the_user() {
     let first = CopyIdentity::first(None, "pvc-1");
     let (old, new) = (|| backup(&first, 1, true), || backup(&first, 2, true));
-    let moved = first.copied_at(Point(3)).succeed(GenerationId(1), &[&first]);
+    let moved = first.moved(Point(3), GenerationId(1));
     let chosen = old().identity.succeed(GenerationId(2), &[&first]);
     let rebuilt = old().identity.succeed(GenerationId(3), &[]);
+    let undone = first.succeed(GenerationId(4), &[&chosen]);
+    let (rejected, moved_on) =
+        (|| backup(&chosen, 5, true), undone.moved(Point(6), GenerationId(5)));
     let cases = [
         (vec![], vec![], "nothing"),
         (vec![old(), new()], vec![], "backup-2"),
@@ -56,6 +59,10 @@ fn chooses_the_newest_copy_or_leaves_it_to_the_user() {
         (vec![dir(&first, "a"), backup(&chosen, 1, true)], vec![], "backup-1"),
         (vec![old(), new(), trash(&first)], seen(&chosen, "a", false), "backup-1"),
         (vec![old(), dir(&chosen, "b")], seen(&chosen, "b", false), "b"),
+        (vec![old(), new(), rejected(), trash(&chosen)], seen(&undone, "a", false), "backup-2"),
+        (vec![old(), new(), rejected()], seen(&moved_on, "b", false), "backup-2"),
+        (vec![rejected()], seen(&undone, "a", false), "backup-5"),
+        (vec![rejected(), backup(&undone, 6, true)], seen(&chosen, "a", false), "backup-6"),
         (vec![old(), dir(&rebuilt, "b")], vec![], "b"),
         (vec![new(), dir(&rebuilt, "b")], vec![], "b or backup-2"),
         (vec![dir(&first, "a"), dir(&rebuilt, "b")], vec![], "a or b"),

@@ -241,3 +241,16 @@ fn reads_the_released_record_and_limits_the_largest_namespace() {
         ["a", "b", "b"].map(|it| TrashRecord { namespace: it.to_owned(), ..record.clone() });
     assert_eq!(first_of_largest_namespace(&records), 1);
 }
+
+#[test]
+fn data_that_a_new_pv_brings_back_is_not_outdated_by_what_replaced_it() {
+    let first = CopyIdentity::first(None, "pvc-1");
+    let replacement = first.copied_at(Point(1)).succeed(GenerationId(1), &[&first]);
+    for (uid, expected) in [("", (0, true)), ("new", (1, false))] {
+        let fixture = Fixture::new();
+        let volume = Volume { uid: uid.to_owned(), ..fixture.delete("disk/pvc-1", 0) };
+        assert!(fixture.store.recover_deleted(&volume).unwrap());
+        let label = fixture.store.identity(&volume.dir).unwrap().unwrap();
+        assert_eq!((label.generation.number, replacement.outdates(&label)), expected, "{uid}");
+    }
+}
