@@ -231,6 +231,9 @@ impl Coordinator {
                 Ok(Some(volume)) => match VolumeWork::of(&volume) {
                     None => return name,
                     Some(VolumeWork::Survey(record)) => {
+                        if progress.is_early(self.client.api.env().monotonic()) {
+                            n_steps_max = 1;
+                        }
                         self.survey(&volume, &record, &mut progress).await
                     }
                     Some(VolumeWork::Restore { host, attempt }) => {

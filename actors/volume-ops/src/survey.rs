@@ -6,11 +6,13 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use kactor_json::{Value, json};
+use kactor_model::volume_paths::HOLLOW_VOLUMES_DIR;
 use kactor_model::volume_transfer::{
-    HOLD_FOR_CLONE, TRANSFER_FINALIZER, TransferPhase, VolumeTransfer,
+    HOLD_FOR_CLONE, TRANSFER_FINALIZER, TransferPhase, VolumeTransfer, volume_path,
 };
 use kactor_model::well_known::{
     COPY_ANNOTATION, DIRECTORY_ANNOTATION, DIRECTORY_PENDING, HOLD_ANNOTATION, RESTORE_ANNOTATION,
@@ -35,7 +37,7 @@ use crate::plan::{
 #[cfg(test)]
 mod tests;
 
-/// How long a volume waits for a host that no evidence names, and one that has its data for the bucket.
+/// How long a volume waits for a host that no evidence names, and one whose data is in the trash for the bucket.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 const DIVERGED_NAMED_MAX: usize = 8;
 
@@ -45,6 +47,14 @@ pub struct Verdict {
     pub annotations: Value,
     /// The type, the reason and the message of an Event on the PVC.
     pub event: Option<(&'static str, &'static str, String)>,
+}
+
+/// Whether a PV of a restored store can have data to look for. `has_hosts` says that the store has a host's Node.
+pub(crate) fn is_needed(volume: &Value, has_hosts: bool) -> bool {
+    let is_simulated = Path::new(volume_path(volume)).starts_with(HOLLOW_VOLUMES_DIR)
+        && meta::annotation(volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING);
+    let has_backups = BackupRecord::of(volume).is_some() || RestoreOrder::of(volume).is_some();
+    !is_released(volume) && !is_simulated && (has_hosts || has_backups)
 }
 
 /// The patch that holds a PV of a restored store. A move or restore in it may have ended either way, so it is dropped.
@@ -143,7 +153,9 @@ impl Survey<'_> {
             head.extent == Extent::All && !sightings.iter().any(|it| it.identity.outdates(head))
         });
         let has_directory = heads.iter().any(|it| it.is_directory_of(volume));
+        let are_hosts_known = evidence.hosts.keys().all(|it| evidence.is_known(it));
         if let Some(error) = self.backups_error
+            && !(is_intact && has_directory && are_hosts_known)
             && (self.waited < PATIENCE || !(is_intact || has_directory))
         {
             return self.wait(&format!("its backups cannot be read: {error}"));
@@ -151,15 +163,16 @@ impl Survey<'_> {
         if !is_intact {
             heads.extend(candidates.iter().filter(|it| it.identity.is_none()));
         }
+        // Any host can claim a newer copy, and a trial can make newer backups.
+        let own = candidates.iter().find(|it| it.is_directory_of(volume) && self.may_be_in_use(it));
+        heads.extend(own.filter(|_| !has_directory));
         match heads[..] {
             [] => self.without_copy(),
             [chosen] if chosen.as_backup().is_some() && !self.can_restore() => {
                 self.wait_for(destination)
             }
             [chosen @ Candidate { identity: Some(identity), .. }] => {
-                let is_certain = is_intact
-                    && self.backups_error.is_none()
-                    && evidence.hosts.keys().all(|it| evidence.is_known(it));
+                let is_certain = is_intact && self.backups_error.is_none() && are_hosts_known;
                 // With a generation of its own, what is written from now on is never outdated by a copy that turns up.
                 let next = match is_certain && has_directory {
                     true => identity.clone(),
@@ -169,6 +182,15 @@ impl Survey<'_> {
             }
             _ => diverge(volume, record.clone(), heads.iter().map(ToString::to_string).collect()),
         }
+    }
+
+    /// Whether pods can have written to the PV's directory, and its own host does not say that the data has left.
+    fn may_be_in_use(&self, own: &Candidate) -> bool {
+        let mut notes =
+            self.evidence.report(host_of(self.volume)).into_iter().flat_map(|it| &it.departures);
+        own.identity.as_ref().is_some_and(|own| {
+            own.extent == Extent::All && !notes.any(|it| it.identity.outdates(own))
+        })
     }
 
     fn destination(&self) -> &str {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::Context;
 use kactor_api::Api;
 use kactor_data_dir::DataDir;
+use kactor_model::hosts::is_kactor_host;
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimSelection;
 
 use super::{client, core};
-use crate::evidence::is_released;
 use crate::recovery_marker::{self, RecoveryMarker};
 use crate::settings::is_selected;
 use crate::survey;
@@ -58,8 +58,10 @@ pub async fn hold_volumes(
         .map(meta::uid)
         .collect();
     let volumes = client.list(core("persistentvolumes"), LOCAL_PV_NODE_LABEL.to_owned()).await?;
+    let nodes = client.list(core("nodes"), String::new()).await?;
+    let has_hosts = json::list(&nodes, "items").iter().any(is_kactor_host);
     for volume in json::list(&volumes, "items") {
-        if !is_released(volume) {
+        if survey::is_needed(volume, has_hosts) {
             let is_selected = selected.contains(json::text(volume, "spec.claimRef.uid"));
             let patch = survey::begin(volume, replaced_hosts, is_selected);
             client

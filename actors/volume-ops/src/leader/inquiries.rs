@@ -77,6 +77,11 @@ impl SurveyProgress {
     pub fn new(started: Duration) -> Self {
         Self { started, listing: None }
     }
+
+    /// Whether hosts may still be connecting, so that a backoff would only delay pods.
+    pub fn is_early(&self, now: Duration) -> bool {
+        now < self.started + survey::PATIENCE
+    }
 }
 
 /// The host that lists the volume's backups: if possible, the one that would restore them.

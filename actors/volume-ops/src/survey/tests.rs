@@ -41,11 +41,15 @@ fn survey_finds_the_newest_copy_or_waits() {
         ("a:trash:first a:sent:moved b:old", "", "b must be upgraded"),
         ("a:trash:first a:sent:moved", "", "fill trash on a"),
         ("a:dir:first c:backup:moved", "", "c has not said"),
-        ("a:dir:first b:backup:moved", "", "take 1 on a"),
+        ("a:dir:first b:backup:moved", "", "diverged"),
+        ("a:dir:first b:dir:moved b:sent:moved", "", "diverged"),
+        ("a:dir:first a:sent:moved b:backup:moved", "", "take 1 on a"),
+        ("a:dir:first a:sent:moved b:dir:moved", "", "take dir on b"),
         ("a:dir:first b:dir:rebuilt", "", "diverged"),
         ("a:dir:first b:silent", "early", "b has not said"),
         ("a:dir:first b:silent", "", "keep 1"),
-        ("a:dir:first", "unreadable early", "cannot be read"),
+        ("a:trash:first", "unreadable early", "cannot be read"),
+        ("a:dir:first", "unreadable early", "keep 1"),
         ("a:dir:first", "unreadable", "keep 1"),
         ("", "unreadable", "cannot be read"),
         ("a:unmounted a:backup:first", "", "mount it"),
@@ -124,5 +128,20 @@ fn rebuild_follows_the_last_choice_and_the_backups_after_it() {
         let heads = rebuild_choice(&evidence(words), &volume(named));
         let ids: Vec<&str> = heads.iter().map(|it| it.as_backup().unwrap().id.as_str()).collect();
         assert_eq!(ids, [expected], "{named}: {words}");
+    }
+}
+
+#[test]
+fn volume_that_cannot_have_data_is_not_held() {
+    for (parent, directory, has_hosts, expected) in [
+        ("/v", "pending", true, true),
+        ("/v", "created", false, false),
+        (HOLLOW_VOLUMES_DIR, "pending", true, false),
+        (HOLLOW_VOLUMES_DIR, "created", true, true),
+    ] {
+        let mut volume = volume("");
+        json::set(&mut volume, "spec.local.path", format!("{parent}/pvc-1").as_str());
+        meta::set_annotation(&mut volume, DIRECTORY_ANNOTATION, directory);
+        assert_eq!(is_needed(&volume, has_hosts), expected, "{volume} {has_hosts}");
     }
 }
