@@ -26,11 +26,12 @@ use kactor_sessions::internal_calls::InternalCallFn;
 use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_text::format::error_chain;
 use kactor_volume_model::backup::{FREEZE_ANNOTATION, parse_freeze_limit};
+use kactor_volume_model::report::HostCopy;
 
 use crate::evidence::is_ready;
 use crate::hook_annotations::pod_hooks;
 use crate::plan::{ending_survey, without_order};
-use crate::settings;
+use crate::{settings, survey};
 use kactor_volume_model::records::{
     BackupRecord, ClaimDescription, HOLD_REASON, RECORD_ANNOTATION, RestoreOrder, claim_of,
     claims_of, host_of, uses_claim,
@@ -149,6 +150,7 @@ impl NodeCalls {
                 let store = self.settings.records().cluster().to_owned();
                 Ok(BackupReply::Cluster(Some(ClusterIds { uid, store })))
             }
+            BackupCall::FindNeeded { copies } => self.find_needed(&copies).await,
             BackupCall::PrepareBackup { volume } => self.prepare_backup(node, &volume).await,
             BackupCall::SaveRecord { volume, record } => {
                 let volume = self.own_volume(node, &volume).await?;
@@ -179,6 +181,18 @@ impl NodeCalls {
                 self.finish_order(node, &volume, attempt, (dir.as_path(), is_labeled)).await
             }
         }
+    }
+
+    async fn find_needed(&self, copies: &[String]) -> anyhow::Result<BackupReply> {
+        let mut entries: Vec<HostCopy> = Vec::new();
+        for copy in copies {
+            entries.push(serde_json::from_str(copy).context("invalid copy")?);
+        }
+        let volumes =
+            self.client.list(core("persistentvolumes"), LOCAL_PV_NODE_LABEL.to_owned()).await?;
+        let needed =
+            json::list(&volumes, "items").iter().flat_map(|it| survey::needed_trash(it, &entries));
+        Ok(BackupReply::Needed { paths: needed.collect() })
     }
 
     async fn volume(&self, name: &str) -> anyhow::Result<Value> {

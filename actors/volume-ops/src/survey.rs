@@ -23,7 +23,7 @@ use kactor_volume_model::backup::Backup;
 use kactor_volume_model::choice::Sighting;
 use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
 use kactor_volume_model::records::{BackupRecord, HOLD_REASON, RestoreOrder, claim_of, host_of};
-use kactor_volume_model::report::{CopyState, Departure};
+use kactor_volume_model::report::{CopyState, Departure, HostCopy};
 use kactor_volume_model::survey::{HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord};
 use kactor_volume_model::transfer::TransferIdentities;
 
@@ -373,6 +373,26 @@ pub fn newer_backup<'a>(evidence: &'a Evidence, volume: &Value) -> Option<&'a Ba
         .rfind(|it| it.tagged_identity().is_none() || evidence.is_ours(it) != Some(false))?;
     let is_own = evidence.own_backups(volume).iter().any(|it| it.as_backup() == Some(last));
     (!is_own && Some(last.time) > meta::creation_timestamp(volume)).then_some(last)
+}
+
+/// The paths of the trash entries that must not expire: the PV may still get them, or [`check`] has yet to see them.
+pub(crate) fn needed_trash(volume: &Value, entries: &[HostCopy]) -> Vec<String> {
+    let name = meta::name(volume);
+    let current = CopyIdentity::of(volume).unwrap_or_else(|| CopyIdentity::first(None, name));
+    let is_undecided = SurveyRecord::of(volume).is_some() || RestoreOrder::of(volume).is_some();
+    let is_wanted = |entry: &&HostCopy| {
+        let related = entry.identity.as_ref().filter(|it| it.lineage == current.lineage);
+        match is_undecided {
+            true => entry.volume == name || related.is_some(),
+            false => entry.volume == name && related.is_some_and(|it| !current.outdates(it)),
+        }
+    };
+    entries
+        .iter()
+        .filter(is_wanted)
+        .filter(|_| !is_released(volume))
+        .map(|it| it.path.clone())
+        .collect()
 }
 
 fn diverge(volume: &Value, record: SurveyRecord, mut diverged: Vec<String>) -> Verdict {

@@ -4,21 +4,28 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kactor_protocol::node_calls::ClaimName;
+use anyhow::bail;
+use kactor_json::json;
+use kactor_protocol::Timestamp;
+use kactor_protocol::node_calls::{BackupCall, BackupReply, ClaimName};
 use kactor_volume_model::identity::Extent;
 use kactor_volume_model::mount::MountRefusal;
 use kactor_volume_model::report::TrashCause;
 use kactor_volumes::reclaim::{ReclaimAction, reclaim_action, release_patch};
 
 use crate::agenda::{Work, WorkResult};
-use crate::control_plane::VOLUMES;
+use crate::control_plane::{VOLUMES, WRONG_REPLY};
 use crate::gate::hold_of;
 use crate::owner::{Host, Owner};
+use crate::report::trashed_copy;
 use crate::states::Activity;
 use crate::store::trash::{RemovalCause, SweepRules, TrashRecord};
 use crate::store::{Volume, is_disk_full};
 
 const SWEEP_PERIOD: Duration = Duration::from_secs(10);
+/// Short, because a full disk waits for the sweep.
+const CONSENT_TIMEOUT: Duration = Duration::from_secs(3);
+const ENTRIES_PER_CALL_MAX: usize = 64;
 const USERS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Host {
@@ -112,6 +119,26 @@ impl Owner {
         self.host.wake(Work::Publish);
     }
 
+    /// The expired entries that no PV needs. Only a control host can tell, because the PV may be on another host.
+    async fn find_expendable(&self, now: Timestamp) -> anyhow::Result<BTreeSet<PathBuf>> {
+        let (store, retention) = (&self.host.store, self.host.setup.trash_retention);
+        let mut entries = self.on_disk(|store| store.with_trash(Ok)).await?;
+        entries.retain(|it| it.age(now) >= retention);
+        let mut expendable: BTreeSet<PathBuf> =
+            entries.iter().map(|it| store.data_dir(it)).collect();
+        for chunk in entries.chunks(ENTRIES_PER_CALL_MAX) {
+            let copies = chunk.iter().map(|it| trashed_copy(store, it, retention));
+            let copies = copies.map(|it| json!(it).to_string()).collect();
+            let call = self.call(BackupCall::FindNeeded { copies });
+            let reply = self.within(CONSENT_TIMEOUT, "a control host", call).await??;
+            let BackupReply::Needed { paths } = reply else { bail!(WRONG_REPLY) };
+            for path in paths {
+                expendable.remove(&PathBuf::from(path));
+            }
+        }
+        Ok(expendable)
+    }
+
     pub async fn sweep(&self) -> WorkResult {
         // One disk that fails must not keep the others full.
         let mut has_copies: anyhow::Result<bool> = Ok(false);
@@ -119,6 +146,8 @@ impl Owner {
             let result = self.clear_unfinished_copies(parent).await;
             has_copies = has_copies.and_then(|before| Ok(result? || before));
         }
+        let (now, retention) = (self.host.env.wall(), self.host.setup.trash_retention);
+        let expendable = self.find_expendable(now).await.unwrap_or_default(); // The next sweep asks again.
         let (is_listed, mut held) = {
             let observed = self.host.observed.lock();
             let held = observed.volumes.iter().filter(|it| hold_of(it.1).is_some());
@@ -131,15 +160,19 @@ impl Owner {
         let host = self.host.clone();
         let sweep = self.on_disk(move |store| {
             let is_needed = |it: &TrashRecord| {
-                !is_listed || held.contains(&it.volume) || ordered.contains(&store.data_dir(it))
+                let dir = store.data_dir(it);
+                !is_listed
+                    || held.contains(&it.volume)
+                    || ordered.contains(&dir)
+                    || (it.age(now) >= retention && !expendable.contains(&dir))
             };
             let announce = |it: &TrashRecord, cause: RemovalCause| {
                 host.announce_removal(it.claim_name(), it.cause(), cause);
                 host.wake(Work::Publish);
             };
             store.sweep(&SweepRules {
-                now: host.env.wall(),
-                retention: host.setup.trash_retention,
+                now,
+                retention,
                 is_needed: &is_needed,
                 is_short: &|it| host.is_short(it),
                 announce: &announce,

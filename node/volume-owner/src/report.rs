@@ -34,7 +34,7 @@ pub(crate) fn is_named(wanted: &CopyRef, path: &Path, identity: Option<&CopyIden
     is_same && Path::new(&wanted.path) == path
 }
 
-fn trashed_copy(store: &Store, record: &TrashRecord, retention: Duration) -> HostCopy {
+pub(crate) fn trashed_copy(store: &Store, record: &TrashRecord, retention: Duration) -> HostCopy {
     let deleted_at_ms = record.deleted_at_ms;
     let expires_at_ms = Timestamp(deleted_at_ms).plus(retention).0;
     HostCopy {

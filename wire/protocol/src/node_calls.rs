@@ -61,6 +61,8 @@ pub enum BackupCall {
     ReadSettings,
     /// Returns [`BackupReply::Cluster`].
     ReadCluster,
+    /// Returns [`BackupReply::Needed`]. Each is a trash entry that is about to expire, as the JSON of a `HostCopy`.
+    FindNeeded { copies: Vec<String> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +78,10 @@ pub enum BackupReply {
     Settings(Option<String>),
     /// `None` for a control host of 0.2.
     Cluster(Option<ClusterIds>),
+    /// The entries that a volume may still get its data from.
+    Needed {
+        paths: Vec<String>,
+    },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -145,3 +145,27 @@ fn volume_that_cannot_have_data_is_not_held() {
         assert_eq!(is_needed(&volume, has_hosts), expected, "{volume} {has_hosts}");
     }
 }
+
+#[test]
+fn trash_of_any_host_is_kept_until_the_volume_has_outdated_it() {
+    for (named, is_surveyed, (former_name, entry), expected) in [
+        ("moved", false, ("pvc-1", "first"), 0),
+        ("moved", true, ("pvc-1", "first"), 1),
+        ("rebuilt", false, ("pvc-1", "first"), 1),
+        ("", true, ("pvc-2", "restored"), 1),
+        ("", false, ("pvc-2", "restored"), 0),
+        ("", true, ("pvc-2", "later"), 0),
+    ] {
+        let mut volume = volume(named);
+        if is_surveyed {
+            meta::set_annotation(&mut volume, SURVEY_ANNOTATION, "{}");
+        }
+        let mut entries = evidence(&format!("b:trash:{entry}")).report("b").unwrap().copies.clone();
+        entries[0].volume = former_name.to_owned();
+        assert_eq!(
+            needed_trash(&volume, &entries).len(),
+            expected,
+            "{volume} {former_name} {entry}"
+        );
+    }
+}

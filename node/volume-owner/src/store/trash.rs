@@ -86,6 +86,10 @@ impl TrashRecord {
         }
     }
 
+    pub fn age(&self, now: Timestamp) -> Duration {
+        now.since(Timestamp(self.deleted_at_ms))
+    }
+
     pub fn claim_name(&self) -> Option<ClaimName> {
         let name = self.claim.trim_end_matches(MOVED_SUFFIX).to_owned();
         (!name.is_empty()).then(|| ClaimName { namespace: self.namespace.clone(), name })
@@ -352,7 +356,7 @@ impl Store {
             }
         };
         for record in records {
-            let age = rules.now.since(Timestamp(record.deleted_at_ms));
+            let age = record.age(rules.now);
             let trash = self.trash_dir(&record);
             if self.check_disk(parent_of(&trash))?.is_some() || !self.has_dir(&trash)? {
                 if age >= rules.retention.saturating_add(MISSING_DISK_PERIOD) {

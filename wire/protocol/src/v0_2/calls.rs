@@ -126,6 +126,7 @@ impl JsonCall for BackupCall {
             BackupReply::Key(it) | BackupReply::Settings(it) => write(&it),
             BackupReply::Context(it) => write(&it),
             BackupReply::Cluster(it) => write(&it),
+            BackupReply::Needed { paths } => write(&paths),
             BackupReply::PodsLeft(it) => write(&it),
         }
     }
@@ -136,6 +137,7 @@ impl JsonCall for BackupCall {
             Self::ReadKey => read(&body).map(BackupReply::Key),
             Self::ReadSettings => read(&body).map(BackupReply::Settings),
             Self::ReadCluster => read(&body).map(BackupReply::Cluster),
+            Self::FindNeeded { .. } => read(&body).map(|paths| BackupReply::Needed { paths }),
             Self::PrepareBackup { .. } => read(&body).map(BackupReply::Context),
             Self::StopPods { .. } => read(&body).map(BackupReply::PodsLeft),
             Self::SaveRecord { .. }
@@ -149,6 +151,7 @@ impl JsonCall for BackupCall {
         match self {
             Self::ReadSettings => Some(BackupReply::Settings(None)),
             Self::ReadCluster => Some(BackupReply::Cluster(None)),
+            Self::FindNeeded { .. } => Some(BackupReply::Needed { paths: Vec::new() }),
             _ => None,
         }
     }
