@@ -18,6 +18,7 @@ use kactor_protocol::Timestamp;
 use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::mount::MountRefusal;
 use kactor_volume_model::records::{HOLD_REASON, RestoreOrder};
+use kactor_volume_model::survey::HOLD_FOR_SURVEY;
 use kactor_volumes::reclaim::{ReclaimAction, reclaim_action};
 
 use crate::agenda::{Work, WorkResult};
@@ -70,6 +71,12 @@ pub(crate) fn hold_of(pv: &Value) -> Option<&str> {
     let is_awaited = |it: RestoreOrder| it.is_swapping || it.is_required || is_unused(pv);
     let is_ordered = RestoreOrder::of(pv).is_some_and(is_awaited);
     meta::annotation(pv, HOLD_ANNOTATION).or(is_ordered.then_some(HOLD_REASON))
+}
+
+/// Whether the PV's directory has existed. One that is being cloned, moved or restored may be yet to come.
+pub(crate) fn has_had_directory(pv: &Value) -> bool {
+    meta::annotation(pv, DIRECTORY_ANNOTATION) == Some(DIRECTORY_CREATED)
+        && hold_of(pv).is_none_or(|it| it == HOLD_FOR_SURVEY)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

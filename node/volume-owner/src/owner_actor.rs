@@ -20,8 +20,10 @@ use kactor_runtime::prelude::*;
 use kactor_text::format::error_chain;
 use kactor_volume_model::records::RestoreOrder;
 use kactor_volume_model::report::SUMMARY_ANNOTATION;
+use kactor_volumes::local_dir::LocalVolume;
 
 use crate::agenda::Work;
+use crate::gate::has_had_directory;
 use crate::owner::{Host, Owner};
 use crate::ports::OwnerSetup;
 use crate::report::PUBLISH_DELAY;
@@ -42,6 +44,9 @@ pub struct VolumeOwner {
 impl VolumeOwner {
     pub fn start(system: &ActorSystem, setup: OwnerSetup) -> Result<Arc<Self>, ActorStartError> {
         let host = Host::new(system.env().clone(), setup);
+        if let Err(error) = host.store.note_first_start() {
+            tracing::warn!(error = %error_chain(&error), "failed to prepare the notes about local volumes");
+        }
         let spec = ChildSpec::new(NAME, Executor::Node).restart(SupervisionPolicy::PERSISTENT);
         let shared = host.clone();
         let actor = system.start(spec, move || OwnerActor {
@@ -69,6 +74,9 @@ impl LocalVolumeOwner for VolumeOwner {
     fn observe_volume(&self, name: &str, volume: Option<Value>) {
         let attempt = |it: Option<&Value>| it.and_then(RestoreOrder::of).map(|it| it.attempt);
         let new_attempt = attempt(volume.as_ref());
+        if let Some(pv) = volume.as_ref().filter(|it| has_had_directory(it)) {
+            self.host.store.expect_data(&LocalVolume::from_pv(pv).dir(&self.host.setup.root));
+        }
         let old = match volume {
             Some(volume) => self.host.observed.lock().volumes.insert(name.to_owned(), volume),
             None => self.host.observed.lock().volumes.remove(name),

@@ -6,6 +6,7 @@
 //! PARENT/.kactor-disk-ID       the disk's marker ROOT/volume-owner                   the host's notes
 //! ```
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -81,6 +82,8 @@ pub(crate) struct Store {
     trash_lock: Mutex<()>,
     label_lock: Mutex<()>,
     marker_lock: Mutex<()>,
+    /// The parents in which PVs say that they have data.
+    named_parents: Mutex<BTreeSet<PathBuf>>,
     /// `None` until first used.
     notes: Mutex<Option<SavedNotes>>,
     unfinished: Mutex<Option<UnfinishedWork>>,
@@ -96,6 +99,7 @@ impl Store {
             trash_lock: Mutex::default(),
             label_lock: Mutex::default(),
             marker_lock: Mutex::default(),
+            named_parents: Mutex::default(),
             notes: Mutex::default(),
             unfinished: Mutex::default(),
         }

@@ -285,3 +285,31 @@ fn nothing_is_created_below_the_mount_point_of_a_missing_disk() {
     store.disk.rename_synced(&away, &disk).unwrap();
     store.require_disk(volume.parent()).unwrap();
 }
+
+#[test]
+fn disk_without_a_marker_is_missing_if_an_upgraded_host_has_volumes_there() {
+    for (has_run_pods, is_named, is_missing) in
+        [(true, true, true), (true, false, false), (false, true, false)]
+    {
+        let temp = tempfile::tempdir().unwrap();
+        let (pod, volume) =
+            (temp.path().join("kubelet/pods/u"), Volume::at(temp.path().join("v/pvc-1")));
+        if has_run_pods {
+            fs::create_dir_all(&pod).unwrap();
+        }
+        real_store(temp.path()).note_first_start().unwrap();
+        fs::create_dir_all(&pod).unwrap();
+        let store = real_store(temp.path());
+        store.note_first_start().unwrap();
+        if is_named {
+            store.expect_data(&volume.dir);
+        }
+        assert_eq!(
+            store.require_disk(volume.parent()).is_err(),
+            is_missing,
+            "{has_run_pods} {is_named}"
+        );
+        fs::create_dir_all(&volume.dir).unwrap();
+        store.require_disk(volume.parent()).unwrap();
+    }
+}

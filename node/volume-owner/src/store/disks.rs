@@ -14,6 +14,11 @@ use super::trash::{DOOMED_DIR, TRASH_DIR};
 use super::{Store, Volume, unless_full};
 
 impl Store {
+    /// Notes that a PV has had data in this directory. Does not block.
+    pub fn expect_data(&self, dir: &Path) {
+        self.named_parents.lock().extend(dir.parent().map(Path::to_owned));
+    }
+
     /// Returns advice if the disk is missing. A directory with data gets its marker here.
     pub fn check_disk(&self, parent: &Path) -> anyhow::Result<Option<String>> {
         let _lock = self.marker_lock.lock();
@@ -26,7 +31,12 @@ impl Store {
         if !is_marked && parent == volumes_dir(&self.root) && self.measure(parent)?.holds_pods {
             return Ok(None);
         }
-        let history = if is_marked { DirHistory::Marked } else { DirHistory::Unknown };
+        let is_named = self.named_parents.lock().contains(parent);
+        let history = match is_marked {
+            true => DirHistory::Marked,
+            false if is_named && self.with_notes(|it| it.notes.is_upgraded)? => DirHistory::Used,
+            false => DirHistory::Unknown,
+        };
         let remember = || self.change_notes(|it| _ = it.disks.insert(parent.to_owned()));
         match self.marker.judge(history, &self.disk.list(parent)?) {
             DiskState::Missing => return Ok(Some(self.marker.describe_missing(parent, "volumes"))),

@@ -31,6 +31,9 @@ pub(crate) struct HostNotes {
     pub departures: Vec<DepartureNote>,
     /// Those that are not in the store yet, oldest first.
     pub events: Vec<Value>,
+    /// The host has run kactor 0.2, so its disks may have volumes but no marker.
+    #[serde(rename = "isUpgraded")]
+    pub is_upgraded: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -65,6 +68,18 @@ impl Store {
             *saved = Some(SavedNotes { notes: notes.unwrap_or_default(), is_saved: true });
         }
         Ok(work(saved.as_mut().expect("the notes were just read")))
+    }
+
+    /// Tells an upgraded host from a blank one, to which PVs may refer too. Call it before any pod starts.
+    pub fn note_first_start(&self) -> anyhow::Result<()> {
+        let dir = self.root.join(NOTES_DIR);
+        if self.disk.exists(&dir)? {
+            return Ok(());
+        }
+        match self.disk.list(&self.root.join("pods"))?.is_empty() {
+            true => Ok(self.disk.create_private_dir(&dir)?),
+            false => self.change_notes(|it| it.is_upgraded = true),
+        }
     }
 
     pub fn notes(&self) -> anyhow::Result<HostNotes> {
