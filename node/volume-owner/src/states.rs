@@ -13,7 +13,7 @@ pub(crate) enum Activity {
     BackingUp,
     /// An order fills a copy beside the directory, or waits for the pods to stop.
     Restoring,
-    /// The source of a clone.
+    /// The source of a clone, or of a move that its target has not accepted yet.
     Cloning,
     /// The source of a move.
     Sending,

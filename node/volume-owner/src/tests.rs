@@ -31,7 +31,9 @@ use crate::owner::{Host, Owner};
 use crate::ports::{
     BackupBackend, BackupPolicy, HookError, OwnerSetup, PodRuntime, Repositories, StoreAccess,
 };
+use crate::states::Activity;
 use crate::store::{Store, Volume};
+use crate::transfers::source_activity;
 
 pub(crate) fn real_store(data_dir: &Path) -> Store {
     let root = data_dir.join("kubelet");
@@ -311,5 +313,27 @@ fn disk_without_a_marker_is_missing_if_an_upgraded_host_has_volumes_there() {
         );
         fs::create_dir_all(&volume.dir).unwrap();
         store.require_disk(volume.parent()).unwrap();
+    }
+}
+
+#[test]
+fn only_a_move_that_was_accepted_cancels_a_backup() {
+    for (transfer, step, identities, expected) in [
+        ("pvc-1", Measure, None, Activity::Cloning),
+        ("pvc-1", Measure, Some(identities()), Activity::Sending),
+        ("pvc-1", Read, None, Activity::Sending),
+        ("pvc-2", Read, Some(identities()), Activity::Cloning),
+    ] {
+        let (transfer, volume) = (transfer.to_owned(), pv_on("a"));
+        let request = TransferRequest {
+            transfer,
+            attempt: 1,
+            volume,
+            step,
+            sequence: 0,
+            fence: None,
+            identities,
+        };
+        assert_eq!(source_activity(&request, "pvc-1"), expected, "{request:?}");
     }
 }

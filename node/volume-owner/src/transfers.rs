@@ -124,6 +124,12 @@ fn is_source(request: &TransferRequest, label: Option<CopyIdentity>) -> bool {
     request.identities.as_ref().zip(label).is_none_or(|(it, label)| it.source.is_same_state(&label))
 }
 
+/// A move can still be refused after its estimate, so that must not cancel a backup.
+pub(crate) fn source_activity(request: &TransferRequest, volume: &str) -> Activity {
+    let is_estimate = request.step == TransferStep::Measure && request.identities.is_none();
+    if request.transfer == volume && !is_estimate { Activity::Sending } else { Activity::Cloning }
+}
+
 impl Owner {
     pub async fn serve_transfer(
         &self,
@@ -270,9 +276,7 @@ impl Owner {
     ) -> anyhow::Result<OpenPass> {
         let (mut dir, mut permit) = (volume.dir.clone(), None);
         if role_of(&request.step) == Role::Source {
-            let is_move = request.transfer == volume.name;
-            let activity = if is_move { Activity::Sending } else { Activity::Cloning };
-            permit = Some(self.take_turn(volume, activity).await?);
+            permit = Some(self.take_turn(volume, source_activity(request, &volume.name)).await?);
         } else {
             ensure!(session.incoming.is_some(), session.interruption());
             dir = self.host.store.staging(volume, request.attempt).partial_dir();

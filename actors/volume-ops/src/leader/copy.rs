@@ -107,6 +107,7 @@ impl Transfer<'_> {
         let inode = {
             let (source, target) = (self.host(source_host, from), self.host(&target_host, to));
             if is_move {
+                source.call(&TransferStep::Measure, 0).await?; // It ends a backup while its hooks can still run.
                 self.stop_pods(&source).await?;
             }
             let copied = self.copy(&source, &target).await?;

@@ -164,7 +164,7 @@ impl Transfer<'_> {
             }
         }
         if self.record.source.is_none() && self.record.is_move() && self.record.attempt > 0 {
-            // Measuring has made the source put off its backups.
+            // Measuring has opened a session on the source.
             let source = self
                 .host(host_of(&self.volume), volume_at(&self.volume, volume_path(&self.volume)));
             let _ = source.call(&TransferStep::Close, 0).await;
