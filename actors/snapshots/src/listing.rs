@@ -1,5 +1,6 @@
 //! Lists the snapshots in a directory or in a bucket.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
@@ -10,7 +11,7 @@ use kactor_text::format::error_chain;
 use serde::{Deserialize, Serialize};
 
 use crate::last_success::LastSnapshot;
-use crate::names::{ENCRYPTED_SUFFIX, PLAIN_SUFFIX};
+use crate::names::{ENCRYPTED_SUFFIX, PLAIN_SUFFIX, cluster_of};
 
 /// A file in a directory, or an object in a bucket's folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +58,15 @@ impl SnapshotListing {
     }
 }
 
+/// The name of the newest snapshot of each cluster ID, newest first. Those that users have named count as one cluster.
+pub fn newest_of_each_cluster(mut files: Vec<FileEntry>) -> Vec<String> {
+    files.retain(FileEntry::is_snapshot);
+    files.sort_by_cached_key(|it| (it.modified, it.name.clone()));
+    let mut seen = BTreeSet::new();
+    let names = files.into_iter().rev().map(|it| it.name);
+    names.filter(|it| seen.insert(cluster_of(it).map(str::to_owned))).collect()
+}
+
 /// Lists the regular files in a directory. A missing directory is empty.
 pub fn list_dir(dir: &Path) -> anyhow::Result<Vec<FileEntry>> {
     let entries = match std::fs::read_dir(dir) {
@@ -79,6 +89,25 @@ pub fn list_dir(dir: &Path) -> anyhow::Result<Vec<FileEntry>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn finds_the_newest_snapshot_of_each_cluster() {
+        let name = |it: &str| format!("kactor-{it}-20260101T120000Z.snapshot");
+        for (oldest_first, expected) in [
+            ("b-0a1b2c3d a-1-0a1b2c3d", "a-1-0a1b2c3d"),
+            ("a-0a1b2c3d a-99999999 b-0a1b2c3d", "b-0a1b2c3d a-99999999"),
+        ] {
+            let files = oldest_first.split(' ').zip(0..).map(|(it, time)| FileEntry {
+                name: name(it),
+                bytes: 0,
+                modified: Timestamp(time),
+            });
+            assert_eq!(
+                newest_of_each_cluster(files.collect()),
+                Vec::from_iter(expected.split(' ').map(name))
+            );
+        }
+    }
 
     #[test]
     fn lists_default_directory_if_the_record_is_damaged() {

@@ -54,6 +54,11 @@ impl SnapshotSeries {
     }
 }
 
+/// The start of the cluster ID in the name of a scheduled snapshot.
+pub(super) fn cluster_of(name: &str) -> Option<&str> {
+    name.strip_prefix("kactor-")?.rsplit('-').nth(1).filter(|it| it.len() == CLUSTER_ID_CHARS)
+}
+
 /// Formats a time in the basic format of ISO 8601, such as `20260101T120000Z`.
 fn compact_time(time: Timestamp) -> String {
     time.rfc3339().replace(['-', ':'], "")

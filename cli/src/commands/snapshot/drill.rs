@@ -16,7 +16,7 @@ use kactor_replica::snapshot_file::SnapshotFileInfo;
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_snapshots::cluster_settings::SettingsRecord;
 use kactor_snapshots::encode::check_keys;
-use kactor_snapshots::listing::{FileEntry, list_dir};
+use kactor_snapshots::listing::{list_dir, newest_of_each_cluster};
 use kactor_snapshots::s3::S3Client;
 use kactor_snapshots::settings::HostBackupFlags;
 use kactor_state::ClusterState;
@@ -55,6 +55,13 @@ struct VolumeResult {
     notes: Vec<String>,
 }
 
+impl VolumeResult {
+    /// A backup without a guarantee may not bring the application back.
+    fn is_missing(&self) -> bool {
+        self.selected && !(self.restorable && self.has_guarantee)
+    }
+}
+
 struct Drill<'a> {
     env: &'a Env,
     store: Option<BackupStore>,
@@ -65,7 +72,12 @@ struct Drill<'a> {
 
 pub fn run(args: &SnapshotDrillArgs) -> anyhow::Result<ExitCode> {
     let env = Env::host();
-    let file = args.file.clone().map_or_else(|| newest_snapshot(&env, args), Ok)?;
+    let (file, ambiguity) = match &args.file {
+        Some(file) => (file.clone(), None),
+        None => newest_snapshot(&env, args)?,
+    };
+    // Printed first, because another cluster's snapshot may not even open with these keys.
+    ambiguity.iter().for_each(|it| eprintln!("warning: {}", escape(it)));
     let (snapshot, state) = match args.snapshot_dir {
         Some(_) => source::read_local(&file, args.source.age_identity.as_deref())?,
         None => source::read(&file, &args.source)?,
@@ -101,9 +113,10 @@ pub fn run(args: &SnapshotDrillArgs) -> anyhow::Result<ExitCode> {
         let warnings = drill.other_claims(&results).await;
         Ok((results, warnings.unwrap_or_else(|it| vec![error_chain(&it)])))
     })?;
-    let n_missing = results.iter().filter(|it| it.selected && !it.restorable).count();
+    let n_missing = results.iter().filter(|it| it.is_missing()).count();
     let age = env.wall().since(snapshot.header.saved_at).as_secs();
     if args.output == OutputFormat::Json {
+        let warnings: Vec<String> = ambiguity.into_iter().chain(warnings).collect();
         let snapshot = super::summary(&file, &snapshot);
         print::json(&json!({
             "snapshot": snapshot,
@@ -145,13 +158,22 @@ fn print_results(results: &[VolumeResult], warnings: &[String], n_missing: usize
     );
     warnings.iter().for_each(|it| eprintln!("warning: {}", escape(it)));
     let n_lost = results.iter().filter(|it| !it.restorable).count();
+    let n_unsound = results.iter().filter(|it| it.restorable && it.is_missing()).count();
     println!(
-        "{n_lost} of {} volumes would be lost, {n_missing} of them selected for backups",
-        results.len()
+        "{n_lost} of {} volumes would be lost, {} of them selected for backups",
+        results.len(),
+        n_missing - n_unsound
     );
+    if n_unsound > 0 {
+        println!("selected volumes that have only backups without a guarantee: {n_unsound}");
+    }
 }
 
-fn newest_snapshot(env: &Env, args: &SnapshotDrillArgs) -> anyhow::Result<PathBuf> {
+/// Also returns a warning if other clusters may have snapshots there.
+fn newest_snapshot(
+    env: &Env,
+    args: &SnapshotDrillArgs,
+) -> anyhow::Result<(PathBuf, Option<String>)> {
     let (location, files) = match &args.snapshot_dir {
         Some(dir) => (dir.display().to_string(), list_dir(dir)?),
         None => {
@@ -163,10 +185,13 @@ fn newest_snapshot(env: &Env, args: &SnapshotDrillArgs) -> anyhow::Result<PathBu
             (config.location(""), block_on(async { S3Client::new(env, &config)?.list("").await })?)
         }
     };
-    let newest =
-        files.into_iter().filter(FileEntry::is_snapshot).map(|it| (it.modified, it.name)).max();
-    let (_, name) = newest.with_context(|| format!("there are no snapshots in {location}"))?;
-    Ok(args.snapshot_dir.clone().unwrap_or_default().join(name))
+    let names = newest_of_each_cluster(files);
+    let (name, others) =
+        names.split_first().with_context(|| format!("there are no snapshots in {location}"))?;
+    let warning = (!others.is_empty()).then(|| format!(
+            "checking only {name}; these may be of other clusters, or from before a restore, so pass one as FILE if \
+             it is yours: {}", others.join(", ")));
+    Ok((args.snapshot_dir.clone().unwrap_or_default().join(name), warning))
 }
 
 fn objects(state: &ClusterState, resource: &str) -> anyhow::Result<Vec<Value>> {
@@ -295,5 +320,24 @@ impl Drill<'_> {
             }
         }
         Ok(warnings)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn selected_volume_needs_a_readable_backup_with_a_guarantee() {
+        for (selected, restorable, has_guarantee, expected) in [
+            (true, true, true, false),
+            (true, true, false, true),
+            (true, false, false, true),
+            (false, false, false, false),
+        ] {
+            let result =
+                VolumeResult { selected, restorable, has_guarantee, ..VolumeResult::default() };
+            assert_eq!(result.is_missing(), expected, "{result:?}");
+        }
     }
 }
