@@ -7,7 +7,7 @@ use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClusterIds;
 use kactor_volume_model::backup::{Backup, Consistency};
 use kactor_volume_model::identity::{CopyIdentity, GenerationId, Point};
-use kactor_volume_model::records::RestoreOrder;
+use kactor_volume_model::records::{RestoreOrder, claim_of};
 use kactor_volume_model::report::{
     CopyState, Departure, HostCopy, HostReport, MissingDisk, TrashCause,
 };
@@ -75,7 +75,7 @@ pub fn evidence(words: &str) -> Evidence {
                 .push(Departure { identity: identity.unwrap(), target: "b".into() }),
             _ => report.copies.push(HostCopy {
                 volume: "pvc-1".to_owned(),
-                claim: None,
+                claim: Some(claim_of(&volume(""))),
                 path: what.to_owned(),
                 identity,
                 state: match (what, host.as_str()) {

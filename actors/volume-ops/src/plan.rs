@@ -9,6 +9,7 @@ use kactor_model::well_known::{
 };
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
+use kactor_protocol::node_calls::ClaimName;
 use kactor_runtime::env::Env;
 use kactor_volume_model::choice::Sighting;
 use kactor_volume_model::identity::{CopyIdentity, Extent, GenerationId, Point};
@@ -76,7 +77,7 @@ fn volume_named(lineage: &str) -> Value {
 }
 
 /// The backup with this ID, or else the newest: of the PV, or without one, of this cluster. Another cluster's is taken
-/// only if there is no other, and the caller must then ask the user.
+/// only if there is no other, and [`warnings`] says so.
 pub fn choose_backup(
     evidence: &Evidence,
     volume: Option<&Value>,
@@ -119,6 +120,18 @@ pub fn choose_backup(
         "the backups are of several other clusters; {advice}"
     );
     newest(&evidence.own_backups(&volume_named(&lineage)), &[])?.context(advice)
+}
+
+/// Whether the backup is provably another cluster's, although this one has had a PVC of that name with other data.
+pub fn is_mistaken(evidence: &Evidence, claim: &ClaimName, chosen: &Candidate) -> bool {
+    let Some(backup) = chosen.identity.as_ref().filter(|it| it.cluster.is_some()) else {
+        return false;
+    };
+    chosen.as_backup().is_some_and(|it| evidence.is_ours(it) == Some(false))
+        && evidence.copies().any(|(_, it)| {
+            it.claim.as_ref() == Some(claim)
+                && it.identity.as_ref().is_none_or(|it| it.lineage != backup.lineage)
+        })
 }
 
 /// The user has asked for the newest copy, so it wins even without a guarantee. [`warnings`] says so.

@@ -1,7 +1,6 @@
 //! What the commands choose and write.
 
 use kactor_protocol::node::LOCAL_PV_ROOT_ANNOTATION;
-use kactor_protocol::node_calls::ClaimName;
 
 use super::*;
 use crate::fixture::{STAMP, describe, evidence, identity, volume};
@@ -131,5 +130,19 @@ fn only_a_takeover_gives_up_a_directory_that_nobody_has_seen() {
         let plan = restore_lost(&evidence(words), &volume, "b", STAMP).unwrap().unwrap();
         let next = plan.order.unwrap().next.unwrap();
         assert_eq!(next.outdates(&identity("first").unwrap()), expected, "{words} {is_surveyed}");
+    }
+}
+
+#[test]
+fn script_is_stopped_only_before_a_backup_that_is_provably_the_wrong_one() {
+    for (words, expected) in [
+        ("a:trash:first a:backup:first", false),
+        ("a:trash:first a:untagged:them", false),
+        ("a:backup:them", false),
+        ("a:trash:first a:backup:them", true),
+    ] {
+        let evidence = evidence(words);
+        let chosen = choose_backup(&evidence, None, None).unwrap();
+        assert_eq!(is_mistaken(&evidence, &claim_of(&volume("")), &chosen), expected, "{words}");
     }
 }

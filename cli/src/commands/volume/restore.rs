@@ -20,6 +20,7 @@ use super::backup_hosts::BackupHosts;
 use super::holdings::Holdings;
 use super::orders::{OrderedVolume, Orders, WRITE_TRIES_MAX};
 use crate::flags::volume_backup::VolumeRestoreArgs;
+use crate::prompt::is_interactive;
 
 pub fn run(args: &VolumeRestoreArgs) -> anyhow::Result<ExitCode> {
     block_on(async {
@@ -76,7 +77,10 @@ async fn order_claim(
     }
     let is_foreign =
         owner.is_none() && chosen.as_backup().is_some_and(|it| evidence.is_ours(it) == Some(false));
-    let orders = Orders { hosts, is_confirmed: args.yes || args.backup.is_some() || !is_foreign };
+    // A script may be bringing its claims to a new cluster, so it only gets the warning.
+    let must_ask =
+        is_foreign && (is_interactive() || plan::is_mistaken(&evidence, source, &chosen));
+    let orders = Orders { hosts, is_confirmed: args.yes || args.backup.is_some() || !must_ask };
     let name = hosts.claim_name(args.to.as_deref().unwrap_or(&source.name));
     orders.create(&evidence, (source, &chosen), &name, &node).await
 }
