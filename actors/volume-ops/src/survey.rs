@@ -154,10 +154,11 @@ impl Survey<'_> {
         });
         let has_directory = heads.iter().any(|it| it.is_directory_of(volume));
         let are_hosts_known = evidence.hosts.keys().all(|it| evidence.is_known(it));
-        if let Some(error) = self.backups_error
-            && !(is_intact && has_directory && are_hosts_known)
-            && (self.waited < PATIENCE || !(is_intact || has_directory))
-        {
+        let can_skip_backups = match self.waited < PATIENCE {
+            true => is_intact && has_directory && are_hosts_known,
+            false => is_intact || has_directory,
+        };
+        if let Some(error) = self.backups_error.filter(|_| !can_skip_backups) {
             return self.wait(&format!("its backups cannot be read: {error}"));
         }
         if !is_intact {
@@ -166,8 +167,15 @@ impl Survey<'_> {
         // Any host can claim a newer copy, and a trial can make newer backups.
         let own = candidates.iter().find(|it| it.is_directory_of(volume) && self.may_be_in_use(it));
         heads.extend(own.filter(|_| !has_directory));
+        // The host that gets the volume also gets its pods and their Secrets, so its own word is not enough.
+        let is_stranger =
+            |host: &str| host != destination && sightings.iter().all(|it| it.host != host);
         match heads[..] {
             [] => self.without_copy(),
+            [chosen] if chosen.as_local().is_some_and(|it| is_stranger(it.0)) => {
+                let text = format!("{chosen}, but nothing else says that the volume was there");
+                diverge(volume, record.clone(), vec![text])
+            }
             [chosen] if chosen.as_backup().is_some() && !self.can_restore() => {
                 self.wait_for(destination)
             }
@@ -206,11 +214,10 @@ impl Survey<'_> {
         let Self { volume, record, evidence, .. } = *self;
         let current = evidence.current(volume);
         let mut seen = vec![(current.clone(), host_of(volume))];
-        let notes = evidence
-            .hosts
-            .keys()
-            .filter_map(|it| evidence.report(it))
-            .flat_map(|it| &it.departures);
+        let notes =
+            evidence.hosts.keys().filter_map(|it| Some((it, evidence.report(it)?))).flat_map(
+                |(host, report)| report.departures.iter().filter(move |it| it.target != *host),
+            );
         let notes = notes.chain(&record.seen).filter(|it| it.identity.lineage == current.lineage);
         seen.extend(notes.map(|it| (it.identity.clone(), it.target.as_str())));
         for candidate in candidates.iter().rev() {
@@ -233,7 +240,14 @@ impl Survey<'_> {
                 // It may have joined after the snapshot, or be about to join again.
                 None => is_latest,
             };
-            let is_open = may_have_more && !record.replaced_hosts.contains_key(*host);
+            // An earlier rebuild went on without the rest of that generation.
+            let was_given_up = current
+                .generation
+                .ancestors
+                .iter()
+                .any(|it| it.generation == identity.generation.id && it.extent != Extent::All);
+            let is_open =
+                may_have_more && !was_given_up && !record.replaced_hosts.contains_key(*host);
             sightings.push(Sighting {
                 identity: identity.clone(),
                 host: (*host).to_owned(),

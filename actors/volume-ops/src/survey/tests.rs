@@ -54,16 +54,18 @@ fn survey_finds_the_newest_copy_or_waits() {
         ("", "unreadable", "cannot be read"),
         ("a:unmounted a:backup:first", "", "mount it"),
         ("a:gone a:backup:first", "", "a has not said"),
-        ("a:silent b:dir:moved", "", "take dir on b"),
+        ("a:silent b:dir:moved b:backup:moved", "", "take dir on b"),
+        ("a:silent b:dir:moved b:sent:moved", "", "nothing else says"),
+        ("a:dir:rebuilt b:silent b:backup:first", "rebuilt", "keep 2"),
         ("a:silent a:backup:first", "replaced early", "take 1 on b"),
         ("a:silent b:dir a:backup:first", "replaced", "take dir on b"),
         ("a:old", "", "release"),
         ("a:old a:untagged:first", "", "fill 1 on a"),
-        ("a:old b:dir:moved", "", "take dir on b"),
+        ("a:old b:dir:moved b:backup:moved", "", "take dir on b"),
         ("a:dir:first a:backup:first", "ordered", "keep 0"),
         ("", "ordered", "fill 7 on a"),
     ] {
-        let (mut volume, evidence) = (volume(""), evidence(words));
+        let (mut volume, evidence) = (volume(options), evidence(words));
         if options.contains("ordered") {
             let order = RestoreOrder {
                 backup: Some("7".to_owned()),
