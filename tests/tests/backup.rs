@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 mod engine;
-mod s3_faults;
+pub(crate) mod s3_faults;
 pub(crate) mod s3_server;
 mod scheduled;
 mod settings;

@@ -58,4 +58,5 @@ mod tidy;
 mod try_change;
 mod tutorial;
 mod ui;
+mod volumes;
 mod worker_hosts;

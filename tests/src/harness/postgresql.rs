@@ -11,9 +11,10 @@ use super::{busybox, process};
 
 /// Where Debian puts each major version.
 const VERSIONS_DIR: &str = "/usr/lib/postgresql";
-const BINARIES: &[&str] = &["postgres", "initdb", "psql", "pg_isready", "pg_dump", "pg_restore"];
-/// The modules that `initdb` needs for every database.
-const MODULES: &[&str] = &["plpgsql.so", "dict_snowball.so"];
+const BINARIES: &[&str] =
+    &["postgres", "initdb", "psql", "pg_isready", "pg_dump", "pg_restore", "pg_amcheck"];
+/// The modules that `initdb` and `pg_amcheck` need.
+const MODULES: &[&str] = &["plpgsql.so", "dict_snowball.so", "amcheck.so"];
 
 /// The subset of docker-library/postgres that the examples use. `initdb` skips fsync, because the data is quick to
 /// recreate.

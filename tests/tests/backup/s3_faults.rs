@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 
 use kactor_tests::harness::{NodeRuntime, TestCluster, process, wait_until};
@@ -24,7 +24,7 @@ enum Fault {
 }
 
 #[derive(Default)]
-pub(super) struct Bucket {
+pub(crate) struct Bucket {
     pub objects: BTreeMap<String, Vec<u8>>,
     /// Applies to every request.
     fault: Option<Fault>,
@@ -36,8 +36,11 @@ pub(super) struct Bucket {
 
 impl Bucket {
     fn listing(&self, prefix: &str) -> String {
-        let details = "<Size>1</Size><LastModified>1970-01-01T00:00:02.000Z</LastModified>";
-        let entry = |name: &String| format!("<Contents><Key>{name}</Key>{details}</Contents>");
+        let time = "<LastModified>1970-01-01T00:00:02.000Z</LastModified>";
+        let entry = |name: &String| {
+            let size = self.objects[name].len();
+            format!("<Contents><Key>{name}</Key><Size>{size}</Size>{time}</Contents>")
+        };
         let entries: Vec<String> =
             self.objects.keys().filter(|it| it.starts_with(prefix)).map(entry).collect();
         format!("<ListBucketResult>{}</ListBucketResult>", entries.concat())
@@ -201,10 +204,10 @@ fn serve_repository(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result
     stream.write_all(&data)
 }
 
-#[test]
-fn volume_backup_outlasts_an_outage_and_leaves_no_lock_that_it_cannot_delete() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let location = bucket_location(&format!("http://{}/backups/", listener.local_addr().unwrap()));
+/// Serves the empty bucket `backups` with [`serve_repository`].
+pub(crate) fn start_repository_bucket(ip: &str) -> (SocketAddr, Arc<Mutex<Bucket>>) {
+    let listener = TcpListener::bind((ip, 0)).unwrap();
+    let address = listener.local_addr().unwrap();
     let bucket = Arc::new(Mutex::new(Bucket::default()));
     let served = bucket.clone();
     std::thread::Builder::new()
@@ -212,6 +215,13 @@ fn volume_backup_outlasts_an_outage_and_leaves_no_lock_that_it_cannot_delete() {
             listener.incoming().flatten().for_each(|it| drop(serve_repository(it, &served)))
         })
         .unwrap();
+    (address, bucket)
+}
+
+#[test]
+fn volume_backup_outlasts_an_outage_and_leaves_no_lock_that_it_cannot_delete() {
+    let (address, bucket) = start_repository_bucket("127.0.0.1");
+    let location = bucket_location(&format!("http://{address}/backups/"));
     let [volume, restored] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     std::fs::write(volume.path().join("rows"), "saved").unwrap();
 

@@ -61,7 +61,7 @@ fn pods_wait_for_a_lost_volume_until_it_is_restored() {
         host.create("pods", &host.pod(pod, busybox::IMAGE, &script(pod.to_owned()), Some(claim)));
     }
     for ((_, pod), volume) in pods.iter().zip(&volumes) {
-        wait_why(&host, pod, &[&format!("{volume} does not exist"), "Restore the volume's data"]);
+        wait_why(&host, pod, &[&format!("{volume} does not exist"), "kactor volume use"]);
         assert!(!dir.join(volume).exists() && !host.out().join(pod).exists());
     }
     fs::rename(moved, dir).unwrap();

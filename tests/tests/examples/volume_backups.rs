@@ -263,19 +263,22 @@ fn hooks_retention_and_restores_work_with_a_directory() {
     let packs = Path::new(repository).with_file_name("copy").join("data");
     let hidden = packs.with_file_name("hidden");
     std::fs::rename(&packs, &hidden).unwrap();
-    assert_fails(&volume(&cluster, &["restore", "--lost", "--yes"]), "failed to restore");
-    stdout_of(volume(&cluster, &["restore", "copy", "--cancel"]));
-    assert_fails(&volume(&cluster, &["restore", "copy", "--cancel"]), "is not being restored");
-    assert!(!copy.exists());
+    assert_fails(&volume(&cluster, &["restore", "--lost", "--yes"]), "nothing was changed");
     std::fs::rename(&hidden, &packs).unwrap();
-    stdout_of(volume(&cluster, &["restore", "--lost", "--yes"]));
-    assert_eq!(std::fs::read_to_string(copy.join("file")).unwrap(), "saved");
-    assert_eq!(std::fs::read_to_string(dir.join("file")).unwrap(), "newer");
-
     // The largest pack holds file content, which a check of the structure does not read.
     let entries = |dir: &Path| std::fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
     let all_packs = entries(&packs).flat_map(|it| entries(&it).collect::<Vec<_>>());
     let pack = all_packs.max_by_key(|it| it.metadata().unwrap().len()).unwrap();
+    std::fs::rename(&pack, &hidden).unwrap();
+    assert_fails(&volume(&cluster, &["restore", "--lost", "--yes"]), "failed to restore");
+    stdout_of(volume(&cluster, &["restore", "copy", "--cancel"]));
+    assert_fails(&volume(&cluster, &["restore", "copy", "--cancel"]), "is not being restored");
+    assert!(!copy.exists());
+    std::fs::rename(&hidden, &pack).unwrap();
+    stdout_of(volume(&cluster, &["restore", "--lost", "--yes"]));
+    assert_eq!(std::fs::read_to_string(copy.join("file")).unwrap(), "saved");
+    assert_eq!(std::fs::read_to_string(dir.join("file")).unwrap(), "newer");
+
     let mut bytes = std::fs::read(&pack).unwrap();
     bytes[100] ^= 1;
     std::fs::write(&pack, bytes).unwrap();

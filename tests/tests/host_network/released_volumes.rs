@@ -49,4 +49,8 @@ fn volume_backup_and_trash_of_5e4f1035_open() {
 
     kubectl.set_up(DELETED_CLAIM);
     assert_eq!(read_row(&kubectl, "deleted"), "deleted-1");
+    // No copy is left over or in doubt, and the old backup counts as the claim's own.
+    wait_for_problem(&hosts, "\"Volume\"", false);
+    let backups = stdout_of(host.kactor(&["volume", "backups", "-n", "shop", "kept"]));
+    assert_eq!(backups.matches("this PVC").count(), 2, "{backups}");
 }

@@ -1,0 +1,10 @@
+//! Local volumes with real pods, where backups, restores, moves, snapshots and failures meet.
+
+#![expect(clippy::unwrap_used, reason = "these are tests")]
+
+mod copies;
+mod databases;
+mod restores;
+mod runbook;
+mod running_backups;
+mod site;

@@ -1,0 +1,90 @@
+//! Pods get the newest copy of their data after an old snapshot, a takeover, or a boot without a disk.
+
+use super::site::Site;
+use crate::backup::assert_fails;
+
+#[test]
+fn old_snapshot_finds_moved_and_trashed_data_and_lists_a_later_claim() {
+    let Some(mut site) = Site::start(2) else { return };
+    for name in ["moved", "deleted", "idle"] {
+        site.create_app(name, "host-1", name);
+        site.back_up(name);
+        site.append(name, "tuesday");
+    }
+    site.stop_app("idle");
+    site.save_snapshot();
+
+    site.ok("volume move moved --to host-2 --yes");
+    site.assert_rows("moved", "moved tuesday");
+    site.append("moved", "wednesday");
+    site.stop_app("deleted");
+    site.delete_claim("deleted");
+    site.delete_claim("idle");
+    site.create_app("later", "host-2", "orders");
+    site.stop_app("later");
+
+    site.power_off(0);
+    site.boot_from_snapshot();
+    site.assert_rows("moved", "moved tuesday wednesday");
+    assert_eq!(site.kubectl().field("pod/moved-0", ".spec.nodeName"), "host-2");
+    site.assert_rows("deleted", "deleted tuesday");
+    site.wait_copy("Bound", "idle tuesday");
+
+    let id = site.wait_copy("Orphan", "orders");
+    site.wait_output("status", "no PV refers to");
+    // Without --yes, it only says what it would do.
+    site.wait_output("leave --host host-2", &id);
+    site.ok(&format!("volume use later {id} --yes"));
+    site.start_app("later");
+    site.assert_rows("later", "orders");
+    site.wait_no_volume_problem();
+}
+
+#[test]
+fn host_that_takes_a_volume_back_does_not_use_its_old_directory() {
+    let Some(mut site) = Site::start(3) else { return };
+    site.create_app("db", "host-2", "january");
+    site.back_up("db");
+    site.append("db", "unsaved");
+    site.power_off(1);
+    site.wait_node("host-2", |it| it != "True");
+    site.ok("volume restore --lost --host host-3 --yes");
+    site.assert_rows("db", "january");
+    site.append("db", "february");
+    site.back_up("db");
+
+    site.boot(1);
+    site.wait_copy("Orphan", "january unsaved");
+    site.power_off(2);
+    site.wait_node("host-3", |it| it != "True");
+    site.ok("volume restore --lost --host host-2 --yes");
+    site.assert_rows("db", "january february");
+    site.wait_copy("Trash", "january unsaved");
+}
+
+#[test]
+fn nothing_is_restored_or_deleted_while_the_disk_of_the_volumes_is_not_mounted() {
+    let Some(mut site) = Site::start(1) else { return };
+    site.create_app("wiki", "host-1", "pages");
+    site.stop_app("wiki");
+    site.create_app("db", "host-1", "monday");
+    site.back_up("db");
+    site.append("db", "tuesday");
+    site.power_off(0);
+    site.shell("umount --lazy disk");
+
+    site.boot(0);
+    site.wait_output("status", "mount their disk");
+    site.wait_output("why pod/db-0", "Mount the disk");
+    site.kubectl().ok(&["delete", "pvc/wiki"]);
+    assert_fails(&site.kactor("volume restore --lost --yes"), "mount their disk");
+    assert_fails(&site.kactor("volume restore db --yes"), "mount their disk");
+    assert_eq!(site.shell("find disk -mindepth 2"), "");
+
+    site.shell("mount -o loop disk.img disk");
+    site.assert_rows("db", "monday tuesday");
+    site.delete_claim("wiki");
+    site.ok("undo pvc/wiki --yes");
+    site.wait_copy("Bound", "pages");
+    site.wait_no_volume_problem();
+}
