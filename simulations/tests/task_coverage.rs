@@ -1,4 +1,6 @@
 //! Every background task either runs in the simulator, or its README says why not.
+//!
+//! `volumes/leader` runs here, but has data to work on only in `simulations/volumes`.
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 

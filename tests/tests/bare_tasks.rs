@@ -7,8 +7,13 @@ use kactor_tests::tidy;
 /// Each line has the number of bare tasks, their file, and what ends them.
 const ALLOWED: &str = include_str!("bare_tasks.txt");
 /// The implementation of spawning, and the simulator's own machinery.
-const EXEMPT: [&str; 4] =
-    ["actors/runtime/src/env", "simulations/src/", "simulations/world/", "tests/"];
+const EXEMPT: [&str; 5] = [
+    "actors/runtime/src/env",
+    "simulations/src/",
+    "simulations/volumes/",
+    "simulations/world/",
+    "tests/",
+];
 /// Futures that an actor owns, and threads that end with their scope.
 const OWNERS: [&str; 7] =
     ["ctx", "context", "run.steps", "self.calls", "self.requests", "scope", "threads"];

@@ -1,0 +1,110 @@
+//! Ends all faults, and checks what holds only some time after that.
+
+use std::time::Duration;
+
+use kactor_json::Value;
+use kactor_model::meta;
+use kactor_model::volume_transfer::VolumeTransfer;
+use kactor_volume_model::mount::WRONG_COPY_TEXT;
+use kactor_volume_model::records::RestoreOrder;
+use kactor_volume_model::survey::SurveyRecord;
+
+use crate::cluster::Cluster;
+use crate::control::Objects;
+use crate::truth::{BUCKET, HOSTS, Invariant};
+
+const CHECK_INTERVAL_MS: u64 = 10_000;
+/// Together longer than the longest backoff, which is five minutes.
+const CHECKS_MAX: u32 = 40;
+/// A report counts only once it has outlasted the usual retries.
+const CHECKS_BEFORE_REPORTS: u32 = 4;
+const RECENT: Duration = Duration::from_secs(15);
+
+impl Cluster {
+    pub async fn settle(&self) {
+        self.model.truth().log("STEP all faults end");
+        self.model.truth().faults.clear();
+        self.user.borrow_mut().scaled_down.clear();
+        HOSTS.into_iter().for_each(|it| self.repair(it));
+        for n_checks in 1..=CHECKS_MAX {
+            self.model.sleep_ms(CHECK_INTERVAL_MS).await;
+            let objects = self.objects();
+            let mut unreported = objects
+                .volumes
+                .values()
+                .filter(|it| n_checks < CHECKS_BEFORE_REPORTS || !self.is_reported(&objects, it));
+            let problem = unreported.find_map(|it| self.problem_of(&objects, it));
+            let Some((invariant, message)) = problem.or_else(|| self.silent_removal()) else {
+                return;
+            };
+            if n_checks == CHECKS_MAX {
+                self.model.truth().violate(invariant, message);
+            }
+        }
+    }
+
+    /// Whether there is an error that `kactor status` or `kactor why` would show.
+    fn is_reported(&self, objects: &Objects, volume: &Value) -> bool {
+        let (truth, claim) = (self.model.truth(), objects.claim_of(volume).map_or("", meta::name));
+        if let Some(transfer) = VolumeTransfer::of(volume) {
+            let is_failing = truth
+                .transfer_errors
+                .get(meta::name(volume))
+                .is_some_and(|it| truth.now < *it + RECENT);
+            if is_failing
+                || (!transfer.is_move() && self.count_events("ProvisioningFailed", claim) > 0)
+            {
+                return true;
+            }
+        }
+        if let Some(order) = RestoreOrder::of(volume) {
+            return order.error.is_some();
+        }
+        let refusal = objects.pods.get(claim).and_then(|it| truth.refusals.get(meta::uid(it)));
+        SurveyRecord::of(volume).is_some_and(|it| it.is_diverged() || it.waiting.is_some())
+            || refusal.is_some_and(|it| {
+                it.contains("does not exist on this node") || it.contains(WRONG_COPY_TEXT)
+            })
+    }
+
+    fn problem_of(&self, objects: &Objects, volume: &Value) -> Option<(Invariant, String)> {
+        let (name, dir) = (meta::name(volume), self.directory_of(volume));
+        let stuck =
+            |what: &str| Some((Invariant::RunsOrIsReported, format!("{name} {what}: {volume}")));
+        let Some(claim) = objects.claim_of(volume) else { return stuck("is not reclaimed") };
+        if meta::is_terminating(claim) {
+            let mut transfers = objects.volumes.values().filter_map(VolumeTransfer::of);
+            let is_source =
+                transfers.any(|it| it.source_claim.as_deref() == Some(meta::name(claim)));
+            return if is_source { None } else { stuck("has a claim whose deletion does not end") };
+        }
+        if VolumeTransfer::of(volume).is_some()
+            || RestoreOrder::of(volume).is_some()
+            || SurveyRecord::of(volume).is_some()
+        {
+            return stuck("has an operation that does not end");
+        }
+        let truth = self.model.truth();
+        if !truth.writers.values().any(|it| it.inode == dir.inode) {
+            return stuck("has no running pod");
+        }
+        let was_warned = self.count_events("BackupsUnreadable", meta::name(claim)) > 0;
+        let copy = truth
+            .newer_copies(name, dir.files.head())
+            .into_iter()
+            .find(|it| it.place != BUCKET || !was_warned)?;
+        Some((Invariant::NewestData, format!("{name} runs without {copy:?}, and nothing says so")))
+    }
+
+    fn silent_removal(&self) -> Option<(Invariant, String)> {
+        self.model.truth().machines.iter().find_map(|(host, machine)| {
+            let removal = machine.removed_only_copy.as_ref()?;
+            let (n_removals, n_events) =
+                (machine.n_removals, self.count_events("VolumeTrash", host));
+            let message = format!(
+                "{removal}, an only copy; its {n_removals} removals have {n_events} Events"
+            );
+            (n_events < n_removals).then_some((Invariant::NoSilentRemoval, message))
+        })
+    }
+}
