@@ -1,8 +1,8 @@
-//! What `kactor volume restore` and `kactor volume use` decide: which copy, and which write. Pure functions.
+//! What the `kactor volume` commands decide: which copy, and which write. Pure functions.
 
 use anyhow::{Context, bail, ensure};
 use kactor_json::{Value, json};
-use kactor_model::volume_transfer::{TransferPhase, VolumeTransfer};
+use kactor_model::volume_transfer::{HOLD_FOR_MOVE, TransferPhase, VolumeTransfer};
 use kactor_model::well_known::{
     COPY_ANNOTATION, DIRECTORY_ANNOTATION, DIRECTORY_CREATED, HOLD_ANNOTATION, RESTORE_ANNOTATION,
     SURVEY_ANNOTATION, TRANSFER_ANNOTATION,
@@ -292,6 +292,31 @@ pub fn cancel(volume: &Value, is_host_gone: bool) -> anyhow::Result<Value> {
         ensure_not_swapping(volume, &order.host).context("it is too late to cancel")?;
     }
     Ok(without_order(volume))
+}
+
+/// The annotations that cancel a move, or `None` if that has been asked for already.
+pub fn cancel_move(volume: &Value, record: &VolumeTransfer) -> anyhow::Result<Option<Value>> {
+    let in_phase = |phase| record.in_phase(phase).to_annotation();
+    Ok(match record.phase {
+        // This needs no leader that knows moves, so it also frees the volume after a rollback.
+        TransferPhase::Copying => {
+            let hold = meta::annotation(volume, HOLD_ANNOTATION).filter(|it| *it != HOLD_FOR_MOVE);
+            let canceled = in_phase(TransferPhase::Canceled);
+            Some(json!({ TRANSFER_ANNOTATION: canceled, HOLD_ANNOTATION: hold }))
+        }
+        TransferPhase::Switched => {
+            let reverting = in_phase(TransferPhase::Reverting);
+            Some(json!({ TRANSFER_ANNOTATION: reverting }))
+        }
+        TransferPhase::Reverting | TransferPhase::Canceled => None,
+        TransferPhase::Published => {
+            bail!(
+                "claim {} is in use on {} already; move it back instead",
+                claim_of(volume).to_string().escape_debug(),
+                record.target
+            )
+        }
+    })
 }
 
 /// The annotations that drop an order that was not carried out. A volume that had diverged still has.

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use kactor_interfaces::VolumeRequest;
 use kactor_json::{Value, json};
 use kactor_model::meta;
 use kactor_model::volume_transfer::{
-    HOLD_FOR_CLONE, HOLD_FOR_MOVE, TRANSFER_FINALIZER, TransferPhase, VolumeTransfer, volume_path,
+    HOLD_FOR_CLONE, TRANSFER_FINALIZER, VolumeTransfer, volume_path,
 };
 use kactor_model::volume_trash::{DeletedVolume, TRASH_ANNOTATION};
 use kactor_model::well_known::{
@@ -113,16 +113,8 @@ impl Cluster {
         let record = VolumeTransfer::of(&volume)
             .filter(VolumeTransfer::is_move)
             .context("it is not being moved")?;
-        let hold = meta::annotation(&volume, HOLD_ANNOTATION);
-        let (phase, hold) = match record.phase {
-            TransferPhase::Copying => {
-                (TransferPhase::Canceled, hold.filter(|it| *it != HOLD_FOR_MOVE))
-            }
-            TransferPhase::Switched => (TransferPhase::Reverting, hold),
-            _ => bail!("it is too late"),
-        };
-        let record = record.in_phase(phase).to_annotation();
-        self.annotate(&volume, &json!({ TRANSFER_ANNOTATION: record, HOLD_ANNOTATION: hold })).await
+        let annotations = plan::cancel_move(&volume, &record)?.context("it is canceled already")?;
+        self.annotate(&volume, &annotations).await
     }
 
     pub(crate) async fn cancel_restore(&self, claim: &str) -> anyhow::Result<()> {

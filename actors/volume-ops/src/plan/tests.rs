@@ -146,3 +146,15 @@ fn script_is_stopped_only_before_a_backup_that_is_provably_the_wrong_one() {
         assert_eq!(is_mistaken(&evidence, &claim_of(&volume("")), &chosen), expected, "{words}");
     }
 }
+
+#[test]
+fn canceling_releases_the_hold_only_before_the_switch() {
+    let volume = json!({ "metadata": { "annotations": { HOLD_ANNOTATION: HOLD_FOR_MOVE } } });
+    let record = VolumeTransfer::new_move("b", false);
+    let cancel = |phase| cancel_move(&volume, &record.in_phase(phase));
+    let copying = cancel(TransferPhase::Copying).unwrap().unwrap();
+    assert_eq!(copying.get(HOLD_ANNOTATION), Some(&Value::Null));
+    let switched = cancel(TransferPhase::Switched).unwrap().unwrap();
+    assert_eq!(switched.get(HOLD_ANNOTATION), None);
+    assert!(cancel(TransferPhase::Published).is_err());
+}

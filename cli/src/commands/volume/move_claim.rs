@@ -10,7 +10,7 @@ use kactor_client::ApiClient;
 use kactor_client::blocking::block_on;
 use kactor_json::{Value, json};
 use kactor_model::volume_transfer::{
-    HOLD_FOR_MOVE, MOVE_ERROR_ANNOTATION, TransferPhase, VolumeTransfer, uses_claim,
+    MOVE_ERROR_ANNOTATION, TransferPhase, VolumeTransfer, uses_claim,
 };
 use kactor_model::well_known::{HOLD_ANNOTATION, PROVISIONED_BY_ANNOTATION, TRANSFER_ANNOTATION};
 use kactor_model::{json, meta};
@@ -22,6 +22,7 @@ use kactor_text::terminal::escape;
 use kactor_volume_model::transfer::{
     TRANSFER_OPERATION, TransferReply, TransferRequest, TransferStep,
 };
+use kactor_volume_ops::plan::cancel_move;
 
 use crate::flags::OutputFormat;
 use crate::flags::volume_move::VolumeMoveArgs;
@@ -376,7 +377,7 @@ impl Mover<'_> {
                 self.report(&format!("claim {claim} is not being moved; its data is on {host}"));
                 return Ok(());
             };
-            if let Some(annotations) = cancellation(&volume, &record)? {
+            if let Some(annotations) = cancel_move(&volume, &record)? {
                 self.annotate(&volume, annotations).await?;
             }
             ensure!(self.env.monotonic() < deadline, "the leader has not canceled the move yet");
@@ -389,31 +390,6 @@ impl Mover<'_> {
 pub fn is_ephemeral(claim: &Value) -> bool {
     let owners = json::list(claim, "metadata.ownerReferences");
     owners.iter().any(|it| json::text(it, "kind") == "Pod" && json::is_true(it, "controller"))
-}
-
-/// The annotations that cancel a move, or `None` if that has been asked for already.
-fn cancellation(volume: &Value, record: &VolumeTransfer) -> anyhow::Result<Option<Value>> {
-    let in_phase = |phase| record.in_phase(phase).to_annotation();
-    Ok(match record.phase {
-        // This needs no leader that knows moves, so it also frees the volume after a rollback.
-        TransferPhase::Copying => {
-            let hold = meta::annotation(volume, HOLD_ANNOTATION).filter(|it| *it != HOLD_FOR_MOVE);
-            let canceled = in_phase(TransferPhase::Canceled);
-            Some(json!({ TRANSFER_ANNOTATION: canceled, HOLD_ANNOTATION: hold }))
-        }
-        TransferPhase::Switched => {
-            let reverting = in_phase(TransferPhase::Reverting);
-            Some(json!({ TRANSFER_ANNOTATION: reverting }))
-        }
-        TransferPhase::Reverting | TransferPhase::Canceled => None,
-        TransferPhase::Published => {
-            bail!(
-                "claim {} is in use on {} already; move it back instead",
-                claim_of(volume),
-                record.target
-            )
-        }
-    })
 }
 
 #[cfg(test)]
@@ -432,17 +408,5 @@ mod tests {
         ] {
             assert_eq!(parse_claim(text, "own").ok(), expected, "{text}");
         }
-    }
-
-    #[test]
-    fn canceling_releases_the_hold_only_before_the_switch() {
-        let volume = json!({ "metadata": { "annotations": { HOLD_ANNOTATION: HOLD_FOR_MOVE } } });
-        let record = VolumeTransfer::new_move("b", false);
-        let cancel = |phase| cancellation(&volume, &record.in_phase(phase));
-        let copying = cancel(TransferPhase::Copying).unwrap().unwrap();
-        assert_eq!(copying.get(HOLD_ANNOTATION), Some(&Value::Null));
-        let switched = cancel(TransferPhase::Switched).unwrap().unwrap();
-        assert_eq!(switched.get(HOLD_ANNOTATION), None);
-        assert!(cancel(TransferPhase::Published).is_err());
     }
 }
