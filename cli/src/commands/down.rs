@@ -57,18 +57,25 @@ pub fn run(args: &DownArgs) -> anyhow::Result<ExitCode> {
 
 /// Names the volumes that a purge deletes. Returns whether to go on.
 fn confirm_volumes(dir: &DataDir, args: &DownArgs) -> anyhow::Result<bool> {
-    let volumes = inventory::list(&dir.kubelet());
-    let volumes = volumes.context("failed to list this host's volumes, so nothing was removed")?;
-    if volumes.is_empty() {
-        return Ok(true);
+    match inventory::list(&dir.kubelet()) {
+        Ok(volumes) if volumes.is_empty() => return Ok(true),
+        Ok(volumes) => print_volumes(volumes),
+        // A failing disk is a reason to purge a host.
+        Err(error) => eprintln!(
+            "warning: this deletes the data of this host's volumes, which cannot be listed: {}",
+            escape(&format!("{error:#}"))
+        ),
     }
+    Ok(args.yes || !prompt::is_interactive() || prompt::confirm("a purge")?)
+}
+
+fn print_volumes(volumes: Vec<StoredVolume>) {
     println!("this deletes the data of these volumes, which --keep-data would keep:");
     for StoredVolume { is_trashed, dir, claim } in volumes {
         let claim = claim.map(|it| format!(" (PVC {it})")).unwrap_or_default();
         let place = if is_trashed { ", in the trash" } else { "" };
         println!("  - {}", escape(&format!("{}{claim}{place}", dir.display())));
     }
-    Ok(args.yes || !prompt::is_interactive() || prompt::confirm("a purge")?)
 }
 
 /// Sends SIGTERM to the process that holds the directory and waits for it to exit.

@@ -84,7 +84,8 @@ pub fn run(args: &SnapshotRestoreArgs) -> anyhow::Result<ExitCode> {
         "  - a blank machine can join under a lost host's name after `kactor leave --host NAME`"
     );
     println!("  - no host rejoins while this one lacks a CA that was rotated after the snapshot");
-    if state.get(&SettingsRecord::key()).is_some() {
+    let has_settings = state.get(&SettingsRecord::key()).is_some();
+    if has_settings {
         println!(
             "  - the backup settings are restored, but uploads and scheduled backups of volumes pause until a \
              control host is started with the --s3 flags and --volume-backup-schedule again"
@@ -105,8 +106,14 @@ pub fn run(args: &SnapshotRestoreArgs) -> anyhow::Result<ExitCode> {
     let outcome = restored?;
     println!("restored: revision {}, epoch {}", outcome.revision, outcome.epoch);
     if volumes.is_some() {
+        let trial = match has_settings {
+            true => {
+                "; for a trial, give only the bucket's credentials, or it uploads snapshots there"
+            }
+            false => "; for a trial, use a copy of the bucket, because it uploads snapshots there",
+        };
         println!(
-            "if volumes have backups, add the --s3 flags or --volume-backup-dir to the command below"
+            "if volumes have backups, add the --s3 flags or --volume-backup-dir to the command below{trial}"
         );
     }
     if let Some(backup) = outcome.backup {
