@@ -16,7 +16,7 @@ use kactor_protocol::HostId;
 use kactor_protocol::node::{
     ApiReply, CallApi, Heartbeat, LOCAL_PV_NODE_LABEL, StartNodeWatch, StartNodeWatchReply,
 };
-use kactor_protocol::node_calls::{BackupCall, BackupReply, Hook, NodeCallError};
+use kactor_protocol::node_calls::{BackupCall, BackupReply, Hook, NodeCallError, PodHooks};
 use kactor_runtime::env::HostRuntime;
 use kactor_text::format::error_chain;
 use kactor_volume_model::identity::{CopyIdentity, GenerationId, Point};
@@ -61,7 +61,7 @@ pub(crate) fn hook(pod: &str, continue_on_error: bool) -> Hook {
     }
 }
 
-/// A cluster with one PV, no running pods and no backups.
+/// A cluster with one PV, no running pods and no backups. Hooks never end.
 struct OneVolume(Mutex<Value>);
 
 #[async_trait]
@@ -96,7 +96,7 @@ impl PodRuntime for OneVolume {
     }
 
     async fn run_hook(&self, _: &Hook) -> Result<(), HookError> {
-        Err(HookError::NoPod)
+        std::future::pending().await
     }
 }
 
@@ -335,5 +335,22 @@ fn only_a_move_that_was_accepted_cancels_a_backup() {
             identities,
         };
         assert_eq!(source_activity(&request, "pvc-1"), expected, "{request:?}");
+    }
+}
+
+#[test]
+fn a_move_or_a_deletion_cancels_a_pre_hook_and_keeps_the_post_hook() {
+    for later in [Activity::Sending, Activity::Trashing] {
+        let it = Fixture::new();
+        fs::create_dir_all(it.dir("a")).unwrap();
+        let (owner, names) = (it.start("a"), ["pvc-1"]);
+        let pods = [PodHooks { pre: Some(hook("db", true)), post: Some(hook("db", true)) }];
+        let backup = async {
+            let permit = owner.begin(&names, Activity::BackingUp).await;
+            owner.run_pre_hooks(&permit, "pvc-1", &pods).await.map_err(|it| error_chain(&it))
+        };
+        let both = futures::future::join(backup, owner.begin(&names, later));
+        assert_fails(it.runtime.block_on(both).unwrap().0, "gave up");
+        assert_eq!(owner.host.store.unfinished().unwrap().post_hooks.len(), 1);
     }
 }

@@ -218,7 +218,7 @@ impl Owner {
         let (reading, read_ended) = tokio::sync::oneshot::channel::<()>();
         let upload = async move {
             let mut reading = Some(reading);
-            let warnings = self.run_pre_hooks(first, &pods.hooks).await?;
+            let warnings = self.run_pre_hooks(permit, first, &pods.hooks).await?;
             let is_quiesced = warnings.is_empty() && pods.relies_on_hooks();
             for it in &mut volumes {
                 it.tags.extend(is_quiesced.then(|| HOOKS_TAG.to_owned()));

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use kactor_protocol::node_calls::{Hook, PodHooks};
 use kactor_text::format::error_chain;
 
-use crate::owner::Owner;
+use crate::owner::{Owner, Permit};
 use crate::ports::HookError;
 use crate::store::Store;
 use crate::store::unfinished::{PendingHook, UnfinishedWork};
@@ -38,8 +38,9 @@ impl Owner {
     }
 
     /// `volume` stands for its group. The caller must call `run_post_hooks` whatever this returns.
-    pub(super) async fn run_pre_hooks(
+    pub(crate) async fn run_pre_hooks(
         &self,
+        permit: &Permit,
         volume: &str,
         pods: &[PodHooks],
     ) -> anyhow::Result<Vec<String>> {
@@ -56,7 +57,7 @@ impl Owner {
             saved.context("failed to save the post-backup hooks")?;
         }
         let pre: Vec<Hook> = pods.iter().filter_map(|it| it.pre.clone()).collect();
-        judge("pre", &pre, &self.run_hooks(&pre).await)
+        judge("pre", &pre, &permit.run(self.run_hooks(&pre)).await?)
     }
 
     /// Those that could not start stay saved.
