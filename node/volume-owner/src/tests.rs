@@ -229,6 +229,7 @@ fn a_restart_or_a_full_disk_fails_the_attempt_and_the_next_one_succeeds() {
     assert_fails(it.step(&target, 2, Seal), "restarted");
     assert_fails(it.step(&target, 2, Publish), "no complete copy");
 
+    it.step(&target, 3, prepare(1)).unwrap();
     it.step(&target, 3, prepare(4)).unwrap();
     it.send(&target, (3, 0), Write, &stream).unwrap();
     assert_eq!(it.step(&target, 3, Verify).unwrap(), it.step(&source, 3, Digest).unwrap());

@@ -79,14 +79,9 @@ impl Transfer<'_> {
                 self.check_pods(&self.pods().await?)?;
             }
             let estimate = self.repeat(&source, TransferStep::Measure).await?;
-            let size = quantity::from_json(json::get(&self.volume, "spec.capacity.storage")).ok();
-            let quota_bytes = size.and_then(|it| u64::try_from(it.value()).ok()).unwrap_or(0);
-            let (needed_bytes, needed_inodes) = (estimate.bytes, estimate.inodes);
             let identities = self.identities(&original, &estimate);
             target.identities = Some(identities.clone());
-            target
-                .call(&TransferStep::Prepare { quota_bytes, needed_bytes, needed_inodes }, 0)
-                .await?;
+            self.reserve_space(&target, &estimate).await?;
             (estimate, identities)
         };
         let mut next = self.record.clone();
@@ -110,7 +105,7 @@ impl Transfer<'_> {
                 source.call(&TransferStep::Measure, 0).await?; // It ends a backup while its hooks can still run.
                 self.stop_pods(&source).await?;
             }
-            let copied = self.copy(&source, &target).await?;
+            let copied = self.copy(&source, &target, &estimate).await?;
             if let Some(label) = copied.identity.as_ref().filter(|_| is_move) {
                 ensure!(
                     label.is_same_state(&identities.source),
@@ -137,6 +132,21 @@ impl Transfer<'_> {
             false => json!({}),
         };
         self.commit(Some(next), switch).await
+    }
+
+    /// Begins an empty copy, in place of any earlier one.
+    async fn reserve_space(
+        &self,
+        target: &HostClient<'_>,
+        measured: &TransferReply,
+    ) -> anyhow::Result<()> {
+        let size = quantity::from_json(json::get(&self.volume, "spec.capacity.storage")).ok();
+        let quota_bytes = size.and_then(|it| u64::try_from(it.value()).ok()).unwrap_or(0);
+        let (needed_bytes, needed_inodes) = (measured.bytes, measured.inodes);
+        target
+            .call(&TransferStep::Prepare { quota_bytes, needed_bytes, needed_inodes }, 0)
+            .await
+            .map(drop)
     }
 
     /// A clone begins a lineage.
@@ -217,8 +227,12 @@ impl Transfer<'_> {
         &self,
         source: &HostClient<'_>,
         target: &HostClient<'_>,
+        estimate: &TransferReply,
     ) -> anyhow::Result<TransferReply> {
         let before = self.repeat(source, TransferStep::Measure).await?;
+        if before.bytes > estimate.bytes || before.inodes > estimate.inodes {
+            self.reserve_space(target, &before).await?; // The pods have written since.
+        }
         if source.host == target.host {
             self.repeat(target, TransferStep::CopyFrom(source.volume.clone())).await?;
         } else {

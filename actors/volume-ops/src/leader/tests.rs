@@ -25,6 +25,8 @@ enum Fault {
     /// The leader dies during that request.
     LeaderLost(&'static str),
     DamagedCopy,
+    /// The source grows after the estimate.
+    Growth,
     RestoreOrdered,
     /// The transfer is a clone to a host that has left.
     CloneTargetLeft,
@@ -64,6 +66,7 @@ impl HostConnector for FakeHosts {
                 self.leader_lost.notify_one();
                 return std::future::pending().await;
             }
+            Fault::Growth => reply.bytes = u64::from(request.identities.is_some()),
             Fault::DamagedCopy if request.step == TransferStep::Verify => reply.digest = "2".into(),
             _ => {}
         }
@@ -210,4 +213,18 @@ fn canceling_keeps_the_copy_if_the_old_host_has_left() {
     assert_eq!(meta::label(&volume, LOCAL_PV_NODE_LABEL), Some("b"), "{volume}");
     assert_eq!(meta::annotation(&volume, HOLD_ANNOTATION), None, "{volume}");
     assert_eq!(requests, ["b Publish", "b Discard"]);
+}
+
+#[test]
+fn space_is_reserved_again_if_the_volume_has_grown() {
+    let runtime = HostRuntime::start();
+    for (fault, expected) in [(Fault::None, 1), (Fault::Growth, 2)] {
+        let (_, requests) = runtime.block_on(run_move(runtime.env().clone(), fault)).unwrap();
+        let early = requests.iter().take_while(|it| !it.starts_with("b Write"));
+        assert_eq!(
+            early.filter(|it| it.starts_with("b Prepare")).count(),
+            expected,
+            "{requests:?}"
+        );
+    }
 }
