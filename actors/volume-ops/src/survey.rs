@@ -335,20 +335,21 @@ impl Survey<'_> {
 
     fn take(&self, chosen: &Candidate, next: CopyIdentity) -> Verdict {
         let Self { volume, evidence, stamp, .. } = *self;
+        let event = self.backups_error.map(|error| {
+            let message = format!(
+                "the volume gets {chosen}, which was not compared with its backups: {error}"
+            );
+            ("Warning", "BackupsUnreadable", message)
+        });
         if chosen.is_directory_of(volume) {
-            let event = self.backups_error.map(|error| {
-                let message =
-                    format!("the volume's directory was not compared with its backups: {error}");
-                ("Warning", "BackupsUnreadable", message)
-            });
             return self.with_notice(Verdict { annotations: keep_directory(volume, &next), event });
         }
         let order = order_for(volume, chosen, self.destination(), stamp);
         let only_if_missing = order.host == host_of(volume)
             && evidence.is_known(&order.host)
             && evidence.directory(volume).is_none();
-        let event =
-            Some(("Normal", "RestoringVolume", format!("the volume's newest copy is {chosen}")));
+        let message = format!("the volume's newest copy is {chosen}");
+        let event = event.or(Some(("Normal", "RestoringVolume", message)));
         let order = RestoreOrder { next: Some(next), only_if_missing, ..order };
         self.with_notice(Verdict { event, ..self.order(order) })
     }

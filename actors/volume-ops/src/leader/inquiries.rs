@@ -12,7 +12,7 @@ use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_store::{MirrorEvent, MirrorWatch, StoredObject, WatchClosed, WatchItem};
 use kactor_text::format::error_chain;
 use kactor_volume_model::commands::{BackupListing, HostCommand, OPERATION};
-use kactor_volume_model::records::{claim_of, host_of};
+use kactor_volume_model::records::{RestoreOrder, claim_of, host_of};
 use kactor_volume_model::report::{COPIES_OPERATION, ReportRequest, SUMMARY_ANNOTATION};
 use kactor_volume_model::survey::SurveyRecord;
 use tokio::sync::{Mutex, Notify};
@@ -30,7 +30,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 const LISTING_TIMEOUT: Duration = Duration::from_secs(120);
 /// The volumes of a survey share the hosts' answers for this long.
 const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(1);
-/// A held volume gets no backups, and each listing costs its host a process.
+/// While a volume waits. Each listing costs its host a process.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(60);
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -105,14 +105,15 @@ impl Coordinator {
         self.client.api.env().monotonic()
     }
 
-    /// Returns whether the volume no longer waits.
+    /// Returns whether to look at the volume again at once.
     pub(super) async fn survey(
         &self,
         volume: &Value,
         record: &SurveyRecord,
         progress: &mut SurveyProgress,
     ) -> anyhow::Result<bool> {
-        let waited = self.now().saturating_sub(progress.started);
+        let began = self.now();
+        let waited = began.saturating_sub(progress.started);
         let mut evidence = self.shared_evidence().await?;
         let mut backups_error = None;
         match backup_reader(&evidence, volume, record) {
@@ -128,7 +129,14 @@ impl Coordinator {
         let (backups_error, stamp) = (backups_error.as_deref(), Stamp::new(self.client.api.env()));
         let verdict =
             Survey { volume, record, evidence: &evidence, backups_error, waited, stamp }.decide();
-        let next = SurveyRecord::of(&annotate(volume, &verdict.annotations));
+        let patch = annotate(volume, &verdict.annotations);
+        // A backup that began before the cluster was restored may have ended since an earlier look.
+        if RestoreOrder::of(&patch).is_some()
+            && progress.listing.take_if(|it| it.1 < began).is_some()
+        {
+            return Ok(true);
+        }
+        let next = SurveyRecord::of(&patch);
         if next.as_ref() != Some(record) {
             self.apply(volume, verdict).await?;
         }

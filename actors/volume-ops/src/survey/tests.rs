@@ -12,7 +12,8 @@ fn outcome(verdict: &Verdict) -> String {
         (_, _, Some(identity)) => format!("keep {}", identity.generation.number),
         _ => "release".to_owned(),
     };
-    format!("{text}, newer {}", meta::annotation(&patch, NEWER_BACKUP_ANNOTATION).unwrap_or("none"))
+    let newer = meta::annotation(&patch, NEWER_BACKUP_ANNOTATION).unwrap_or("none");
+    format!("{text}, newer {newer}, {}", verdict.event.as_ref().map_or("", |it| it.1))
 }
 
 #[test]
@@ -50,7 +51,9 @@ fn survey_finds_the_newest_copy_or_waits() {
         ("a:dir:first b:silent", "", "keep 1"),
         ("a:trash:first", "unreadable early", "cannot be read"),
         ("a:dir:first", "unreadable early", "keep 1"),
-        ("a:dir:first", "unreadable", "keep 1"),
+        ("a:dir:first", "unreadable", "keep 1, newer none, BackupsUnreadable"),
+        ("a:trash:first", "unreadable", "trash on a, newer none, BackupsUnreadable"),
+        ("a:sent:moved b:dir:moved", "unreadable", "dir on b, newer none, BackupsUnreadable"),
         ("", "unreadable", "cannot be read"),
         ("a:unmounted a:backup:first", "", "mount it"),
         ("a:gone a:backup:first", "", "a has not said"),
