@@ -114,6 +114,12 @@ impl Survey<'_> {
     pub fn decide(&self) -> Verdict {
         let Self { volume, record, evidence, .. } = *self;
         let (host, destination) = (host_of(volume), self.destination());
+        let is_deleted = is_released(volume)
+            && json::text(volume, "spec.persistentVolumeReclaimPolicy") == "Delete";
+        if is_deleted && VolumeTransfer::of(volume).is_none() {
+            // The record tells the host that what goes to its trash may be outdated.
+            return self.wait("its claim was deleted");
+        }
         if is_released(volume) || evidence.report(host).is_some_and(|it| it.is_simulated) {
             return self.release();
         }

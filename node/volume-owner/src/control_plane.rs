@@ -11,6 +11,7 @@ use kactor_protocol::node_calls::{BackupCall, BackupReply, ClusterIds, VolumeAss
 use kactor_text::format::error_chain;
 use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::records::{BackupRecord, VolumeRecords, claim_of, host_of};
+use kactor_volume_model::survey::SurveyRecord;
 use kactor_volumes::local_dir::LocalVolume;
 
 use crate::agenda::{Work, WorkResult};
@@ -154,6 +155,7 @@ impl Owner {
             claim: Some(claim_of(pv)).filter(|it| !it.name.is_empty()),
             capacity_bytes: capacity.and_then(|it| u64::try_from(it.value()).ok()),
             identity: CopyIdentity::of(pv),
+            is_undecided: SurveyRecord::of(pv).is_some(),
             cluster: self.cluster_uid(),
         })
     }
@@ -171,6 +173,7 @@ impl Owner {
             uid: assigned.uid.clone(),
             claim: Some(assigned.claim.clone()),
             capacity_bytes: Some(assigned.capacity_bytes),
+            is_undecided: false,
             // A control host of 0.2 does not pass the annotation on.
             identity: assigned.identity().or_else(|| CopyIdentity::of(&self.observed_pv(name)?)),
             cluster: self.cluster_uid(),

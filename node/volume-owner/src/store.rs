@@ -38,6 +38,8 @@ pub(crate) struct Volume {
     pub claim: Option<ClaimName>,
     pub capacity_bytes: Option<u64>,
     pub identity: Option<CopyIdentity>,
+    /// Whether its copies have diverged, or are still to be compared.
+    pub is_undecided: bool,
     /// The UID of this host's cluster, once that is known.
     pub cluster: Option<String>,
 }

@@ -15,6 +15,12 @@ pub enum MountRefusal {
     DirectoryMissing { dir: String },
     #[error("{dir} {text}; see `kactor volume list`, and choose with `kactor volume use`", text = WRONG_COPY_TEXT)]
     WrongCopy { dir: String },
+    #[error(
+        "the claim was deleted before one of its copies was chosen, so perhaps the deleted data {text}; see `kactor \
+         volume list`, and choose with `kactor volume use`",
+        text = WRONG_COPY_TEXT
+    )]
+    Undecided,
     /// Such as "being restored".
     #[error("the volume is {0}")]
     Busy(String),

@@ -20,6 +20,8 @@ fn outcome(verdict: &Verdict) -> String {
 fn survey_finds_the_newest_copy_or_waits() {
     for (words, options, expected) in [
         ("", "", "release"),
+        ("a:dir:first", "Delete", "its claim was deleted"),
+        ("a:dir:first", "Retain", "release"),
         ("", "selected", "no backup of it"),
         ("a:dir:first a:backup:first", "early", "keep 0, newer none"),
         ("a:dir", "", "keep 0"),
@@ -75,6 +77,10 @@ fn survey_finds_the_newest_copy_or_waits() {
                 ..RestoreOrder::new(&volume, "a", STAMP.now)
             };
             meta::set_annotation(&mut volume, RESTORE_ANNOTATION, &order.to_annotation());
+        }
+        if matches!(options, "Delete" | "Retain") {
+            json::set(&mut volume, "status.phase", "Released");
+            json::set(&mut volume, "spec.persistentVolumeReclaimPolicy", options);
         }
         let heir = if options.contains("replaced") { "b" } else { "a" };
         let patch = begin(

@@ -18,6 +18,7 @@ use kactor_disk_budget::FileSystem;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_protocol::{Timestamp, fnv};
 use kactor_volume_model::identity::{CopyIdentity, Extent, GenerationId, Point};
+use kactor_volume_model::mount::MountRefusal;
 use kactor_volume_model::report::TrashCause;
 use kactor_volumes::local_dir::{LocalVolume, volumes_dir};
 use serde::{Deserialize, Serialize};
@@ -60,6 +61,9 @@ pub(crate) struct TrashRecord {
     identity: Option<CopyIdentity>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_point: Option<Point>,
+    /// As in `Volume`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_undecided: bool,
     #[serde(skip)]
     is_main: bool,
     #[serde(skip)]
@@ -237,6 +241,7 @@ impl Store {
         let (namespace, claim) = claim.map(|it| (it.namespace, it.name)).unwrap_or_default();
         let extent = label.identity.extent.min(extent);
         let mut record = TrashRecord {
+            is_undecided: volume.is_undecided,
             version: RECORD_VERSION,
             volume: volume.name.clone(),
             path: Some(volume.dir.clone())
@@ -299,6 +304,7 @@ impl Store {
             ensure!(new >= old, ClaimTooSmall(old.div_ceil(1 << 20)));
         }
         if volume.identity.is_none() && volume.uid != record.uid {
+            ensure!(!record.is_undecided, MountRefusal::Undecided);
             // A PVC that was made from a backup meanwhile has outdated the old generation, with all later writes.
             let seed = format!("{} {}", volume.uid, identity.generation.id.0);
             identity =

@@ -117,6 +117,20 @@ fn copy_that_no_evidence_names_is_reported_when_its_host_returns() {
 }
 
 #[test]
+fn takeover_that_the_snapshot_lacks_needs_a_choice_even_after_a_deletion() {
+    check(None, async |it: &Cluster| {
+        it.play(&[PowerOff("b"), RestoreLost(DB, "c"), Repair("b"), BackUp(DB)]).await;
+        let row = it.last_row();
+        it.play(&[RestoreSnapshot(None)]).await;
+        assert!(it.survey().unwrap().is_diverged());
+        it.play(&[Delete(DB), Undelete(DB)]).await;
+        assert_eq!(it.model.truth().running(DB), None);
+        it.overlap(&[Use(DB, "c", 0)], LONG_MS).await;
+        it.assert_runs(DB, "c", row);
+    });
+}
+
+#[test]
 fn snapshot_restore_prefers_the_trash_to_a_backup() {
     check(Some(Bug::TrashIsIgnored), async |it: &Cluster| {
         let row = it.last_row();

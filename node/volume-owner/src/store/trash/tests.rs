@@ -254,3 +254,16 @@ fn data_that_a_new_pv_brings_back_is_not_outdated_by_what_replaced_it() {
         assert_eq!((label.generation.number, replacement.outdates(&label)), expected, "{uid}");
     }
 }
+
+#[test]
+fn a_claim_that_was_deleted_before_a_choice_still_needs_one() {
+    for (is_undecided, expected) in [(false, Ok(true)), (true, Err(MountRefusal::Undecided))] {
+        let fixture = Fixture::new();
+        let volume = Volume { is_undecided, ..fixture.create("disk/pvc-1") };
+        fixture.put(&volume, TrashCause::Deleted, 0).unwrap();
+        let volume = Volume { uid: "new".to_owned(), is_undecided: false, ..volume };
+        let result = fixture.store.recover_deleted(&volume);
+        assert_eq!(result.map_err(|it| it.downcast::<MountRefusal>().unwrap()), expected);
+        assert_eq!(fixture.entries().len(), usize::from(is_undecided));
+    }
+}
