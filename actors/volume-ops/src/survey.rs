@@ -277,7 +277,7 @@ impl Survey<'_> {
     fn wait(&self, cause: &str) -> Verdict {
         let waiting =
             Some(format!("is not restored yet on {}, because {cause}", self.destination()));
-        let record = SurveyRecord { waiting, ..self.record.clone() };
+        let record = SurveyRecord { waiting, diverged: Vec::new(), ..self.record.clone() };
         Verdict { annotations: json!({ SURVEY_ANNOTATION: record.to_annotation() }), event: None }
     }
 

@@ -41,7 +41,8 @@ pub struct VolumeBackupFlags {
     /// How many backups of each PVC to keep.
     #[arg(long, value_name = "N", default_value_t = DEFAULT_VOLUME_RETENTION, value_parser = clap::value_parser!(u16).range(1..=10_000), help_heading = HEADING)]
     pub volume_backup_retention: u16,
-    /// How much of a backup's older data is read back, besides all that it added. With 0, only the structure is checked.
+    /// How much of a backup's older data is read back, besides all that it added. With 0, only the structure is
+    /// checked.
     #[arg(long, value_name = "PERCENT", default_value_t = DEFAULT_VERIFY_PERCENT, value_parser = clap::value_parser!(u8).range(0..=100), help_heading = HEADING)]
     pub volume_backup_verify: u8,
 }

@@ -89,9 +89,12 @@ fn survey_finds_the_newest_copy_or_waits() {
             options.contains("selected"),
         );
         meta::set_annotation(&mut volume, SURVEY_ANNOTATION, "{}");
+        let mut record = SurveyRecord::of(&patch).unwrap();
+        // The leader would look at a released volume that stays diverged without a pause.
+        record.diverged.extend((options == "Delete").then(String::new));
         let survey = Survey {
             volume: &volume,
-            record: &SurveyRecord::of(&patch).unwrap(),
+            record: &record,
             evidence: &evidence,
             backups_error: options.contains("unreadable").then_some("down"),
             waited: if options.contains("early") { Duration::ZERO } else { PATIENCE },
