@@ -141,7 +141,6 @@ impl AgentDependencies {
             certificates: self.certificates.clone(),
             config: self.config.clone(),
             addresses: self.addresses.clone(),
-            kubelet_config: self.kubelet_config.clone(),
             quotas: self.quotas.clone(),
             reclaims: self.reclaims.clone(),
             system: self.system.clone(),

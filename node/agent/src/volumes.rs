@@ -29,7 +29,6 @@ use kactor_interfaces::{ControlPlaneClient, LocalVolumeOwner, PodMetrics, Volume
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 
-use crate::kubelet_config::KubeletConfig;
 use crate::node::host_addresses::HostAddresses;
 use crate::node::node_config::NodeConfig;
 use crate::object_cache::ObjectCache;
@@ -51,7 +50,6 @@ pub(crate) struct VolumeContext {
     pub objects: Arc<ObjectCache>,
     pub certificates: Arc<PodCertificates>,
     pub config: Arc<NodeConfig>,
-    pub kubelet_config: Arc<KubeletConfig>,
     pub addresses: HostAddresses,
     pub quotas: Arc<QuotaTracker>,
     pub reclaims: Arc<ActiveReclaims>,

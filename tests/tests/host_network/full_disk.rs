@@ -56,7 +56,7 @@ fn start_hosts(n_hosts: usize, flags: &[&str]) -> Option<(TestHosts, Kubectl)> {
         skip("needs kubectl and busybox-static");
         return None;
     };
-    let mut hosts = TestHosts::new(n_hosts)?;
+    let mut hosts = TestHosts::new(n_hosts.try_into().unwrap())?;
     hosts.host(0).attach_disk(1024);
     hosts.host(0).set_runtime("embedded");
     hosts.host(0).spawn_with(flags);
