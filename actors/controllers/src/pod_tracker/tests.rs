@@ -158,18 +158,24 @@ proptest! {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(8))]
+/// These cases are slow, and in `proptest!` the variable `PROPTEST_CASES` would raise their number.
+fn check_few_cases<C: Controller>(controller: &C, n_pods: usize) {
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(8) };
+    let check = |steps| {
+        assert_same_plans_without_state(controller, SERVICE, n_pods, steps);
+        Ok(())
+    };
+    proptest::test_runner::TestRunner::new(config).run(&any_steps(), check).unwrap();
+}
 
-    #[test]
-    fn slices_of_large_services_follow_changes(steps in any_steps()) {
-        assert_same_plans_without_state(&EndpointSliceController, SERVICE, 295, steps);
-    }
+#[test]
+fn slices_of_large_services_follow_changes() {
+    check_few_cases(&EndpointSliceController, 295);
+}
 
-    #[test]
-    fn endpoints_follow_changes(steps in any_steps()) {
-        assert_same_plans_without_state(&EndpointsController, SERVICE, 110, steps);
-    }
+#[test]
+fn endpoints_follow_changes() {
+    check_few_cases(&EndpointsController, 110);
 }
 
 #[test]
