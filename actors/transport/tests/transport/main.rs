@@ -164,7 +164,9 @@ fn rejects_name_bound_to_another_key() {
             b.directory.set([(host("a"), bound)].into());
             a.wait_for_error("the name a is bound to another host's key").await;
             b.wait_for_error("the name a is bound to another host's key").await;
-            assert!(a.connected_hosts().is_empty() && b.connected_hosts().is_empty());
+            assert!(b.connected_hosts().is_empty());
+            // Each time `a` dials again, it counts as connected until the rejection arrives.
+            wait_until("a is disconnected", async || a.connected_hosts().is_empty()).await;
         })
         .unwrap();
 }
