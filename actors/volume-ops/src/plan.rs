@@ -15,7 +15,9 @@ use kactor_volume_model::choice::Sighting;
 use kactor_volume_model::identity::{CopyIdentity, Extent, GenerationId, Point};
 use kactor_volume_model::records::{HOLD_REASON, NO_BACKUP, RestoreOrder, claim_of, host_of};
 use kactor_volume_model::report::CopyState;
-use kactor_volume_model::survey::{HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord};
+use kactor_volume_model::survey::{
+    HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION,
+};
 use kactor_volume_model::tags::STORE_TAG;
 
 use crate::evidence::{Candidate, Evidence, Selection, select};
@@ -360,6 +362,7 @@ pub(crate) fn order_for(
 pub(crate) fn in_use(volume: &Value) -> Value {
     let mut annotations =
         json!({ DIRECTORY_ANNOTATION: DIRECTORY_CREATED, NEWER_BACKUP_ANNOTATION: null });
+    annotations[UNCONFIRMED_ANNOTATION] = Value::Null;
     if let Some(clone) = VolumeTransfer::of(volume).filter(|it| !it.is_move()) {
         annotations[TRANSFER_ANNOTATION] =
             json!(clone.in_phase(TransferPhase::Published).to_annotation());

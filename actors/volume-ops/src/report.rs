@@ -11,7 +11,7 @@ use kactor_snapshots::schedule::overdue_after;
 use kactor_text::format::format_duration;
 use kactor_text::terminal::escape;
 use kactor_volume_model::report::HostSummary;
-use kactor_volume_model::survey::{NEWER_BACKUP_ANNOTATION, SurveyRecord};
+use kactor_volume_model::survey::{NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION};
 
 use kactor_volume_model::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 
@@ -141,6 +141,8 @@ pub(crate) struct CopyStatus {
     pub surveys: Vec<(ClaimName, SurveyRecord)>,
     /// With the PV's name and the backup's ID.
     pub newer_backups: Vec<(ClaimName, String, String)>,
+    /// With the PV's name and the hosts.
+    pub unconfirmed: Vec<(ClaimName, String, String)>,
     pub hosts: Vec<(String, HostSummary)>,
 }
 
@@ -165,6 +167,13 @@ impl CopyStatus {
                  {NEWER_BACKUP_ANNOTATION}-`"
             ));
         }
+        for (ClaimName { namespace, name }, volume, hosts) in &self.unconfirmed {
+            problems.push(format!(
+                "PVC {namespace}/{name} stays in use, but an unconfirmed copy on {hosts} may have data that it lacks; \
+                 choose from `kactor volume list` with `kactor volume use -n {namespace} {name} ID`, or purge that \
+                 copy and run `kubectl annotate pv {volume} {UNCONFIRMED_ANNOTATION}-`"
+            ));
+        }
         for (host, HostSummary { orphans, .. }) in self.hosts.iter().filter(|it| it.1.orphans > 0) {
             problems.push(format!(
                 "{host} has directories of volumes that no PV refers to ({orphans}); `kactor volume list` shows \
@@ -182,7 +191,7 @@ impl CopyStatus {
             (
                 "kactor_volumes_diverged",
                 "Volumes among whose copies the user must choose.",
-                n_diverged,
+                n_diverged + self.unconfirmed.len(),
             ),
             (
                 "kactor_volumes_waiting",
@@ -214,6 +223,7 @@ mod tests {
                 SurveyRecord::parse(Some(r#"{"diverged":["x"]}"#)).unwrap(),
             )],
             hosts: vec![("a".to_owned(), HostSummary { orphans: 2, ..HostSummary::default() })],
+            unconfirmed: vec![(claim.clone(), "pvc-2".to_owned(), "b".to_owned())],
             ..CopyStatus::default()
         };
         let record =
@@ -231,7 +241,8 @@ mod tests {
             "locks/",
             "use -n shop db ID",
             "(2)",
-            "_diverged 1",
+            "unconfirmed copy on b",
+            "_diverged 2",
             "_waiting 0",
             "_guarantee 1",
         ] {

@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! snapshot restore, recover ──► held ──► keeps its directory, is ordered to be restored, or is lost
-//!                                 └──► diverged ◄── a copy appears that the PV's generation does not outdate
+//!                                 └──► diverged ◄── a host that had the volume shows a copy that is not outdated
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -24,7 +24,9 @@ use kactor_volume_model::choice::Sighting;
 use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
 use kactor_volume_model::records::{BackupRecord, HOLD_REASON, RestoreOrder, claim_of, host_of};
 use kactor_volume_model::report::{CopyState, Departure, HostCopy};
-use kactor_volume_model::survey::{HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord};
+use kactor_volume_model::survey::{
+    HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION,
+};
 use kactor_volume_model::transfer::TransferIdentities;
 
 use crate::evidence::{
@@ -428,7 +430,15 @@ fn diverge(volume: &Value, record: SurveyRecord, mut diverged: Vec<String>) -> V
 }
 
 /// Compares an idle PV with the hosts' copies. The PV must have been read before the hosts were asked.
-pub fn check(evidence: &Evidence, volume: &Value, stamp: Stamp) -> Option<Verdict> {
+///
+/// Any host can claim a copy. So one holds the volume only on the PV's host, on a host to which that one has moved the
+/// volume, or on one of `backup_hosts`, which have made its backups.
+pub fn check(
+    evidence: &Evidence,
+    volume: &Value,
+    backup_hosts: &BTreeSet<String>,
+    stamp: Stamp,
+) -> Option<Verdict> {
     let (name, host) = (meta::name(volume), host_of(volume));
     let is_busy = [HOLD_ANNOTATION, RESTORE_ANNOTATION, TRANSFER_ANNOTATION]
         .iter()
@@ -439,6 +449,9 @@ pub fn check(evidence: &Evidence, volume: &Value, stamp: Stamp) -> Option<Verdic
         return None;
     }
     let mut current = evidence.current(volume);
+    if named.is_none() && directory.is_some_and(|it| it.identity.is_none()) {
+        name.clone_into(&mut current.lineage); // No other host's label may decide it.
+    }
     if let Some(label) = directory.and_then(|it| it.identity.clone())
         && label.extent == Extent::All
         && label.outdates(&current)
@@ -456,16 +469,27 @@ pub fn check(evidence: &Evidence, volume: &Value, stamp: Stamp) -> Option<Verdic
         if copy.volume != name && !is_stray {
             displaced.push(identity.clone());
         } else if !copy.is_in_trash() || !identity.is_same_state(&current) {
-            rivals.push(Candidate::local(other_host, copy).to_string());
+            rivals.push((other_host, copy));
         }
     }
-    if !rivals.is_empty() {
+    let is_confirmed = |other: &str| {
+        let mut notes = evidence.report(host).into_iter().flat_map(|it| &it.departures);
+        other == host
+            || backup_hosts.contains(other)
+            || notes.any(|it| it.target == other && it.identity.lineage == current.lineage)
+    };
+    if rivals.iter().any(|it| is_confirmed(it.0)) {
+        rivals.sort_by_key(|it| !is_confirmed(it.0));
+        let rivals = rivals.iter().map(|it| Candidate::local(it.0, it.1).to_string());
         let own = directory.map(|it| format!("{} (in use)", Candidate::local(host, it)));
         return Some(diverge(
             volume,
             SurveyRecord::default(),
             own.into_iter().chain(rivals).collect(),
         ));
+    }
+    if let Some(verdict) = report_unconfirmed(volume, &rivals) {
+        return Some(verdict);
     }
     if named.is_none() && !displaced.is_empty() {
         // An undo has brought the PV back, in place of one that was made from its backup.
@@ -475,5 +499,22 @@ pub fn check(evidence: &Evidence, volume: &Value, stamp: Stamp) -> Option<Verdic
     (!is_named).then(|| Verdict {
         annotations: json!({ COPY_ANNOTATION: current.to_annotation() }),
         event: None,
+    })
+}
+
+/// Returns `None` if the PV names the hosts of all these copies already.
+fn report_unconfirmed(volume: &Value, copies: &[(&str, &HostCopy)]) -> Option<Verdict> {
+    let known = meta::annotation(volume, UNCONFIRMED_ANNOTATION).unwrap_or_default();
+    let mut hosts: BTreeSet<&str> = known.split_terminator(',').collect();
+    let &(host, copy) = copies.iter().find(|it| !hosts.contains(it.0))?;
+    hosts.extend(copies.iter().map(|it| it.0));
+    let hosts = Vec::from_iter(hosts).join(",");
+    let message = format!(
+        "{} may have data that the volume lacks; see `kactor status`",
+        Candidate::local(host, copy)
+    );
+    Some(Verdict {
+        annotations: json!({ UNCONFIRMED_ANNOTATION: hosts }),
+        event: Some(("Warning", "VolumeCopyFound", message)),
     })
 }

@@ -7,7 +7,7 @@ use kactor_model::meta;
 use kactor_model::volume_transfer::VolumeTransfer;
 use kactor_volume_model::mount::WRONG_COPY_TEXT;
 use kactor_volume_model::records::RestoreOrder;
-use kactor_volume_model::survey::SurveyRecord;
+use kactor_volume_model::survey::{SurveyRecord, UNCONFIRMED_ANNOTATION};
 
 use crate::cluster::Cluster;
 use crate::control::Objects;
@@ -89,9 +89,12 @@ impl Cluster {
             return stuck("has no running pod");
         }
         let was_warned = self.count_events("BackupsUnreadable", meta::name(claim)) > 0;
+        // This excuses only the copies of the hosts that it names, and never a pod that does not run.
+        let unconfirmed = meta::annotation(volume, UNCONFIRMED_ANNOTATION).unwrap_or_default();
         let copy = truth
             .newer_copies(name, dir.files.head())
             .into_iter()
+            .filter(|it| unconfirmed.split(',').all(|host| host != it.place))
             .find(|it| it.place != BUCKET || !was_warned)?;
         Some((Invariant::NewestData, format!("{name} runs without {copy:?}, and nothing says so")))
     }

@@ -15,6 +15,9 @@ use crate::report::Departure;
 pub const HOLD_FOR_SURVEY: &str = "waiting until its newest copy is known";
 /// On a PV: the short ID of a newer backup that a later PVC of the same name has made.
 pub const NEWER_BACKUP_ANNOTATION: &str = "kactor.dev/newer-backup";
+/// On a PV: the hosts, separated by commas, that have reported a diverged copy which nothing else confirms. It holds no
+/// pod. It stays until the user acts, so that a host cannot cause one write after another.
+pub const UNCONFIRMED_ANNOTATION: &str = "kactor.dev/unconfirmed-copies";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

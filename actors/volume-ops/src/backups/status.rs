@@ -7,7 +7,7 @@ use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_runtime::env::Env;
 use kactor_volume_model::report::{HostSummary, SUMMARY_ANNOTATION};
-use kactor_volume_model::survey::{NEWER_BACKUP_ANNOTATION, SurveyRecord};
+use kactor_volume_model::survey::{NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION};
 
 use crate::report::{BackupReporter, CopyStatus, UNSEEN_AGE_MAX, VolumeState};
 use crate::settings::BACKUP_LABEL;
@@ -75,6 +75,11 @@ fn copy_status(cache: Option<&SharedCache>) -> CopyStatus {
         let claim = || ClaimName { namespace: claim.namespace.clone(), name: claim.name.clone() };
         let survey = SurveyRecord::parse(volume.meta.annotation(SURVEY_ANNOTATION));
         let is_ordered = volume.meta.annotation(RESTORE_ANNOTATION).is_some();
+        if let Some(hosts) = volume.meta.annotation(UNCONFIRMED_ANNOTATION)
+            && survey.is_none()
+        {
+            status.unconfirmed.push((claim(), volume.name().to_owned(), hosts.to_owned()));
+        }
         status.surveys.extend(survey.filter(|_| !is_ordered).map(|it| (claim(), it)));
         let newer = volume.meta.annotation(NEWER_BACKUP_ANNOTATION);
         status

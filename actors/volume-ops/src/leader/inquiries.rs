@@ -14,7 +14,7 @@ use kactor_text::format::error_chain;
 use kactor_volume_model::commands::{BackupListing, HostCommand, OPERATION};
 use kactor_volume_model::records::{RestoreOrder, claim_of, host_of};
 use kactor_volume_model::report::{COPIES_OPERATION, ReportRequest, SUMMARY_ANNOTATION};
-use kactor_volume_model::survey::SurveyRecord;
+use kactor_volume_model::survey::{SurveyRecord, UNCONFIRMED_ANNOTATION};
 use tokio::sync::{Mutex, Notify};
 
 use super::host_client::check_response;
@@ -65,6 +65,9 @@ struct ListingFailure {
     at: Duration,
     error: String,
 }
+
+/// The hosts that have made a volume's backups, by its name and its unconfirmed copies.
+type BackupHosts = BTreeMap<(String, String), BTreeSet<String>>;
 
 /// What the survey of one volume remembers between its looks.
 pub(super) struct SurveyProgress {
@@ -276,6 +279,7 @@ impl Coordinator {
     /// Never returns.
     pub(super) async fn check_copies(&self) {
         let (env, mut retry) = (self.client.api.env(), None::<Duration>);
+        let mut backup_hosts = BackupHosts::new();
         loop {
             let wanted = self.inquiries.check_wanted.notified();
             match retry {
@@ -286,7 +290,7 @@ impl Coordinator {
                     () = env.sleep(delay) => {}
                 },
             }
-            let result = self.check_once().await.map_err(|it| error_chain(&it));
+            let result = self.check_once(&mut backup_hosts).await.map_err(|it| error_chain(&it));
             let longer = retry.map_or(CHECK_INTERVAL_MIN, |it| (it * 2).min(CHECK_RETRY));
             retry = (result != Ok(true)).then_some(longer);
             self.report("copies", result.err());
@@ -294,8 +298,25 @@ impl Coordinator {
         }
     }
 
-    /// Returns whether all hosts that were asked have answered.
-    async fn check_once(&self) -> anyhow::Result<bool> {
+    /// Only the volume's own host is believed. Returns `None` if it cannot tell now.
+    async fn find_backup_hosts(
+        &self,
+        evidence: &Evidence,
+        volume: &Value,
+    ) -> Option<BTreeSet<String>> {
+        let host = host_of(volume);
+        if evidence.report(host).is_some_and(|it| !it.has_backup_store) {
+            return Some(BTreeSet::new());
+        }
+        let mut progress = SurveyProgress::new(self.now());
+        let listing = self.list_backups(host.to_owned(), volume, &mut progress).await.ok()?;
+        let (mut backups, lineage) = (listing.backups, evidence.current(volume).lineage);
+        backups.retain(|it| it.identity().is_some_and(|it| it.lineage == lineage));
+        Some(backups.into_iter().map(|it| it.hostname).collect())
+    }
+
+    /// Returns whether all hosts that were asked have answered, and nothing was left to write.
+    async fn check_once(&self, backup_hosts: &mut BackupHosts) -> anyhow::Result<bool> {
         let hosts: Vec<String> = self.inquiries.summaries.lock().keys().cloned().collect();
         if hosts.is_empty() {
             return Ok(true);
@@ -317,11 +338,21 @@ impl Coordinator {
         let answers = self.ask_hosts(&Vec::from_iter(others)).await;
         evidence.hosts.extend(answers);
         let mut result = Ok(!evidence.hosts.values().any(|it| matches!(it, HostAnswer::Silent(_))));
+        let mut earlier = std::mem::take(backup_hosts);
         for volume in &volumes {
-            if let Some(verdict) =
-                survey::check(&evidence, volume, Stamp::new(self.client.api.env()))
-            {
-                result = self.apply(volume, verdict).await.and(result);
+            let mut makers = None;
+            if let Some(unconfirmed) = meta::annotation(volume, UNCONFIRMED_ANNOTATION) {
+                let key = (meta::name(volume).to_owned(), unconfirmed.to_owned());
+                makers = match earlier.remove(&key) {
+                    None => self.find_backup_hosts(&evidence, volume).await,
+                    known => known,
+                };
+                result = result.map(|is_done| is_done && makers.is_some());
+                backup_hosts.extend(makers.clone().map(|it| (key, it)));
+            }
+            let (makers, stamp) = (makers.unwrap_or_default(), Stamp::new(self.client.api.env()));
+            if let Some(verdict) = survey::check(&evidence, volume, &makers, stamp) {
+                result = self.apply(volume, verdict).await.and(result).map(|_| false);
             }
         }
         result

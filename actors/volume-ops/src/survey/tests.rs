@@ -122,13 +122,34 @@ fn copy_that_appears_later_needs_a_choice_unless_it_is_outdated() {
         ("first", "a:trash:first", "nothing"),
         ("moved", "a:dir:moved b:dir:first", "nothing"),
         ("moved", "a:dir:moved b:dir", "nothing"),
-        ("rebuilt", "a:dir:rebuilt b:dir:first", "diverged"),
-        ("rebuilt", "a:dir:rebuilt b:trash:first", "diverged"),
-        ("", "a:dir:first b:dir:moved", "diverged"),
+        ("rebuilt", "a:dir:rebuilt b:dir:first b:backup:first", "diverged"),
+        ("rebuilt", "a:dir:rebuilt a:trash:first", "diverged"),
+        ("rebuilt", "a:dir:rebuilt b:trash:first b:backup:first", "diverged"),
+        ("", "a:dir:first a:sent:moved b:dir:moved", "diverged"),
+        ("", "a:dir b:dir:them", "nothing"),
     ] {
-        let verdict = check(&evidence(words), &volume(named), STAMP);
+        let evidence = evidence(words);
+        let hosts: BTreeSet<String> =
+            evidence.backups.iter().map(|it| it.hostname.clone()).collect();
+        let verdict = check(&evidence, &volume(named), &hosts, STAMP);
         let found = verdict.as_ref().map_or_else(|| "nothing".to_owned(), outcome);
         assert!(found.contains(expected), "{named} {words}: {found}");
+    }
+}
+
+#[test]
+fn copy_that_only_its_host_vouches_for_is_reported_once_and_holds_nothing() {
+    for (words, hosts) in [
+        ("a:dir:first b:dir:first", "b"),
+        ("a:dir:first b:trash:moved b:sent:moved", "b"),
+        ("a:silent b:dir:moved", "b"),
+        ("a:dir:first b:dir:moved c:dir:rebuilt c:sent:moved", "b,c"),
+    ] {
+        let (mut volume, evidence) = (volume("first"), evidence(words));
+        let verdict = check(&evidence, &volume, &BTreeSet::new(), STAMP).unwrap();
+        assert_eq!(verdict.annotations, json!({ "kactor.dev/unconfirmed-copies": hosts }));
+        meta::set_annotation(&mut volume, UNCONFIRMED_ANNOTATION, hosts);
+        assert!(check(&evidence, &volume, &BTreeSet::new(), STAMP).is_none(), "{words}");
     }
 }
 

@@ -109,10 +109,23 @@ fn copy_that_no_evidence_names_is_reported_when_its_host_returns() {
         it.overlap(&[PowerOff("c"), RestoreSnapshot(None)], LONG_MS).await;
         it.assert_runs(DB, "b", 1);
         it.overlap(&[Repair("c")], LONG_MS).await;
-        assert!(it.survey().unwrap().is_diverged());
+        assert_eq!((it.survey(), it.count_events("VolumeCopyFound", DB)), (None, 1));
+        it.play(&[ScaleDown(DB)]).await;
+        it.settle().await;
+        it.assert_runs(DB, "b", 1);
         it.play(&[Use(DB, "c", 0)]).await;
         it.assert_runs(DB, "c", row);
         assert_eq!(it.survey(), None);
+    });
+}
+
+#[test]
+fn copy_on_a_host_that_a_backup_names_holds_the_volume() {
+    check(None, async |it: &Cluster| {
+        it.play(&[PowerOff("b"), RestoreSnapshot(None), RestoreLost(DB, "c")]).await;
+        it.assert_runs(DB, "c", 1);
+        it.overlap(&[Repair("b")], LONG_MS).await;
+        assert!(it.survey().unwrap().is_diverged());
     });
 }
 
