@@ -1,6 +1,7 @@
 //! Backs up a group of volumes. A snapshot file is written last, once every file was read and all data is stored.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ struct GroupMember<'a> {
     request: &'a BackupRequest,
     input: CaptureInput,
     parent: Option<SnapshotId>,
-    lock: Lock,
+    lock: Arc<Lock>,
 }
 
 /// What the backups of a group have in common.
@@ -50,11 +51,16 @@ pub(crate) fn back_up(
 ) -> Result<Vec<Result<BackupReport, Error>>, Error> {
     scratch::check_paths(&group.volumes)?;
     let volumes = group.volumes.iter().zip(repositories.iter().zip(statuses));
-    let members: Vec<Result<GroupMember<'_>, Error>> =
-        volumes.map(|(request, (access, status))| prepare(request, access, status)).collect();
-    let locks: Vec<&Lock> = members.iter().flatten().map(|it| &it.lock).collect();
-    let results = Lock::hold_all(&locks, || capture_and_publish(&members, group, caller));
-    drop(members);
+    // Opening the later repositories can take longer than a lock is valid.
+    let results = Lock::hold_added(|locks| {
+        let mut members = Vec::new();
+        for (request, (access, status)) in volumes {
+            let member = prepare(request, access, status);
+            locks.lock().extend(member.iter().map(|it| it.lock.clone()));
+            members.push(member);
+        }
+        capture_and_publish(&members, group, caller)
+    });
     for (access, status) in repositories.iter().zip(statuses) {
         // Each retry would add to what this backup has written. After other failures, the next attempt reuses it.
         if status.is_failure_lasting() {
@@ -141,7 +147,7 @@ impl<'a> GroupMember<'a> {
             expected_bytes: parent_bytes.unwrap_or_else(|| volume_bytes(&request.source)),
             status: status.clone(),
         };
-        Ok(Self { request, input, parent: parent.map(|it| it.id), lock })
+        Ok(Self { request, input, parent: parent.map(|it| it.id), lock: Arc::new(lock) })
     }
 
     fn publish(

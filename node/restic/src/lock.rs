@@ -151,6 +151,16 @@ impl Lock {
         clock::repeat_during(REFRESH_INTERVAL, &refresh, work)
     }
 
+    /// Like `hold_all`, for the locks that `work` adds to the list one by one.
+    pub fn hold_added<T>(work: impl FnOnce(&Mutex<Vec<Arc<Self>>>) -> T) -> T {
+        let locks = Mutex::new(Vec::<Arc<Self>>::new());
+        let refresh = || {
+            let held = locks.lock().clone();
+            held.iter().for_each(|it| drop(it.refresh()));
+        };
+        clock::repeat_during(REFRESH_INTERVAL, &refresh, || work(&locks))
+    }
+
     /// Like `hold_all`, for all that the operation does.
     pub fn hold<T>(&self, work: impl FnOnce() -> T) -> T {
         let result = Self::hold_all(&[self], work);
