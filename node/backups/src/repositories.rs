@@ -1,6 +1,8 @@
 //! The restic repositories of one store, one for each PVC.
 
+use anyhow::Context;
 use async_trait::async_trait;
+use futures::channel::oneshot;
 use kactor_disk_budget::Ladder;
 use kactor_drivers::SandboxId;
 use kactor_model::names;
@@ -9,7 +11,9 @@ use kactor_volume_model::backup::{
     Backup, BackupReport, Error, ErrorKind, RestoreReport, RestoreRequest, RestoreSize,
     Verification,
 };
-use kactor_volume_owner::ports::{EventHandler, GroupBackup, OnOutage, Repositories};
+use kactor_volume_owner::ports::{
+    EventHandler, FreezeTargets, GroupBackup, OnOutage, Repositories,
+};
 
 use crate::engine::{self, BackupStore, FirstContact, Repository};
 use crate::freezer::PodFreezer;
@@ -69,8 +73,14 @@ impl Repositories for ResticRepositories {
         let GroupBackup { claims, group, pods, on_outage } = backup;
         let repositories: Vec<Repository> =
             claims.iter().map(|it| self.of(it)).collect::<Result<_, Error>>()?;
-        let pods: Vec<SandboxId> = pods.into_iter().map(SandboxId).collect();
-        let freeze = Box::pin(self.freezer.freeze(&pods, group.freeze_limit.unwrap_or_default()));
+        let freeze = Box::pin(async move {
+            let (reply, answer) = oneshot::channel::<FreezeTargets>();
+            drop(pods.send(reply)); // If that fails, so does the answer.
+            let FreezeTargets { uids, limit } = answer.await.context("the backup was canceled")?;
+            let limit = limit.context("a pod has opted out since the backup began")?;
+            let sandboxes: Vec<SandboxId> = uids.into_iter().map(SandboxId).collect();
+            self.freezer.freeze(&sandboxes, limit).await
+        });
         let target = (&repositories[..], self.host_level_bytes());
         engine::back_up(target, group, first_contact(on_outage), freeze, on_event).await
     }

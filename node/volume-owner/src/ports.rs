@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::channel::oneshot;
 use kactor_disk_budget::{FileSystem, Ladder};
 use kactor_interfaces::SessionClient;
 use kactor_json::Value;
@@ -102,12 +103,19 @@ pub trait BackupBackend: Send + Sync {
     fn remove_scratch(&self, path: &Path) -> io::Result<()>;
 }
 
+/// The pods to freeze.
+pub struct FreezeTargets {
+    pub uids: Vec<String>,
+    /// `None` if one of them has opted out.
+    pub limit: Option<Duration>,
+}
+
 pub struct GroupBackup {
     /// The repository of each of the group's volumes.
     pub claims: Vec<ClaimName>,
     pub group: BackupGroup,
-    /// The UIDs of the pods to freeze if that is needed and allowed.
-    pub pods: Vec<String>,
+    /// Asks for the pods right before the freeze, because they may have been replaced during the upload.
+    pub pods: oneshot::Sender<oneshot::Sender<FreezeTargets>>,
     pub on_outage: OnOutage,
 }
 

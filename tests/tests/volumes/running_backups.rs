@@ -154,6 +154,18 @@ fn freeze_fails_no_probe_covers_both_claims_and_ends_when_kactor_is_killed() {
 }
 
 #[test]
+fn pod_that_is_replaced_during_a_backup_is_frozen() {
+    let Some(site) = start_counter() else { return };
+    let mut backup = wait_until("a backup is caught", || StalledBackup::start(&site, "db", ENGINE));
+    site.kubectl().ok(&["delete", "pod/db-0"]);
+    site.wait_exec("db", "wget -qO- http://127.0.0.1:8080/passwd", |_| true);
+    backup.resume();
+    assert!(backup.wait());
+    let newest = site.list("volume backups db", "backups").pop().unwrap();
+    assert_eq!(newest["hasGuarantee"], true, "{newest}");
+}
+
+#[test]
 fn backup_without_the_freeze_is_reported_and_displaces_none_with_a_guarantee() {
     let Some(site) = start_counter() else { return };
     let (kubectl, mut sound) = (site.kubectl(), site.back_up("db"));

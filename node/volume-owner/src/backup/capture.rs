@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use futures::channel::oneshot;
 use kactor_disk_budget::Space;
-use kactor_protocol::node_calls::{PodHooks, VolumeUser};
+use kactor_protocol::node_calls::{BackupContext, PodHooks, VolumeUser};
 use kactor_text::format::error_chain;
 use kactor_volume_model::backup::{
     BackupGroup, BackupReport, BackupRequest, Error, ErrorKind, Event, FREEZE_LIMIT_DEFAULT,
@@ -19,7 +20,7 @@ use kactor_volume_model::tags::{HOOKS_TAG, backup_tags};
 use super::Member;
 use crate::agenda::WorkResult;
 use crate::owner::{Owner, Permit};
-use crate::ports::{GroupBackup, OnOutage, Repositories, StoreAccess};
+use crate::ports::{FreezeTargets, GroupBackup, OnOutage, Repositories, StoreAccess};
 use crate::space::CHECK_INTERVAL;
 use crate::store::unless_full;
 
@@ -27,6 +28,8 @@ use crate::store::unless_full;
 const SCRATCH_DIR: &str = ".backup";
 /// For what a volume grows by while it is read.
 const GROWTH_BYTES: u64 = 64 << 20;
+/// Changes pile up meanwhile, and lengthen the pause.
+const PODS_TIMEOUT: Duration = Duration::from_secs(5);
 const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct Captured {
@@ -46,15 +49,15 @@ struct GroupPods {
 }
 
 impl GroupPods {
-    fn of(members: &[Member]) -> Self {
+    fn of(contexts: &[&BackupContext]) -> Self {
         let users: Vec<&VolumeUser> =
-            members.iter().flat_map(|it| it.context.users.iter().flatten()).collect();
+            contexts.iter().flat_map(|it| it.users.iter().flatten()).collect();
         // A control host of 0.2 does not say whether a pod has opted out.
-        let is_known = members.iter().all(|it| it.context.users.is_some());
+        let is_known = contexts.iter().all(|it| it.users.is_some());
         let limits = users.iter().map(|it| it.freeze_limit_ms.map(Duration::from_millis));
         let freeze_limit = limits.min().unwrap_or(Some(FREEZE_LIMIT_DEFAULT)).filter(|_| is_known);
         let mut hooks: Vec<PodHooks> = Vec::new();
-        for it in members.iter().flat_map(|it| &it.context.pods) {
+        for it in contexts.iter().flat_map(|it| &it.pods) {
             if !hooks.contains(it) {
                 hooks.push(it.clone());
             }
@@ -106,7 +109,7 @@ impl Owner {
             return Ok(captured);
         }
         self.reserve_scratch(permit, &mut requests).await?;
-        let pods = GroupPods::of(members);
+        let pods = GroupPods::of(&Vec::from_iter(members.iter().map(|it| &it.context)));
         let result =
             self.store_between_hooks(permit, (&readable[..], requests), &pods, &mut captured).await;
         let _ = self.clear_scratch().await; // `clear_leftovers` retries and reports it.
@@ -202,6 +205,29 @@ impl Owner {
         }
     }
 
+    /// Never ends. Without a control host it names the `earlier` pods; the backup notices any other writer.
+    async fn name_pods(
+        &self,
+        question: oneshot::Receiver<oneshot::Sender<FreezeTargets>>,
+        members: &[&Member],
+        earlier: &GroupPods,
+    ) -> Infallible {
+        if let Ok(reply) = question.await {
+            let read = async {
+                let mut contexts = Vec::new();
+                for member in members {
+                    contexts.push(self.read_context(&member.context.volume.name).await.ok()?);
+                }
+                Some(GroupPods::of(&Vec::from_iter(&contexts)))
+            };
+            let current = self.within(PODS_TIMEOUT, "a control host", read).await.ok().flatten();
+            let pods = current.as_ref().unwrap_or(earlier);
+            let limit = pods.freeze_limit.min(earlier.freeze_limit);
+            drop(reply.send(FreezeTargets { uids: pods.users.iter().cloned().collect(), limit }));
+        }
+        std::future::pending().await
+    }
+
     /// The post hooks run as soon as the backup no longer reads the volumes, or has failed.
     async fn store_between_hooks(
         &self,
@@ -229,16 +255,18 @@ impl Owner {
             };
             // The schedule tries again, and a hook may have paused the application.
             let may_wait = pods.hooks.is_empty() && members.iter().any(|it| !it.jobs.is_empty());
+            let (ask_for_pods, question) = oneshot::channel();
             let backup = GroupBackup {
                 claims: members.iter().map(|it| it.context.volume.claim.clone()).collect(),
                 group: BackupGroup { volumes, freeze_limit: pods.freeze_limit },
-                pods: pods.users.iter().cloned().collect(),
+                pods: ask_for_pods,
                 on_outage: if may_wait { OnOutage::Wait } else { OnOutage::Fail },
             };
             let results = tokio::select! {
                 biased;
                 results = permit.run(store.back_up(backup, &mut on_event)) => results??,
                 never = self.watch_disks(&dirs) => match never {},
+                never = self.name_pods(question, members, pods) => match never {},
             };
             anyhow::Ok((results, warnings, is_quiesced))
         };
