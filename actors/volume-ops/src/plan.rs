@@ -188,6 +188,14 @@ pub fn warnings(evidence: &Evidence, chosen: &Candidate) -> Vec<String> {
             "this backup has no guarantee, so a database in it may be unusable{other}"
         ));
     }
+    if !backup.companions().is_empty() {
+        warnings.push(format!(
+            "this backup was made together with PVC {}; for data of one instant, keep their pods stopped until \
+             each has its backup of {}",
+            backup.companions().join(", "),
+            backup.time
+        ));
+    }
     if evidence.is_ours(backup) == Some(false) {
         warnings.push("this backup is not known to be of this cluster".to_owned());
     }

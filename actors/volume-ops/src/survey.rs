@@ -394,6 +394,24 @@ pub fn rebuild_choice(evidence: &Evidence, volume: &Value) -> Vec<Candidate> {
     }
 }
 
+/// Whether the PV has got, or will get, the backup that was made together with `other`, which is another PV's.
+pub(crate) fn shares_instant(evidence: &Evidence, volume: &Value, other: &Backup) -> bool {
+    let is_match = |it: &Candidate| it.as_backup().is_some_and(|it| it.time == other.time);
+    let Some(wanted) = evidence.own_backups(volume).into_iter().find(is_match) else {
+        return false;
+    };
+    if let Some(order) = RestoreOrder::of(volume) {
+        return order.backup.as_ref() == wanted.as_backup().map(|it| &it.id);
+    }
+    if SurveyRecord::of(volume).is_none() {
+        return evidence.current(volume).generation.source
+            == wanted.identity.map(|it| it.version());
+    }
+    let (candidates, seen) = (evidence.candidates(volume, None), evidence.lost_directory(volume));
+    let selection = select(&candidates, &[seen]);
+    matches!(selection, Selection::Use(it) if *it == wanted)
+}
+
 /// The newest backup of this cluster under the PVC's name, if a later PVC with other data has made it.
 pub fn newer_backup<'a>(evidence: &'a Evidence, volume: &Value) -> Option<&'a Backup> {
     let last = evidence

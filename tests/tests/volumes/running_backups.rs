@@ -141,6 +141,8 @@ fn freeze_fails_no_probe_covers_both_claims_and_ends_when_kactor_is_killed() {
         read_count(&site.path_of(&format!("{it}-copy")))
     });
     assert_eq!(restored, frozen);
+    // Without --yes, it only says what it would do.
+    assert_fails(&site.kactor("volume restore db"), "together with PVC log");
     assert_eq!(kubectl.field("pod/db-0", ".status.containerStatuses[0].restartCount"), "0");
     let events = kubectl.ok(&["get", "events"]).to_lowercase();
     assert!(!events.contains("liveness") && !events.contains("readiness"), "{events}");

@@ -11,6 +11,15 @@ pub const CLAIM_UID_TAG: &str = "claim-uid=";
 pub const HOOKS_TAG: &str = "guarantee=hooks";
 /// The identity's JSON, with semicolons for the commas that a tag cannot contain.
 const COPY_TAG: &str = "copy=";
+/// The other PVCs that were captured with this one, separated by semicolons.
+const GROUP_TAG: &str = "with=";
+
+/// The tag for `own`, if its group has other claims. Each list begins with the next member, so they form a ring.
+pub fn group_tag(claims: &[&str], own: &str) -> Option<String> {
+    let at = claims.iter().position(|it| *it == own)?;
+    let others = [&claims[at + 1..], &claims[..at]].concat();
+    (!others.is_empty()).then(|| format!("{GROUP_TAG}{}", others.join(";")))
+}
 
 /// `identity` is that of the backup, not of the directory. The first three tags are those of 0.2.
 pub fn backup_tags(
@@ -37,6 +46,11 @@ impl Backup {
         self.tags.iter().find_map(|it| it.strip_prefix(prefix))
     }
 
+    /// The other PVCs of its group, whose backups have the same time.
+    pub fn companions(&self) -> Vec<&str> {
+        self.tag(GROUP_TAG).unwrap_or_default().split_terminator(';').collect()
+    }
+
     /// `None` for a backup of 0.2 or of another program.
     pub fn tagged_identity(&self) -> Option<CopyIdentity> {
         CopyIdentity::parse(Some(&self.tag(COPY_TAG)?.replace(';', ",")))
@@ -56,5 +70,16 @@ impl Backup {
     /// The rule of 0.2: whether it was made of this very PV or PVC.
     pub fn is_of(&self, volume: &str, claim_uid: &str) -> bool {
         self.tag(VOLUME_TAG) == Some(volume) || self.tag(CLAIM_UID_TAG) == Some(claim_uid)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_the_first_format_of_a_group() {
+        assert_eq!(group_tag(&["a", "b", "c"], "b").as_deref(), Some("with=c;a"));
+        assert_eq!(group_tag(&["a"], "a"), None);
     }
 }

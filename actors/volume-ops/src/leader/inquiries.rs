@@ -9,6 +9,7 @@ use kactor_json::{Value, json};
 use kactor_model::hosts::is_kactor_host;
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
+use kactor_protocol::node_calls::ClaimName;
 use kactor_store::{MirrorEvent, MirrorWatch, StoredObject, WatchClosed, WatchItem};
 use kactor_text::format::error_chain;
 use kactor_volume_model::commands::{BackupListing, HostCommand, OPERATION};
@@ -20,7 +21,7 @@ use tokio::sync::{Mutex, Notify};
 use super::host_client::check_response;
 use super::state::{api_error, core};
 use super::{Coordinator, parse_if_annotated};
-use crate::evidence::{Evidence, HostAnswer};
+use crate::evidence::{Evidence, HostAnswer, is_released};
 use crate::plan::{Stamp, annotate};
 use crate::survey::{self, Survey, Verdict};
 
@@ -139,11 +140,44 @@ impl Coordinator {
         {
             return Ok(true);
         }
+        let warning = match RestoreOrder::of(&patch) {
+            Some(order) => self.compare_instants(&evidence, &order).await?,
+            None => None,
+        };
         let next = SurveyRecord::of(&patch);
         if next.as_ref() != Some(record) {
             self.apply(volume, verdict).await?;
         }
+        if let Some(message) = warning {
+            self.record_event(volume, "Warning", "VolumeInstantsDiffer", &message).await;
+        }
         Ok(next.is_none_or(|it| it.is_diverged()))
+    }
+
+    /// Returns a warning unless the next claim of the backup's group gets the same instant. The claims form a ring, so
+    /// one listing for each finds any difference.
+    async fn compare_instants(
+        &self,
+        evidence: &Evidence,
+        order: &RestoreOrder,
+    ) -> anyhow::Result<Option<String>> {
+        let backup = evidence.backups.iter().find(|it| order.backup.as_ref() == Some(&it.id));
+        let Some(backup) = backup else { return Ok(None) };
+        let Some(name) = backup.companions().first().copied() else { return Ok(None) };
+        let claim = ClaimName { namespace: order.source.namespace.clone(), name: name.to_owned() };
+        let volumes = self.list("persistentvolumes", LOCAL_PV_NODE_LABEL).await?;
+        let other = volumes.iter().find(|it| claim_of(it) == claim && !is_released(it));
+        let mut progress = SurveyProgress::new(self.now());
+        if let Some(other) = other
+            && let Ok(listing) = self.list_backups(order.host.clone(), other, &mut progress).await
+            && survey::shares_instant(&evidence.clone().with_backups(listing), other, backup)
+        {
+            return Ok(None);
+        }
+        Ok(Some(format!(
+            "the volume gets its backup of {}, but PVC {name:?} of the same pod may get data of another instant",
+            backup.time
+        )))
     }
 
     /// Returns whether the host has heard it.

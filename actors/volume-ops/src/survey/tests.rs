@@ -232,3 +232,22 @@ fn selected_volume_starts_empty_only_if_its_host_shows_that_it_was_never_used() 
         assert!(found.contains(expected), "{words} {directory} {year}: {found}");
     }
 }
+
+#[test]
+fn claims_share_an_instant_only_if_both_get_the_backup_of_that_time() {
+    let other = evidence("a:backup:later").backups.remove(0);
+    for (named, words, expected) in [
+        ("", "a:backup:first", true),
+        ("", "", false),
+        ("", "a:backup:first a:backup:first", false),
+        ("", "a:backup:first a:trash:first", false),
+        ("first", "a:backup:first a:dir:first", false),
+        ("rebuilt", "a:backup:first a:dir:rebuilt", true),
+    ] {
+        let mut volume = volume(named);
+        if named.is_empty() {
+            meta::set_annotation(&mut volume, SURVEY_ANNOTATION, "{}");
+        }
+        assert_eq!(shares_instant(&evidence(words), &volume, &other), expected, "{named} {words}");
+    }
+}

@@ -15,7 +15,7 @@ use kactor_volume_model::backup::{
 };
 use kactor_volume_model::identity::Point;
 use kactor_volume_model::records::{RECORD_ANNOTATION, VolumeRecords};
-use kactor_volume_model::tags::{HOOKS_TAG, backup_tags};
+use kactor_volume_model::tags::{HOOKS_TAG, backup_tags, group_tag};
 
 use super::Member;
 use crate::agenda::WorkResult;
@@ -94,9 +94,12 @@ impl Owner {
         let (reports, hooks) = (BTreeMap::new(), Ok(Vec::new()));
         let mut captured = Captured { store, reports, hooks, is_quiesced: false };
         let (mut readable, mut requests) = (Vec::new(), Vec::new());
+        let claims: Vec<&str> =
+            members.iter().map(|it| it.context.volume.claim.name.as_str()).collect();
         for member in members {
             match self.request_for(captured.store.as_ref(), member).await {
-                Ok(request) => {
+                Ok(mut request) => {
+                    request.tags.extend(group_tag(&claims, &member.context.volume.claim.name));
                     readable.push(member);
                     requests.push(request);
                 }
