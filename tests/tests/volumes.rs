@@ -4,7 +4,8 @@
 
 mod copies;
 mod databases;
+mod moves;
 mod restores;
 mod runbook;
 mod running_backups;
-mod site;
+pub mod site;

@@ -13,6 +13,7 @@ use kactor_tests::harness::{
 use crate::cluster::scenarios::CLIENTS;
 use crate::cluster::upgrade_command::{install, installed_binary, upgrade, write_checksums};
 use crate::cluster::workload::Workload;
+use crate::volumes::site::Site;
 
 const N_HOSTS: usize = 3;
 const LEVEL_VARIABLE: &str = "KACTOR_TEST_LEVEL_MAX";
@@ -254,4 +255,60 @@ fn inspection_names_the_host_that_cannot_report_its_work() {
         }
         assert!(host.kactor(&["inspect", "scheduler"]).is_ok());
     }
+}
+
+/// Starts a control host and a worker of the released version, and upgrades one. Commands run on the control host.
+fn check_volumes_in_mixed_cluster(upgraded: usize) {
+    let old = PathBuf::from(std::env::var_os("KACTOR_OLD_BIN").expect("tests/upgrade sets it"));
+    let Some(mut site) = Site::new(2, &[]) else { return };
+    let flags = site.flags.join(" ");
+    site.hosts.host(0).set_program(&old);
+    site.hosts.host(1).set_program(&old);
+    site.launch(0, &flags);
+    let join = site.hosts.join_args("worker").join(" ");
+    site.launch(1, &format!("{join} {flags}"));
+    site.create_app("db", "host-1", "released");
+    let released = site.back_up("db");
+    let upgrade_host = |site: &mut Site, index: usize| {
+        assert!(site.hosts.host(index).stop().success());
+        site.hosts.host(index).set_program(binary::kactor());
+        site.up(index, &flags);
+        // The worker has its session again once it answers.
+        site.kubectl().wait_for(&["get", "--raw", "/api/v1/nodes/host-2/proxy/volumes"], |_| true);
+    };
+    upgrade_host(&mut site, upgraded);
+
+    // Each version sends the volume to the other, which then restores the sender's backup.
+    let mut rows = "released".to_owned();
+    site.assert_rows("db", &rows);
+    for target in ["host-2", "host-1"] {
+        site.append("db", target);
+        rows = format!("{rows} {target}");
+        let backup = site.back_up("db");
+        site.append("db", "unsaved");
+        site.ok(&format!("volume move db --to {target} --yes"));
+        site.assert_rows("db", &format!("{rows} unsaved"));
+        assert_eq!(site.kubectl().field("pod/db-0", ".spec.nodeName"), target);
+        site.restore(&backup);
+        site.assert_rows("db", &rows);
+    }
+
+    upgrade_host(&mut site, 1 - upgraded);
+    site.kubectl().ok(&["delete", "pod/db-0"]);
+    site.assert_rows("db", &rows);
+    site.wait_no_volume_problem();
+    site.restore(&released);
+    site.assert_rows("db", "released");
+}
+
+#[test]
+#[ignore = "needs the binary of a released version; run tests/upgrade"]
+fn volume_is_backed_up_moved_and_restored_with_a_released_worker() {
+    check_volumes_in_mixed_cluster(0);
+}
+
+#[test]
+#[ignore = "needs the binary of a released version; run tests/upgrade"]
+fn volume_is_backed_up_moved_and_restored_with_a_released_control_host() {
+    check_volumes_in_mixed_cluster(1);
 }

@@ -88,3 +88,44 @@ fn nothing_is_restored_or_deleted_while_the_disk_of_the_volumes_is_not_mounted()
     site.wait_copy("Bound", "pages");
     site.wait_no_volume_problem();
 }
+
+#[test]
+fn diverged_copies_hold_new_pods_until_one_is_chosen() {
+    let Some(mut site) = Site::start(2) else { return };
+    for name in ["kept", "swapped"] {
+        site.create_app(name, "host-2", name);
+        site.back_up(name);
+        site.append(name, "unsaved");
+    }
+    site.power_off(1);
+    site.wait_node("host-2", |it| it != "True");
+    site.save_snapshot();
+    site.power_off(0);
+    site.boot_from_snapshot();
+    site.ok("volume restore --lost --host host-1 --yes");
+    for name in ["kept", "swapped"] {
+        site.assert_rows(name, name);
+        site.append(name, "later");
+    }
+
+    site.boot(1);
+    for name in ["kept", "swapped"] {
+        site.wait_output("status", &format!("default/{name} has copies that have diverged"));
+        site.assert_rows(name, &format!("{name} later"));
+    }
+    site.kubectl().ok(&["delete", "pod/kept-0"]);
+    site.wait_output("why pod/kept-0", "diverged");
+    assert_eq!(site.kubectl().field("pod/kept-0", ".status.phase"), "Pending");
+
+    let own = site.wait_copy("Bound", "kept later");
+    site.ok(&format!("volume use kept {own} --yes"));
+    site.assert_rows("kept", "kept later");
+    let other = site.wait_copy("Orphan", "swapped unsaved");
+    site.ok(&format!("volume use swapped {other} --yes"));
+    site.assert_rows("swapped", "swapped unsaved");
+    assert_eq!(site.kubectl().field("pod/swapped-0", ".spec.nodeName"), "host-2");
+    for rows in ["kept unsaved", "swapped later"] {
+        site.ok(&format!("volume purge {} --yes", site.wait_copy("Orphan", rows)));
+    }
+    site.wait_no_volume_problem();
+}

@@ -101,14 +101,20 @@ impl Site {
         self.up(index, &flags.join(" "));
     }
 
-    /// Starts a host with only these flags, and waits until it can run pods and say what it holds.
-    pub fn up(&mut self, index: usize, flags: &str) {
+    /// Starts a host of any version with only these flags, and waits until it can run pods.
+    pub fn launch(&mut self, index: usize, flags: &str) {
         self.hosts.host(index).spawn_with(&words(flags));
         self.hosts.host(index).wait_ready();
         let host = &self.hosts.all()[index];
         let image = busybox::tarball(self.dir());
         stdout_of(host.kactor(&["image", "import", image.to_str().unwrap()]));
         self.wait_node(host.name(), |it| it == "True");
+    }
+
+    /// Like `launch`, and waits until the host can say what it holds.
+    pub fn up(&mut self, index: usize, flags: &str) {
+        self.launch(index, flags);
+        let host = &self.hosts.all()[index];
         let path = format!("/api/v1/nodes/{}/proxy/volumes/copies", host.name());
         let kubectl = self.kubectl();
         let request = kubectl.write_file("request.json", r#"{"withSizes": false}"#);
