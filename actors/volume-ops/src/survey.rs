@@ -339,6 +339,12 @@ impl Survey<'_> {
                 "no backup of it was found; check the flags of the backups, or cancel the restore",
             );
         }
+        if self.record.expects_backup && !self.is_cloning() {
+            let message =
+                "the volume starts empty: it was unused in the snapshot, and no copy was found";
+            let event = Some(("Warning", "VolumeStartsEmpty", message.to_owned()));
+            return self.with_notice(Verdict { event, ..self.release() });
+        }
         let is_unused = self.is_cloning() || is_pending;
         let message = "no directory, trash entry or backup of the volume was found".to_owned();
         self.with_notice(Verdict {

@@ -208,7 +208,7 @@ fn trash_of_any_host_is_kept_until_the_volume_has_outdated_it() {
 #[test]
 fn selected_volume_starts_empty_only_if_its_host_shows_that_it_was_never_used() {
     for (words, directory, year, expected) in [
-        ("a:dir:first", "pending", 2021, "release"),
+        ("a:dir:first", "pending", 2021, "release, newer none, VolumeStartsEmpty"),
         ("a:dir:first", "pending", 2019, "no backup of it"),
         ("a:dir:first", "created", 2021, "no backup of it"),
         ("a:dir:rebuilt", "pending", 2021, "no backup of it"),
