@@ -24,6 +24,7 @@ mod inspect;
 mod kubeconfig;
 mod leave;
 mod peer_connections;
+mod pod_paths;
 mod raft;
 mod recover;
 mod repl;

@@ -11,6 +11,7 @@ mod hosts;
 mod imported_images;
 mod joining;
 mod nat;
+mod pod_paths;
 mod random_faults;
 mod recovery;
 mod released_version;

@@ -113,6 +113,9 @@ pub struct JoinPreview {
     pub role: HostRole,
     pub pod_cidr: String,
     pub service_cidr: String,
+    /// Whether the cluster encrypts pod traffic.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pod_encryption: bool,
 }
 
 /// The response to an accepted [`JoinRequest`].

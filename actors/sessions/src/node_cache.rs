@@ -16,8 +16,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kactor_json::{Value, json};
 use kactor_model::hosts::is_kactor_host;
+use kactor_model::version::GIT_VERSION;
 use kactor_model::well_known::{
-    CONTROL_PLANE_LABEL, FLANNEL_ANNOTATIONS, NAT_ANNOTATION, POD_KEY_ANNOTATION,
+    CONTROL_PLANE_LABEL, FLANNEL_ANNOTATIONS, NAT_ANNOTATION, PATH_KEY_ANNOTATION,
+    POD_KEY_ANNOTATION, POD_PATH_ANNOTATION,
 };
 use kactor_protocol::Revision;
 use kactor_protocol::ids::Uid;
@@ -407,8 +409,39 @@ fn summarize_node(node: &[u8]) -> Bytes {
     if !is_kactor_host(&node) {
         summary["metadata"]["creationTimestamp"] = meta["creationTimestamp"].clone();
         mark_as_other_node(&mut summary, &meta["annotations"]);
+    } else {
+        add_path_fields(&mut summary, &node);
     }
     summary.to_string().into()
+}
+
+/// Adds what other hosts need to probe this one and to choose a path to it.
+fn add_path_fields(summary: &mut Value, node: &Value) {
+    const VALUE_BYTES_MAX: usize = 128;
+    let (meta, status) = (&node["metadata"], &node["status"]);
+    // A host that was rolled back keeps its annotation, but answers no probes.
+    let version = status["nodeInfo"]["kubeletVersion"].as_str().unwrap_or_default();
+    let is_rolled_back = version != GIT_VERSION && version.contains("+kactor-0.2.");
+    if is_rolled_back || meta["annotations"].get(PATH_KEY_ANNOTATION).is_none() {
+        return;
+    }
+    if summary["metadata"].get("annotations").is_none() {
+        summary["metadata"]["annotations"] = json!({});
+    }
+    for key in [PATH_KEY_ANNOTATION, POD_PATH_ANNOTATION] {
+        if let Some(value) =
+            meta["annotations"][key].as_str().filter(|it| it.len() <= VALUE_BYTES_MAX)
+        {
+            summary["metadata"]["annotations"][key] = json!(value);
+        }
+    }
+    if meta["labels"].get(CONTROL_PLANE_LABEL).is_some() {
+        summary["metadata"]["labels"] = json!({CONTROL_PLANE_LABEL: ""});
+    }
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    if conditions.any(|it| it["type"] == "Ready" && it["status"] == "Unknown") {
+        summary["status"]["conditions"] = json!([{"type": "Ready", "status": "Unknown"}]);
+    }
 }
 
 /// Adds what a host needs to reach the pods of a node that is not a kactor host. An empty version marks such a node.

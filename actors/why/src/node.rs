@@ -5,6 +5,7 @@ use std::time::Duration;
 use kactor_json::Value;
 use kactor_model::hosts::is_kactor_host;
 use kactor_model::taints::tolerates;
+use kactor_model::well_known::PATH_FALLBACKS_ANNOTATION;
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 
@@ -21,7 +22,10 @@ const PRESSURE_CONDITIONS: [(&str, &str); 7] = [
     ),
     ("MemoryPressure", "Free memory on the host; `kubectl top pods -A` shows what pods use."),
     ("PIDPressure", "Find the pod or program that starts too many processes on the host."),
-    ("HostNetworkProblem", "Run `kactor doctor` on the host; it prints the command to run."),
+    (
+        "HostNetworkProblem",
+        "Run `kactor doctor` on the host; it prints the command to run. `kactor links` shows the paths to other hosts.",
+    ),
     ("NetworkUnavailable", "Check the network plugin on the host."),
     ("PodRuntimeProblem", "Repair the reported problem on the host; `kactor doctor` checks it."),
     (PROTECTION_DISABLED, "Repair the reported problem on the host."),
@@ -57,8 +61,13 @@ pub(crate) fn explain(node: &Value) -> Finding {
             .with_fix("Install the cloud controller manager, or check its log.")
             .with_link(node, "not initialized");
     }
+    let fallbacks = node["metadata"]["annotations"][PATH_FALLBACKS_ANNOTATION].as_str();
+    let paths =
+        fallbacks.map(|it| format!(" Its pods use fallback paths to {it}.")).unwrap_or_default();
     match condition(node, "Ready", "True") {
-        Some(_) => Finding::healthy(format!("Node {name} is Ready and reports no problems.")),
+        Some(_) => {
+            Finding::healthy(format!("Node {name} is Ready and reports no problems.{paths}"))
+        }
         None => Finding::waiting(format!("Node {name} has not reported its status yet.")),
     }
 }

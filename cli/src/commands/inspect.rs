@@ -14,7 +14,7 @@ use kactor_protocol::inspection::InspectionReply;
 
 pub(super) use self::locate::locate;
 use super::insight::{InspectRequest, parse_actor_name, send};
-use super::{checksum, peer_connections, raft, work};
+use super::{checksum, peer_connections, pod_paths, raft, work};
 use crate::flags::{InspectCommand, OutputFormat};
 use crate::print;
 
@@ -63,14 +63,28 @@ async fn execute(
         let state = report.state.as_deref().context(
             "timed out waiting for the host to report its connections and certificates; try again",
         )?;
-        let state: Value = serde_json::from_str(state)
+        let mut state: Value = serde_json::from_str(state)
             .context("failed to parse the host's report of its connections and certificates")?;
+        let paths = match command {
+            InspectCommand::Links { .. } => pod_paths::fetch(client, request.host.clone()).await,
+            _ => None,
+        };
         match (output, command) {
-            (OutputFormat::Json, _) => print::json(&state),
+            (OutputFormat::Json, _) => {
+                if let Some(paths) = &paths {
+                    state["podPaths"] = kactor_json::to_value(paths)?;
+                }
+                print::json(&state);
+            }
             (OutputFormat::Text, InspectCommand::Certs { .. }) => {
                 print!("{}", peer_connections::render_certificates(&parse(&state)?))
             }
-            (OutputFormat::Text, _) => print!("{}", peer_connections::render(&parse(&state)?)),
+            (OutputFormat::Text, _) => {
+                print!("{}", peer_connections::render(&parse(&state)?));
+                if let Some(paths) = &paths {
+                    print!("\n{}", paths.render());
+                }
+            }
         }
         return Ok(ExitCode::SUCCESS);
     }

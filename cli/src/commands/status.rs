@@ -22,7 +22,7 @@ use kactor_text::format::{error_chain, format_bytes, format_duration, format_mic
 use kactor_text::terminal::escape;
 
 use super::why::ClientReader;
-use super::{peer_connections, raft};
+use super::{peer_connections, pod_paths, raft};
 use crate::flags::{ConnectArgs, OutputFormat, StatusArgs};
 use crate::print;
 use crate::progress::Progress;
@@ -41,6 +41,12 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         };
         if report.status.is_serving && report.status.control().is_some() {
             report.workloads = Some(check_workloads(&args.connect).await);
+        }
+        if args.connect.output == OutputFormat::Text
+            && !report.status.links.connections.is_empty()
+            && let Ok(client) = args.connect.client()
+        {
+            report.pod_paths = pod_paths::fetch(&client, None).await.and_then(|it| it.summary);
         }
         Ok(report)
     })?;
@@ -105,12 +111,20 @@ struct StatusReport {
     transfers: BTreeMap<String, TransferReport>,
     /// `None` on a host that does not serve the Kubernetes API.
     workloads: Option<WorkloadSummary>,
+    pod_paths: Option<String>,
 }
 
 impl StatusReport {
     fn new(response: Value, pid: Option<u32>) -> anyhow::Result<Self> {
         let status: HostStatus = parse(&response)?;
-        Ok(Self { transfers: outgoing_transfers(&status), response, status, pid, workloads: None })
+        Ok(Self {
+            transfers: outgoing_transfers(&status),
+            response,
+            status,
+            pid,
+            workloads: None,
+            pod_paths: None,
+        })
     }
 
     /// Merges in what only the leader knows: the other hosts' lag, and which of them are not responding.
@@ -255,6 +269,7 @@ fn render(report: &StatusReport) -> String {
         rows.extend(control.snapshots.as_ref().map(|it| ("backup", snapshot_summary(it))));
     }
     rows.extend(peer_connections::summary(&status.links).map(|it| ("links", it)));
+    rows.extend(report.pod_paths.clone().map(|it| ("paths", it)));
     rows.extend(report.workloads.as_ref().and_then(|it| Some(("apps", it.describe()?))));
     rows.push(("verdict", verdict));
     let line = |(name, value): &(&str, String)| format!("{name:<8} {}\n", escape(value));

@@ -13,7 +13,7 @@ use kactor_data_dir::identity::given_keys;
 use kactor_data_dir::{DataDir, LockHolder, integrity, quarantine, reserved_space};
 use kactor_host::join::{self, JoinOptions, JoinTarget};
 use kactor_host::network::pod_encryption::{self, PodEncryption};
-use kactor_host::network::pod_network::needs_network;
+use kactor_host::network::pod_network::{self, needs_network};
 use kactor_host::network::{free_port, nat};
 use kactor_host::upgrade::installer::UpgradeRestart;
 use kactor_host::{data_disk, rejoin, replica};
@@ -96,6 +96,13 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     if join_target.is_none() {
         check_against_cluster(args, &dir, &options, identity.as_ref())?;
     }
+    let inherits_encryption =
+        identity.is_none() && preview.as_ref().is_some_and(|it| it.pod_encryption);
+    let encryption = args.pod_encryption.or(inherits_encryption.then_some(PodEncryption::On));
+    if inherits_encryption {
+        let network = pod_network::validate(&dir, args.network, options.runtime)?;
+        pod_encryption::validate(&dir, encryption, network)?;
+    }
     reserved_space::release_if_disk_is_full(&check_env, &dir);
     let lock = dir.lock(&holder)?;
     dir.check_not_interrupted()?;
@@ -122,11 +129,10 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     let run_host = async {
         // Once the join is saved, a start needs no flags, and must not run without the encryption that was asked for.
         if let Some(JoinPreview { pod_cidr: pods, service_cidr: services, .. }) = &preview
-            && args.pod_encryption == Some(PodEncryption::On)
+            && encryption == Some(PodEncryption::On)
             && needs_network(options.runtime)
         {
-            pod_encryption::apply(&env, &dir, args.pod_encryption, options.nat, pods, services)
-                .await?;
+            pod_encryption::apply(&env, &dir, encryption, options.nat, pods, services).await?;
         }
         let identity = match &join_target {
             Some(target) if must_join => Some(join_cluster(&env, &dir, target, &options).await?),

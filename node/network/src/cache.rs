@@ -7,7 +7,7 @@
 //! See Kubernetes' pkg/proxy/endpointslicecache.go and topology.go.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use kactor_json::Value;
 use kactor_model::well_known::{GATEWAY_ANNOTATION, HEADLESS_LABEL};
@@ -22,6 +22,7 @@ use crate::dns::forwarders::{self, Forwarders};
 use crate::dns::zone::custom_records::{self, CustomRecords};
 use crate::encryption::KEY_ANNOTATION;
 use crate::ipam::Protocol;
+use crate::paths::PathChoice;
 use crate::peering::NodePeering;
 
 mod error;
@@ -50,6 +51,8 @@ pub struct NetworkCache {
     has_ipv6: bool,
     /// The pod CIDRs of the whole cluster. Empty until they are set.
     pub(crate) cluster_cidrs: Vec<Cidr>,
+    /// The path to each other host, by the gateway address of its pods.
+    pub(crate) path_choices: BTreeMap<Ipv4Addr, PathChoice>,
 }
 
 /// The fields of a Service that DNS and proxying need.

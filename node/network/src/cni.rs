@@ -310,10 +310,39 @@ impl CniRunner {
         }
     }
 
+    /// Runs DEL for the recorded plugins, and also for the current ones if the configuration has changed. Uninstallers
+    /// rely on that, because containerd uses only the current ones.
     async fn tear_down(&self, uid: &str, record: &CniAttachment) -> Result<(), CniError> {
-        let result = record.result.as_ref().filter(|_| record.network.is_at_least("0.4.0"));
-        for plugin in record.network.plugins.iter().rev() {
-            self.run(CniOperation::Del, (uid, record), plugin, result).await?;
+        let config = self.load_config().ok();
+        let has_config = config.is_some();
+        let changed = config.filter(|it| *it != record.network);
+        let current = changed.map(|network| CniAttachment { network, ..record.clone() });
+        let uses = |it: &CniAttachment, name: &str| {
+            it.network.plugins.iter().any(|it| plugin_type(it) == name)
+        };
+        let attachments: Vec<&CniAttachment> = std::iter::once(record).chain(&current).collect();
+        for attachment in attachments {
+            let network = &attachment.network;
+            let has_format =
+                network.is_at_least("0.4.0") && network.version == record.network.version;
+            let result = record.result.as_ref().filter(|_| has_format);
+            for plugin in network.plugins.iter().rev() {
+                let Err(error) =
+                    self.run(CniOperation::Del, (uid, attachment), plugin, result).await
+                else {
+                    continue;
+                };
+                // A plugin that was uninstalled, or that never saw this pod, may fail forever.
+                let name = plugin_type(plugin);
+                let is_installed = match &current {
+                    Some(current) => uses(current, name),
+                    None => has_config || !matches!(error, CniPluginError::NotFound { .. }),
+                };
+                if is_installed && uses(record, name) {
+                    return Err(error.into());
+                }
+                tracing::warn!(uid, error = %ErrorChain(&error), "ignoring a failed CNI DEL, because the plugin was added or removed after the pod started");
+            }
         }
         let record_error = |source| CniError::Record { uid: uid.to_owned(), source };
         self.records.remove(uid).map_err(record_error)

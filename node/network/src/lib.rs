@@ -29,6 +29,7 @@ pub mod nat;
 pub mod netns;
 pub mod network;
 pub mod nft;
+pub mod paths;
 pub mod peering;
 pub mod policies;
 pub mod prober;

@@ -35,6 +35,7 @@ use crate::cidr::{Cidr, IpFamily};
 use crate::cni::{self, CniRunner};
 use crate::dns::zone::{ClusterDomainError, DNS_INDEX, DnsZone};
 use crate::dns::{DNS_PORT, DnsServer};
+use crate::encryption::{self, EncryptionSettings};
 use crate::ipam::{HostPortMapping, PodIpam};
 use crate::links::{self, BridgeConfig};
 use crate::names::NetworkNames;
@@ -47,9 +48,10 @@ use self::encryption_status::EncryptionReporter;
 use self::error::NodeNetworkError;
 use self::load_balancer_sync::LoadBalancerSync;
 pub use self::overrides::NetworkOverrides;
+use self::path_prober::PathProberInput;
 use self::policy_sync::PolicySync;
 use self::problems::NetworkProblems;
-use self::route_sync::PodEncryptionState;
+use self::route_sync::PeerState;
 
 mod cluster_dns;
 mod cni_mode;
@@ -59,9 +61,11 @@ mod encrypted_tunnel;
 mod encryption_status;
 mod error;
 mod host_firewall;
+mod kernel_watch;
 mod leftover_monitor;
 mod load_balancer_sync;
 mod overrides;
+mod path_prober;
 mod peering_sync;
 mod pod_dialer;
 mod policy_sync;
@@ -169,10 +173,15 @@ pub struct NodeNetwork {
     routes_applied: watch::Sender<u64>,
     /// Notified when the kernel may lack routes that were written.
     routes_lost: Notify,
+    /// Notified when anyone has changed one of this node's nftables tables.
+    tables_changed: watch::Sender<()>,
+    wake_firewall: Notify,
+    peer_state: PeerState,
+    path_prober: PathProberInput,
     routes_problem: Mutex<Option<String>>,
     /// What this Node should announce to nodes that are not kactor hosts. `None` until the routes are written.
     peering_annotations: Mutex<Option<crate::peering::PeeringAnnotations>>,
-    encryption: Option<PodEncryptionState>,
+    encryption: Option<EncryptionSettings>,
     encryption_reporter: Arc<EncryptionReporter>,
     policy_sync: PolicySync,
     load_balancer_sync: LoadBalancerSync,
@@ -212,7 +221,7 @@ impl NodeNetwork {
         };
         let cni = config.cni.clone().map(|it| Arc::new(CniRunner::new(env.clone(), it)));
         let encryption =
-            PodEncryptionState::load(&env, &config.data_dir).map_err(NetworkError::Encryption)?;
+            encryption::read(&*env.disk, &config.data_dir).map_err(NetworkError::Encryption)?;
         let network = Arc::new_cyclic(|this| Self {
             names: NetworkNames::for_node(&config.node_id),
             env,
@@ -238,6 +247,10 @@ impl NodeNetwork {
             problems: NetworkProblems::default(),
             wake_routes: Notify::new(),
             routes_lost: Notify::new(),
+            tables_changed: watch::Sender::default(),
+            wake_firewall: Notify::new(),
+            peer_state: PeerState::default(),
+            path_prober: PathProberInput::default(),
             routes_applied: watch::Sender::new(0),
             routes_problem: Mutex::new(None),
             peering_annotations: Mutex::new(None),
@@ -363,7 +376,7 @@ impl NodeNetwork {
             nft::probe_family(IpFamily::V6, &self.names.table)
                 .map_err(NodeNetworkError::Ipv6Unsupported)?;
         }
-        self.remove_stale_encryption()?;
+        self.adopt_earlier_routes()?;
         if let Some(cni) = &self.cni {
             nft::remove(&self.names.dns_table())?;
             return self.configure_cni_mode(cni, (cidr, cidr6));
@@ -463,6 +476,7 @@ impl NodeNetwork {
         // Add the accept rules to the host's firewall before the node is ready, so that the first pod is not blocked.
         // The task `network/firewall` retries and reports a failure.
         let _ = self.add_firewall_rules(&mut FirewallRuleWriter::default());
+        this.start_kernel_watch();
         this.start_firewall_sync();
         this.start_service_sync();
         if self.cni.is_none() {

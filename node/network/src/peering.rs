@@ -9,10 +9,15 @@ use std::net::Ipv4Addr;
 
 use kactor_json::Value;
 use kactor_model::hosts::is_kactor_version;
-use kactor_model::well_known::{CONTROL_PLANE_LABEL, DNS_ENDPOINT_ANNOTATION, FLANNEL_ANNOTATIONS};
+use kactor_model::well_known::{
+    CONTROL_PLANE_LABEL, DNS_ENDPOINT_ANNOTATION, FLANNEL_ANNOTATIONS, PATH_FALLBACKS_ANNOTATION,
+    PATH_KEY_ANNOTATION, POD_PATH_ANNOTATION,
+};
+use kactor_quic::packet_tunnel::PublicKey;
 use serde::Deserialize;
 
 use crate::nat::{NAT_ANNOTATION, Nat};
+use crate::paths::PathKind;
 
 const VNI_MAX: u32 = (1 << 24) - 1;
 
@@ -66,6 +71,14 @@ pub struct NodePeering {
     pub nat: Nat,
     /// Whether the node is on a control host, and so relays the pod traffic of hosts behind NAT.
     pub is_relay: bool,
+    /// Set if the host answers probes.
+    pub path_key: Option<PublicKey>,
+    pub pinned_path: Option<PathKind>,
+    pub has_invalid_pin: bool,
+    /// Known only of this host's own Node.
+    pub path_fallbacks: Option<String>,
+    /// The control plane has lost contact with the node.
+    pub is_down: bool,
 }
 
 pub fn annotation_keys() -> impl Iterator<Item = &'static str> {
@@ -91,7 +104,24 @@ impl NodePeering {
         let nat: Nat = nat.and_then(|it| it.parse().ok()).unwrap_or_default();
         let is_control_host = node["metadata"]["labels"].get(CONTROL_PLANE_LABEL).is_some();
         let is_relay = is_kactor_host && is_control_host && nat != Nat::Outbound;
-        Self { is_kactor_host, created_at, annotations, flannel, nat, is_relay }
+        let of_host = |key: &'static str| {
+            node["metadata"]["annotations"][key].as_str().filter(|_| is_kactor_host)
+        };
+        let pin = of_host(POD_PATH_ANNOTATION).map(PathKind::parse);
+        let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+        Self {
+            is_kactor_host,
+            created_at,
+            annotations,
+            flannel,
+            nat,
+            is_relay,
+            path_key: of_host(PATH_KEY_ANNOTATION).and_then(PublicKey::parse),
+            pinned_path: pin.flatten(),
+            has_invalid_pin: pin == Some(None),
+            path_fallbacks: of_host(PATH_FALLBACKS_ANNOTATION).map(str::to_owned),
+            is_down: conditions.any(|it| it["type"] == "Ready" && it["status"] == "Unknown"),
+        }
     }
 }
 

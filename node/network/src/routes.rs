@@ -1,5 +1,5 @@
-//! Plans the routes to other nodes' pods: a direct route if both hosts share a link, otherwise VXLAN. IPv6 always uses
-//! the tunnel, which runs over IPv4, so hosts need no IPv6 address. See `encrypted` for `--pod-encryption`.
+//! Plans the routes to other nodes' pods: a direct route if both hosts share a link, otherwise VXLAN, unless `paths` has
+//! chosen differently. IPv6 has no direct routes, so hosts need no IPv6 address. See `encrypted` for `--pod-encryption`.
 //!
 //! No IO: `links::remote` installs them. A peer's tunnel addresses are derived from its pod CIDR
 //! (`VxlanPeer::next_hop_v4`, `VxlanPeer::mac`), so hosts agree on them without coordination. A node without usable
@@ -14,6 +14,7 @@ use crate::nat::Nat;
 use crate::peering::NodePeering;
 
 pub mod encrypted;
+pub mod host_paths;
 pub mod other_nodes;
 
 /// Size of the outer headers: Ethernet, IPv4, UDP and VXLAN.
@@ -23,7 +24,7 @@ const MTU_DEFAULT: u32 = 1500;
 const MTU_MIN: u32 = 576;
 /// The minimum MTU for IPv6. The kernel disables IPv6 on a device with a lower MTU, so the tunnel keeps this MTU and
 /// the outer packets are fragmented instead.
-const MTU_IPV6_MIN: u16 = 1280;
+pub(crate) const MTU_IPV6_MIN: u16 = 1280;
 /// Maximum number of problems to report.
 const PROBLEMS_MAX: usize = 8;
 
@@ -53,6 +54,16 @@ pub struct PodRoutes {
     pub direct: BTreeMap<Cidr, DirectRoute>,
     pub tunneled: BTreeMap<Cidr, VxlanPeer>,
     pub tunnel_mtu: u32,
+    /// Set while VXLAN is the usual path to some pods. A router or a second interface may then change a peer's address.
+    pub accepts_any_vxlan_source: bool,
+    /// Direct routes that only probes use.
+    pub standby_direct: BTreeMap<Cidr, DirectRoute>,
+    /// The gateway addresses that only probes reach through VXLAN.
+    pub standby_vxlan: BTreeMap<Ipv4Addr, VxlanPeer>,
+    /// The encrypted tunnel, for the hosts that nothing else reaches.
+    pub fallback: encrypted::EncryptedRoutes,
+    pub reduced_mtu: BTreeSet<Cidr>,
+    pub paths: host_paths::PathPeers,
     /// Set while some node runs flannel.
     pub flannel: Option<other_nodes::FlannelRoutes>,
     /// Set while some node is not a kactor host.
@@ -109,22 +120,13 @@ pub fn plan(local: &LocalNetworks<'_>, cache: &NetworkCache) -> PodRoutes {
     let mut out = PodRoutes { tunnel_mtu, problems, ..PodRoutes::default() };
     other_nodes::plan(local, cache, &nodes, &mut out);
     out.problems.truncate(PROBLEMS_MAX);
-    let hosts =
-        nodes.into_iter().filter(|it| it.peering.is_kactor_host && it.peering.nat != Nat::Outbound);
-    for RemoteNode { host, link, next_hop_v4, networks, .. } in hosts {
-        for cidr in networks {
-            match link.filter(|_| cidr.family() == IpFamily::V4) {
-                Some(link) => drop(out.direct.insert(cidr, DirectRoute { via: host, link })),
-                None => drop(out.tunneled.insert(cidr, VxlanPeer { host, next_hop_v4 })),
-            }
-        }
-    }
+    host_paths::plan(local, cache, &nodes, &mut out);
     out
 }
 
 impl PodRoutes {
     pub fn is_empty(&self) -> bool {
-        self.direct.is_empty() && self.tunneled.is_empty() && self.dns_clients.is_none()
+        self.paths.is_empty() && self.dns_clients.is_none()
     }
 
     /// Returns the distinct VXLAN peers.
@@ -138,7 +140,7 @@ struct RemoteNode<'a> {
     name: &'a str,
     public_key: Option<&'a str>,
     peering: &'a NodePeering,
-    /// Unspecified for a host with `Nat::Outbound`.
+    /// Unspecified for a host that cannot be dialed.
     host: Ipv4Addr,
     /// The local link that `host` is directly reachable on.
     link: Option<u32>,
@@ -179,10 +181,16 @@ fn remote_nodes<'a>(
         // Another node on this host has its bridge here, so the kernel already has a route. Behind a NAT, an equal
         // address belongs to another network.
         let is_local = |it: &Ipv4Addr| local.host_addresses.iter().any(|own| own.address == *it);
-        if !is_behind_nat && usable.iter().any(is_local) {
-            continue;
+        let has_own_address = !is_behind_nat && usable.iter().any(is_local);
+        if has_own_address {
+            let has_bridge = node.pod_cidrs[0].ipv4_address_at(1).as_ref().is_some_and(is_local);
+            if has_bridge || node.peering.path_key.is_none() {
+                continue;
+            }
+            usable.clear();
         }
-        let undialed = (node.peering.nat == Nat::Outbound).then_some((Ipv4Addr::UNSPECIFIED, None));
+        let undialed = (has_own_address || node.peering.nat == Nat::Outbound)
+            .then_some((Ipv4Addr::UNSPECIFIED, None));
         let Some((host, link)) = pick_address(local, &usable).or(undialed) else {
             problems.push(format!("node {name} has no usable address"));
             continue;

@@ -12,7 +12,7 @@ const HOSTS: [&str; 3] = ["host-1", "host-2", "host-3"];
 
 /// A pod and a Service named after their host. The page takes many full packets. Once `peer` holds an address, the pod
 /// sends the lines of `sent` to that pod's `received`, over a single connection.
-const WORKLOAD: &str = r#"
+pub(super) const WORKLOAD: &str = r#"
 apiVersion: v1
 kind: Pod
 metadata: {name: HOST, labels: {app: HOST}}
@@ -46,9 +46,9 @@ fn wait_for_shell(kubectl: &Kubectl, pod: &str, script: &str, suffix: &str) {
         .wait_for(&["exec", pod, "--", "sh", "-c", script], |it| it.trim_end().ends_with(suffix));
 }
 
-fn check_pods_reach_each_other(kubectl: &Kubectl) {
-    for from in HOSTS {
-        for to in HOSTS.into_iter().filter(|it| *it != from) {
+pub(super) fn check_pods_reach_each_other(kubectl: &Kubectl, hosts: &[&str]) {
+    for from in hosts {
+        for to in hosts.iter().filter(|it| *it != from) {
             let script = format!(
                 r"printf 'GET / HTTP/1.0\r\n\r\n' | nc -w 2 {to}.default.svc.cluster.local 80"
             );
@@ -120,7 +120,7 @@ fn workers_behind_nat_are_relayed_and_survive_new_mappings() {
         kubectl.set_up(&WORKLOAD.replace("HOST", host.name()));
     }
     kubectl.ok(&["wait", "--for=condition=Ready", "pod", "--all", "--timeout=120s"]);
-    check_pods_reach_each_other(&kubectl);
+    check_pods_reach_each_other(&kubectl, &HOSTS);
     let peer = kubectl.field("pod/host-3", ".status.podIP");
     wait_for_shell(&kubectl, "host-2", &format!("echo {peer} > peer"), "");
     check_relayed_connection(&kubectl, "first");
@@ -129,7 +129,7 @@ fn workers_behind_nat_are_relayed_and_survive_new_mappings() {
     homes[0].reconnect(102);
     homes[1].reconnect(3);
     check_relayed_connection(&kubectl, "second");
-    check_pods_reach_each_other(&kubectl);
+    check_pods_reach_each_other(&kubectl, &HOSTS);
     check_api_and_pod_reach_each_other(&kubectl, "host-2");
 
     // The setting is saved.
@@ -215,7 +215,7 @@ fn large_packets_pass_if_the_mtu_grows_during_a_handshake() {
         "status": {"nodeInfo": {"kubeletVersion": version}},
     });
     kubectl.set_up(&home.to_string());
-    check_pods_reach_each_other(&kubectl);
+    check_pods_reach_each_other(&kubectl, &HOSTS);
     let key_of = |name: &str| {
         kubectl.field(&format!("node/{name}"), r".metadata.annotations.kactor\.dev/pod-key")
     };
@@ -246,5 +246,5 @@ fn large_packets_pass_if_the_mtu_grows_during_a_handshake() {
     for name in HOSTS {
         kubectl.set_up(&WORKLOAD.replace("HOST", name));
     }
-    check_pods_reach_each_other(&kubectl);
+    check_pods_reach_each_other(&kubectl, &HOSTS);
 }

@@ -93,7 +93,7 @@ fn wait_external_page(page: &str) {
     });
 }
 
-/// The second host joined without `--pod-encryption`.
+/// The second host joined with `--pod-encryption off`.
 fn check_mismatch_is_reported_and_flag_persists(hosts: &mut TestHosts, kubectl: &Kubectl) {
     let message = "host-1 encrypts and host-2 does not";
     let events = ["get", "events", "--field-selector", "reason=PodsNotReached"];
@@ -137,7 +137,11 @@ fn encryption_policy_and_failover_of_load_balancer_and_pvc() {
     let pool = format!("{LOAD_BALANCER_IP}-{LOAD_BALANCER_IP}");
     hosts.host(0).spawn_with(&["--pod-encryption", "on", "--load-balancer-pool", &pool]);
     hosts.host(0).wait_ready();
-    hosts.join(1, "worker");
+    let join_args = hosts.join_args("worker");
+    let mut args = vec!["--pod-encryption", "off"];
+    args.extend(join_args.iter().map(String::as_str));
+    hosts.host(1).spawn_with(&args);
+    hosts.host(1).wait_ready();
     for host in hosts.all() {
         let tarball = busybox::tarball(host.dir());
         let imported = host.kactor(&["image", "import", tarball.to_str().unwrap()]);

@@ -62,6 +62,12 @@ pub const GATEWAY_ANNOTATION: &str = "kactor.dev/gateway";
 // Pod network and DNS.
 /// On a Node that encrypts pod traffic: its public key. The other nodes get it from their Node watch.
 pub const POD_KEY_ANNOTATION: &str = "kactor.dev/pod-key";
+/// On the Node of a host that answers path probes: the public key of its tunnel, whether or not it encrypts all traffic.
+pub const PATH_KEY_ANNOTATION: &str = "kactor.dev/path-key";
+/// Set by the user on a Node: the path of pod traffic between it and every other host.
+pub const POD_PATH_ANNOTATION: &str = "kactor.dev/pod-path";
+/// On a Node: the first few hosts that it does not reach by the usual path, as text for people.
+pub const PATH_FALLBACKS_ANNOTATION: &str = "kactor.dev/path-fallbacks";
 /// The value of `--nat` on a Node's host, unless it is `off`.
 pub const NAT_ANNOTATION: &str = "kactor.dev/nat";
 /// Marks the Node of a control host. NodeRestriction forbids a node to set it.

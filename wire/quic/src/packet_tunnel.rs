@@ -136,6 +136,10 @@ impl PacketTunnel {
         self.key
     }
 
+    pub fn remote_address(&self) -> SocketAddr {
+        self.connection.remote_address()
+    }
+
     /// Sends a packet. As on a physical link, it is silently dropped if it is too large or the tunnel is closed.
     pub fn send(&self, packet: Bytes) {
         let _ = self.connection.send_datagram(packet);

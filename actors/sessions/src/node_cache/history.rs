@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kactor_model::well_known::NAT_ANNOTATION;
+use kactor_model::well_known::{NAT_ANNOTATION, PATH_KEY_ANNOTATION};
 use kactor_protocol::Revision;
 use kactor_store::{Change, ClusterState};
 
@@ -86,7 +86,10 @@ impl NodeCacheState {
 fn has_newer_fields(summary: &[u8]) -> bool {
     let summary = kactor_json::parse(summary).unwrap_or_default();
     let meta = &summary["metadata"];
-    meta.get("labels").is_some() || meta["annotations"].get(NAT_ANNOTATION).is_some()
+    meta.get("labels").is_some()
+        || [NAT_ANNOTATION, PATH_KEY_ANNOTATION]
+            .into_iter()
+            .any(|it| meta["annotations"].get(it).is_some())
 }
 
 #[cfg(test)]

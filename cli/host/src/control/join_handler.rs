@@ -202,6 +202,7 @@ impl JoinHandler {
         let role = self.records.preview_join(&joining_host, id, &self.voters(), deadline).await;
         Ok(JoinPreview {
             role: role.map_err(to_status)?,
+            pod_encryption: crate::network::pod_encryption::is_on(&self.env, &self.dir, None),
             pod_cidr: self.pod_cidr.clone(),
             service_cidr: self.service_cidr.clone(),
         })

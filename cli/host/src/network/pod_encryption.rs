@@ -1,6 +1,7 @@
 //! `up --pod-encryption`: whether this host encrypts pod traffic to other hosts.
 //!
 //! The setting is stored in each host's data directory, so it cannot be turned off through the API.
+//! A new host inherits it from the control host that it joins.
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;

@@ -206,6 +206,26 @@ fn damaged_record_is_torn_down_with_the_current_config() {
 }
 
 #[test]
+fn uninstalled_plugin_blocks_no_del_and_current_plugins_get_it() {
+    // Its program is gone, does nothing, or fails without its daemon.
+    for leftover in [None, Some("exit 0"), Some("exit 3")] {
+        let fixture = CniFixture::new(&["old", "new"], &[("old.ADD", PRINT_RESULT)]);
+        fixture.configure(&json!([{ "type": "old" }]));
+        fixture.add(LONG_TIMEOUT, &pod_request()).unwrap();
+        fixture.configure(&json!([{ "type": "new", "capabilities": { "portMappings": true } }]));
+        match leftover {
+            Some(script) => fs::write(fixture.path("old.DEL"), script).unwrap(),
+            None => fs::remove_file(fixture.path("old")).unwrap(),
+        }
+        fixture.del().unwrap();
+        let (call, input) = fixture.calls().pop().unwrap();
+        assert!(call.starts_with("DEL new"), "{call}");
+        assert!(input["runtimeConfig"].to_string().contains("8080"), "{input}");
+        assert!(fixture.runner(LONG_TIMEOUT).attachments().is_empty());
+    }
+}
+
+#[test]
 fn failed_del_can_be_retried() {
     let fixture = CniFixture::new(&["one"], &[("one.ADD", PRINT_RESULT), ("one.DEL", "exit 3")]);
     fixture.configure(&json!([{ "type": "one" }]));

@@ -8,6 +8,14 @@ use crate::names::NetworkNames;
 
 pub(super) const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 
+pub fn is_forwarding_off(family: IpFamily) -> bool {
+    let path = match family {
+        IpFamily::V4 => IP_FORWARD,
+        IpFamily::V6 => "/proc/sys/net/ipv6/conf/all/forwarding",
+    };
+    std::fs::read_to_string(path).is_ok_and(|it| it.trim() == "0")
+}
+
 /// Sets the sysctls that have a wrong value. A failure does not affect the others, and the first one is returned.
 pub fn restore(names: &NetworkNames, families: &[IpFamily]) -> Result<(), LinkError> {
     let mut result = set_sysctl(IP_FORWARD, "1");

@@ -17,11 +17,14 @@ use super::vxlan_neighbor::VxlanNeighbor;
 use super::{LinkError, host_sysctls, set_sysctl, tun};
 use crate::cidr::{Cidr, IpFamily, ipv4};
 use crate::names::NetworkNames;
+use crate::paths::probe::REDUCED_MTU;
+use crate::paths::{PathChoice, PathKind};
 use crate::peering::FlannelBackend;
-use crate::routes::{HostAddress, PodRoutes, encrypted, vxlan_mac};
+use crate::routes::host_paths::PathDevice;
+use crate::routes::{DirectRoute, HostAddress, MTU_IPV6_MIN, PodRoutes, encrypted, vxlan_mac};
 
 /// The route protocol number that identifies kactor's routes. Unassigned in iproute2's rt_protos.
-const PROTOCOL: u8 = 107;
+pub(super) const PROTOCOL: u8 = 107;
 /// The VXLAN port that other CNI plugins use, which firewalls configured for Kubernetes already allow.
 pub const TUNNEL_PORT: u16 = 8472;
 
@@ -36,6 +39,10 @@ pub struct TunnelEndpoint {
 }
 
 impl TunnelEndpoint {
+    fn tun_route(&self, destination: Cidr) -> KernelRoute {
+        KernelRoute::new(destination, None, self.gateway_of(destination.family()))
+    }
+
     fn gateway_of(&self, family: IpFamily) -> Option<IpAddr> {
         match family {
             IpFamily::V4 => Some(self.gateway.into()),
@@ -88,28 +95,25 @@ pub fn sync(
     let mut netlink = RouteSocket::open()?;
     let mut errors = Vec::new();
     let mut desired = Vec::new();
-    if !routes.tunneled.is_empty() {
-        let next_hop =
-            ipv4(endpoint.pod_cidr.first_address()).expect("a node's primary pod CIDR is IPv4");
-        let vxlan =
-            VxlanDevice { name: &names.tunnel, vni: endpoint.vni, mac: vxlan_mac(next_hop) };
-        let device = set_up_tunnel(&mut netlink, &vxlan, endpoint, routes.tunnel_mtu)?;
-        let neighbors = routes.tunneled.iter().flat_map(|(destination, peer)| {
-            vxlan_entries(peer.next_hop(destination.family()), peer.mac(), peer.host)
-        });
-        errors.extend(sync_vxlan_neighbors(&mut netlink, device, &neighbors.collect(), prune)?);
-        let tunneled = routes.tunneled.iter().map(|(destination, peer)| {
-            let family = destination.family();
-            let route = KernelRoute::new(
-                *destination,
-                Some(peer.next_hop(family)),
-                endpoint.gateway_of(family),
-            );
-            (device, KernelRoute { on_link: family == IpFamily::V4, ..route })
-        });
-        desired.extend(tunneled);
+    // A device that only probes would use may be unavailable. They are then lost, and another path is chosen.
+    match sync_vxlan(&mut netlink, names, endpoint, routes, prune) {
+        Ok((tunneled, rejected)) => {
+            desired.extend(tunneled);
+            errors.extend(rejected);
+        }
+        Err(error) => errors.extend((!routes.tunneled.is_empty()).then_some(error)),
+    }
+    let networks = &routes.fallback.networks;
+    if routes.fallback.is_enabled() {
+        match set_up_tun(&mut netlink, names, endpoint, routes.fallback.mtu) {
+            Ok(device) => {
+                desired.extend(networks.iter().map(|it| (device, endpoint.tun_route(*it))))
+            }
+            Err(error) => errors.extend((!networks.is_empty()).then_some(error)),
+        }
+        accept_asymmetric_paths(&names.encrypted_tunnel);
     } else if prune {
-        netlink.remove_link(&names.tunnel)?;
+        netlink.remove_link(&names.encrypted_tunnel)?;
     }
     if let Some(flannel) = routes.flannel.as_ref().filter(|it| !it.tunneled.is_empty()) {
         let device = netlink.require_index(&names.flannel_tunnel)?;
@@ -119,12 +123,119 @@ pub fn sync(
             (device, KernelRoute { on_link: true, ..route })
         }));
     }
-    desired.extend(routes.direct.iter().map(|(destination, it)| {
-        (it.link, KernelRoute::new(*destination, Some(it.via.into()), None))
-    }));
-    let mark = RouteMark { protocol: PROTOCOL, metric: names.route_metric };
-    errors.extend(sync_routes(&mut netlink, mark, desired, prune)?);
+    desired.extend(routes.direct.iter().map(direct_route));
+    for (_, route) in desired.iter_mut().filter(|it| routes.reduced_mtu.contains(&it.1.destination))
+    {
+        route.mtu = Some(match route.destination.family() {
+            IpFamily::V4 => REDUCED_MTU,
+            IpFamily::V6 => MTU_IPV6_MIN.into(),
+        });
+    }
+    errors.extend(sync_routes(&mut netlink, route_mark(names), desired, prune)?);
+    let standby = routes.standby_direct.iter().map(direct_route).collect();
+    errors.extend(sync_routes(&mut netlink, standby_mark(names), standby, prune)?);
     errors.into_iter().next().map_or(Ok(()), Err)
+}
+
+fn route_mark(names: &NetworkNames) -> RouteMark {
+    RouteMark { protocol: PROTOCOL, metric: names.route_metric }
+}
+
+/// With its higher metric, a standby route carries only the packets that name its interface.
+fn standby_mark(names: &NetworkNames) -> RouteMark {
+    RouteMark { protocol: PROTOCOL, metric: names.route_metric + (1 << 24) }
+}
+
+fn direct_route((destination, route): (&Cidr, &DirectRoute)) -> (u32, KernelRoute) {
+    (route.link, KernelRoute::new(*destination, Some(route.via.into()), None))
+}
+
+/// Probes arrive on paths that are not in use, and two hosts do not change paths at the same moment. Best effort: the
+/// kernel's default allows both.
+fn accept_asymmetric_paths(link: &str) {
+    let _ = set_sysctl(&format!("/proc/sys/net/ipv4/conf/{link}/rp_filter"), "2");
+}
+
+/// Routes, each with the index of its interface.
+type LinkRoutes = Vec<(u32, KernelRoute)>;
+
+/// Sets up or removes the VXLAN device. Returns the routes into it, and the errors of single neighbor entries.
+fn sync_vxlan(
+    netlink: &mut RouteSocket,
+    names: &NetworkNames,
+    endpoint: &TunnelEndpoint,
+    routes: &PodRoutes,
+    prune: bool,
+) -> Result<(LinkRoutes, Vec<LinkError>), LinkError> {
+    if routes.tunneled.is_empty() && routes.standby_vxlan.is_empty() {
+        if prune {
+            netlink.remove_link(&names.tunnel)?;
+        }
+        return Ok((Vec::new(), Vec::new()));
+    }
+    let next_hop =
+        ipv4(endpoint.pod_cidr.first_address()).expect("a node's primary pod CIDR is IPv4");
+    let vxlan = VxlanDevice { name: &names.tunnel, vni: endpoint.vni, mac: vxlan_mac(next_hop) };
+    let device = set_up_tunnel(netlink, &vxlan, endpoint, routes.tunnel_mtu)?;
+    if !routes.standby_vxlan.is_empty() {
+        accept_asymmetric_paths(&names.tunnel);
+    }
+    // A probe that names the device needs no route: the kernel takes its destination for a neighbor.
+    let standby = routes.standby_vxlan.iter().map(|(gateway, peer)| (IpAddr::V4(*gateway), peer));
+    let in_use = routes.tunneled.iter().map(|(cidr, peer)| (peer.next_hop(cidr.family()), peer));
+    let neighbors =
+        in_use.chain(standby).flat_map(|(hop, it)| vxlan_entries(hop, it.mac(), it.host));
+    let errors = sync_vxlan_neighbors(netlink, device, &neighbors.collect(), prune)?;
+    let tunneled = routes.tunneled.iter().map(|(destination, peer)| {
+        let family = destination.family();
+        let route = KernelRoute::new(
+            *destination,
+            Some(peer.next_hop(family)),
+            endpoint.gateway_of(family),
+        );
+        (device, KernelRoute { on_link: family == IpFamily::V4, ..route })
+    });
+    Ok((tunneled.collect(), errors))
+}
+
+/// Creates the TUN device if needed and returns its index.
+fn set_up_tun(
+    netlink: &mut RouteSocket,
+    names: &NetworkNames,
+    endpoint: &TunnelEndpoint,
+    mtu: u16,
+) -> Result<u32, LinkError> {
+    let name = &names.encrypted_tunnel;
+    if netlink.link_index(name)?.is_none() {
+        tun::open(name)?;
+    }
+    let device =
+        netlink.link(name)?.ok_or_else(|| LinkError::LinkNotFound { name: name.clone() })?;
+    configure_device(netlink, &device, endpoint, mtu.into())?;
+    Ok(device.index)
+}
+
+pub fn path_device(name: &str) -> Result<Option<PathDevice>, LinkError> {
+    Ok(RouteSocket::open()?.link(name)?.map(|it| PathDevice { index: it.index, mtu: it.mtu }))
+}
+
+pub fn count_routes(names: &NetworkNames) -> Result<usize, LinkError> {
+    Ok(RouteSocket::open()?.routes(route_mark(names))?.len())
+}
+
+/// Reads the choices of an earlier run from its routes, by the gateway address of each host's pods.
+pub fn installed_paths(names: &NetworkNames) -> Result<BTreeMap<Ipv4Addr, PathChoice>, LinkError> {
+    let routes = RouteSocket::open()?.routes(route_mark(names))?;
+    let choices = routes.into_iter().filter_map(|(_, route)| {
+        let path = match route.via {
+            None => PathKind::Tunnel,
+            Some(_) if route.on_link => PathKind::Vxlan,
+            Some(_) => PathKind::Direct,
+        };
+        let choice = PathChoice { is_mtu_reduced: route.mtu.is_some(), ..PathChoice::new(path) };
+        Some((route.destination.ipv4_address_at(1)?, choice))
+    });
+    Ok(choices.collect())
 }
 
 /// Sets up or removes the device through which `sync` routes to nodes that use flannel's VXLAN. As in flannel, the next
@@ -161,26 +272,16 @@ pub fn sync_encrypted(
     prune: bool,
 ) -> Result<Vec<Cidr>, LinkError> {
     let mut netlink = RouteSocket::open()?;
-    let name = &names.encrypted_tunnel;
-    if netlink.link_index(name)?.is_none() {
-        tun::open(name)?;
-    }
-    let device =
-        netlink.link(name)?.ok_or_else(|| LinkError::LinkNotFound { name: name.clone() })?;
-    configure_device(&mut netlink, &device, endpoint, routes.mtu.into())?;
-    let mark = RouteMark { protocol: PROTOCOL, metric: names.route_metric };
+    let device = set_up_tun(&mut netlink, names, endpoint, routes.mtu)?;
+    let mark = route_mark(names);
     let mut networks = routes.networks.clone();
     if !prune {
-        let existing = netlink.routes(mark)?.into_iter().filter(|it| it.0 == device.index);
+        let existing = netlink.routes(mark)?.into_iter().filter(|it| it.0 == device);
         networks.extend(existing.map(|it| it.1.destination));
     }
-    let into_device = |destination: &Cidr| {
-        (
-            device.index,
-            KernelRoute::new(*destination, None, endpoint.gateway_of(destination.family())),
-        )
-    };
-    let errors = sync_routes(&mut netlink, mark, networks.iter().map(into_device).collect(), true)?;
+    let desired = networks.iter().map(|it| (device, endpoint.tun_route(*it))).collect();
+    let mut errors = sync_routes(&mut netlink, mark, desired, true)?;
+    errors.extend(sync_routes(&mut netlink, standby_mark(names), Vec::new(), true)?);
     netlink.remove_link(&names.tunnel)?;
     netlink.remove_link(&names.flannel_tunnel)?;
     errors.into_iter().next().map_or(Ok(Vec::from_iter(networks)), Err)
@@ -193,9 +294,10 @@ pub fn remove_encrypted(names: &NetworkNames) -> Result<(), LinkError> {
 
 /// Removes this node's remaining routes. Routes on links that the node created were removed with those links.
 pub(super) fn remove_all(names: &NetworkNames, netlink: &mut RouteSocket) -> Result<(), LinkError> {
-    let mark = RouteMark { protocol: PROTOCOL, metric: names.route_metric };
-    for (index, route) in netlink.routes(mark)? {
-        netlink.remove_route(index, &route)?;
+    for mark in [route_mark(names), standby_mark(names)] {
+        for (index, route) in netlink.routes(mark)? {
+            netlink.remove_route(index, &route)?;
+        }
     }
     Ok(())
 }

@@ -8,7 +8,8 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric,
+    RouteProtocol, RouteScope,
 };
 use rtnetlink::{Handle, LinkBridgePort, LinkGetRequest, LinkUnspec, RouteMessageBuilder};
 
@@ -35,11 +36,13 @@ pub(super) struct KernelRoute {
     pub on_link: bool,
     /// Identifies the route later. Routes that are removed with their link need no mark.
     pub mark: Option<RouteMark>,
+    /// Replaces the link's MTU.
+    pub mtu: Option<u32>,
 }
 
 impl KernelRoute {
     pub(super) fn new(destination: Cidr, via: Option<IpAddr>, source: Option<IpAddr>) -> Self {
-        Self { destination, via, source, on_link: false, mark: None }
+        Self { destination, via, source, on_link: false, mark: None, mtu: None }
     }
 }
 
@@ -390,7 +393,11 @@ fn route_message(index: u32, route: &KernelRoute) -> io::Result<RouteMessage> {
     if route.on_link {
         builder = builder.onlink();
     }
-    Ok(builder.build())
+    let mut message = builder.build();
+    message
+        .attributes
+        .extend(route.mtu.map(|it| RouteAttribute::Metrics(vec![RouteMetric::Mtu(it)])));
+    Ok(message)
 }
 
 /// Decodes the route if it carries `mark`.
@@ -419,6 +426,12 @@ fn read_route(message: &RouteMessage, mark: RouteMark) -> Option<(u32, KernelRou
             RouteAttribute::PrefSource(it) => route.source = ip(it),
             RouteAttribute::Oif(it) => index = Some(*it),
             RouteAttribute::Priority(it) => metric = *it,
+            RouteAttribute::Metrics(metrics) => {
+                route.mtu = metrics.iter().find_map(|it| match it {
+                    RouteMetric::Mtu(mtu) => Some(*mtu),
+                    _ => None,
+                });
+            }
             _ => {}
         }
     }

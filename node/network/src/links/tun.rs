@@ -1,4 +1,4 @@
-//! The TUN device that receives pod traffic for other hosts when encryption is enabled.
+//! The TUN device that receives pod traffic for the encrypted tunnel.
 //!
 //! The device is persistent: it and its routes outlive the process, and the kernel drops packets routed to it while it
 //! is not open.
@@ -13,7 +13,8 @@ use super::LinkError;
 /// Opens the device, creating it if needed. Only one process can have it open. Reads and writes are non-blocking and
 /// transfer one IP packet each.
 pub fn open(name: &str) -> Result<File, LinkError> {
-    let action = format!("open TUN device {name} for --pod-encryption (requires /dev/net/tun)");
+    let action =
+        format!("open TUN device {name} for the encrypted pod tunnel (requires /dev/net/tun)");
     attach(name).map_err(|source| LinkError::Failed { action, source })
 }
 

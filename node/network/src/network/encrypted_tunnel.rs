@@ -1,9 +1,9 @@
 //! Forwards pod packets between the TUN device and the encrypted QUIC connections to other hosts.
 //!
-//! Each pair of peers shares one connection. A host behind NAT dials and maintains it, and otherwise the host with the
-//! lower public key does. QUIC's connection migration follows a NAT that changes its address or port. Packets for a
-//! peer without a connection are dropped. Everything runs on the node executor: on the executor for control plane
-//! connections, a busy pod would delay Raft.
+//! Each pair of peers shares one connection. A host with `--nat outbound` dials and maintains it. Otherwise the host with
+//! the lower public key does, and the other one too if that has no success. QUIC's connection migration follows a NAT
+//! that changes its address or port. Packets for a peer without a connection are relayed or dropped. Everything runs on
+//! the node executor: on the executor for control plane connections, a busy pod would delay Raft.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,7 +24,7 @@ use kactor_quic::packet_tunnel::{
     PublicKey, SecretKey,
 };
 use kactor_runtime::env::{Env, Executor, TaskHandle};
-use kactor_runtime::task::{TaskError, TaskSpec};
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use kactor_runtime::watch;
 use nix::sys::socket::{setsockopt, sockopt::RcvBufForce};
 use parking_lot::{Mutex, MutexGuard};
@@ -52,6 +52,8 @@ const REDIAL_DELAY_MAX: Duration = Duration::from_secs(2);
 /// The dialer's handshake completes before the peer has verified the dialer's key. A connection that is still open
 /// after this time was accepted.
 const ACCEPTED_AFTER: Duration = Duration::from_secs(1);
+/// If both hosts dial, the one with the higher key waits this long, so that they do not replace each other's connection.
+const SECOND_DIALER_DELAY: Duration = Duration::from_millis(500);
 /// Packets to read before yielding to other tasks, including those that transmit them.
 const PACKETS_PER_YIELD: usize = 64;
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
@@ -76,8 +78,6 @@ enum TunnelError {
     Listen(#[source] PacketTunnelError),
     #[error("the socket on port {PORT}/udp failed")]
     SocketClosed,
-    #[error("kactor is stopping")]
-    Stopping,
 }
 
 /// Why a connection to a peer was not established.
@@ -91,18 +91,25 @@ enum HandshakeError {
     Timeout,
 }
 
-/// One activation lasts until the tunnel fails.
+/// One activation lasts until the tunnel fails or is no longer needed.
 pub(super) fn start(config: EncryptedTunnelConfig) {
     let (env, config) = (config.env.clone(), Arc::new(config));
     env.start_task_fn(TASK, async move || {
-        let Err(error) = config.env.report_success_once_stable(run_once(&config)).await;
+        let Err(error) = config.env.report_success_once_stable(run_once(&config)).await else {
+            return Ok(Next::After(Duration::ZERO));
+        };
         let message = format!("pods on other nodes are unreachable: {}", ErrorChain(&error));
         config.reporter.set_problem(ProblemSource::Tunnel, Some(message.clone()));
         Err(TaskError::new(format!("encrypted pod tunnel failed: {message}")))
     });
 }
 
-async fn run_once(config: &EncryptedTunnelConfig) -> Result<Infallible, TunnelError> {
+async fn run_once(config: &EncryptedTunnelConfig) -> Result<(), TunnelError> {
+    let mut routes = config.routes.clone();
+    while !routes.borrow_and_update().is_enabled() {
+        config.reporter.set_problem(ProblemSource::Tunnel, None);
+        routes.next_change().await;
+    }
     let device = tun::open(&config.device)?;
     let device_error = |source| TunnelError::Device { device: config.device.clone(), source };
     // SAFETY: a `File` owns its descriptor, and nothing here replaces it.
@@ -120,7 +127,7 @@ async fn run_once(config: &EncryptedTunnelConfig) -> Result<Infallible, TunnelEr
     });
     let tunnel = EncryptedTunnel { context, peers: Mutex::default() };
     tokio::select! { biased;
-        () = tunnel.watch_routes(config.routes.clone()) => Err(TunnelError::Stopping),
+        () = tunnel.watch_routes(routes) => Ok(()),
         () = tunnel.accept_loop() => Err(TunnelError::SocketClosed),
         Err(error) = tunnel.forward_outgoing() => Err(device_error(error)),
     }
@@ -178,11 +185,9 @@ struct ForwardingTable {
 }
 
 impl ForwardingTable {
-    /// Sends the packet to the first of `peers` that is connected.
-    fn send(&self, peers: &[PublicKey], packet: Bytes) {
-        if let Some(connection) = peers.iter().find_map(|it| self.connections.get(it)) {
-            connection.send(packet);
-        }
+    /// Returns the connection to the first of `peers` that has one.
+    fn first_connected(&self, peers: &[PublicKey]) -> Option<&PacketTunnel> {
+        peers.iter().find_map(|it| self.connections.get(it))
     }
 }
 
@@ -202,12 +207,11 @@ impl EncryptedTunnel {
         self.peers.lock()
     }
 
+    /// Returns when the tunnel is no longer needed.
     async fn watch_routes(&self, mut routes: watch::Receiver<EncryptedRoutes>) {
-        loop {
-            self.update_peers(&routes.borrow_and_update());
-            if routes.changed().await.is_err() {
-                return;
-            }
+        while routes.borrow_and_update().is_enabled() {
+            self.update_peers(&routes.borrow());
+            routes.next_change().await;
         }
     }
 
@@ -227,6 +231,7 @@ impl EncryptedTunnel {
                     config: peer.clone(),
                     incoming: Mutex::default(),
                     accepted: Notify::new(),
+                    disconnected: Notify::new(),
                 });
                 let (served, mtu) = (tunnel_peer.clone(), routes.mtu);
                 TunnelPeerTask {
@@ -286,7 +291,12 @@ impl EncryptedTunnel {
 
     fn send(&self, packet: &[u8]) {
         let table = self.context.forwarding.lock();
-        table.send(table.routes.next_hops(packet), Bytes::copy_from_slice(packet));
+        let preferred = table.first_connected(table.routes.next_hops(packet));
+        if let Some(connection) =
+            preferred.or_else(|| table.first_connected(table.routes.fallback_hops(packet)))
+        {
+            connection.send(Bytes::copy_from_slice(packet));
+        }
     }
 }
 
@@ -296,7 +306,11 @@ impl TunnelContext {
         match table.routes.receive(peer, &packet) {
             // A packet that the kernel rejects is dropped, as on any network.
             Some(PacketAction::Deliver) => drop(self.device.get_ref().write(&packet)),
-            Some(PacketAction::Relay(to)) => table.send(&[to], packet),
+            Some(PacketAction::Relay(to)) => {
+                if let Some(connection) = table.connections.get(&to) {
+                    connection.send(packet);
+                }
+            }
             None => {}
         }
     }
@@ -321,6 +335,7 @@ struct TunnelPeer {
     incoming: Mutex<Option<PacketTunnel>>,
     /// Notified when `incoming` is set.
     accepted: Notify,
+    disconnected: Notify,
 }
 
 /// A peer and the task that serves it. Dropping this closes the connection and stops the task.
@@ -339,18 +354,40 @@ impl Drop for TunnelPeerTask {
 
 impl TunnelPeer {
     fn should_dial(&self) -> bool {
-        self.config.must_dial || self.context.local_key < self.key
+        self.config.must_dial || self.config.both_dial || self.context.local_key < self.key
     }
 
     fn should_accept(&self) -> bool {
-        self.config.is_behind_nat || !self.should_dial()
+        self.config.is_behind_nat || self.config.both_dial || !self.should_dial()
+    }
+
+    /// If both hosts dial, waits until this one should.
+    async fn wait_for_turn(&self) {
+        let context = &*self.context;
+        loop {
+            if context.local_key > self.key {
+                context.env.sleep(SECOND_DIALER_DELAY).await;
+            }
+            if !context.forwarding.lock().connections.contains_key(&self.key) {
+                return;
+            }
+            self.disconnected.notified().await;
+        }
     }
 
     fn set_connection(&self, connection: Option<PacketTunnel>) {
         let mut table = self.context.forwarding.lock();
+        let mut addresses = self.context.reporter.connections.lock();
         let old = match connection {
-            Some(connection) => table.connections.insert(self.key, connection),
-            None => table.connections.remove(&self.key),
+            Some(connection) => {
+                addresses.insert(self.key, connection.remote_address().ip());
+                table.connections.insert(self.key, connection)
+            }
+            None => {
+                addresses.remove(&self.key);
+                self.disconnected.notify_one();
+                table.connections.remove(&self.key)
+            }
         };
         if let Some(old) = old {
             old.close("the peer closed this connection");
@@ -358,10 +395,12 @@ impl TunnelPeer {
     }
 
     fn report_problem(&self, problem: Option<String>) {
+        // If both dial, one may always fail. The probes tell whether pods are affected.
+        let problem = problem.filter(|_| !self.config.both_dial);
         self.context.reporter.set_problem(ProblemSource::Peer(self.key), problem);
     }
 
-    /// Both loops are active only if two nodes publish this key. Then the one that holds it still gets through.
+    /// Both loops are active if both hosts dial, or if two nodes publish this key. The one that holds it gets through.
     async fn run(&self, mtu: u16) {
         futures::future::join(self.dial_loop(mtu), self.serve_incoming()).await;
     }
@@ -377,6 +416,9 @@ impl TunnelPeer {
     async fn dial_loop(&self, mtu: u16) {
         let (context, mut delay) = (&*self.context, REDIAL_DELAY_MIN);
         for (node, host) in self.config.nodes.iter().filter(|_| self.should_dial()).cycle() {
+            if self.config.both_dial {
+                self.wait_for_turn().await;
+            }
             let address = SocketAddr::from((*host, PORT));
             let reason = match context
                 .with_timeout(context.endpoint.dial(address, self.key, mtu))

@@ -1,7 +1,8 @@
-//! Reports the state of pod encryption to the API: the node's public key and `--nat`, and Events about unreachable nodes.
+//! Reports to the API what connects this node's pods to others: its public key, `--nat` and fallback paths, and Events
+//! about unreachable nodes and repairs.
 //!
-//! The key is compared with the watched Node, so it is restored if someone removes it, and removed when the host no
-//! longer encrypts. A cluster without encryption causes no requests.
+//! The annotations are compared with the watched Node, so they are restored if someone removes them, and removed when
+//! they no longer apply. A single host without encryption causes no requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,6 +10,9 @@ use std::time::Duration;
 
 use kactor_interfaces::{ControlPlaneClient, NetworkNodeClient, NoResponseError};
 use kactor_json::{Value, json};
+use kactor_model::well_known::{
+    PATH_FALLBACKS_ANNOTATION, PATH_KEY_ANNOTATION, POD_PATH_ANNOTATION,
+};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_quic::packet_tunnel::PublicKey;
@@ -18,9 +22,12 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::NodeNetwork;
+use super::problems::NetworkComponent;
 use crate::cache::NodeNetworkInfo;
 use crate::encryption::KEY_ANNOTATION;
 use crate::nat::{NAT_ANNOTATION, Nat};
+use crate::paths::report::TunnelConnections;
+use crate::peering::NodePeering;
 use crate::routes::encrypted::mismatch_warnings;
 
 const TASK: TaskSpec = TaskSpec::new(
@@ -35,6 +42,8 @@ const REPORT_AFTER: Duration = Duration::from_secs(3);
 /// Events expire after an hour, so lasting problems are reported again.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(30 * 60);
 const PROBLEMS_MAX: usize = 16;
+/// The least time between two Events about the same repair.
+const REPAIR_EVENT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The source of a problem.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,18 +51,40 @@ pub(super) enum ProblemSource {
     Routes,
     Tunnel,
     Key,
+    Paths,
     Peer(PublicKey),
 }
 
 #[derive(Default)]
 pub(super) struct EncryptionReporter {
     problems: Mutex<BTreeMap<ProblemSource, String>>,
+    /// Repairs that have no Event yet.
+    repairs: Mutex<BTreeSet<String>>,
+    fallbacks: Mutex<Option<String>>,
+    pub(super) connections: Mutex<TunnelConnections>,
     pub(super) wake: Notify,
 }
 
 impl EncryptionReporter {
     fn problems(&self) -> MutexGuard<'_, BTreeMap<ProblemSource, String>> {
         self.problems.lock()
+    }
+
+    pub(super) fn add_repair(&self, message: String) {
+        self.repairs.lock().insert(message);
+        self.wake.notify_one();
+    }
+
+    pub(super) fn set_fallbacks(&self, fallbacks: Option<String>) {
+        let mut current = self.fallbacks.lock();
+        if *current != fallbacks {
+            tracing::info!(
+                fallbacks = fallbacks.as_deref().unwrap_or("none"),
+                "the paths to other hosts' pods changed"
+            );
+            *current = fallbacks;
+            self.wake.notify_one();
+        }
     }
 
     pub(super) fn set_problem(&self, source: ProblemSource, problem: Option<String>) {
@@ -104,7 +135,12 @@ impl NodeNetwork {
             network: network.clone(),
             api: api.clone(),
             schedule: ReportSchedule::default(),
+            reported_repairs: BTreeMap::new(),
         });
+    }
+
+    fn own_node_matches(&self, test: impl Fn(&NodePeering) -> bool) -> bool {
+        self.cache().node_networks().any(|it| it.0 == self.config.node_name && test(&it.1.peering))
     }
 
     async fn publish_key(
@@ -114,15 +150,28 @@ impl NodeNetwork {
     ) -> Result<(), AnnotateNodeError> {
         let (node, key) = (&self.config.node_name, key.map(|it| it.to_string()));
         let nat = self.encryption.as_ref().map_or(Nat::Off, |it| it.nat);
-        let is_outdated = |it: &NodeNetworkInfo| it.public_key != key || it.peering.nat != nat;
+        // A restart must not remove the key while the other Nodes are unknown, or their hosts would reset their paths.
+        let had_key = self.own_node_matches(|it| it.path_key.is_some());
+        let answers_probes = self.cni.is_none() && (had_key || self.has_path_peers());
+        let path_key = answers_probes.then(|| self.tunnel_key().public());
+        let fallbacks = self.encryption_reporter.fallbacks.lock().clone();
+        let is_outdated = |it: &NodeNetworkInfo| {
+            it.public_key != key
+                || it.peering.nat != nat
+                || it.peering.path_key != path_key
+                || it.peering.path_fallbacks != fallbacks
+        };
         if !self.cache().node_networks().any(|(name, it)| name == node && is_outdated(it)) {
             return Ok(());
         }
-        let nat = nat.to_stored();
+        let (nat, path_key) = (nat.to_stored(), path_key.map(|it| it.to_string()));
         patch_annotations(
             &*api.control_plane,
             node,
-            json!({KEY_ANNOTATION: key, NAT_ANNOTATION: nat}),
+            json!({
+                KEY_ANNOTATION: key, NAT_ANNOTATION: nat,
+                PATH_KEY_ANNOTATION: path_key, PATH_FALLBACKS_ANNOTATION: fallbacks,
+            }),
         )
         .await
     }
@@ -157,13 +206,29 @@ struct EncryptionStatusSync {
     network: Arc<NodeNetwork>,
     api: Arc<NetworkNodeClient>,
     schedule: ReportSchedule,
+    reported_repairs: BTreeMap<String, Duration>,
 }
 
 impl Task for EncryptionStatusSync {
     async fn activate(&mut self) -> TaskResult {
-        let Self { network, api, schedule } = self;
+        let Self { network, api, schedule, reported_repairs } = self;
+        let now = network.env.monotonic();
+        reported_repairs.retain(|_, at| now < *at + REPAIR_EVENT_INTERVAL);
+        let mut repairs = std::mem::take(&mut *network.encryption_reporter.repairs.lock());
+        repairs.retain(|it| !reported_repairs.contains_key(it));
+        for message in repairs {
+            tracing::warn!("{message}");
+            (api.warn)("NetworkRestored", &message);
+            reported_repairs.insert(message, now);
+        }
         let node = network.config.node_name.as_str();
-        let key = network.encryption.as_ref().map(|it| it.key.public());
+        let key = network.encryption.as_ref().map(|_| network.tunnel_key().public());
+        let invalid_pin = network.own_node_matches(|it| it.has_invalid_pin).then(|| {
+            format!(
+                "the annotation {POD_PATH_ANNOTATION} is ignored: expected direct, vxlan or tunnel"
+            )
+        });
+        network.problems.set(NetworkComponent::PathPin, invalid_pin);
         let error = network.publish_key(api, key).await.err().map(|error| {
             let reason = ErrorChain(&error);
             format!("failed to update annotation {KEY_ANNOTATION} of node {node}: {reason}")

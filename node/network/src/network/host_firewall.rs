@@ -1,5 +1,6 @@
 //! Keeps kactor's accept rules for pod traffic in the host's firewall, which may start, reload or change its policy at
-//! any time. Firewalls also reset sysctls, so the same timer restores those.
+//! any time. Firewalls also reset sysctls, so the same task restores those. The kernel reports changes to
+//! nftables and forwarding. The timer is for the other sysctls and iptables-legacy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,6 +68,9 @@ impl NodeNetwork {
     }
 
     fn restore_sysctls(&self) {
+        if self.families().iter().any(|it| host_sysctls::is_forwarding_off(*it)) {
+            self.report_repair("IP forwarding");
+        }
         let error = host_sysctls::restore(&self.names, self.families()).err();
         let problem = error.map(|it| ErrorChain(&it).to_string());
         if self.problems.set(NetworkComponent::Sysctls, problem.clone())
@@ -116,6 +120,9 @@ impl Task for FirewallSync {
             self.seen_generation = None;
         } else if generation != self.seen_generation {
             let added = network.add_firewall_rules(&mut self.writer);
+            if std::mem::take(&mut self.writer.has_written) {
+                network.report_repair("the rules for pods in the host's firewall");
+            }
             self.seen_generation = generation.filter(|_| added == Ok(true));
             error = added.err();
         }
@@ -127,6 +134,10 @@ impl Task for FirewallSync {
             network.report_firewall(NetworkComponent::LegacyFirewall, &problems);
         }
         error.map_or(Ok(Next::After(CHECK_INTERVAL)), |it| Err(it.retry_after(CHECK_INTERVAL)))
+    }
+
+    async fn changed(&mut self) {
+        self.network.wake_firewall.notified().await;
     }
 
     fn state(&self) -> Value {

@@ -162,7 +162,7 @@ impl NodeNetwork {
             network: network.clone(),
             applied_tables: BTreeMap::new(),
             written_sources: None,
-            monitor: TableMonitor::new(&network.names.policy_table, "ingress"),
+            monitor: TableMonitor::new(&network, &network.names.policy_table, "ingress"),
         });
     }
 
@@ -184,7 +184,7 @@ impl NodeNetwork {
                      check that the kernel supports nf_tables for bridges"
             );
         }
-        monitor.record_write(&self.env, NftFamily::BRIDGE);
+        monitor.record_write(NftFamily::BRIDGE);
         *written = Some(sources);
     }
 
@@ -364,7 +364,7 @@ impl Task for PolicyWriter {
                 (rules.tunnel_filter.as_ref(), rules.dns_filter.as_ref());
             match nft::replace_policies_with(table, &rules.policies, tunnel_filter, dns_filter) {
                 Ok(()) => {
-                    monitor.record_write(&network.env, family);
+                    monitor.record_write(family);
                     applied_tables.insert(family, rules);
                 }
                 Err(error) => first_error = first_error.or(Some(ErrorChain(&error).to_string())),
@@ -381,7 +381,7 @@ impl Task for PolicyWriter {
     }
 
     async fn changed(&mut self) {
-        if self.monitor.wait_for_change(&self.network.env, &self.network.policy_sync.wake).await {
+        if self.monitor.wait_for_change(&self.network, &self.network.policy_sync.wake).await {
             self.applied_tables.clear();
             self.written_sources = None;
         }

@@ -12,6 +12,8 @@ pub(super) enum NetworkComponent {
     PolicyLimits,
     NodePorts,
     Routes,
+    Paths,
+    PathPin,
     Dns,
     Nameservers,
     Firewall,

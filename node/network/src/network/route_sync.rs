@@ -1,69 +1,49 @@
-//! Syncs the routes to other nodes' pods after every change, when an interface comes up again, and periodically,
-//! because other programs can remove them.
+//! Syncs the routes to other nodes' pods after every change, when the kernel reports a loss, and periodically for what
+//! it is not asked to report, such as neighbor entries.
 
-use std::convert::Infallible;
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kactor_protocol::ErrorChain;
 use kactor_quic::packet_tunnel::SecretKey;
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use kactor_runtime::watch;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use super::encryption_status::ProblemSource;
 use super::error::NodeNetworkError;
+use super::path_prober::ProbeTargets;
 use super::problems::NetworkComponent;
+use super::table_monitor::TableMonitor;
 use super::{NodeNetwork, encrypted_tunnel};
-use crate::cidr::{Cidr, IpFamily};
+use crate::cidr::IpFamily;
 use crate::conntrack::{self, kernel};
-use crate::links::connected_routes::ConnectedRouteMonitor;
 use crate::links::remote::{self, TunnelEndpoint};
-use crate::nat::Nat;
 use crate::nft::TableId;
+use crate::nft::table::peers::{self, PeerRules};
+use crate::routes::host_paths::PathPeers;
 use crate::routes::{self, LocalNetworks, PodRoutes, encrypted};
-use crate::{encryption, nft};
+use crate::{links, nft};
 
 const TASK: TaskSpec =
     TaskSpec::new("network/routes", Executor::Blocking, "writes the routes to other nodes' pods")
         .quiet();
-const INTERFACE_WATCH: TaskSpec =
-    TaskSpec::new("network/interfaces", Executor::Node, "watches for interfaces that come up")
-        .without_time_limit();
 /// A write can fail for a moment while an interface changes.
 const FAILURE_GRACE: Duration = Duration::from_secs(30);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The state of a host that encrypts pod traffic.
-pub(super) struct PodEncryptionState {
-    /// Generated at each start and kept only in memory.
-    pub(super) key: SecretKey,
-    pub(super) nat: Nat,
-    cluster_cidrs: Vec<Cidr>,
-    /// Publishes the routes to the tunnel task.
-    routes: watch::Sender<encrypted::EncryptedRoutes>,
-}
-
-impl PodEncryptionState {
-    /// Returns `None` if encryption is not enabled in `dir`.
-    pub(super) fn load(env: &Env, dir: &Path) -> io::Result<Option<Self>> {
-        Ok(encryption::read(&*env.disk, dir)?.map(
-            |encryption::EncryptionSettings { cluster_cidrs, nat }| {
-                let mut seed = [0; 32];
-                env.entropy.fill(&mut seed);
-                Self {
-                    key: SecretKey::new(seed),
-                    nat,
-                    cluster_cidrs,
-                    routes: watch::Sender::default(),
-                }
-            },
-        ))
-    }
+/// What connects this host to others, besides its routes.
+#[derive(Default)]
+pub(super) struct PeerState {
+    /// Generated on first use and kept only in memory.
+    tunnel_key: OnceLock<SecretKey>,
+    tunnel_routes: watch::Sender<encrypted::EncryptedRoutes>,
+    is_tunnel_started: AtomicBool,
+    /// Remembered because every write makes the firewall task read all of nftables again.
+    written_rules: Mutex<Option<PeerRules>>,
 }
 
 /// The routes that were last written to the kernel.
@@ -85,12 +65,66 @@ enum RoutePlan {
     Encrypted(encrypted::EncryptedRoutes),
 }
 
+impl RoutePlan {
+    fn paths(&self) -> &PathPeers {
+        match self {
+            Self::Unencrypted(it) => &it.paths,
+            Self::Encrypted(it) => &it.paths,
+        }
+    }
+
+    fn tunnel(&self) -> &encrypted::EncryptedRoutes {
+        match self {
+            Self::Unencrypted(it) => &it.fallback,
+            Self::Encrypted(it) => it,
+        }
+    }
+
+    fn peer_rules(&self, endpoint: &TunnelEndpoint) -> PeerRules {
+        let has_hosts = !self.paths().is_empty();
+        let mut rules = PeerRules {
+            tunnel_hosts: self
+                .tunnel()
+                .peers
+                .values()
+                .flat_map(|it| &it.nodes)
+                .map(|it| it.1)
+                .collect(),
+            probe_address: has_hosts.then_some(endpoint.gateway),
+            ..PeerRules::default()
+        };
+        if let Self::Unencrypted(routes) = self {
+            let hosts = routes.tunneled.values().chain(routes.standby_vxlan.values());
+            let flannel = routes.flannel.iter().flat_map(|it| it.tunneled.values());
+            rules.vxlan_hosts =
+                hosts.map(|it| it.host).chain(flannel.map(|it| it.public_ip)).collect();
+            rules.restricted_vni =
+                (has_hosts && !routes.accepts_any_vxlan_source).then_some(endpoint.vni);
+            rules.fallback_source = routes.fallback.is_enabled().then_some(endpoint.pod_cidr);
+        }
+        rules
+    }
+}
+
 impl NodeNetwork {
-    /// If encryption is off, removes the device and rules left by an earlier run that had it on.
-    pub(super) fn remove_stale_encryption(&self) -> Result<(), NodeNetworkError> {
+    pub(super) fn tunnel_key(&self) -> &SecretKey {
+        self.peer_state.tunnel_key.get_or_init(|| {
+            let mut seed = [0; 32];
+            self.env.entropy.fill(&mut seed);
+            SecretKey::new(seed)
+        })
+    }
+
+    /// If encryption is off, removes the device and rules left by an earlier run that had it on, or else takes over that
+    /// run's paths.
+    pub(super) fn adopt_earlier_routes(&self) -> Result<(), NodeNetworkError> {
         if self.encryption.is_none() && !self.started.load(Ordering::SeqCst) {
+            if self.cni.is_some() || nft::exists(&self.names.encrypted_table)? {
+                remote::remove_encrypted(&self.names)?;
+            }
             nft::remove(&self.names.encrypted_table)?;
-            remote::remove_encrypted(&self.names)?;
+            let installed = remote::installed_paths(&self.names)?;
+            self.cache().path_choices = installed;
         }
         Ok(())
     }
@@ -153,37 +187,32 @@ impl NodeNetwork {
         }
     }
 
-    /// One activation lasts until the watch fails. The periodic sync makes up for what is missed until the next.
-    async fn watch_interfaces(&self) -> TaskResult {
-        let Err(error) =
-            self.env.report_success_once_stable(self.notify_of_connected_routes()).await;
-        Err(TaskError::context("failed to watch the host's routes")(error))
-    }
-
-    async fn notify_of_connected_routes(&self) -> io::Result<Infallible> {
-        let monitor = ConnectedRouteMonitor::open()?;
-        loop {
-            monitor.added().await?;
-            self.routes_lost.notify_one();
+    /// Hands `routes` to the tunnel task, which starts when it is first needed.
+    fn update_tunnel(&self, routes: &encrypted::EncryptedRoutes) {
+        let state = &self.peer_state;
+        state.tunnel_routes.send_replace(routes.clone());
+        let is_needed = routes.is_enabled() && self.started.load(Ordering::SeqCst);
+        if is_needed && !state.is_tunnel_started.swap(true, Ordering::SeqCst) {
+            encrypted_tunnel::start(encrypted_tunnel::EncryptedTunnelConfig {
+                env: self.env.clone(),
+                device: self.names.encrypted_tunnel.clone(),
+                key: self.tunnel_key().clone(),
+                routes: state.tunnel_routes.subscribe(),
+                reporter: self.encryption_reporter.clone(),
+            });
         }
     }
 
     pub(super) fn start_route_sync(self: &Arc<Self>) {
-        if let Some(encryption) = &self.encryption {
-            let config = encrypted_tunnel::EncryptedTunnelConfig {
-                env: self.env.clone(),
-                device: self.names.encrypted_tunnel.clone(),
-                key: encryption.key.clone(),
-                routes: encryption.routes.subscribe(),
-                reporter: self.encryption_reporter.clone(),
-            };
-            encrypted_tunnel::start(config);
-        }
-        let network = self.clone();
-        self.env.start_task_fn(INTERFACE_WATCH, async move || network.watch_interfaces().await);
         let network = self.clone();
         self.env.start_task(TASK, move || RouteSync {
             network: network.clone(),
+            monitors: [
+                TableMonitor::new(&network, &network.names.peers_table(), "input"),
+                TableMonitor::new(&network, &network.names.encrypted_table, "in"),
+                TableMonitor::new(&network, &network.names.dns_table(), "prerouting"),
+            ],
+            n_routes: 0,
             applied: None,
             resync_at: Duration::ZERO,
             failing_since: None,
@@ -229,18 +258,31 @@ impl NodeNetwork {
         {
             self.sync_flannel_device(&endpoint, routes, desired.are_nodes_synced);
         }
-        match &desired.routes {
-            _ if applied == Some(&desired) => return Ok(desired),
+        if applied == Some(&desired) {
+            return Ok(desired);
+        }
+        let is_synced = desired.are_nodes_synced;
+        let admitted = self.write_peer_rules(&endpoint, &desired);
+        let written = match &desired.routes {
+            // No VXLAN device is opened before the rules that guard it.
             RoutePlan::Unencrypted(routes) => {
-                remote::sync(&self.names, &endpoint, routes, desired.are_nodes_synced)?;
+                admitted.and_then(|()| self.sync_unencrypted_routes(&endpoint, routes, is_synced))
             }
             RoutePlan::Encrypted(routes) => {
-                self.sync_encrypted_routes(&endpoint, routes, desired.are_nodes_synced)?
+                self.sync_encrypted_routes(&endpoint, routes, is_synced).and(admitted)
             }
+        };
+        // Also after a failure, because another path may work.
+        if is_synced {
+            let targets = ProbeTargets {
+                peers: desired.routes.paths().clone(),
+                vxlan: remote::path_device(&self.names.tunnel)?,
+                tunnel: remote::path_device(&self.names.encrypted_tunnel)?,
+            };
+            self.set_probe_targets(endpoint.gateway, targets);
         }
-        // Keep the peers of an earlier run until all nodes are known.
-        if desired.are_nodes_synced {
-            self.allow_peer_traffic(&desired.routes)?;
+        written?;
+        if is_synced {
             let unencrypted = match &desired.routes {
                 RoutePlan::Unencrypted(routes) => Some(routes),
                 RoutePlan::Encrypted(_) => None,
@@ -250,19 +292,35 @@ impl NodeNetwork {
         Ok(desired)
     }
 
-    fn allow_peer_traffic(&self, routes: &RoutePlan) -> Result<(), nft::NftError> {
-        let (port, peers) = match routes {
-            RoutePlan::Unencrypted(routes) => {
-                let hosts = routes.tunneled.values().map(|it| it.host);
-                let flannel = routes.flannel.iter().flat_map(|it| it.tunneled.values());
-                (remote::TUNNEL_PORT, hosts.chain(flannel.map(|it| it.public_ip)).collect())
-            }
-            RoutePlan::Encrypted(routes) => {
-                let nodes = routes.peers.values().flat_map(|it| &it.nodes);
-                (encryption::PORT, nodes.map(|it| it.1).collect())
-            }
-        };
-        nft::table::peers::replace(&self.names.peers_table(), port, &peers)
+    /// Keeps the peers of an earlier run until all nodes are known.
+    fn write_peer_rules(
+        &self,
+        endpoint: &TunnelEndpoint,
+        desired: &AppliedRoutes,
+    ) -> Result<(), NodeNetworkError> {
+        let rules = desired.routes.peer_rules(endpoint);
+        let mut written = self.peer_state.written_rules.lock();
+        let is_outdated = desired.are_nodes_synced && written.as_ref() != Some(&rules);
+        if is_outdated || !nft::exists(&self.names.peers_table())? {
+            peers::replace(&self.names, &rules)?;
+            *written = Some(rules);
+        }
+        Ok(())
+    }
+
+    /// The tunnel task is stopped before its device is removed, and started after it is created.
+    fn sync_unencrypted_routes(
+        &self,
+        endpoint: &TunnelEndpoint,
+        routes: &PodRoutes,
+        are_nodes_synced: bool,
+    ) -> Result<(), NodeNetworkError> {
+        if !routes.fallback.is_enabled() {
+            self.update_tunnel(&routes.fallback);
+        }
+        let written = remote::sync(&self.names, endpoint, routes, are_nodes_synced);
+        self.update_tunnel(&routes.fallback);
+        Ok(written?)
     }
 
     /// Updates the tunnel task first, so that the connection to a removed node is closed even if the kernel calls fail.
@@ -273,9 +331,7 @@ impl NodeNetwork {
         routes: &encrypted::EncryptedRoutes,
         are_nodes_synced: bool,
     ) -> Result<(), NodeNetworkError> {
-        if let Some(encryption) = &self.encryption {
-            encryption.routes.send_replace(routes.clone());
-        }
+        self.update_tunnel(routes);
         let routed = remote::sync_encrypted(&self.names, endpoint, routes, are_nodes_synced);
         let networks =
             routed.as_ref().map_or_else(|_| routes.networks.iter().copied().collect(), Vec::clone);
@@ -311,21 +367,49 @@ impl NodeNetwork {
 struct RouteSync {
     network: Arc<NodeNetwork>,
     applied: Option<AppliedRoutes>,
+    monitors: [TableMonitor; 3],
+    /// How many routes the kernel had after the last write.
+    n_routes: usize,
     /// A fixed time, because in a large cluster constant changes would postpone a timer forever.
     resync_at: Duration,
     failing_since: Option<Duration>,
+}
+
+impl RouteSync {
+    /// Also restores the routes that `sync_routes` does not write.
+    fn report_lost_routes(&self) -> Result<(), links::LinkError> {
+        let network = &self.network;
+        if self.n_routes > 0 && remote::count_routes(&network.names)? < self.n_routes {
+            network.report_repair("the routes to other nodes' pods");
+        }
+        let pod_cidr = network.ipam().as_ref().map(|it| it.cidr());
+        if let Some(pod_cidr) = pod_cidr
+            && links::restore_bridge_routes(&network.names, pod_cidr, network.service_cidr)?
+        {
+            network.report_repair("the routes to local pods and Services");
+        }
+        Ok(())
+    }
 }
 
 impl Task for RouteSync {
     async fn activate(&mut self) -> TaskResult {
         let (network, now) = (&self.network, self.network.env.monotonic());
         let mut applied = self.applied.take();
+        let checked = if applied.is_none() { self.report_lost_routes() } else { Ok(()) };
         if now >= self.resync_at {
             self.resync_at = now + RESYNC_INTERVAL;
             applied = applied.filter(AppliedRoutes::is_empty);
         }
         let generation = network.routes_and_policies_generation.load(Ordering::SeqCst);
-        let synced = network.sync_routes(applied.as_ref()).map_err(|error| {
+        let synced = network.sync_routes(applied.as_ref());
+        if synced.is_err() || synced.as_ref().ok() != applied.as_ref() {
+            self.n_routes = remote::count_routes(&network.names).unwrap_or(0);
+            for family in network.families() {
+                self.monitors.iter_mut().for_each(|it| it.record_write(*family));
+            }
+        }
+        let synced = checked.map_err(NodeNetworkError::from).and(synced).map_err(|error| {
             network.report_route_problem(Some(error.message()));
             let message = format!("failed to write the routes to other nodes: {}", error.message());
             if now >= *self.failing_since.get_or_insert(now) + FAILURE_GRACE {
@@ -345,10 +429,15 @@ impl Task for RouteSync {
     }
 
     async fn changed(&mut self) {
+        let (network, [peers, encrypted, dns]) = (&*self.network, &mut self.monitors);
         tokio::select! { biased;
-            () = self.network.routes_lost.notified() => self.applied = None,
-            () = self.network.wake_routes.notified() => {}
+            () = peers.wait_for_damage(network) => *network.peer_state.written_rules.lock() = None,
+            () = encrypted.wait_for_damage(network) => {}
+            () = dns.wait_for_damage(network) => {}
+            () = network.routes_lost.notified() => {}
+            () = network.wake_routes.notified() => return,
         }
+        self.applied = None;
     }
 
     fn state(&self) -> Value {

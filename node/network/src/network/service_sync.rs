@@ -39,7 +39,7 @@ impl NodeNetwork {
         let network = self.clone();
         self.env.start_task(TASK, move || ServiceSync {
             states: network.families().iter().map(|_| ServiceSyncState::default()).collect(),
-            monitor: TableMonitor::new(&network.names.table, "prerouting"),
+            monitor: TableMonitor::new(&network, &network.names.table, "prerouting"),
             network: network.clone(),
         });
     }
@@ -63,7 +63,7 @@ impl NodeNetwork {
             if family == IpFamily::V4 {
                 self.clear_untranslated_dns_flows();
             }
-            monitor.record_write(&self.env, family);
+            monitor.record_write(family);
         }
         let rules = change.after;
         if family == IpFamily::V4
@@ -167,7 +167,7 @@ impl Task for ServiceSync {
     }
 
     async fn changed(&mut self) {
-        if self.monitor.wait_for_change(&self.network.env, &self.network.wake_rules).await {
+        if self.monitor.wait_for_change(&self.network, &self.network.wake_rules).await {
             self.states.iter_mut().for_each(|it| it.is_in_sync = false);
         }
     }

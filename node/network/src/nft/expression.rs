@@ -45,6 +45,8 @@ pub enum PacketField {
     /// The sender's IPv4 address in an ARP packet.
     ArpSender,
     TcpFlags,
+    /// The network identifier in a VXLAN header that follows a UDP header.
+    VxlanVni,
     /// The first byte of the destination MAC address. Its lowest bit is set for multicast and broadcast.
     FirstMacByte,
 }
@@ -207,6 +209,7 @@ impl RuleBuilder<'_, '_> {
             (PacketField::IcmpType, _) => (2, 0, 1),
             (PacketField::ArpSender, _) => (1, 14, 4),
             (PacketField::TcpFlags, _) => (2, 13, 1),
+            (PacketField::VxlanVni, _) => (2, 12, 3),
             (PacketField::FirstMacByte, _) => (0, 0, 1),
         };
         self.add("payload", |it| {
@@ -346,6 +349,15 @@ impl RuleBuilder<'_, '_> {
             it.number(2, u32::from(family));
             it.number(3, address);
             it.number(5, port);
+        })
+    }
+
+    pub fn source_nat(&mut self, address: u32) -> &mut Self {
+        let family = family_number(self.1);
+        self.add("nat", |it| {
+            it.number(1, 0); // NFT_NAT_SNAT
+            it.number(2, u32::from(family));
+            it.number(3, address);
         })
     }
 

@@ -34,6 +34,8 @@ enum AcceptRule {
 pub struct FirewallRuleWriter {
     /// Set once the kernel has rejected iptables' `connmark` match.
     is_xt_unsupported: bool,
+    /// Set whenever `update` changes a rule.
+    pub has_written: bool,
 }
 
 impl FirewallRuleWriter {
@@ -46,16 +48,19 @@ impl FirewallRuleWriter {
     ) -> Result<(), NftError> {
         let wants_xt = !self.is_xt_unsupported && table.is_iptables();
         let write = |mark_rule| write_rules(names, families, table, mark_rule);
-        match write(if wants_xt { AcceptRule::MarkedXt } else { AcceptRule::Marked }) {
-            Err(NftError::Rejected { source, .. })
-                if wants_xt && source.raw_os_error() == Some(libc::ENOENT) =>
-            {
-                write(AcceptRule::Marked)?;
-                self.is_xt_unsupported = true;
-                Ok(())
-            }
-            other => other,
-        }
+        let has_written =
+            match write(if wants_xt { AcceptRule::MarkedXt } else { AcceptRule::Marked }) {
+                Err(NftError::Rejected { source, .. })
+                    if wants_xt && source.raw_os_error() == Some(libc::ENOENT) =>
+                {
+                    write(AcceptRule::Marked)?;
+                    self.is_xt_unsupported = true;
+                    true
+                }
+                other => other?,
+            };
+        self.has_written |= has_written;
+        Ok(())
     }
 }
 
@@ -65,12 +70,13 @@ fn needs_rules(table: &ForeignTable, chain: &BaseChain) -> bool {
     table.denies_by_default(chain) || (table.name == "filter" && chain.name == "FORWARD")
 }
 
+/// Returns whether anything had to be changed.
 fn write_rules(
     names: &NetworkNames,
     families: &[IpFamily],
     table: &ForeignTable,
     mark_rule: AcceptRule,
-) -> Result<(), NftError> {
+) -> Result<bool, NftError> {
     let is_used = families.iter().any(|it| table.filters_family(*it));
     let mut batch = NftBatch::new(table.family);
     for chain in &table.base_chains {
@@ -93,7 +99,7 @@ fn write_rules(
             insert_rule(&mut batch, names, (&table.name, &chain.name), accept_rule);
         }
     }
-    if batch.n_messages() == 0 { Ok(()) } else { commit(batch, &table.name) }
+    if batch.n_messages() == 0 { Ok(false) } else { commit(batch, &table.name).map(|()| true) }
 }
 
 fn classify(rule: &ForeignRule) -> Option<AcceptRule> {

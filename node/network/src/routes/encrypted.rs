@@ -7,25 +7,30 @@
 //! A host behind NAT connects only to the control hosts, which relay its traffic with all other hosts. A relay decrypts
 //! each packet and checks its source like any receiver. It needs no more trust than it has: a control host can already
 //! replace the key in any Node.
+//!
+//! Two hosts that answer probes need no `--nat`: both dial, and they use a relay while they have no connection. Without
+//! `--pod-encryption`, they use the same tunnel as their last path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use kactor_quic::packet_tunnel::{MTU_MAX, OVERHEAD_BYTES, PublicKey};
 
+use super::host_paths::{self, PathPeers};
 use super::{
     LocalNetworks, MTU_IPV6_MIN, PROBLEMS_MAX, RemoteNode, link_mtu, local_peering, remote_nodes,
 };
 use crate::cache::NetworkCache;
 use crate::cidr::{Cidr, IpFamily};
 use crate::nat::Nat;
+use crate::paths::PathKind;
 
 /// Size of the outer headers: IPv4 and UDP.
 const OUTER_HEADER_BYTES: u16 = 28;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EncryptedRoutes {
-    /// All networks that may contain pods, on any node. None is contained in another.
+    /// What is routed into the device: with encryption, all networks that may contain pods. None contains another.
     pub networks: BTreeSet<Cidr>,
     /// This node's pod CIDRs.
     pub local_cidrs: Vec<Cidr>,
@@ -36,7 +41,9 @@ pub struct EncryptedRoutes {
     /// The peers that relay, in order of preference.
     relays: Vec<PublicKey>,
     /// Whether this host relays.
-    is_relay: bool,
+    pub(super) is_relay: bool,
+    /// Empty if the tunnel is only a fallback.
+    pub paths: PathPeers,
     /// The MTU of the TUN device.
     pub mtu: u16,
     /// Why some nodes' pods are unreachable, limited to `PROBLEMS_MAX` entries.
@@ -53,6 +60,8 @@ pub struct EncryptedPeer {
     pub must_dial: bool,
     /// The peer is behind NAT, so it dials whichever key is lower.
     pub is_behind_nat: bool,
+    /// Either host may be behind NAT, so both dial.
+    pub both_dial: bool,
 }
 
 /// The node that has a pod CIDR.
@@ -62,6 +71,8 @@ struct NetworkOwner {
     is_behind_nat: bool,
     /// This host has no connection with the node, and reaches it through a relay.
     is_relayed: bool,
+    /// The node uses a relay while it has no connection.
+    can_use_relay: bool,
 }
 
 /// What to do with a packet from a peer.
@@ -80,8 +91,7 @@ pub fn plan(
     let host_mtu = u16::try_from(link_mtu(local, cache)).unwrap_or(u16::MAX);
     let mtu =
         host_mtu.saturating_sub(OUTER_HEADER_BYTES + OVERHEAD_BYTES).clamp(MTU_IPV6_MIN, MTU_MAX);
-    let local_cidrs: Vec<Cidr> =
-        [local.pod_cidr].into_iter().chain(local.ipv6.map(|it| it[0])).collect();
+    let local_cidrs = own_cidrs(local);
     let is_enabled_family = |it: &Cidr| it.family() == IpFamily::V4 || local.ipv6.is_some();
     let mut pod_networks: BTreeSet<Cidr> =
         cluster_cidrs.iter().chain(&local_cidrs).copied().filter(is_enabled_family).collect();
@@ -92,12 +102,17 @@ pub fn plan(
     let mut peers: BTreeMap<PublicKey, EncryptedPeer> = BTreeMap::new();
     let mut owners: BTreeMap<Cidr, NetworkOwner> = BTreeMap::new();
     let (mut relays, mut relayed_node) = (Vec::new(), None);
+    let keyed = nodes.iter().filter(|it| it.public_key.is_some());
+    let paths: PathPeers = keyed
+        .filter_map(|it| host_paths::describe(local, cache, it, vec![PathKind::Tunnel]))
+        .collect();
     for RemoteNode { name, public_key: key, host, networks, peering, .. } in nodes {
         pod_networks.extend(&networks);
         let Some(key) = key.and_then(PublicKey::parse) else { continue };
         let is_behind_nat = peering.nat == Nat::Outbound;
         let is_relayed = (must_dial || is_behind_nat) && !is_relay && !peering.is_relay;
-        let owner = NetworkOwner { key, is_behind_nat, is_relayed };
+        let can_use_relay = peering.path_key.is_some();
+        let owner = NetworkOwner { key, is_behind_nat, is_relayed, can_use_relay };
         owners.extend(networks.into_iter().map(|it| (it, owner)));
         if is_relayed {
             relayed_node = Some(name);
@@ -107,7 +122,8 @@ pub fn plan(
         let peer = peers.entry(key).or_default();
         peer.must_dial = must_dial;
         peer.is_behind_nat |= is_behind_nat;
-        peer.nodes.extend((!is_behind_nat).then(|| (name.to_owned(), host)));
+        peer.both_dial |= can_use_relay && !must_dial && !is_behind_nat;
+        peer.nodes.extend((!host.is_unspecified()).then(|| (name.to_owned(), host)));
     }
     if let Some(name) = relayed_node.filter(|_| relays.is_empty()) {
         problems.push(format!(
@@ -127,7 +143,27 @@ pub fn plan(
             networks.insert(cidr);
         }
     }
-    EncryptedRoutes { networks, local_cidrs, peers, owners, relays, is_relay, mtu, problems }
+    EncryptedRoutes { networks, local_cidrs, peers, owners, relays, is_relay, paths, mtu, problems }
+}
+
+fn own_cidrs(local: &LocalNetworks<'_>) -> Vec<Cidr> {
+    [local.pod_cidr].into_iter().chain(local.ipv6.map(|it| it[0])).collect()
+}
+
+/// Connects a host that does not encrypt to another such host. This routes nothing into the tunnel.
+pub(super) fn add_fallback_peer(
+    local: &LocalNetworks<'_>,
+    node: &RemoteNode<'_>,
+    key: PublicKey,
+    out: &mut EncryptedRoutes,
+) {
+    (out.local_cidrs, out.mtu) = (own_cidrs(local), MTU_IPV6_MIN);
+    let owner = NetworkOwner { key, is_behind_nat: false, is_relayed: false, can_use_relay: true };
+    out.owners.extend(node.networks.iter().map(|it| (*it, owner)));
+    out.relays.extend(node.peering.is_relay.then_some(key));
+    let peer = out.peers.entry(key).or_default();
+    peer.both_dial = true;
+    peer.nodes.extend((!node.host.is_unspecified()).then(|| (node.name.to_owned(), node.host)));
 }
 
 /// Returns a warning for each node whose encryption setting differs from that of `node`, which has `key`.
@@ -168,6 +204,10 @@ pub fn packet_addresses(packet: &[u8]) -> Option<(IpAddr, IpAddr)> {
 }
 
 impl EncryptedRoutes {
+    pub fn is_enabled(&self) -> bool {
+        !self.local_cidrs.is_empty()
+    }
+
     fn owner(&self, address: IpAddr) -> Option<&NetworkOwner> {
         let candidate = self.owners.range(..=Cidr::single(address)).next_back();
         candidate.filter(|it| it.0.contains(address)).map(|it| it.1)
@@ -182,22 +222,31 @@ impl EncryptedRoutes {
         }
     }
 
+    /// Returns the relays that can take the packet if none of `next_hops` is connected.
+    pub fn fallback_hops(&self, packet: &[u8]) -> &[PublicKey] {
+        match packet_addresses(packet).and_then(|it| self.owner(it.1)) {
+            Some(owner) if owner.can_use_relay => &self.relays,
+            _ => &[],
+        }
+    }
+
     /// Decides on a packet from `peer`; `None` drops it. A peer may send only from its own pods, and a relay also from
-    /// the pods that this host reaches through relays. A relay has no such pods, so no packet is relayed twice.
+    /// the pods that this host may reach through relays. No packet is relayed twice.
     pub fn receive(&self, peer: PublicKey, packet: &[u8]) -> Option<PacketAction> {
         let (source, destination) = packet_addresses(packet)?;
         let sender = self.owner(source)?;
-        let is_genuine =
-            if sender.is_relayed { self.relays.contains(&peer) } else { sender.key == peer };
-        if !is_genuine {
+        let is_from_owner = !sender.is_relayed && sender.key == peer;
+        let is_from_relay =
+            (sender.is_relayed || sender.can_use_relay) && self.relays.contains(&peer);
+        if !is_from_owner && !is_from_relay {
             return None;
         }
         if self.local_cidrs.iter().any(|it| it.contains(destination)) {
             return Some(PacketAction::Deliver);
         }
         let receiver = self.owner(destination).filter(|it| self.is_relay && it.key != peer)?;
-        (sender.is_behind_nat || receiver.is_behind_nat)
-            .then_some(PacketAction::Relay(receiver.key))
+        let needs_relay = sender.is_behind_nat || receiver.is_behind_nat || receiver.can_use_relay;
+        (is_from_owner && needs_relay).then_some(PacketAction::Relay(receiver.key))
     }
 }
 
@@ -363,6 +412,22 @@ mod tests {
         let expected = EncryptedPeer { is_behind_nat: true, ..EncryptedPeer::default() };
         assert_eq!(plan_with_nat(0).peers[&key(4)], expected);
         assert_eq!([0, 2].map(|it| plan_with_nat(it).mtu), [1280; 2]);
+    }
+
+    #[test]
+    fn fallback_relays_once_and_only_through_control_hosts() {
+        for (own, peer, source, destination, expected) in [
+            (0, 2, 2, 3, Some(PacketAction::Relay(key(3)))),
+            (3, 0, 2, 3, Some(PacketAction::Deliver)),
+            (0, 1, 2, 3, None),
+            (0, 2, 1, 3, None),
+            (3, 2, 1, 3, None),
+            (2, 3, 3, 1, None),
+        ] {
+            let (mut routes, packet) = (plan_with_nat(own), pod_packet(source, destination));
+            routes.owners.values_mut().for_each(|it| it.can_use_relay = true);
+            assert_eq!(routes.receive(key(peer), &packet), expected, "at {own} from {peer}");
+        }
     }
 
     #[test]

@@ -149,6 +149,20 @@ impl TestHost {
         NatRouter::insert(&self.namespace, std::mem::replace(&mut self.address, private), private)
     }
 
+    /// Moves this host to a subnet of its own, with the test's namespace as the router. Call before the first start.
+    pub fn put_behind_router(&mut self, mtu: u32) {
+        let ([a, b, _, index], router) = (self.address.octets(), TestNetns::of_this_thread());
+        let gateway = Ipv4Addr::new(a, b, index, 254);
+        self.ip(&format!("addr del {}/24 dev eth0", self.address));
+        self.address = Ipv4Addr::new(a, b, index, index);
+        router.ip(&format!("link set h{index} nomaster mtu {mtu}"));
+        router.ip(&format!("addr add {gateway}/24 dev h{index}"));
+        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("root can enable forwarding");
+        self.ip(&format!("link set eth0 mtu {mtu}"));
+        self.ip(&format!("addr add {}/24 dev eth0", self.address));
+        self.ip(&format!("route replace default via {gateway}"));
+    }
+
     /// Adds fd00:203::LAST/64, where LAST is the last octet of the IPv4 address, and returns that address.
     pub fn add_ipv6(&self) -> String {
         let address = format!("fd00:203::{}", self.address.octets()[3]);

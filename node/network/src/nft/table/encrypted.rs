@@ -65,16 +65,24 @@ fn write(
         }
     }
     if let Some(pod_cidr) = pod_cidr {
-        // Masquerade packets that enter the TUN device with a source outside this node's pod CIDR, such as the host's
-        // own address. Replies to such a source would not return through the device.
-        table.chain("sources", Some(("nat", 4, 101)));
-        table.rule("sources", |it| {
-            match_interface(it, MetaKey::OutputInterfaceName, &names.encrypted_tunnel);
-            match_address(it, PacketField::Source, pod_cidr, CompareOp::NotEqual);
-            it.masquerade();
-        });
+        masquerade_foreign_sources(&mut table, names, pod_cidr);
     }
     commit(batch, name)
+}
+
+/// Masquerades packets that enter the TUN device with a source outside this node's pod CIDR, such as the host's own
+/// address. Replies to such a source would not return through the device.
+pub(super) fn masquerade_foreign_sources(
+    table: &mut TableWriter<'_>,
+    names: &NetworkNames,
+    pod_cidr: Cidr,
+) {
+    table.chain("sources", Some(("nat", 4, 101)));
+    table.rule("sources", |it| {
+        match_interface(it, MetaKey::OutputInterfaceName, &names.encrypted_tunnel);
+        match_address(it, PacketField::Source, pod_cidr, CompareOp::NotEqual);
+        it.masquerade();
+    });
 }
 
 fn match_interface(rule: &mut RuleBuilder<'_, '_>, key: MetaKey, name: &str) {

@@ -110,7 +110,14 @@ fn nft_loads_the_ruleset_that_it_lists() {
         let sources = [(names.pod_link("a"), networks.map(pod_in).to_vec())].into();
         nft::replace_source_filter(&names.policy_table, &sources).unwrap();
         let host = Ipv4Addr::new(192, 0, 2, 1);
-        peers::replace(&names.peers_table(), 8472, &[host].into()).unwrap();
+        let rules = peers::PeerRules {
+            vxlan_hosts: [host].into(),
+            tunnel_hosts: [host].into(),
+            restricted_vni: Some(0x12_3456),
+            probe_address: Some(host),
+            fallback_source: Some(networks[0]),
+        };
+        peers::replace(&names, &rules).unwrap();
         let clients = DnsClients { networks: [networks[0]].into(), hosts: [host].into() };
         let addresses = DnsAddresses { service: DNS, gateway: host };
         dns_clients::replace(&names.dns_table(), addresses, Some(&clients)).unwrap();

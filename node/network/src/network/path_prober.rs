@@ -1,0 +1,207 @@
+//! Sends and answers the probes of `paths`, hands its choices to the task that writes the routes, and reports them.
+//! It starts when the cluster gets a second host.
+
+use std::io::{self, IoSlice};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::os::fd::AsRawFd;
+use std::sync::{Arc, Once};
+
+use kactor_runtime::env::Executor;
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
+use kactor_runtime::watch;
+use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrIn, sendmsg, setsockopt, sockopt};
+use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
+use tokio::net::UdpSocket;
+
+use super::NodeNetwork;
+use super::encryption_status::ProblemSource;
+use super::problems::NetworkComponent;
+use crate::paths::probe::{HEADER_BYTES, PACKET_BYTES_MAX, PORT, Probe};
+use crate::paths::report::PathReport;
+use crate::paths::{PathKind, PathSelector};
+use crate::routes::host_paths::{PathDevice, PathPeers};
+
+const TASK: TaskSpec = TaskSpec::new(
+    "network/paths",
+    Executor::Node,
+    "tests and chooses the paths to other hosts' pods",
+);
+/// Room for the answers to all probes of one tick.
+const SOCKET_BUFFER_BYTES: usize = 1 << 20;
+
+/// The paths that the kernel has been set up for.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct ProbeTargets {
+    pub(super) peers: PathPeers,
+    pub(super) vxlan: Option<PathDevice>,
+    pub(super) tunnel: Option<PathDevice>,
+}
+
+pub(super) struct PathProberInput {
+    targets: watch::Sender<Arc<ProbeTargets>>,
+    start: Once,
+}
+
+impl Default for PathProberInput {
+    fn default() -> Self {
+        Self { targets: watch::Sender::default(), start: Once::new() }
+    }
+}
+
+impl NodeNetwork {
+    pub(super) fn has_path_peers(&self) -> bool {
+        !self.path_prober.targets.borrow().peers.is_empty()
+    }
+
+    pub(super) fn set_probe_targets(&self, gateway: Ipv4Addr, targets: ProbeTargets) {
+        if **self.path_prober.targets.borrow() == targets {
+            return;
+        }
+        self.path_prober.targets.send_replace(Arc::new(targets));
+        let Some(network) = self.this.upgrade().filter(|_| self.has_path_peers()) else { return };
+        self.path_prober.start.call_once(|| {
+            self.env.start_task(TASK, move || PathProber {
+                updates: network.path_prober.targets.subscribe(),
+                network: network.clone(),
+                gateway,
+                targets: Arc::default(),
+                selector: PathSelector::default(),
+                socket: None,
+                report: PathReport::default(),
+            });
+        });
+    }
+}
+
+struct PathProber {
+    network: Arc<NodeNetwork>,
+    gateway: Ipv4Addr,
+    updates: watch::Receiver<Arc<ProbeTargets>>,
+    targets: Arc<ProbeTargets>,
+    selector: PathSelector,
+    socket: Option<UdpSocket>,
+    report: PathReport,
+}
+
+impl Task for PathProber {
+    async fn activate(&mut self) -> TaskResult {
+        let targets = Arc::clone(&*self.updates.borrow_and_update());
+        if !Arc::ptr_eq(&targets, &self.targets) {
+            self.selector.set_peers(targets.peers.iter().map(|(peer, it)| (*peer, &it.options)));
+            self.targets = targets;
+        }
+        if self.targets.peers.is_empty() {
+            self.socket = None;
+        } else if self.socket.is_none() {
+            let what = format!("failed to listen for path probes on {}:{PORT}/udp", self.gateway);
+            self.socket = Some(listen(self.gateway).map_err(TaskError::context(&what))?);
+        }
+        let env = &self.network.env;
+        let now = env.monotonic();
+        let mut random = || {
+            let mut bytes = [0; 8];
+            env.entropy.fill(&mut bytes);
+            u64::from_be_bytes(bytes)
+        };
+        for (peer, probe, size) in self.selector.tick(now, &mut random) {
+            self.send(SocketAddrV4::new(peer, PORT), probe, size.packet_bytes());
+        }
+        self.publish_choices();
+        self.publish_report();
+        Ok(self
+            .selector
+            .deadline()
+            .map_or(Next::OnChange, |it| Next::After(it.saturating_sub(now))))
+    }
+
+    /// A datagram causes no activation, whose cost grows with the cluster.
+    async fn changed(&mut self) {
+        let mut buffer = [0; PACKET_BYTES_MAX];
+        while let Some(socket) = &self.socket {
+            let received = tokio::select! { biased;
+                () = self.updates.next_change() => return,
+                received = socket.recv_from(&mut buffer) => received,
+            };
+            if let Ok((len, SocketAddr::V4(from))) = received
+                && let Some(probe) = Probe::decode(&buffer[..len])
+                && let Some(answer) =
+                    self.selector.receive(self.network.env.monotonic(), *from.ip(), probe)
+            {
+                self.send(from, answer, len + HEADER_BYTES);
+            }
+            tokio::task::yield_now().await;
+        }
+        self.updates.next_change().await;
+    }
+
+    fn state(&self) -> Value {
+        let rows = self.report.rows.iter().map(|it| {
+            json!({"host": it.node.as_str(), "path": it.path.as_str(), "state": it.health.name()})
+        });
+        let rows: Value = rows.collect();
+        json!({"summary": self.report.summary(), "total": self.targets.peers.len(), "paths": rows})
+    }
+}
+
+impl PathProber {
+    /// A probe that cannot be sent counts as lost, as a pod's packet would be.
+    fn send(&self, to: SocketAddrV4, probe: Probe, packet_bytes: usize) {
+        let (Some(socket), Some(peer)) = (&self.socket, self.targets.peers.get(to.ip())) else {
+            return;
+        };
+        let device = match probe.path {
+            PathKind::Direct => peer.link,
+            PathKind::Vxlan => self.targets.vxlan,
+            PathKind::Tunnel => self.targets.tunnel,
+        };
+        let Some(device) = device.filter(|_| peer.options.is_open(probe.path)) else { return };
+        // On the path in use, the routes decide, as they do for pods. That includes an administrator's routes.
+        let index = if probe.path == peer.options.installed.path { 0 } else { device.index };
+        let source = libc::in_addr { s_addr: u32::from_ne_bytes(self.gateway.octets()) };
+        let route = libc::in_pktinfo {
+            ipi_ifindex: index as libc::c_int,
+            ipi_spec_dst: source,
+            ipi_addr: source,
+        };
+        let probe = Probe { wants_relay: probe.wants_relay && peer.relays_on_request, ..probe };
+        let payload = probe.encode(packet_bytes.min(device.mtu as usize));
+        let _ = sendmsg(
+            socket.as_raw_fd(),
+            &[IoSlice::new(&payload)],
+            &[ControlMessage::Ipv4PacketInfo(&route)],
+            MsgFlags::MSG_DONTWAIT,
+            Some(&SockaddrIn::from(to)),
+        );
+    }
+
+    fn publish_choices(&self) {
+        let choices = || self.selector.results().map(|it| (it.0, it.1));
+        let mut cache = self.network.cache();
+        if !choices().eq(cache.path_choices.iter().map(|it| (*it.0, *it.1))) {
+            cache.path_choices = choices().collect();
+            self.network.wake_routes.notify_one();
+        }
+    }
+
+    fn publish_report(&mut self) {
+        let (network, reporter) = (&self.network, &self.network.encryption_reporter);
+        let results = self.selector.results().zip(self.targets.peers.values());
+        let results = results.map(|((_, choice, health), peer)| (peer, choice, health));
+        self.report = PathReport::new(results, &reporter.connections.lock());
+        let problem = self.report.problem(&network.config.node_name);
+        network.problems.set(NetworkComponent::Paths, problem.clone());
+        reporter.set_problem(ProblemSource::Paths, problem);
+        reporter.set_fallbacks(self.report.fallbacks());
+    }
+}
+
+fn listen(gateway: Ipv4Addr) -> io::Result<UdpSocket> {
+    let socket = std::net::UdpSocket::bind((gateway, PORT))?;
+    socket.set_nonblocking(true)?;
+    // Best effort. Probes to a dead neighbor occupy the send buffer until ARP gives up.
+    let _ = setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER_BYTES);
+    let _ = setsockopt(&socket, sockopt::SndBufForce, &SOCKET_BUFFER_BYTES);
+    // Forbids fragments and ignores the route's MTU, so that a reduced MTU can grow again.
+    set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?;
+    UdpSocket::from_std(socket)
+}

@@ -1,0 +1,218 @@
+//! The state machine of one pair of hosts. A *round* sends a probe of each size on the path in use and on all better
+//! ones, and also on worse ones while the path in use is silent.
+
+use std::time::Duration;
+
+use super::probe::{Probe, ProbeSize};
+use super::{PathChoice, PathHealth, PathKind, PathOptions, TICK};
+
+const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+const IDLE_SECONDS: u64 = 5;
+/// How long a path or a relay stays open after the peer last showed a need for it. It is longer than a peer in a
+/// cluster of 5,000 hosts takes to probe them all.
+const LINGER: Duration = Duration::from_secs(300);
+/// Rounds after which a silent path is given up for one that has answered as often.
+const SWITCH_ROUNDS: i16 = 3;
+const TRY_ALL_ROUNDS: i16 = 8;
+const REDUCE_MTU_ROUNDS: i16 = 5;
+/// Rounds without a loss before a working choice is improved, so that a flapping path is not used.
+const RETURN_ROUNDS: i16 = 12;
+/// A new pair's first rounds are short, so that it has a path by the time its first pods run.
+const SHORT_ROUNDS: i16 = 16;
+const REPORT_ROUNDS: i16 = 24;
+
+/// The number of consecutive rounds with the same result.
+#[derive(Debug, Clone, Copy, Default)]
+struct Streak {
+    answered: i16,
+    lost: i16,
+}
+
+impl Streak {
+    fn record(&mut self, is_answered: bool) {
+        *self = match is_answered {
+            true => Self { answered: self.answered.saturating_add(1), lost: 0 },
+            false => Self { answered: 0, lost: self.lost.saturating_add(1) },
+        };
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct SentProbe {
+    pub(super) path: PathKind,
+    pub(super) size: ProbeSize,
+    pub(super) token: u64,
+    is_answered: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct PairState {
+    candidates: Vec<PathKind>,
+    is_probed: bool,
+    path: PathKind,
+    probe_up_to: PathKind,
+    /// Indexed by `PathKind`.
+    streaks: [Streak; 3],
+    /// Of the full-size probes on `path`.
+    full_size: Streak,
+    is_mtu_reduced: bool,
+    has_worked: bool,
+    had_any_answer: bool,
+    /// A worse path that the peer may still use, and when it is closed.
+    previous_path: Option<(PathKind, Duration)>,
+    relay_until: Option<Duration>,
+    /// Empty between rounds.
+    round: Vec<SentProbe>,
+    /// The end of this round, or the start of the next.
+    deadline: Duration,
+}
+
+impl PairState {
+    pub(super) fn new(options: &PathOptions) -> Self {
+        let PathChoice { path, is_mtu_reduced, .. } = options.installed;
+        assert!(options.candidates.contains(&path));
+        Self {
+            candidates: options.candidates.clone(),
+            is_probed: options.is_probed,
+            path,
+            probe_up_to: path,
+            streaks: Default::default(),
+            full_size: Streak::default(),
+            is_mtu_reduced,
+            has_worked: false,
+            had_any_answer: false,
+            previous_path: None,
+            relay_until: None,
+            round: Vec::new(),
+            deadline: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn has_options(&self, options: &PathOptions) -> bool {
+        self.candidates == options.candidates && self.is_probed == options.is_probed
+    }
+
+    pub(super) fn choice(&self) -> PathChoice {
+        PathChoice {
+            path: self.path,
+            open_up_to: self.previous_path.map_or(self.path, |it| it.0).max(self.probe_up_to),
+            is_mtu_reduced: self.is_mtu_reduced,
+            is_relay_client: self.relay_until.is_some(),
+        }
+    }
+
+    pub(super) fn health(&self) -> PathHealth {
+        match self.streak(self.path).lost {
+            _ if !self.is_probed => PathHealth::Untested,
+            REPORT_ROUNDS.. if self.had_any_answer => PathHealth::OnlySmallPackets,
+            REPORT_ROUNDS.. => PathHealth::Silent,
+            0 if self.has_worked => PathHealth::Working,
+            _ => PathHealth::Testing,
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.is_probed.then_some(self.deadline)
+    }
+
+    pub(super) fn can_start_round(&self, now: Duration) -> bool {
+        self.is_probed && self.round.is_empty() && now >= self.deadline
+    }
+
+    /// Whether the next few rounds may change the choice.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        match self.streak(self.path).lost {
+            0 => self.full_size.lost > 0 && !self.is_mtu_reduced,
+            lost => lost < REPORT_ROUNDS || self.best_answering(1).is_some(),
+        }
+    }
+
+    pub(super) fn start_round(
+        &mut self,
+        now: Duration,
+        random: &mut dyn FnMut() -> u64,
+    ) -> &[SentProbe] {
+        assert!(self.can_start_round(now));
+        let is_short = !self.has_worked && self.streak(self.path).lost < SHORT_ROUNDS;
+        self.deadline = now + if is_short { TICK } else { ROUND_TIMEOUT };
+        for &path in self.candidates.iter().filter(|it| **it <= self.probe_up_to) {
+            for size in ProbeSize::ALL {
+                self.round.push(SentProbe { path, size, token: random(), is_answered: false });
+            }
+        }
+        &self.round
+    }
+
+    pub(super) fn receive(&mut self, now: Duration, probe: Probe) {
+        if probe.is_answer {
+            self.round.iter_mut().for_each(|it| it.is_answered |= it.token == probe.token);
+            return;
+        }
+        if probe.wants_relay && self.is_probed {
+            self.relay_until = Some(now + LINGER);
+        }
+        if let Some((_, until)) = self.previous_path.as_mut().filter(|it| it.0 == probe.path) {
+            *until = now + LINGER;
+        }
+    }
+
+    pub(super) fn advance(&mut self, now: Duration) {
+        self.previous_path = self.previous_path.filter(|it| now < it.1);
+        self.relay_until = self.relay_until.filter(|it| now < *it);
+        if self.round.is_empty() || now < self.deadline {
+            return;
+        }
+        self.record_round();
+        self.choose(now);
+        // Idle pairs share one wake-up.
+        let next_idle = Duration::from_secs((now.as_secs() + 1).next_multiple_of(IDLE_SECONDS));
+        self.deadline = if self.is_in_doubt() { now } else { next_idle };
+    }
+
+    fn streak(&self, path: PathKind) -> Streak {
+        self.streaks[path as usize]
+    }
+
+    fn best_answering(&self, rounds: i16) -> Option<PathKind> {
+        self.candidates.iter().copied().find(|it| self.streak(*it).answered >= rounds)
+    }
+
+    fn record_round(&mut self) {
+        let round = std::mem::take(&mut self.round);
+        let carries = |path: PathKind, size: ProbeSize| {
+            round.iter().any(|it| it.is_answered && it.path == path && it.size >= size)
+        };
+        for path in PathKind::ALL {
+            self.streaks[path as usize].record(carries(path, ProbeSize::Reduced));
+        }
+        if carries(self.path, ProbeSize::Reduced) {
+            self.full_size.record(carries(self.path, ProbeSize::Full));
+        }
+        self.had_any_answer = round.iter().any(|it| it.is_answered);
+    }
+
+    fn choose(&mut self, now: Duration) {
+        let replacement = if self.streak(self.path).lost >= SWITCH_ROUNDS {
+            self.best_answering(SWITCH_ROUNDS)
+        } else {
+            self.best_answering(RETURN_ROUNDS).filter(|it| *it < self.path)
+        };
+        if let Some(path) = replacement {
+            if path < self.path {
+                self.previous_path = Some((self.choice().open_up_to, now + LINGER));
+            }
+            (self.path, self.full_size, self.is_mtu_reduced) = (path, Streak::default(), false);
+        }
+        self.is_mtu_reduced |= self.full_size.lost >= REDUCE_MTU_ROUNDS;
+        self.is_mtu_reduced &= self.full_size.answered < RETURN_ROUNDS;
+        let lost = self.streak(self.path).lost;
+        self.has_worked |= lost == 0;
+        let mut worse = self.candidates.iter().copied().filter(|it| *it > self.path);
+        let fallback = match lost {
+            TRY_ALL_ROUNDS.. => worse.next_back(),
+            SWITCH_ROUNDS..TRY_ALL_ROUNDS => worse.next(),
+            _ => None,
+        };
+        self.probe_up_to = fallback.unwrap_or(self.path);
+    }
+}

@@ -1,0 +1,184 @@
+//! Runs the two ends of a pair over seeded models of a network.
+
+use std::collections::BTreeSet;
+
+use super::PathKind::{Direct, Tunnel, Vxlan};
+use super::*;
+
+const PEER: Ipv4Addr = Ipv4Addr::new(10, 244, 1, 1);
+
+/// The largest packet that arrives, by path and sender.
+type Capacities = [[usize; 2]; 3];
+const OPEN: Capacities = [[1500; 2]; 3];
+/// Only the tunnel's connection carries packets to the second host.
+const NAT: Capacities = [[0, 0], [0, 1500], [1500, 1500]];
+
+fn next_random(state: &mut u64) -> u64 {
+    *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+    *state >> 24
+}
+
+fn options(candidates: &[PathKind]) -> PathOptions {
+    PathOptions {
+        candidates: candidates.to_vec(),
+        is_probed: true,
+        installed: PathChoice::new(candidates[0]),
+    }
+}
+
+#[derive(Default)]
+struct PairModel {
+    ends: [PathSelector; 2],
+    now: Duration,
+    seed: u64,
+    loss_percent: u64,
+}
+
+impl PairModel {
+    fn new(seed: u64, candidates: &[PathKind]) -> Self {
+        let mut model = Self { seed, ..Self::default() };
+        for end in &mut model.ends {
+            end.set_peers([(PEER, &options(candidates))].into_iter());
+        }
+        model
+    }
+
+    fn result(&self, end: usize) -> (PathChoice, PathHealth) {
+        self.ends[end].results().map(|it| (it.1, it.2)).next().unwrap()
+    }
+
+    fn restart(&mut self, end: usize, candidates: &[PathKind]) {
+        let options = PathOptions { installed: self.result(end).0, ..options(candidates) };
+        self.ends[end] = PathSelector::default();
+        self.ends[end].set_peers([(PEER, &options)].into_iter());
+    }
+
+    /// Returns the paths that either end used. Every probe also gets an answer with a wrong token.
+    fn run(&mut self, seconds: u64, network: Capacities) -> BTreeSet<PathKind> {
+        let (until, mut used) = (self.now + Duration::from_secs(seconds), BTreeSet::new());
+        while self.now < until {
+            self.now += TICK;
+            for end in 0..2 {
+                let probes = self.ends[end].tick(self.now, &mut || next_random(&mut self.seed));
+                for (_, probe, size) in probes {
+                    let forged = Probe { is_answer: true, token: !probe.token, ..probe };
+                    assert_eq!(self.ends[end].receive(self.now, PEER, forged), None);
+                    if let Some(answer) = self.deliver(network, end, probe, size) {
+                        assert_eq!(self.deliver(network, 1 - end, answer, size), None);
+                    }
+                }
+                used.insert(self.result(end).0.path);
+            }
+        }
+        used
+    }
+
+    fn deliver(
+        &mut self,
+        network: Capacities,
+        from: usize,
+        probe: Probe,
+        size: ProbeSize,
+    ) -> Option<Probe> {
+        let arrives = probe.path <= self.result(1 - from).0.open_up_to
+            && size.packet_bytes() <= network[probe.path as usize][from]
+            && next_random(&mut self.seed) % 100 >= self.loss_percent;
+        if arrives { self.ends[1 - from].receive(self.now, PEER, probe) } else { None }
+    }
+
+    fn random_network(&mut self) -> Capacities {
+        let mut draw = || [0, 600, 1280, 1500, 1500][(next_random(&mut self.seed) % 5) as usize];
+        [[draw(), draw()], [draw(), draw()], [draw(), draw()]]
+    }
+}
+
+#[test]
+fn both_ends_agree_on_the_best_path_after_any_faults_and_keep_it() {
+    for seed in 0..150 {
+        // A shared link, a router, and encryption.
+        let all = PathKind::ALL;
+        let candidates = &all[seed % 3..];
+        let mut model = PairModel::new(seed as u64, candidates);
+        for phase in 0..6 {
+            model.loss_percent = next_random(&mut model.seed) % 50;
+            let (seconds, network) = (next_random(&mut model.seed) % 40, model.random_network());
+            assert!(model.run(seconds, network).iter().all(|it| candidates.contains(it)), "{seed}");
+            if seconds < 8 {
+                model.restart(phase % 2, candidates);
+            }
+        }
+        model.loss_percent = 0;
+        let network = if seed < 9 { NAT } else { model.random_network() };
+        model.run(180, network);
+        let capacity = |it: PathKind| network[it as usize][0].min(network[it as usize][1]);
+        let Some(best) = candidates.iter().copied().find(|it| capacity(*it) >= 1280) else {
+            assert!((0..2).all(|it| model.result(it).1 < PathHealth::Testing), "{seed}");
+            continue;
+        };
+        model.restart(0, candidates);
+        assert_eq!(model.run(320, network), BTreeSet::from([best]), "{seed}");
+        for (choice, health) in [model.result(0), model.result(1)] {
+            assert_eq!((choice.open_up_to, health), (best, PathHealth::Working), "{seed}");
+            assert_eq!(choice.is_mtu_reduced, capacity(best) < 1500, "{seed}");
+        }
+    }
+}
+
+#[test]
+fn outages_and_light_loss_change_no_path() {
+    for seed in 0..40 {
+        let mut model = PairModel::new(seed, &PathKind::ALL);
+        model.loss_percent = 2;
+        for network in [OPEN, [[0; 2]; 3], OPEN, [[0, 1500]; 3], OPEN] {
+            assert_eq!(model.run(seed + 1, network), BTreeSet::from([Direct]), "{seed}");
+        }
+    }
+}
+
+#[test]
+fn flapping_path_is_not_used_until_it_is_stable() {
+    let (mut model, filtered) = (PairModel::new(1, &PathKind::ALL), [[0, 1500], OPEN[1], OPEN[2]]);
+    model.run(3, filtered);
+    for network in [OPEN, filtered].repeat(10) {
+        assert_eq!(model.run(20, network), BTreeSet::from([Vxlan]));
+    }
+    model.run(70, OPEN);
+    assert_eq!(model.run(1, OPEN), BTreeSet::from([Direct]));
+}
+
+#[test]
+fn forged_probes_open_no_path_and_strangers_get_no_answer() {
+    let mut model = PairModel::new(1, &PathKind::ALL);
+    for token in 0..60 {
+        let probe = Probe { is_answer: token < 30, wants_relay: true, path: Tunnel, token };
+        assert_eq!(model.ends[0].receive(model.now, Ipv4Addr::new(10, 244, 1, 7), probe), None);
+        model.ends[0].receive(model.now, PEER, probe);
+        model.run(1, OPEN);
+        assert_eq!(model.result(0).0.open_up_to, Direct);
+    }
+}
+
+#[test]
+fn single_host_and_old_peer_need_no_timer() {
+    let mut selector = PathSelector::default();
+    assert_eq!(selector.deadline(), None);
+    selector
+        .set_peers([(PEER, &PathOptions { is_probed: false, ..options(&[Direct]) })].into_iter());
+    assert!(selector.tick(TICK, &mut || 0).is_empty());
+    assert_eq!(selector.deadline(), None);
+    assert!(selector.results().eq([(PEER, PathChoice::new(Direct), PathHealth::Untested)]));
+}
+
+#[test]
+fn probing_of_5000_silent_hosts_is_bounded_and_skips_none() {
+    let (mut selector, options) = (PathSelector::default(), options(&PathKind::ALL));
+    selector.set_peers((0..5000).map(|it| (Ipv4Addr::from_bits(it), &options)));
+    let mut probed = BTreeSet::new();
+    for tick in 0..625_u32 {
+        let probes = selector.tick(TICK * tick, &mut || 0);
+        assert!(probes.len() <= ROUNDS_PER_TICK_MAX * 9);
+        assert!(selector.tick(TICK * tick, &mut || 0).is_empty());
+        probed.extend(probes.iter().map(|it| it.0));
+    }
+    assert_eq!(probed.len(), 5000);
+}

@@ -1,0 +1,112 @@
+//! Hosts that join with nothing but the printed command find a path between their pods, and keep it.
+
+use std::net::Ipv4Addr;
+
+use kactor_tests::harness::{Kubectl, TestHosts, busybox, kubectl, skip, wait_until};
+
+use super::nat::{WORKLOAD, check_pods_reach_each_other};
+
+const HOSTS: [&str; 6] = ["host-1", "host-2", "host-3", "host-4", "host-5", "host-6"];
+const HOME_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 2);
+
+/// Only the first host gets `flags`. Returns once every pod has fetched a large page from every other.
+fn start_cluster(hosts: &mut TestHosts, flags: &[&str]) -> Option<Kubectl> {
+    let (Some(binary), true) = (kubectl::kubectl_binaries().pop(), busybox::is_available()) else {
+        skip("this needs kubectl and the package busybox-static");
+        return None;
+    };
+    (0..hosts.len()).for_each(|it| hosts.host(it).set_runtime("embedded"));
+    hosts.host(0).spawn_with(flags);
+    hosts.host(0).wait_ready();
+    (1..hosts.len()).for_each(|it| hosts.join(it, "worker"));
+    let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
+    kubectl
+        .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
+    for host in hosts.all() {
+        let tarball = busybox::tarball(host.dir());
+        let imported = host.kactor(&["image", "import", tarball.to_str().unwrap()]);
+        assert!(imported.is_ok(), "{}", imported.combined());
+        kubectl.set_up(&WORKLOAD.replace("HOST", host.name()));
+    }
+    check_pods_reach_each_other(&kubectl, &HOSTS[..hosts.len()]);
+    Some(kubectl)
+}
+
+/// Runs the command on the first host. The width of columns does not matter.
+fn wait_for_output(hosts: &TestHosts, args: &[&str], expected: &str) {
+    wait_until(expected, || {
+        let output = hosts.all()[0].kactor(args).combined();
+        let words: Vec<&str> = output.split_whitespace().collect();
+        if words.join(" ").contains(expected) { Ok(()) } else { Err(output) }
+    });
+}
+
+/// Like a cloud's address check.
+fn drop_foreign_addresses(hosts: &TestHosts, index: usize) {
+    let host = &hosts.all()[index];
+    host.nft(&format!(
+        "table ip cloud {{
+            chain foreign {{ type filter hook prerouting priority -400; iifname eth0 ip daddr != {} drop; }}
+        }}",
+        host.address()
+    ));
+}
+
+#[test]
+fn printed_command_is_enough_on_any_network() {
+    let Some(mut hosts) = TestHosts::new(6) else { return };
+    hosts.host(2).put_behind_router(1500);
+    drop_foreign_addresses(&hosts, 3);
+    let _home = hosts.host(4).put_behind_nat(HOME_ADDRESS);
+    hosts.host(5).put_behind_router(1280);
+    let Some(kubectl) = start_cluster(&mut hosts, &[]) else { return };
+    for row in ["host-2 direct works", "host-3 vxlan works", "host-4 vxlan works", "host-6 vxlan"] {
+        wait_for_output(&hosts, &["links"], row);
+    }
+    wait_for_output(&hosts, &["status"], "host-5: tunnel, behind NAT at 10.203.0.5 (works)");
+    wait_for_output(&hosts, &["why", "node/host-3"], "host-5: tunnel, relayed");
+    hosts.host(0).kill();
+    hosts.host(0).start();
+    check_pods_reach_each_other(&kubectl, &HOSTS[2..5]);
+}
+
+#[test]
+fn encryption_is_inherited_and_passes_nat() {
+    let Some(mut hosts) = TestHosts::new(3) else { return };
+    let _homes = [1_u8, 2]
+        .map(|it| hosts.host(usize::from(it)).put_behind_nat(Ipv4Addr::new(192, 168, it, 2)));
+    if start_cluster(&mut hosts, &["--pod-encryption", "on"]).is_none() {
+        return;
+    }
+    for host in hosts.all() {
+        assert!(host.output().contains("to other hosts is encrypted"), "{}", host.output());
+    }
+    wait_for_output(&hosts, &["links"], "host-2 tunnel, behind NAT");
+}
+
+#[test]
+fn losses_are_repaired_and_a_broken_pinned_path_is_reported() {
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    let Some(kubectl) = start_cluster(&mut hosts, &[]) else { return };
+    let check_repair = |what: &str| {
+        kubectl.wait_for(&["get", "events", "--field-selector", "reason=NetworkRestored"], |it| {
+            it.contains(what)
+        });
+        check_pods_reach_each_other(&kubectl, &HOSTS[..2]);
+    };
+    let worker = &hosts.all()[1];
+    worker.ip("route flush proto 107");
+    check_repair("routes to other nodes");
+    worker.nft("flush ruleset");
+    check_repair("nftables table");
+    worker.in_netns(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "0")).unwrap();
+    check_repair("IP forwarding");
+
+    kubectl.ok(&["annotate", "node", "host-2", "kactor.dev/pod-path=direct"]);
+    drop_foreign_addresses(&hosts, 1);
+    wait_for_output(&hosts, &["status"], "no working path to pods on host-2");
+    wait_for_output(&hosts, &["why", "node/host-2"], "no working path to pods on host-1");
+    assert_eq!(kubectl.field("node/host-2", ".spec.taints"), "", "lost probes evict nothing");
+    kubectl.ok(&["annotate", "node", "host-2", "kactor.dev/pod-path-"]);
+    check_pods_reach_each_other(&kubectl, &HOSTS[..2]);
+}
