@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use kactor_client::ApiClient;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
-use kactor_text::terminal::escape;
 use serde::{Deserialize, Serialize};
 
 use super::insight::{InspectRequest, parse_actor_name, send};
@@ -43,9 +42,7 @@ pub(super) async fn fetch(client: &ApiClient, host: Option<String>) -> Option<Po
 
 impl PodPaths {
     pub(super) fn render(&self) -> String {
-        let row = |it: &PodPath| {
-            [&it.host, &it.path, &it.state].map(|it| String::from(escape(it))).to_vec()
-        };
+        let row = |it: &PodPath| vec![it.host.clone(), it.path.clone(), it.state.clone()];
         let rows: Vec<_> = self.paths.iter().map(row).collect();
         let mut out = table(&["PODS-ON", "PATH", "STATE"], &rows);
         if self.total > rows.len() {

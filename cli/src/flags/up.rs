@@ -159,7 +159,7 @@ pub struct UpArgs {
     #[arg(long, value_enum, help_heading = NETWORK_HEADING)]
     pub network: Option<PodNetwork>,
     /// Encrypt pod traffic between hosts (8473/udp). Must be the same on all hosts. Saved for later starts. Default:
-    /// off.
+    /// off, or with --join the cluster's setting.
     #[arg(long, value_enum, value_name = "on|off", help_heading = NETWORK_HEADING)]
     pub pod_encryption: Option<PodEncryption>,
     /// How other hosts reach this host through a NAT: `outbound` for a worker with no open port, or the public IPv4

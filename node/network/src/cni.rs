@@ -341,7 +341,11 @@ impl CniRunner {
                 if is_installed && uses(record, name) {
                     return Err(error.into());
                 }
-                tracing::warn!(uid, error = %ErrorChain(&error), "ignoring a failed CNI DEL, because the plugin was added or removed after the pod started");
+                tracing::warn!(
+                    uid,
+                    error = %ErrorChain(&error),
+                    "ignoring a failed CNI DEL, because the plugin was added or removed after the pod started"
+                );
             }
         }
         let record_error = |source| CniError::Record { uid: uid.to_owned(), source };

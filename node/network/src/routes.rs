@@ -1,5 +1,6 @@
-//! Plans the routes to other nodes' pods: a direct route if both hosts share a link, otherwise VXLAN, unless `paths` has
-//! chosen differently. IPv6 has no direct routes, so hosts need no IPv6 address. See `encrypted` for `--pod-encryption`.
+//! Plans the routes to other nodes' pods: a direct route if both hosts share a link, otherwise VXLAN, unless `paths`
+//! has chosen differently. IPv6 has no direct routes, so hosts need no IPv6 address. See `encrypted` for
+//! `--pod-encryption`.
 //!
 //! No IO: `links::remote` installs them. A peer's tunnel addresses are derived from its pod CIDR
 //! (`VxlanPeer::next_hop_v4`, `VxlanPeer::mac`), so hosts agree on them without coordination. A node without usable

@@ -62,7 +62,7 @@ pub const GATEWAY_ANNOTATION: &str = "kactor.dev/gateway";
 // Pod network and DNS.
 /// On a Node that encrypts pod traffic: its public key. The other nodes get it from their Node watch.
 pub const POD_KEY_ANNOTATION: &str = "kactor.dev/pod-key";
-/// On the Node of a host that answers path probes: the public key of its tunnel, whether or not it encrypts all traffic.
+/// On the Node of a host that answers path probes: the public key of its tunnel, also without `--pod-encryption`.
 pub const PATH_KEY_ANNOTATION: &str = "kactor.dev/path-key";
 /// Set by the user on a Node: the path of pod traffic between it and every other host.
 pub const POD_PATH_ANNOTATION: &str = "kactor.dev/pod-path";

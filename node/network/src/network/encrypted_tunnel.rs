@@ -1,6 +1,6 @@
 //! Forwards pod packets between the TUN device and the encrypted QUIC connections to other hosts.
 //!
-//! Each pair of peers shares one connection. A host with `--nat outbound` dials and maintains it. Otherwise the host with
+//! Each pair of peers shares one connection. A host with `--nat outbound` dials it. Otherwise the host with
 //! the lower public key does, and the other one too if that has no success. QUIC's connection migration follows a NAT
 //! that changes its address or port. Packets for a peer without a connection are relayed or dropped. Everything runs on
 //! the node executor: on the executor for control plane connections, a busy pod would delay Raft.
@@ -52,7 +52,7 @@ const REDIAL_DELAY_MAX: Duration = Duration::from_secs(2);
 /// The dialer's handshake completes before the peer has verified the dialer's key. A connection that is still open
 /// after this time was accepted.
 const ACCEPTED_AFTER: Duration = Duration::from_secs(1);
-/// If both hosts dial, the one with the higher key waits this long, so that they do not replace each other's connection.
+/// If both hosts dial, the one with the higher key waits this long, so that only one connection is made.
 const SECOND_DIALER_DELAY: Duration = Duration::from_millis(500);
 /// Packets to read before yielding to other tasks, including those that transmit them.
 const PACKETS_PER_YIELD: usize = 64;

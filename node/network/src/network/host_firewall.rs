@@ -67,8 +67,12 @@ impl NodeNetwork {
         Ok(succeeded)
     }
 
+    pub(super) fn is_forwarding_off(&self) -> bool {
+        self.families().iter().any(|it| host_sysctls::is_forwarding_off(*it))
+    }
+
     fn restore_sysctls(&self) {
-        if self.families().iter().any(|it| host_sysctls::is_forwarding_off(*it)) {
+        if self.is_forwarding_off() {
             self.report_repair("IP forwarding");
         }
         let error = host_sysctls::restore(&self.names, self.families()).err();

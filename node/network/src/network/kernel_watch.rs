@@ -45,6 +45,8 @@ impl NodeNetwork {
         match change {
             KernelChange::Routes => self.routes_lost.notify_one(),
             KernelChange::OwnTables => self.tables_changed.send_replace(()),
+            // Each new pod's link causes such a notification.
+            KernelChange::Sysctls if !self.is_forwarding_off() => {}
             KernelChange::Sysctls | KernelChange::ForeignTables => self.wake_firewall.notify_one(),
         }
     }

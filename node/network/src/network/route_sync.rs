@@ -61,7 +61,7 @@ impl AppliedRoutes {
 
 #[derive(PartialEq, Eq)]
 enum RoutePlan {
-    Unencrypted(PodRoutes),
+    Unencrypted(Box<PodRoutes>),
     Encrypted(encrypted::EncryptedRoutes),
 }
 
@@ -115,8 +115,8 @@ impl NodeNetwork {
         })
     }
 
-    /// If encryption is off, removes the device and rules left by an earlier run that had it on, or else takes over that
-    /// run's paths.
+    /// If encryption is off, removes the device and rules left by an earlier run that had it on, or else takes over
+    /// that run's paths.
     pub(super) fn adopt_earlier_routes(&self) -> Result<(), NodeNetworkError> {
         if self.encryption.is_none() && !self.started.load(Ordering::SeqCst) {
             if self.cni.is_some() || nft::exists(&self.names.encrypted_table)? {
@@ -246,7 +246,7 @@ impl NodeNetwork {
         let mut desired = {
             let cache = self.cache();
             let routes = match &self.encryption {
-                None => RoutePlan::Unencrypted(routes::plan(&local, &cache)),
+                None => RoutePlan::Unencrypted(Box::new(routes::plan(&local, &cache))),
                 Some(it) => {
                     RoutePlan::Encrypted(encrypted::plan(&local, &cache, &it.cluster_cidrs))
                 }
@@ -284,7 +284,7 @@ impl NodeNetwork {
         written?;
         if is_synced {
             let unencrypted = match &desired.routes {
-                RoutePlan::Unencrypted(routes) => Some(routes),
+                RoutePlan::Unencrypted(routes) => Some(&**routes),
                 RoutePlan::Encrypted(_) => None,
             };
             self.serve_other_nodes(endpoint.gateway, unencrypted)?;
@@ -417,8 +417,10 @@ impl Task for RouteSync {
             }
             TaskError::new(message)
         })?;
-        let (RoutePlan::Unencrypted(PodRoutes { problems, .. })
-        | RoutePlan::Encrypted(encrypted::EncryptedRoutes { problems, .. })) = &synced.routes;
+        let problems = match &synced.routes {
+            RoutePlan::Unencrypted(it) => &it.problems,
+            RoutePlan::Encrypted(it) => &it.problems,
+        };
         network.report_route_problem((!problems.is_empty()).then(|| problems.join("; ")));
         network.problems.set(NetworkComponent::Routes, None);
         network.routes_applied.send_replace(generation);

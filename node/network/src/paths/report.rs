@@ -83,7 +83,8 @@ impl PathReport {
         });
         Some(format!(
             "pods on {node} have no working path to pods on {}; check that kactor runs there, and open 8472/udp \
-             (VXLAN) or 8473/udp (tunnel) between the hosts. A host behind NAT must reach 8473/udp of the control hosts",
+             (VXLAN) or 8473/udp (tunnel) between the hosts. A host behind NAT must reach 8473/udp of the \
+             control hosts",
             list(broken)?
         ))
     }

@@ -94,7 +94,7 @@ impl PairModel {
 
 #[test]
 fn both_ends_agree_on_the_best_path_after_any_faults_and_keep_it() {
-    for seed in 0..150 {
+    for seed in 0..150_usize {
         // A shared link, a router, and encryption.
         let all = PathKind::ALL;
         let candidates = &all[seed % 3..];

@@ -68,8 +68,8 @@ pub(super) fn describe(
     ))
 }
 
-/// The first candidate is the path of 0.2. A host that encrypts gets no other, because the tunnel would connect its pods
-/// to unencrypted ones.
+/// The first candidate is the path of 0.2. A host that encrypts gets no other, because the tunnel would connect its
+/// pods to unencrypted ones.
 fn candidates(node: &RemoteNode<'_>, own_pin: Option<PathKind>) -> Vec<PathKind> {
     let can_choose = node.peering.path_key.is_some() && node.public_key.is_none();
     let pin = own_pin.max(node.peering.pinned_path).filter(|_| can_choose);

@@ -165,6 +165,11 @@ pub(super) fn with_dual_stack_host(
         test(&host);
         host.node.runtime.stop();
         purge(NODE_ID).unwrap();
+        let source_filter = |table: &str| {
+            use kactor_network::nft::{fingerprint, message::NftFamily};
+            fingerprint::read_in(NftFamily::BRIDGE, table, "ingress").unwrap()
+        };
+        assert_eq!(source_filter(&format!("kactor_{NODE_ID}.policies")), source_filter("none"));
         assert_eq!((host_state(), ipv6_host_state()), before, "purge left resources behind");
     });
 }

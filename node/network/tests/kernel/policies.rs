@@ -158,12 +158,16 @@ fn rewrites_flushed_and_deleted_tables() {
         batch.message(8, 0, "nft flush table".to_owned(), |it| it.text(1, &service_table));
         batch.message(2, 0, "nft delete table".to_owned(), |it| it.text(1, &policy_table));
         nft::commit(batch, &service_table).unwrap();
-        let tampered = fingerprints();
-        assert!(tampered.0 != written.0 && tampered.1 != written.1, "{tampered:?}");
+        let has_rules = |table: &str, chain: &str| {
+            fingerprint::read(table, chain).unwrap() != fingerprint::read(table, "none").unwrap()
+        };
         let is_restored = (0..900).any(|_| {
             std::thread::sleep(Duration::from_millis(100));
             let current = fingerprints();
-            current.0 != tampered.0 && current.1 != tampered.1
+            current.0 != written.0
+                && current.1 != written.1
+                && has_rules(&service_table, "prerouting")
+                && has_rules(&policy_table, "ingress")
         });
         assert!(is_restored, "{:?}", fingerprints());
         runtime.stop();

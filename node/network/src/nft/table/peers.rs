@@ -68,11 +68,14 @@ fn admit_hosts(table: &mut TableWriter<'_>, rules: &PeerRules) {
         table.set(set, &set_type, &elements);
         table.rule("input", |it| {
             match_udp_port(it, port);
-            mark_connection(it.payload(PacketField::Source, REG1).in_set(set, REG1))
-                .verdict(NftVerdict::Accept);
+            mark_connection(it.payload(PacketField::Source, REG1).in_set(set, REG1));
         });
     }
     if let Some(vni) = rules.restricted_vni {
+        table.rule("input", |it| {
+            match_udp_port(it, TUNNEL_PORT);
+            it.payload(PacketField::Source, REG1).in_set("peers", REG1).verdict(NftVerdict::Accept);
+        });
         table.rule("input", |it| {
             match_udp_port(it, TUNNEL_PORT);
             it.payload(PacketField::VxlanVni, REG1);

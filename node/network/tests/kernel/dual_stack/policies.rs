@@ -210,16 +210,7 @@ fn assert_spoofed_packets_are_dropped(DualStackHost { node, a, b, .. }: &DualSta
     send_policy(&node.runtime, &node.network, None);
     assert_eq!(families.map(count_received), [2, 2]);
     send_policy(&node.runtime, &node.network, Some(json!({"ingress": [{}], "egress": null})));
-    purge(NODE_ID).unwrap();
-    assert_eq!(
-        nft::fingerprint::read_in(
-            nft::message::NftFamily::BRIDGE,
-            &format!("kactor_{NODE_ID}.policies"),
-            "ingress"
-        )
-        .unwrap(),
-        nft::fingerprint::read("none", "ingress").unwrap()
-    );
+    // The fixture checks that a purge removes this filter.
 }
 
 #[test]
