@@ -43,6 +43,9 @@ pub struct HostIdentity {
     /// Addresses of other hosts given with `up --peer`, after their addresses changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<SocketAddr>,
+    /// The `NAME:PORT` values of the last `--peer`, or else of `--join`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peer_names: Vec<String>,
 }
 
 impl HostIdentity {
@@ -99,6 +102,7 @@ impl HostIdentity {
             revision: 70,
             hosts: Vec::new(),
             peers: Vec::new(),
+            peer_names: Vec::new(),
         }
     }
 }
@@ -123,6 +127,14 @@ mod tests {
         std::fs::write(dir.hosts_file(), "not json").unwrap();
         let error = error_chain(&HostIdentity::read(&dir).unwrap_err());
         assert!(error.contains("hosts.json") && error.contains("kactor up"), "{error}");
+    }
+
+    #[test]
+    fn reads_peer_names() {
+        let golden = include_str!("formats/hosts.1.peer-names.json");
+        let identity: HostIdentity = serde_json::from_str(golden).unwrap();
+        assert_eq!(identity.peer_names, ["control.test:6443"]);
+        kactor_test_support::stored_file::check_first_format(golden, &identity);
     }
 
     #[test]
@@ -153,6 +165,7 @@ mod tests {
                 known_host(3, "c2c8a887f6b6fd0597110c2eabfaa35d05cf0d364f91e8936fdb028e95345eab"),
             ],
             peers: Vec::new(),
+            peer_names: Vec::new(),
         };
         kactor_test_support::stored_file::check_first_format(released, &identity);
     }

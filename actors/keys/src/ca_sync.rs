@@ -141,16 +141,24 @@ impl CaSync {
         });
     }
 
-    /// Returns the name, address and key hash of each other control host.
+    /// Returns the name and key hash of each other control host, with each address at which to try it.
     fn control_hosts(&self) -> Vec<(HostId, SocketAddr, [u8; 32])> {
         let statuses = self.connections.status();
         let entries = self.connections.directory().snapshot().into_iter();
-        let sources = entries.filter(|it| it.1.dial).filter_map(|(host, entry)| {
+        let mut sources = Vec::new();
+        for (host, entry) in entries.filter(|it| it.1.dial) {
+            let Some(key_hash) = entry.key_hash else { continue };
             // Peer discovery may have found the host at an address other than the recorded one.
-            let found = statuses.iter().find(|it| it.host == host).and_then(|it| it.address);
-            Some((host, found.or(entry.address)?, entry.key_hash?))
-        });
-        sources.collect()
+            let status = statuses.iter().find(|it| it.host == host);
+            let mut addresses =
+                BTreeSet::from_iter(status.and_then(|it| it.address).or(entry.address));
+            // It cannot confirm an address while this host lacks the new CA.
+            if !statuses.iter().any(|it| it.is_live) {
+                addresses.extend(self.connections.hinted_addresses());
+            }
+            sources.extend(addresses.into_iter().map(|it| (host.clone(), it, key_hash)));
+        }
+        sources
     }
 
     async fn fetch(&self, address: SocketAddr, key_hash: [u8; 32]) -> anyhow::Result<()> {

@@ -17,7 +17,7 @@ use kactor_protocol::{HostId, Incarnation, Timestamp};
 use kactor_quic::{
     AdmitError, CertifiedIdentity, ConnectionManager, ConnectionManagerConfig,
     ConnectionSetupError, Credentials, CredentialsError, PeerConnectionStatus, PeerHandler,
-    PeerSendError,
+    PeerSendError, Sighting,
 };
 use kactor_runtime::env::{self, BoxFuture, Env};
 use kactor_runtime::task::{Next, Task, TaskRef, TaskResult, TaskSpec};
@@ -26,8 +26,8 @@ use kactor_runtime::{ActorSystem, Transport};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::address_book::{AddressBook, PeerAddresses, canonical};
 use crate::directory::{DirectoryChanges, DirectoryHost, HostDirectory};
-use crate::peer_discovery::PeerAddresses;
 use crate::quic_env::QuicEnv;
 
 const TASK: TaskSpec = TaskSpec::new(
@@ -110,8 +110,9 @@ pub struct HostTransport {
 /// Passes frames and events from the QUIC connections to the actor system.
 struct FrameDispatcher {
     directory: HostDirectory,
-    /// Addresses to dial instead of those in the directory.
-    address_overrides: watch::Sender<PeerAddresses>,
+    book: Mutex<AddressBook>,
+    /// What the book says to dial.
+    addresses: watch::Sender<PeerAddresses>,
     /// Set by `attach` and cleared by `close`, which breaks the reference cycle between the transport and the actor
     /// system.
     system: Mutex<Option<ActorSystem>>,
@@ -131,7 +132,8 @@ impl HostTransport {
             .map_err(|source| TransportStartError::Bind { address: host_config.listen, source })?;
         let dispatcher = Arc::new(FrameDispatcher {
             directory,
-            address_overrides: watch::Sender::default(),
+            book: Mutex::default(),
+            addresses: watch::Sender::default(),
             system: Mutex::default(),
             connected_hosts: watch::channel(Arc::default()).0,
         });
@@ -156,7 +158,7 @@ impl HostTransport {
         let (manager, synced) = (connections.clone(), dispatcher.clone());
         let directory_task = env.start_task(TASK, move || DirectorySync {
             changes: synced.directory.subscribe(),
-            address_overrides: synced.address_overrides.subscribe(),
+            addresses: synced.addresses.subscribe(),
             connections: manager.clone(),
             dispatcher: synced.clone(),
         });
@@ -189,18 +191,33 @@ impl HostTransport {
         &self.dispatcher.directory
     }
 
-    /// The hosts that this host dials, with their addresses in the directory.
-    pub(crate) fn dialed_hosts(&self) -> PeerAddresses {
-        self.dispatcher.dialed_hosts()
+    /// Subscribes to the addresses of the hosts that this host dials. They can be newer than the directory's.
+    pub fn peer_addresses(&self) -> watch::Receiver<PeerAddresses> {
+        self.dispatcher.addresses.subscribe()
     }
 
-    /// Overrides the addresses at which hosts are dialed.
-    pub(crate) fn set_address_overrides(&self, address_overrides: PeerAddresses) {
-        self.dispatcher.address_overrides.send_if_modified(|it| {
-            let changed = *it != address_overrides;
-            *it = address_overrides;
-            changed
-        });
+    /// The current addresses behind `--peer` and `--join`. It is not known who is there.
+    pub fn hinted_addresses(&self) -> Vec<SocketAddr> {
+        self.dispatcher.book.lock().hints()
+    }
+
+    /// Sets the address that a control host advertises. After a change, the host looks for its workers.
+    pub fn set_advertised_address(&self, address: SocketAddr) {
+        self.update_book(|it| it.set_own_address(address));
+    }
+
+    pub(crate) fn update_book<T>(&self, update: impl FnOnce(&mut AddressBook) -> T) -> T {
+        self.dispatcher.update_book(update)
+    }
+
+    /// Enters the hosts that answer at these addresses in the book.
+    pub(crate) async fn probe(&self, addresses: Vec<SocketAddr>) {
+        let connections = self.connections.clone();
+        let probes = async move {
+            let probes: Vec<_> = addresses.into_iter().map(|it| connections.probe(it)).collect();
+            futures::future::join_all(probes).await;
+        };
+        self.env.run_on(env::Executor::Links, probes).await;
     }
 
     /// Returns the status of both connections (one per `Priority`) to each host in the directory that is dialed or was
@@ -281,15 +298,15 @@ struct DirectorySync {
     connections: ConnectionManager,
     dispatcher: Arc<FrameDispatcher>,
     changes: DirectoryChanges,
-    address_overrides: watch::Receiver<PeerAddresses>,
+    addresses: watch::Receiver<PeerAddresses>,
 }
 
 impl Task for DirectorySync {
     async fn activate(&mut self) -> TaskResult {
-        let mut dialed = self.dispatcher.dialed_hosts();
-        for (host, address) in self.address_overrides.borrow_and_update().iter() {
-            dialed.entry(host.clone()).and_modify(|it| *it = *address);
-        }
+        let hosts = self.dispatcher.directory.hosts();
+        self.dispatcher
+            .update_book(|book| book.set_hosts(hosts.iter().map(|(host, it)| (host, &it.entry))));
+        let dialed = self.addresses.borrow_and_update().clone();
         self.connections.set_peers(&dialed);
         self.connections.recheck_admission();
         Ok(Next::OnChange)
@@ -299,16 +316,17 @@ impl Task for DirectorySync {
         tokio::select! {
             biased;
             true = self.changes.next() => {}
-            () = self.address_overrides.next_change() => {}
+            () = self.addresses.next_change() => {}
         }
     }
 }
 
 impl FrameDispatcher {
-    fn dialed_hosts(&self) -> PeerAddresses {
-        let hosts = self.directory.hosts();
-        let dialed = hosts.iter().filter(|(_, it)| it.entry.dial);
-        dialed.filter_map(|(host, it)| Some((host.clone(), it.entry.address?))).collect()
+    fn update_book<T>(&self, update: impl FnOnce(&mut AddressBook) -> T) -> T {
+        let mut book = self.book.lock();
+        let result = update(&mut book);
+        self.addresses.send_if_modified(|it| std::mem::replace(it, book.addresses()) != *it);
+        result
     }
 
     fn system(&self) -> Option<ActorSystem> {
@@ -346,6 +364,15 @@ impl PeerHandler for FrameDispatcher {
             (Some(system), Ok(it)) => system.receive(&it.peer, frame),
             _ => Box::pin(std::future::ready(None)), // The connection is being closed, so the sender gets `Lost`.
         }
+    }
+
+    fn on_sighting(&self, address: SocketAddr, sighting: Sighting<'_>) {
+        let address = canonical(address);
+        self.update_book(|book| match sighting {
+            Sighting::Answer(peer) => book.confirm(&peer.host, peer.key_hash, address),
+            Sighting::Incoming(host) => book.add_candidate(host, address),
+            Sighting::Stranger => book.add_stranger(address),
+        });
     }
 
     fn on_connected(&self, peer: &HostId) {

@@ -6,17 +6,18 @@
 
 #![forbid(unsafe_code)]
 
+mod address_book;
 mod certificates_actor;
 mod connections_actor;
 mod directory;
 mod host_transport;
-mod peer_discovery;
 mod peer_discovery_actor;
 mod quic_env;
 mod remote_inspection;
 mod renewal_actor;
 mod report;
 
+pub use address_book::PeerAddresses;
 pub use certificates_actor::{
     CERTIFICATES, CertificatesActor, HostCertificateIssuer, IssuedCertificate,
 };
@@ -27,7 +28,7 @@ pub use host_transport::{
 };
 pub use kactor_protocol::message::Priority;
 pub use kactor_quic::PeerConnectionStatus;
-pub use peer_discovery_actor::{PEER_DISCOVERY, PeerDiscoveryActor};
+pub use peer_discovery_actor::{PEER_DISCOVERY, PeerDiscoveryActor, PeerHints};
 pub use remote_inspection::InspectTarget;
 pub use renewal_actor::{
     HOST_CERTIFICATE, KubeletRenewal, RenewalActor, RenewalConfig, SaveCredentialsFn,

@@ -26,6 +26,7 @@ use kactor_data_dir::saved_settings::SavedSettings;
 use kactor_model::components::DisabledComponents;
 use kactor_runtime::LocalDelivery;
 use kactor_runtime::env::Env;
+use kactor_transport::PeerHints;
 
 use crate::network::nat::Nat;
 use crate::network::node_ip::{self, NodeIp};
@@ -165,9 +166,10 @@ impl HostConfig {
         cidrs::split(&self.service_cidr).1.is_some()
     }
 
-    /// The addresses of other hosts given with `--peer`.
-    pub(crate) fn peers(&self) -> &[SocketAddr] {
-        self.identity.as_ref().map_or(&[], |it| &it.peers)
+    /// The addresses and names of other hosts given with `--peer` or `--join`.
+    pub(crate) fn peers(&self) -> PeerHints {
+        let Some(it) = &self.identity else { return PeerHints::default() };
+        PeerHints { addresses: it.peers.clone(), names: it.peer_names.clone() }
     }
 
     /// Returns the configuration of an additional node on the same host, such as `myhost-2`.

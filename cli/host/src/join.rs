@@ -235,6 +235,7 @@ pub async fn join(
         revision: 0,
         hosts: reply.hosts.clone(),
         peers: Vec::new(),
+        peer_names: names_among(std::slice::from_ref(&target.host)),
     };
     // A restored cluster may be at an earlier version of the CAs than a worker that joins it again.
     ProtectedFile::WorkerRotatedCas.remove(dir)?;
@@ -318,6 +319,11 @@ pub struct JoinOptions {
     pub runtime: RuntimeKind,
     /// Why this host cannot be a worker, if it cannot.
     pub worker_unsupported_reason: Option<String>,
+}
+
+/// Returns the HOST:PORT values whose host is a name.
+pub fn names_among(hosts: &[String]) -> Vec<String> {
+    hosts.iter().filter(|it| it.parse::<SocketAddr>().is_err()).cloned().collect()
 }
 
 /// Resolves the HOST:PORT value of a flag to at least one address.

@@ -4,7 +4,6 @@
 //! The control hosts report the current host list (`AnnounceActor`), which is used for connections, the session, the
 //! API proxy (`ApiProxy`) and the next start.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -34,14 +33,13 @@ use kactor_keys::ca_sync_actor::CaSyncActor;
 use kactor_logging::recent_log_actor::RecentLogActor;
 use kactor_pki::{HostKey, RequestedUsage, TlsIdentity};
 use kactor_protocol::certificates::RenewedCertificate;
-use kactor_protocol::message::PeerRole;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_protocol::{ErrorChain, HostId, Incarnation};
 use kactor_runtime::env::{Env, Executor, open_files};
 use kactor_runtime::{ActorSystem, ChildSpec, watch};
 use kactor_text::format::error_chain;
 use kactor_transport::{
-    ConnectionsActor, HostDirectory, HostEntry, HostTransport, HostTransportConfig, KubeletRenewal,
+    ConnectionsActor, HostDirectory, HostTransport, HostTransportConfig, KubeletRenewal,
     PeerDiscoveryActor, PemCredentials, Priority, RenewalActor, RenewalConfig,
 };
 use parking_lot::Mutex;
@@ -512,11 +510,11 @@ impl LocalWorkerHost {
 impl WorkerMembership {
     /// The local address that is used to reach the control hosts.
     fn source_address(&self) -> Option<std::net::IpAddr> {
-        let directory = self.connections.directory();
+        let addresses = self.connections.peer_addresses().borrow().clone();
         let first = self
             .control_hosts_by_preference()
             .into_iter()
-            .find_map(|it| directory.get(&it)?.address);
+            .find_map(|it| addresses.get(&it).copied());
         first.and_then(host_facts::source_address_for)
     }
 }
@@ -562,45 +560,4 @@ fn kubelet_renewal(
         save: Arc::new(save),
         is_stale: Arc::new(is_stale),
     })
-}
-
-/// Returns the addresses of the connected control hosts, or of all of them if none is connected, because a dial may
-/// still succeed.
-fn proxy_backends(
-    directory: &BTreeMap<HostId, HostEntry>,
-    live: &BTreeSet<HostId>,
-) -> Vec<SocketAddr> {
-    let control = || directory.iter().filter(|(_, it)| it.roles.contains(&PeerRole::Control));
-    let connected: Vec<SocketAddr> =
-        control().filter(|(host, _)| live.contains(*host)).filter_map(|it| it.1.address).collect();
-    if connected.is_empty() { control().filter_map(|it| it.1.address).collect() } else { connected }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn proxy_prefers_connected_control_hosts_and_falls_back_to_all() {
-        let host = |name: &str| HostId::new(name).unwrap();
-        let entry = |last_octet: u8, role: PeerRole| HostEntry {
-            key_hash: None,
-            roles: vec![role],
-            address: Some(([192, 0, 2, last_octet], 6443).into()),
-            dial: role == PeerRole::Control,
-        };
-        let directory = BTreeMap::from([
-            (host("a"), entry(1, PeerRole::Control)),
-            (host("b"), entry(2, PeerRole::Control)),
-            (host("w"), entry(3, PeerRole::Worker)),
-        ]);
-        let targets_with = |live: &[&str]| {
-            let live = live.iter().map(|it| host(it)).collect();
-            let addresses =
-                proxy_backends(&directory, &live).into_iter().map(|it| it.ip().to_string());
-            addresses.collect::<Vec<_>>()
-        };
-        assert_eq!(targets_with(&["b", "w"]), ["192.0.2.2"]);
-        assert_eq!(targets_with(&["w"]), ["192.0.2.1", "192.0.2.2"]);
-    }
 }

@@ -181,7 +181,8 @@ pub struct UpArgs {
     pub ingress_class: Vec<String>,
     /// Current address of another host in this cluster. Use it after the addresses of all hosts have changed.
     ///
-    /// Needs no token and is saved for later starts. Can be repeated.
+    /// Needs no token and is saved for later starts. A name is resolved again while a control host is missing.
+    /// Can be repeated.
     #[arg(long, value_name = "HOST:PORT", help_heading = NETWORK_HEADING)]
     pub peer: Vec<String>,
 

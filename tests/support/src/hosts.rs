@@ -22,5 +22,6 @@ pub fn member_identity(node: &str) -> HostIdentity {
         revision: 70,
         hosts: Vec::new(),
         peers: Vec::new(),
+        peer_names: Vec::new(),
     }
 }

@@ -43,11 +43,6 @@ impl HostNameOwners {
         self.0.lock()
     }
 
-    /// Whether the host has ever been admitted.
-    pub fn contains(&self, host: &HostId) -> bool {
-        self.locked().contains_key(host)
-    }
-
     /// Completes when the process with this boot ID may use the connection.
     pub async fn admit(
         &self,

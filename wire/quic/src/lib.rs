@@ -34,6 +34,7 @@ pub use identity::{CertifiedIdentity, Credentials, CredentialsError, IdentityErr
 pub use kactor_protocol::message::Priority;
 pub use manager::{
     ConnectionManager, ConnectionManagerConfig, ConnectionSetupError, PeerHandler, PeerSendError,
+    Sighting,
 };
 pub use peer::PeerConnectionStatus;
 pub use rejections::AdmitError;

@@ -6,6 +6,7 @@
 
 mod frames;
 mod incoming;
+mod outgoing;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -51,10 +52,23 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn admit(&self, peer: &CertifiedIdentity) -> Result<(), AdmitError>;
     /// Handles a tell or an ask. Must not block; the future yields the reply frame.
     fn receive(&self, peer: &CertifiedIdentity, frame: Bytes) -> BoxFuture<'static, Option<Bytes>>;
-    /// Called when the first connection to a host is established.
+    /// Called when the first connection to a host is established, and both ends have admitted each other.
     fn on_connected(&self, peer: &HostId);
     /// Called when the last connection to a host is closed.
     fn on_disconnected(&self, peer: &HostId, reason: &str);
+    /// Called with what a handshake has shown about an address.
+    fn on_sighting(&self, _address: SocketAddr, _sighting: Sighting<'_>) {}
+}
+
+/// Evidence of who is at an address.
+#[derive(Debug, Clone, Copy)]
+pub enum Sighting<'a> {
+    /// This host listens there. Its admission has not been checked.
+    Answer(&'a CertifiedIdentity),
+    /// This admitted host has dialed from there, which may be a NAT router's port.
+    Incoming(&'a HostId),
+    /// A handshake from there has failed because of a certificate. Nothing authenticates it.
+    Stranger,
 }
 
 /// The configuration of a `ConnectionManager`.
@@ -306,38 +320,6 @@ impl ConnectionManager {
         }
     }
 
-    pub(crate) async fn dial(
-        &self,
-        peer: &HostId,
-        priority: Priority,
-        address: SocketAddr,
-    ) -> Result<(), DialError> {
-        let config = {
-            let clients = self.0.client_configs.lock();
-            clients[index(priority)].clone()
-        };
-        let connecting = self.0.endpoint.connect_with(config, address, settings::SERVER_NAME)?;
-        let connection = tokio::select! {
-            biased;
-            connected = connecting => connected?,
-            () = dial::sleep(&self.0.runtime, dial::DIAL_TIMEOUT) => {
-                return Err(DialError::Timeout { address });
-            }
-        };
-        let identity = peer_identity(&connection)?;
-        if identity.host != *peer {
-            let actual = identity.host.clone();
-            connection.close(CLOSE_REJECTED, b"another host was expected at this address");
-            return Err(DialError::OtherHost { address, actual, expected: peer.clone() });
-        }
-        if let Err(reason) = self.0.handler.admit(&identity) {
-            connection.close(CLOSE_REJECTED, reason.to_string().as_bytes());
-            return Err(DialError::Rejected { reason });
-        }
-        self.adopt(&connection, identity, priority, (self.0.local_host.clone(), None));
-        Ok(())
-    }
-
     // Connections.
 
     /// Starts reading from the connection. Also sends on it if it is the first of its priority or is preferred over the
@@ -361,7 +343,7 @@ impl ConnectionManager {
             }
         }
         let half_close = Arc::new(HalfCloseState::default());
-        let is_new_host = {
+        {
             let mut peers = self.peers();
             let peer = peers.entry(identity.host.clone()).or_default();
             let state = &mut peer.connections[index(priority)];
@@ -383,10 +365,6 @@ impl ConnectionManager {
                 }
                 false => self.retire(connection, &half_close),
             }
-            takes_over && !std::mem::replace(&mut peer.is_connected, true)
-        };
-        if is_new_host {
-            self.0.handler.on_connected(&identity.host);
         }
         let (manager, connection) = (self.clone(), connection.clone());
         self.spawn(async move {
@@ -416,7 +394,6 @@ impl ConnectionManager {
             SendChannel::new(connection.clone(), (dialer, identity), hello, traffic);
         state.current = Some(channel);
         state.local_not_after = *self.0.local_not_after.lock();
-        state.last_error = None;
         state.notify_dialer();
         let (manager, connection, half_close) =
             (self.clone(), connection.clone(), half_close.clone());
@@ -501,6 +478,9 @@ impl ConnectionManager {
                     },
                 };
                 manager.observe_hello(&identity.host, priority, &hello);
+                if connection.close_reason().is_none() {
+                    manager.mark_admitted(&identity.host, priority);
+                }
                 let (sequencer, traffic) = manager.reader_state(&identity.host, priority);
                 let timeout = dial::sleep(&manager.0.runtime, dial::STREAM_WAIT_TIMEOUT);
                 let Ok(read_permit) = sequencer.acquire(hello, timeout).await else { return };
@@ -542,6 +522,21 @@ impl ConnectionManager {
         }
     }
 
+    /// A peer checks admission after the handshake, and opens its stream only if the check has passed.
+    fn mark_admitted(&self, host: &HostId, priority: Priority) {
+        let is_new_host = self.peers().get_mut(host).is_some_and(|peer| {
+            let state = &mut peer.connections[index(priority)];
+            if state.current.is_none() {
+                return false;
+            }
+            (state.is_admitted, state.last_error) = (true, None);
+            !std::mem::replace(&mut peer.is_connected, true)
+        });
+        if is_new_host {
+            self.0.handler.on_connected(host);
+        }
+    }
+
     fn reader_state(
         &self,
         peer: &HostId,
@@ -576,7 +571,7 @@ impl ConnectionManager {
                     retired.close(CLOSE_SUPERSEDED, b"the preferred connection was lost");
                 }
                 let generation = state.generation;
-                state.current = None;
+                (state.current, state.is_admitted) = (None, false);
                 state.predecessor = Predecessor::Abandoned;
                 state.last_error = Some(reason.to_owned());
                 let pending = std::mem::take(&mut state.pending);
@@ -586,7 +581,7 @@ impl ConnectionManager {
                 state.notify_dialer();
             }
             let is_disconnected =
-                entry.is_connected && entry.connections.iter().all(|it| it.current.is_none());
+                entry.is_connected && entry.connections.iter().all(|it| !it.is_admitted);
             if is_disconnected {
                 entry.is_connected = false;
             }

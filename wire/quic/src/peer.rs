@@ -77,6 +77,8 @@ impl PeerState {
 
 pub(crate) struct PeerConnectionState {
     pub current: Option<Arc<SendChannel>>,
+    /// Whether the peer has opened a stream since `current` was last `None`. Sending does not wait for that.
+    pub is_admitted: bool,
     /// The expiry of this host's certificate when it began to send on `current`. A later expiry means a renewal.
     pub local_not_after: Option<Timestamp>,
     /// Every open connection, including those that only the peer still sends on.
@@ -105,6 +107,7 @@ impl Default for PeerConnectionState {
     fn default() -> Self {
         Self {
             current: None,
+            is_admitted: false,
             local_not_after: None,
             open: Vec::new(),
             generation: 0,
@@ -134,7 +137,7 @@ pub(crate) fn status(
     priority: Priority,
     state: &PeerConnectionState,
 ) -> PeerConnectionStatus {
-    let live = state.current.as_ref().map(|it| &it.connection);
+    let live = state.current.as_ref().filter(|_| state.is_admitted).map(|it| &it.connection);
     let dialed = state.dial_state.as_ref().and_then(|it| it.borrow().address);
     let load = |it: &AtomicU64| it.load(Ordering::Relaxed);
     PeerConnectionStatus {

@@ -165,8 +165,31 @@ fn rejects_name_bound_to_another_key() {
             a.wait_for_error("the name a is bound to another host's key").await;
             b.wait_for_error("the name a is bound to another host's key").await;
             assert!(b.connected_hosts().is_empty());
-            // Each time `a` dials again, it counts as connected until the rejection arrives.
-            wait_until("a is disconnected", async || a.connected_hosts().is_empty()).await;
+            assert!(a.connected_hosts().is_empty());
+        })
+        .unwrap();
+}
+
+#[test]
+fn hosts_find_each_other_at_each_others_addresses() {
+    let runtime = HostRuntime::start();
+    runtime
+        .block_on(async {
+            let ca = Ca::new();
+            let a = TestHost::start(runtime.env(), &ca, "a").await;
+            let b = TestHost::start(runtime.env(), &ca, "b").await;
+            let c = TestHost::start(runtime.env(), &ca, "c").await;
+            let mut stale = [&a, &b, &c].map(|it| entry(it, &[PeerRole::Control]));
+            for (record, owner) in stale.iter_mut().zip([&b, &c, &a]) {
+                record.address = Some(owner.transport.address());
+            }
+            for it in [&a, &b, &c] {
+                it.directory
+                    .set(["a", "b", "c"].map(host).into_iter().zip(stale.clone()).collect());
+            }
+            for (from, to) in [(&a, "b"), (&b, "c"), (&c, "a")] {
+                from.wait_connected(to).await;
+            }
         })
         .unwrap();
 }

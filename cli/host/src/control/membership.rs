@@ -125,6 +125,11 @@ impl LocalControlHost {
         };
         let incarnation = connections_config.boot_id;
         let connections = HostTransport::start(env, connections_config, directory).await?;
+        if let Some(saved) =
+            config.identity.iter().flat_map(|it| &it.hosts).find(|it| it.host == host)
+        {
+            connections.set_advertised_address(saved.address);
+        }
         let system = ActorSystem::with_transport(
             env.clone(),
             host,
@@ -234,12 +239,16 @@ impl LocalControlHost {
     ) -> Arc<dyn Fn() -> HostInfo + Send + Sync> {
         let (listen, nat, started_at) = (config.preferred_address(), config.nat, self.started_at);
         let (records, host) = (records.clone(), self.system.host().clone());
+        let connections = self.connections.clone();
         Arc::new(move || {
             let recorded_ip = records.host(&host).map(|it| it.address.ip());
             let local =
                 host_facts::control_address(listen, recorded_ip, records.hosts().len() <= 1);
+            let address = recorded_address(nat, local);
+            // The record changes only with a quorum, which the search for the other hosts must not wait for.
+            connections.set_advertised_address(address);
             HostInfo {
-                address: recorded_address(nat, local),
+                address,
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 feature_level: release::feature_level_max(),
                 started_at,
@@ -278,7 +287,8 @@ impl LocalControlHost {
                 service_cidr: config.service_cidr.clone(),
                 revision: config.identity.as_ref().map_or(0, |it| it.revision),
                 hosts: config.identity.as_ref().map_or(Vec::new(), |it| it.hosts.clone()),
-                peers: config.peers().to_vec(),
+                peers: config.peers().addresses,
+                peer_names: config.peers().names,
             }),
         };
         let sync = Arc::new(sync);

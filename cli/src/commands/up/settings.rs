@@ -21,7 +21,7 @@ use kactor_text::yaml_source::YamlSource;
 
 use crate::flags::UpArgs;
 
-/// Adds the addresses from `--peer` to the saved identity.
+/// Adds the addresses and names from `--peer` to the saved identity.
 pub(super) fn with_peers(
     identity: Option<HostIdentity>,
     args: &UpArgs,
@@ -41,8 +41,10 @@ pub(super) fn with_peers(
         let has_port = peer.rsplit_once(':').is_some_and(|it| it.1.parse::<u16>().is_ok());
         match join::resolve("--peer", peer) {
             // A name does not resolve without a network.
-            Err(error) if args.offline_start && has_port => {
-                tracing::warn!("{error:#}; using the saved addresses because of --offline-start");
+            Err(error)
+                if (args.offline_start && has_port) || identity.peer_names.contains(peer) =>
+            {
+                tracing::warn!("{error:#}; using the saved addresses until the name resolves");
                 peers.extend(&identity.peers);
             }
             addresses => peers.extend(addresses?),
@@ -50,7 +52,7 @@ pub(super) fn with_peers(
     }
     peers.sort_unstable();
     peers.dedup();
-    Ok(Some(HostIdentity { peers, ..identity }))
+    Ok(Some(HostIdentity { peers, peer_names: join::names_among(&args.peer), ..identity }))
 }
 
 pub(super) fn check_api_only(args: &UpArgs, has_other_hosts: bool) -> anyhow::Result<()> {

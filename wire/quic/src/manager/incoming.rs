@@ -10,7 +10,7 @@ use quinn::Connection;
 use quinn::crypto::rustls::HandshakeData;
 use tokio::sync::Semaphore;
 
-use super::{ConnectionManager, FirstStream, Inner, SUPERSEDED, peer_identity};
+use super::{ConnectionManager, FirstStream, Inner, SUPERSEDED, Sighting, peer_identity};
 use crate::connection::{CLOSE_REJECTED, CLOSE_SUPERSEDED, read_hello};
 use crate::dial;
 use crate::hello::Hello;
@@ -61,6 +61,7 @@ impl ConnectionManager {
                             tracing::debug!(%error, %address, "QUIC handshake failed");
                             if is_certificate_error(&error) {
                                 manager.0.failed_handshakes.record(&address, (), manager.0.runtime.now());
+                                manager.0.handler.on_sighting(address, Sighting::Stranger);
                             }
                         }
                     },
@@ -79,7 +80,9 @@ impl ConnectionManager {
         };
         let identity = match peer_identity(connection) {
             Ok(identity) if identity.host == self.0.local_host => {
-                return reject("the peer has the same name as this host");
+                // Not worth a warning: this host has looked for another one at its own address.
+                return connection
+                    .close(CLOSE_REJECTED, b"the peer has the same name as this host");
             }
             Ok(identity) => identity,
             Err(error) => return reject(&error.to_string()),
@@ -111,8 +114,8 @@ impl ConnectionManager {
         }
     }
 
-    /// Starts using an incoming connection. If the host was connected before, nothing is sent until the `Hello` header
-    /// of its first stream shows which process (boot ID) has dialed.
+    /// Starts using an incoming connection. Nothing is sent until the `Hello` header of its first stream shows which
+    /// process (boot ID) has dialed, and that it is more than a probe.
     async fn adopt_incoming(
         self,
         connection: Connection,
@@ -120,28 +123,21 @@ impl ConnectionManager {
         priority: Priority,
     ) {
         let dialer = identity.host.clone();
-        let mut first = None;
-        if self.0.host_processes.contains(&dialer) {
-            first = tokio::select! {
-                biased;
-                first = first_stream(&connection) => first,
-                () = dial::sleep(&self.0.runtime, dial::STREAM_WAIT_TIMEOUT) => None,
-            };
-            let is_used = match &first {
-                Some((_, hello)) => self.admit_process(&connection, &identity, hello).await,
-                None => {
-                    // The dialer has a preferred connection and is about to close this one, so anything sent on it
-                    // would be lost.
-                    connection.close(CLOSE_SUPERSEDED, SUPERSEDED);
-                    false
-                }
-            };
-            if !is_used {
-                return;
-            }
-        }
-        if connection.close_reason().is_none() {
-            self.adopt(&connection, identity, priority, (dialer, first));
+        let first = tokio::select! {
+            biased;
+            first = first_stream(&connection) => first,
+            () = dial::sleep(&self.0.runtime, dial::STREAM_WAIT_TIMEOUT) => None,
+        };
+        let Some((stream, hello)) = first else {
+            // The dialer has a preferred connection and is about to close this one, so anything sent on it would be
+            // lost.
+            return connection.close(CLOSE_SUPERSEDED, SUPERSEDED);
+        };
+        if self.admit_process(&connection, &identity, &hello).await
+            && connection.close_reason().is_none()
+        {
+            self.0.handler.on_sighting(connection.remote_address(), Sighting::Incoming(&dialer));
+            self.adopt(&connection, identity, priority, (dialer, Some((stream, hello))));
         }
     }
 

@@ -309,6 +309,7 @@ async fn rejected_host_receives_the_reason() {
     b.handler.reject_all(kactor_quic::AdmitError::NotRunning);
     a.dial("b", b.address);
     a.wait_for_error("this host is starting or stopping").await;
+    assert!(a.handler.events().connected.is_empty(), "a handshake alone is no connection");
     assert!(b.handler.events().connected.is_empty());
 }
 
