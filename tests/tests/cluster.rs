@@ -19,5 +19,6 @@ mod slow_network;
 mod two_hosts;
 mod upgrade_command;
 mod upgrades;
+mod vitals;
 mod workers;
 mod workload;

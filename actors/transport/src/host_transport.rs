@@ -278,9 +278,9 @@ impl HostTransport {
     }
 }
 
-type Validity = (Timestamp, Timestamp);
+pub(crate) type Validity = (Timestamp, Timestamp);
 
-fn parse_credentials(
+pub(crate) fn parse_credentials(
     host: &HostId,
     pems: &PemCredentials,
 ) -> Result<(Credentials, Validity), TransportStartError> {

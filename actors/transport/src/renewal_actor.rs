@@ -3,15 +3,16 @@
 //!
 //! The actor tries the control hosts in turn, starting with the local host. Connections switch to the new certificate
 //! one at a time, so other actors are not affected. If renewal fails, the actor logs a warning and retries, more often
-//! as expiry approaches. A certificate that is not yet valid is renewed too, since it must have been issued while the
-//! clock was ahead. A worker's kubelet serving certificate is renewed at the same time.
+//! as expiry approaches. A certificate that is not yet valid is renewed too, since it may have been issued while the
+//! clock was ahead. A worker's kubelet serving certificate is renewed at the same time. Nothing is renewed while the
+//! clock is known to be wrong.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_json::{Value, json};
 use kactor_protocol::certificates::{
-    RenewCertificate, RenewError, RenewedCertificate, renewal_time,
+    RenewCertificate, RenewError, RenewedCertificate, check_clock, renewal_time,
 };
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::message::PeerRole;
@@ -22,7 +23,9 @@ use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 
 use crate::certificates_actor::{CERTIFICATES, CertificatesActor};
-use crate::host_transport::{HostTransport, PemCredentials, TransportStartError};
+use crate::host_transport::{
+    HostTransport, PemCredentials, TransportStartError, Validity, parse_credentials,
+};
 
 /// The actor's registry name.
 pub const HOST_CERTIFICATE: &str = "host-certificate";
@@ -54,6 +57,10 @@ enum RenewalError {
     Save(String),
     #[error("the new certificate is not valid yet; this host's clock is behind the control host's")]
     NotYetValid,
+    #[error(
+        "the new certificate ends before the current one, which is kept; check the control hosts' clocks"
+    )]
+    EndsEarlier,
 }
 
 /// The actor's configuration. It does not implement `Debug`, so that the key is never logged.
@@ -112,17 +119,27 @@ impl RenewalActor {
     }
 
     fn schedule_check(&self, ctx: &mut Context<Self>) {
+        self.check_after(ctx, next_delay(self.system.env().wall(), self.validity, self.n_failed));
+    }
+
+    fn check_after(&self, ctx: &mut Context<Self>, delay: Duration) {
         let env = self.system.env().clone();
-        let delay = next_delay(env.wall(), self.validity, self.n_failed);
         ctx.spawn(async move { env.sleep(delay).await }.into_actor(self).map(|(), actor, ctx| {
             actor.check_and_renew(ctx);
         }));
     }
 
     fn check_and_renew(&mut self, ctx: &mut Context<Self>) {
+        if let Err(error) = check_clock(self.system.env().wall()) {
+            if self.last_error.replace(error.to_string()).is_none() {
+                tracing::warn!("{error}");
+            }
+            return self.check_after(ctx, RETRY_DELAY_MIN);
+        }
         let (_, not_after) = self.validity;
         let is_stale = self.config.kubelet.as_ref().is_some_and(|it| (it.is_stale)());
         if !is_due(self.system.env().wall(), self.validity) && self.is_saved && !is_stale {
+            (self.n_failed, self.last_error) = (0, None);
             return self.schedule_check(ctx);
         }
         let (system, csr) = (self.system.clone(), self.config.csr.clone());
@@ -173,6 +190,18 @@ impl RenewalActor {
     ) -> Result<(), RenewalError> {
         let key = self.config.key.clone();
         let pems = PemCredentials { cert: renewed.certificate, key, ca: renewed.ca };
+        let (now, offered) =
+            (self.system.env().wall(), parse_credentials(self.system.host(), &pems)?.1);
+        if !may_replace(now, self.validity, offered) {
+            // A serving certificate for a lost address is of no use, however long it lasts.
+            if let (Some(kubelet), Some(serving)) = (&self.config.kubelet, &serving)
+                && (kubelet.is_stale)()
+                && !is_due(now, offered)
+            {
+                (kubelet.save)(serving).map_err(RenewalError::Save)?;
+            }
+            return Err(RenewalError::EndsEarlier);
+        }
         self.config.transport.set_credentials(&pems)?;
         self.validity = self.config.transport.certificate_validity();
         self.n_renewed += 1;
@@ -195,6 +224,11 @@ impl RenewalActor {
 /// Returns whether the certificate needs renewal: it is old enough, or it is not valid yet.
 fn is_due(now: Timestamp, (not_before, not_after): (Timestamp, Timestamp)) -> bool {
     now < not_before || now >= renewal_time(not_before, not_after)
+}
+
+/// A certificate may end earlier only if this host and the issuer agree that the current one is from the future.
+fn may_replace(now: Timestamp, current: Validity, offered: Validity) -> bool {
+    offered.1 >= current.1 || (now < current.0 && !is_due(now, offered))
 }
 
 /// Returns the delay until the next check. After failures it backs off exponentially, but stays short when expiry is
@@ -261,7 +295,21 @@ impl Inspect for RenewalActor {
 mod tests {
     use kactor_protocol::time::Timestamp;
 
-    use super::{is_due, next_delay};
+    use super::{is_due, may_replace, next_delay};
+
+    #[test]
+    fn issuer_with_an_old_clock_cannot_shorten_a_certificate() {
+        let from = |start: u64| (Timestamp(start), Timestamp(start + 30));
+        for (now, offered, expected) in
+            [(125, 125, true), (125, 10, false), (101, 99, false), (50, 10, false), (10, 10, true)]
+        {
+            assert_eq!(
+                may_replace(Timestamp(now), from(100), from(offered)),
+                expected,
+                "{now} {offered}"
+            );
+        }
+    }
 
     #[test]
     fn delay_backs_off_and_shrinks_near_expiry() {

@@ -22,4 +22,6 @@ pub mod systemd;
 #[cfg(debug_assertions)]
 mod test_hooks;
 pub mod upgrade;
+mod vitals;
+mod vitals_actor;
 pub mod worker;

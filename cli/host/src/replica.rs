@@ -231,6 +231,11 @@ impl RunningStore {
         })
     }
 
+    pub(crate) fn sync_wait_fn(&self) -> crate::vitals_actor::SyncWaitFn {
+        let replica = self.replica.clone();
+        Arc::new(move || replica.sync_wait())
+    }
+
     pub fn members(&self) -> Arc<dyn MembershipControl> {
         self.replica.members()
     }

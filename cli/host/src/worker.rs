@@ -451,6 +451,7 @@ impl LocalWorkerHost {
     ) -> anyhow::Result<()> {
         RenewalActor::start(&self.system, self.renewal.clone())?;
         ConnectionsActor::start(&self.system, &self.connections)?;
+        crate::vitals_actor::start(&self.system, Arc::new(|| Duration::ZERO))?;
         RecentLogActor::start(&self.system)?;
         #[cfg(debug_assertions)]
         crate::test_hooks::start_actor_panics(&self.system);

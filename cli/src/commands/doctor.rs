@@ -540,19 +540,9 @@ fn check_leftovers(dir: &DataDir) -> CheckResult {
 /// Certificates are issued at startup, and are invalid if the clock is earlier than this release.
 fn check_clock(env: &Env) -> CheckResult {
     let now = env.wall();
-    let release_time: kactor_protocol::Timestamp =
-        "2026-11-01T00:00:00Z".parse().expect("the constant is valid RFC 3339");
-    if now < release_time {
-        check_result(
-            "clock",
-            CheckVerdict::Fail,
-            format!(
-                "the system time is {now}, which is before kactor was released; set the clock, because \
-                     certificates depend on it"
-            ),
-        )
-    } else {
-        check_result("clock", CheckVerdict::Pass, now.to_string())
+    match kactor_protocol::certificates::check_clock(now) {
+        Ok(()) => check_result("clock", CheckVerdict::Pass, now.to_string()),
+        Err(error) => check_result("clock", CheckVerdict::Fail, error.to_string()),
     }
 }
 

@@ -16,6 +16,7 @@ use kactor_client::blocking::block_on;
 use kactor_data_dir::DataDir;
 use kactor_json::{Value, json};
 use kactor_model::components::{BuiltInComponent, DisabledComponents};
+use kactor_protocol::certificates::check_clock;
 use kactor_replica::{SyncReport, TransferReport};
 use kactor_runtime::env::Env;
 use kactor_text::format::{error_chain, format_bytes, format_duration, format_micros};
@@ -43,6 +44,11 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
             report.workloads = Some(check_workloads(&args.connect).await);
         }
         Ok(report)
+    });
+    // A worker with such a clock keeps its certificates, so no command can authenticate to it.
+    let report = report.map_err(|error: anyhow::Error| match check_clock(Env::host().wall()) {
+        Ok(()) => error,
+        Err(clock) => error.context(clock),
     })?;
     match args.connect.output {
         OutputFormat::Json => print::json(&report.to_json()),

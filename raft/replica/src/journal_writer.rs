@@ -102,6 +102,14 @@ impl WriterStats {
         }
     }
 
+    /// Returns the duration of the current sync so far, or else zero.
+    pub fn sync_wait(&self, now: Duration) -> Duration {
+        match self.syncing_since_us.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            since => now.saturating_sub(Duration::from_micros(since)),
+        }
+    }
+
     /// The syncs of the last seconds. The current one counts too, because it may never end.
     pub fn recent_syncs(&self, now: Duration) -> WindowStats {
         let mut window = *self.window.lock();

@@ -296,6 +296,11 @@ impl Replica {
         self.log.id
     }
 
+    /// How long the journal's current write has waited for the disk; zero if there is none. Takes no lock.
+    pub fn sync_wait(&self) -> Duration {
+        self.log.writer.stats.sync_wait(self.log.env.monotonic())
+    }
+
     /// Returns the reason if this replica was retired (permanently excluded from Raft) after a disk rollback. Its host
     /// then needs a new replica.
     pub fn retirement_reason(&self) -> Option<String> {

@@ -89,3 +89,52 @@ fn hosts_that_all_changed_address_while_stopped_reconnect_with_peer_flag() {
     }
     hosts.wait_voters(3);
 }
+
+#[test]
+fn control_hosts_that_traded_addresses_form_a_quorum_unaided() {
+    let Some(mut hosts) = TestHosts::cluster(3) else { return };
+    (0..3).for_each(|index| wait_for_new_address(&hosts, index));
+    (0..3).for_each(|index| assert!(hosts.host(index).stop().success()));
+    (0..3).for_each(|index| hosts.host(index).change_address((index as u8 + 1) % 3 + 1));
+    (0..3).for_each(|index| hosts.host(index).spawn_with(&[]));
+    hosts.wait_voters(3);
+    (0..3).for_each(|index| wait_for_new_address(&hosts, index));
+}
+
+/// Waits until the worker, host 1, is ready and connected to host 0 at its current address.
+#[track_caller]
+fn wait_for_worker(hosts: &mut TestHosts) {
+    wait_until("the worker has found the control host", || {
+        let link = hosts.status(1)?["links"]["links"][0].clone();
+        let is_found = link["live"] == true && link["address"] == *hosts.all()[0].server();
+        if is_found { Ok(()) } else { Err(link.to_string()) }
+    });
+    hosts.host(1).wait_ready();
+}
+
+#[test]
+fn worker_follows_the_only_control_host_by_its_probe_or_its_name() {
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    hosts.host(0).listen_on_all_addresses();
+    hosts.host(0).start();
+    hosts.join(1, "worker");
+    hosts.host(0).change_address(11);
+    wait_for_worker(&mut hosts);
+
+    let publish_name = |hosts: &mut TestHosts| {
+        let address = hosts.host(0).address();
+        hosts.host(1).set_etc_hosts(&format!("127.0.0.1 localhost\n{address} control.test\n"));
+    };
+    assert!(hosts.host(1).stop().success());
+    publish_name(&mut hosts);
+    hosts.host(1).spawn_with(&["--peer", "control.test:6443"]);
+    wait_for_worker(&mut hosts);
+    // As behind NAT, no probe reaches the worker.
+    hosts.host(1).nft(
+        "add table ip guard\nadd chain ip guard input { type filter hook input priority 0; }\n\
+         add rule ip guard input udp dport 6443 ct state new drop\n",
+    );
+    hosts.host(0).change_address(21);
+    publish_name(&mut hosts);
+    wait_for_worker(&mut hosts);
+}

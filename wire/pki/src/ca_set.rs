@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use kactor_protocol::Timestamp;
+use kactor_protocol::certificates::EARLIEST_PLAUSIBLE_TIME;
 use rcgen::{CertificateParams, Issuer, KeyPair, PublicKeyData};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -146,6 +147,7 @@ impl Pki {
             has_kubernetes_key_ids: self.has_kubernetes_key_ids,
             token_key: KeyPair::from_pem(&self.token_key.serialize_pem()).map_err(ca_error)?,
             lifetime: self.lifetime,
+            latest_issue_time: self.latest_issue_time.clone(),
             rotation: Some(RotatedCas {
                 ca_set: ca_set.clone(),
                 next_kubelet_ca: kubelet_cas.pop().map(|it| it.pem).unwrap_or_default(),
@@ -183,7 +185,7 @@ impl Pki {
         key: &str,
     ) -> Result<TlsIdentity, PkiError> {
         let issue_error = |source| PkiError::Issue { subject: HOST_SERVER_NAME.to_owned(), source };
-        let mut params = base_params(now, HOST_SERVER_NAME, CA_LIFETIME);
+        let mut params = self.leaf_params(now, HOST_SERVER_NAME, CA_LIFETIME);
         params.not_before = to_datetime(CA_NOT_BEFORE);
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
         let name = HOST_SERVER_NAME.try_into().map_err(issue_error)?;
@@ -210,7 +212,7 @@ pub(crate) struct RotatedCas {
 }
 
 pub(crate) fn ca_params(now: Timestamp, name: &str) -> CertificateParams {
-    let mut params = base_params(now, name, CA_LIFETIME);
+    let mut params = base_params(now.max(EARLIEST_PLAUSIBLE_TIME), name, CA_LIFETIME);
     params.not_before = to_datetime(CA_NOT_BEFORE);
     mark_as_ca(&mut params);
     params

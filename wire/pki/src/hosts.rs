@@ -19,7 +19,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 use x509_parser::pem::Pem;
 
-use crate::{CertificateSubject, Pki, PkiError, PrivateKey, base_params};
+use crate::{CertificateSubject, Pki, PkiError, PrivateKey};
 
 /// Maximum size of a CSR; a normal one is about one kilobyte.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
@@ -133,7 +133,7 @@ impl Pki {
         granted: GrantedUsage<'_>,
     ) -> Result<HostCertificate, PkiError> {
         let subject = format!("system:node:{name}");
-        let mut params = base_params(now, &subject, self.lifetime);
+        let mut params = self.leaf_params(now, &subject, self.lifetime);
         params.distinguished_name.push(DnType::OrganizationName, NODES_GROUP);
         let own_name = || name.try_into().ok().filter(|_| !is_api_name(name)).map(SanType::DnsName);
         let (server, client) =

@@ -22,6 +22,7 @@ use rcgen::{
 mod ca_set;
 mod csr;
 mod derived;
+mod expiry;
 mod front_proxy;
 mod host_profile;
 mod hosts;
@@ -167,6 +168,7 @@ pub struct Pki {
     has_kubernetes_key_ids: bool,
     /// The lifetime of host and serving certificates. Client certificates for users have their own.
     lifetime: Duration,
+    latest_issue_time: expiry::LatestIssueTime,
     rotation: Option<RotatedCas>,
 }
 
@@ -203,6 +205,7 @@ impl Pki {
             token_key,
             has_kubernetes_key_ids: false,
             lifetime,
+            latest_issue_time: Arc::default(),
             rotation: None,
         })
     }
@@ -273,7 +276,7 @@ impl Pki {
         names: &ServingNames,
         extra_dns_names: &[String],
     ) -> Result<TlsIdentity, PkiError> {
-        let mut params = base_params(now, "kube-apiserver", self.lifetime);
+        let mut params = self.leaf_params(now, "kube-apiserver", self.lifetime);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let mut dns: Vec<String> = ["localhost", "kubernetes", "kubernetes.default"]
             .into_iter()
@@ -310,7 +313,7 @@ impl Pki {
         node: &str,
         addresses: &[IpAddr],
     ) -> Result<TlsIdentity, PkiError> {
-        let mut params = base_params(now, &format!("system:node:{node}"), self.lifetime);
+        let mut params = self.leaf_params(now, &format!("system:node:{node}"), self.lifetime);
         params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.subject_alt_names = node
@@ -339,7 +342,7 @@ impl Pki {
         subject: &CertificateSubject,
         lifetime: Duration,
     ) -> Result<TlsIdentity, PkiError> {
-        let mut params = base_params(now, &subject.user, lifetime);
+        let mut params = self.leaf_params(now, &subject.user, lifetime);
         for group in &subject.groups {
             params.distinguished_name.push(DnType::OrganizationName, group.as_str());
         }

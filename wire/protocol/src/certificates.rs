@@ -52,6 +52,25 @@ pub struct CaSyncStatus {
     pub last_error: Option<String>,
 }
 
+/// 2026-11-01, when kactor was released.
+pub const EARLIEST_PLAUSIBLE_TIME: Timestamp = Timestamp::from_seconds(1_793_491_200);
+
+/// A clock that is known to be wrong.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the system date is {date}, which is before kactor was released; set the clock, because certificates depend on it"
+)]
+pub struct WrongClockError {
+    date: String,
+}
+
+pub fn check_clock(now: Timestamp) -> Result<(), WrongClockError> {
+    if now >= EARLIEST_PLAUSIBLE_TIME {
+        return Ok(());
+    }
+    Err(WrongClockError { date: now.rfc3339().chars().take_while(|it| *it != 'T').collect() })
+}
+
 /// Returns a certificate's renewal time: after two thirds of its lifetime.
 pub fn renewal_time(not_before: Timestamp, not_after: Timestamp) -> Timestamp {
     let lifetime_ms = not_after.0.saturating_sub(not_before.0);

@@ -1,4 +1,4 @@
-//! The actors of a host that keep failing, as `kactor status` reports them.
+//! The actors of a host that keep failing, and its clock and disk, as `kactor status` reports them.
 
 use std::fmt;
 
@@ -12,6 +12,18 @@ use crate::time::Timestamp;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportFailingActors {
     pub actors: Vec<FailingActor>,
+}
+
+/// Any host sends this to the actor `vitals` of a connected host, for `kactor status`. An older or overloaded host
+/// refuses it, which the sender ignores.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetVitals {}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostVitals {
+    pub clock: Timestamp,
+    /// How long the journal's current write has waited for the disk. 0 on a worker.
+    pub sync_wait_ms: u64,
 }
 
 /// An actor that keeps failing.

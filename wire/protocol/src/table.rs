@@ -108,6 +108,7 @@ messages! {
     902 inspection::ForwardInspection as "LookInside" => inspection::InspectionReply, from [Control], Shed, Bulk;
     903 work::WorkQuery => work::WorkReport, from [Control], Shed, Bulk;
     950 health::ReportFailingActors => (), from [WorkerSelf, Control], Shed;
+    959 health::GetVitals => health::HostVitals, from [WorkerSelf, Control], Shed;
 }
 
 /// `store::Propose` → `Propose`.

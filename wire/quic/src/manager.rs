@@ -67,7 +67,7 @@ pub enum Sighting<'a> {
     Answer(&'a CertifiedIdentity),
     /// This admitted host has dialed from there, which may be a NAT router's port.
     Incoming(&'a HostId),
-    /// A handshake from there has failed because of a certificate. Nothing authenticates it.
+    /// Somebody has dialed from there and broken off the handshake. Nothing authenticates it.
     Stranger,
 }
 

@@ -270,6 +270,7 @@ impl AdminBackend for ControlAdminBackend {
             };
             let leader = leadership.leader.and_then(|it| members.hosts.get(&it));
             let mut problems = self.problems(&snapshot, is_bootstrapped);
+            crate::vitals_actor::report(&self.system, &self.connections, &mut problems).await;
             problems.push(ProblemKind::DamagedFile, self.files.problems());
             self.dataplane.report_problems(&mut problems);
             crate::actor_problems::report(&self.system, &mut problems).await;

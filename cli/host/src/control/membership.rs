@@ -2,7 +2,8 @@
 //! them.
 //!
 //! The host records determine which hosts it connects to. Until the store has caught up, it uses the list saved in the
-//! data directory. The certificate is reissued at every start, for the key that is registered for the host's name.
+//! data directory. The certificate is reissued at every start, for the key that is registered for the host's name,
+//! unless the clock is known to be wrong.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,8 +22,8 @@ use kactor_data_dir::tls_san::TlsSan;
 use kactor_data_dir::{DataDir, HOST_KEY};
 use kactor_keys::certificates::CertificateIssuer;
 use kactor_logging::recent_log_actor::RecentLogActor;
-use kactor_pki::{GrantedUsage, HostCsr, RequestedUsage};
-use kactor_protocol::certificates::RenewError;
+use kactor_pki::{GrantedUsage, HostCertificate, HostCsr, Pki, RequestedUsage};
+use kactor_protocol::certificates::{RenewError, check_clock};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::{ErrorChain, HostId, Incarnation, Timestamp};
@@ -58,7 +59,7 @@ pub(super) struct LocalControlHost {
 /// Renews host certificates. Any control host can serve a renewal.
 struct RenewalSigner {
     env: Env,
-    own_host: HostId,
+    connections: Arc<HostTransport>,
     pki: SharedPki,
     records: ClusterRecords,
     services: ServiceRange,
@@ -70,6 +71,10 @@ impl HostCertificateIssuer for RenewalSigner {
         let rejected = |reason: String| RenewError::Rejected { reason };
         let hosts = self.records.hosts();
         let current = self.pki.current();
+        let links = self.connections.status().into_iter().filter(|it| it.host == *host);
+        if let Some(not_after) = links.filter_map(|it| it.certificate_expiry).max() {
+            current.outlast(not_after);
+        }
         let (env, pki, services) = (&self.env, &*current, self.services);
         let issuer =
             CertificateIssuer { env, pki, hosts: &hosts, services, api_names: &self.api_names };
@@ -79,13 +84,38 @@ impl HostCertificateIssuer for RenewalSigner {
                 request.and_then(|it| issuer.issue(host, (record.role, record.address.ip()), &it))
             }
             // As at its start. A store may lack the record until it hears from a leader, which needs this certificate.
-            None if *host == self.own_host => request
+            None if *host == *self.connections.host() => request
                 .and_then(|it| pki.issue_host(env.wall(), host.as_str(), &it, GrantedUsage::Both)),
             None => return Err(rejected(format!("{host} is not a member of this cluster"))),
         };
         let issued = issued.map_err(|it| rejected(ErrorChain(&it).to_string()))?;
         Ok(IssuedCertificate { certificate: issued.pem, key_hash: issued.key_hash, ca: issued.ca })
     }
+}
+
+/// Issues and saves this host's certificate, or keeps the saved one if the clock is known to be wrong.
+fn startup_certificate(
+    now: Timestamp,
+    config: &HostConfig,
+    pki: &Pki,
+    csr: &str,
+) -> anyhow::Result<HostCertificate> {
+    let saved = std::fs::read_to_string(config.dir.host_certificate()).unwrap_or_default();
+    let is_trusted = kactor_pki::is_signed_by(&saved, &pki.ca_set().signing);
+    let (_, not_after) = kactor_pki::validity(&saved).filter(|_| is_trusted).unwrap_or_default();
+    pki.outlast(not_after);
+    let issued = HostCsr::parse(csr)
+        .and_then(|it| pki.issue_host(now, &config.node_name, &it, GrantedUsage::Both))
+        .context("failed to issue this host's certificate")?;
+    let is_usable = not_after >= issued.not_after
+        && kactor_pki::key_hash(&saved) == Some(issued.key_hash)
+        && kactor_pki::allows_server_auth(&saved)
+        && config.identity.as_ref().is_some_and(|it| it.node == config.node_name);
+    if is_usable && check_clock(now).is_err() {
+        return Ok(HostCertificate { pem: saved, not_after, ..issued });
+    }
+    ProtectedFile::HostCertificate.write(&config.dir, issued.pem.as_bytes())?;
+    Ok(issued)
 }
 
 impl LocalControlHost {
@@ -103,10 +133,7 @@ impl LocalControlHost {
             .await
             .context("failed to load the host key")?;
         let request = key.csr(name, RequestedUsage::Both)?;
-        let certificate = HostCsr::parse(&request)
-            .and_then(|it| pki.issue_host(env.wall(), name, &it, GrantedUsage::Both))
-            .context("failed to issue this host's certificate")?;
-        ProtectedFile::HostCertificate.write(&config.dir, certificate.pem.as_bytes())?;
+        let certificate = startup_certificate(env.wall(), config, &pki, &request)?;
         let directory = HostDirectory::new();
         // Without a saved list, as after a restore, peers hear that this host is starting until its store has loaded.
         if let Some(identity) = config.identity.as_ref().filter(|it| !it.hosts.is_empty()) {
@@ -179,7 +206,7 @@ impl LocalControlHost {
     ) -> anyhow::Result<Arc<dyn HostCertificateIssuer>> {
         Ok(Arc::new(RenewalSigner {
             env: self.system.env().clone(),
-            own_host: self.system.host().clone(),
+            connections: self.connections.clone(),
             pki: pki.clone(),
             records: records.clone(),
             services: config.service_cidr.parse().context("--service-cidr")?,
@@ -207,6 +234,7 @@ impl LocalControlHost {
         CertificatesActor::start(&self.system, issuer, self.connections.directory())?;
         RenewalActor::start(&self.system, self.renewal.clone())?;
         ConnectionsActor::start(&self.system, &self.connections)?;
+        crate::vitals_actor::start(&self.system, replica.sync_wait_fn())?;
         RecentLogActor::start(&self.system)?;
         #[cfg(debug_assertions)]
         crate::test_hooks::start_actor_panics(&self.system);

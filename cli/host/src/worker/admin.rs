@@ -158,6 +158,7 @@ impl WorkerAdminHandler {
             }
             Err((kind, reason)) => problems.push(kind.clone(), Some(reason.clone())),
         }
+        crate::vitals_actor::report(&self.system, &self.connections, &mut problems).await;
         problems.push(ProblemKind::DamagedFile, self.files.problems());
         self.dataplane.report_problems(&mut problems);
         crate::actor_problems::report(&self.system, &mut problems).await;

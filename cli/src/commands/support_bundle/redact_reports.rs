@@ -138,6 +138,7 @@ pub(super) fn reduce_status(status: &mut Value) {
         ProblemKind::NoQuorum,
         ProblemKind::Store,
         ProblemKind::Hosts,
+        ProblemKind::Clock,
         ProblemKind::Settings,
         ProblemKind::Starting,
         ProblemKind::NodeUnreachable,

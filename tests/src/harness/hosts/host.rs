@@ -1,11 +1,13 @@
 //! One test host: a kactor process in a network namespace with its data directory, and the faults that can be injected
 //! into it.
 
+use std::ffi::CString;
 use std::fs::File;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::ptr::null;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
@@ -22,6 +24,7 @@ use super::netns::TestNetns;
 
 /// The single port that hosts use to talk to each other.
 const PORT: u16 = 6443;
+const ETC_HOSTS: &str = "etc-hosts";
 /// How many bytes from the end of the output are shown when a test fails.
 const OUTPUT_TAIL_BYTES: usize = 12 << 10;
 
@@ -161,6 +164,11 @@ impl TestHost {
         self.env_vars.push((name.to_owned(), value.to_owned()));
     }
 
+    /// Gives `kactor up` its own `/etc/hosts` from the next start. After that, changes take effect at once.
+    pub fn set_etc_hosts(&self, text: &str) {
+        std::fs::write(self.dir.join(ETC_HOSTS), text).expect("the host's directory is writable");
+    }
+
     /// Puts the data directory on its own disk. Call before the first start.
     pub fn attach_disk(&mut self, mib: u64) -> &mut LoopDisk {
         let (image, mount_point) = (self.dir.join("disk.img"), self.dir.join("disk"));
@@ -266,6 +274,9 @@ impl TestHost {
         };
         let mut command = self.up_command(args);
         command.stdin(Stdio::null()).stdout(log("stdout")).stderr(log("stderr"));
+        if self.dir.join(ETC_HOSTS).exists() {
+            bind_etc_hosts(&mut command, &self.dir.join(ETC_HOSTS));
+        }
         // SAFETY: prctl is async-signal-safe and does not touch our memory.
         unsafe {
             command.pre_exec(|| {
@@ -385,6 +396,32 @@ impl TestHost {
             format!("--- {} of {}\n{text}\n", name, self.name)
         };
         tail("stdout") + &tail("stderr")
+    }
+}
+
+/// Mounts the file in a private mount namespace, so that only the command sees it.
+fn bind_etc_hosts(command: &mut Command, file: &Path) {
+    let file = CString::new(file.as_os_str().as_encoded_bytes()).expect("a path has no NUL");
+    // SAFETY: these system calls are async-signal-safe, and the closure owns the path.
+    unsafe {
+        command.pre_exec(move || {
+            let is_bound = libc::unshare(libc::CLONE_NEWNS) == 0
+                && libc::mount(
+                    null(),
+                    c"/".as_ptr(),
+                    null(),
+                    libc::MS_REC | libc::MS_SLAVE,
+                    null(),
+                ) == 0
+                && libc::mount(
+                    file.as_ptr(),
+                    c"/etc/hosts".as_ptr(),
+                    null(),
+                    libc::MS_BIND,
+                    null(),
+                ) == 0;
+            if is_bound { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+        });
     }
 }
 

@@ -61,6 +61,8 @@ impl ConnectionManager {
                             tracing::debug!(%error, %address, "QUIC handshake failed");
                             if is_certificate_error(&error) {
                                 manager.0.failed_handshakes.record(&address, (), manager.0.runtime.now());
+                            }
+                            if matches!(error, quinn::ConnectionError::ConnectionClosed(_)) {
                                 manager.0.handler.on_sighting(address, Sighting::Stranger);
                             }
                         }
