@@ -1,6 +1,6 @@
 //! Decides which addresses a namespace may make the proxy connect to. Pure.
 //!
-//! The proxy connects as the node, which NetworkPolicies always admit. So an address that a tenant writes into an
+//! NetworkPolicies admit the proxy for all namespaces or for none. So an address that a tenant writes into an
 //! EndpointSlice or an `auth-url` must not be a pod of another namespace or a node, and must be one that the
 //! namespace's egress policies allow. The proxy applies this to the addresses that it resolves at request time.
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kactor_cache::reflector::SharedCache;
 use kactor_cache::{ClusterCache, Node};
+use kactor_model::well_known::INGRESS_NODE_LABEL;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
@@ -30,8 +31,6 @@ use crate::routes::IngressPorts;
 mod older;
 mod transfer;
 
-/// A worker whose Node has this label serves Ingresses. The label's value is ignored.
-pub const INGRESS_NODE_LABEL: &str = "node-role.kubernetes.io/ingress";
 /// How long a poll waits for a change.
 pub const WORKER_POLL_TIMEOUT: Duration = Duration::from_secs(4);
 /// A worker that has not polled for this long has stopped, or uses another control host.

@@ -17,12 +17,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kactor_cache::network_policies::{AddressGroup, NamespaceScope, NetworkPolicy};
 use kactor_cache::pods::{ContainerPort, Pod};
-use kactor_cache::{ClusterCache, Object, ObjectChange};
+use kactor_cache::{ClusterCache, Meta, Object, ObjectChange};
+use kactor_model::built_in_pods::SYSTEM_NAMESPACE;
 use kactor_protocol::policies::{CLUSTER_DNS_UID, NamedPort, PolicyChunk, PolicySubject};
 use kactor_protocol::store::Key;
 use kactor_protocol::v0_2;
 
-mod cluster_dns;
+mod built_in_pods;
+mod ingress_proxies;
 mod limits;
 mod resolver;
 
@@ -57,6 +59,8 @@ pub struct PolicySnapshot {
     groups: BTreeMap<String, Arc<EncodedGroup>>,
     /// Cluster DNS, which is treated as a pod on every node.
     cluster_dns: Option<PolicySubject>,
+    /// Set even without policies, so that the address that backends see does not depend on them.
+    proxies: Option<Arc<ingress_proxies::EncodedProxies>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -85,9 +89,17 @@ pub fn affects_policies(change: &ObjectChange) -> bool {
         }
         (Some(Object::Namespace(before)), Some(Object::Namespace(after))) => {
             before.meta.labels != after.meta.labels
+                || (after.meta.name() == SYSTEM_NAMESPACE
+                    && before.meta.annotations != after.meta.annotations)
+        }
+        (Some(Object::Node(before)), Some(Object::Node(after))) => {
+            ingress_proxies::has_changed(before, after)
         }
         _ => change.states().any(|it| {
-            matches!(it, Object::Pod(_) | Object::Namespace(_) | Object::NetworkPolicy(_))
+            matches!(
+                it,
+                Object::Pod(_) | Object::Namespace(_) | Object::NetworkPolicy(_) | Object::Node(_)
+            )
         }),
     }
 }
@@ -97,9 +109,12 @@ impl PolicySnapshot {
         self.policies.len()
     }
 
-    /// Returns the chunks for this node; none if the cluster has no policies.
+    /// Returns the chunks for this node.
     pub fn chunks_for(&self, node: &str) -> EncodedChunks {
         let mut chunks = EncodedChunks::new();
+        for (name, chunk) in ingress_proxies::CHUNK_NAMES.into_iter().zip(self.proxy_chunks(node)) {
+            chunks.extend(chunk.map(|it| (name.to_owned(), it.clone())));
+        }
         if self.policies.is_empty() {
             return chunks;
         }
@@ -126,6 +141,8 @@ impl PolicySnapshot {
     /// Like `chunks_for`, for a node that may run kactor 0.2.
     pub fn chunks_for_0_2(&self, node: &str) -> EncodedChunks {
         let mut chunks = self.chunks_for(node);
+        // 0.2 admits a proxy only by its host's address, so all proxies keep that.
+        chunks.retain(|name, _| !ingress_proxies::CHUNK_NAMES.contains(&name.as_str()));
         for (qualified_name, cached) in self.policies_on(node) {
             if chunks.remove(&format!("over limit {qualified_name}")).is_some() {
                 let chunk =
@@ -142,8 +159,18 @@ impl PolicySnapshot {
         self.policies.is_empty() == other.policies.is_empty()
             && self.subjects.get(node) == other.subjects.get(node)
             && self.cluster_dns == other.cluster_dns
+            && self.proxy_chunks(node) == other.proxy_chunks(node)
             && self.policies_on(node) == other.policies_on(node)
             && self.groups_on(node) == other.groups_on(node)
+    }
+
+    /// Returns the chunks that the node needs, in the order of `ingress_proxies::CHUNK_NAMES`.
+    fn proxy_chunks(&self, node: &str) -> [Option<&Bytes>; 2] {
+        let Some(proxies) = &self.proxies else { return [None, None] };
+        [
+            (!self.policies.is_empty()).then_some(&proxies.sources),
+            proxies.nodes.contains(node).then_some(&proxies.destinations),
+        ]
     }
 
     /// Returns the policies that select the node's pods, by qualified name.
@@ -284,11 +311,14 @@ fn is_in_scope(namespace: &str, namespaces: &NamespaceScope, cache: &ClusterCach
     match namespaces {
         NamespaceScope::Only(name) => name == namespace,
         NamespaceScope::With(selector) => {
-            let key = Key::new("", "namespaces", "", namespace).ok();
-            let object = key.and_then(|it| cache.namespaces().get(&it));
-            object.is_some_and(|it| selector.matches(&it.meta.labels))
+            namespace_meta(namespace, cache).is_some_and(|it| selector.matches(&it.labels))
         }
     }
+}
+
+fn namespace_meta<'a>(name: &str, cache: &'a ClusterCache) -> Option<&'a Meta> {
+    let key = Key::new("", "namespaces", "", name).ok()?;
+    cache.namespaces().get(&key).map(|it| &*it.meta)
 }
 
 fn encode_chunk(chunk: &PolicyChunk) -> Bytes {

@@ -29,6 +29,9 @@ const TASK: TaskSpec =
 const BATCH_WINDOW: Duration = Duration::from_millis(200);
 /// How often a node is sent its watch position even without changes. A node restarts a watch that is idle for too long.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a watch checks whether the last host of 0.2 is gone. A proxy that uses its own address before a node knows
+/// it loses a SYN, so this is shorter than the time after which TCP sends that again.
+const LEVEL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A batch is full at this many chunk bytes.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
@@ -73,13 +76,18 @@ impl PolicyPublisher {
         let mut updates = self.snapshot.subscribe();
         let (mut sent, mut is_bookmark_due) = (None::<EncodedChunks>, false);
         let mut last_snapshot = None::<Arc<PolicySnapshot>>;
+        let may_have_0_2 = || api.store().feature_level() < kactor_store::LEVEL_0_3;
+        let mut is_for_0_2 = may_have_0_2();
         loop {
+            if is_for_0_2 && !may_have_0_2() {
+                (is_for_0_2, last_snapshot) = (false, None);
+            }
             let snapshot = updates.borrow_and_update().clone();
             let is_unchanged = |it: &Arc<PolicySnapshot>| {
                 last_snapshot.as_ref().is_some_and(|previous| previous.is_same_for(it, &node))
             };
             if let Some(snapshot) = snapshot.filter(|it| is_bookmark_due || !is_unchanged(it)) {
-                let chunks = match api.store().feature_level() < kactor_store::LEVEL_0_3 {
+                let chunks = match is_for_0_2 {
                     true => snapshot.chunks_for_0_2(&node),
                     false => snapshot.chunks_for(&node),
                 };
@@ -96,6 +104,11 @@ impl PolicyPublisher {
                 }
                 last_snapshot = Some(snapshot);
             }
+            let level_rose = async {
+                while may_have_0_2() {
+                    api.env().sleep(LEVEL_CHECK_INTERVAL).await;
+                }
+            };
             is_bookmark_due = tokio::select! {
                 biased;
                 changed = updates.changed() => match changed {
@@ -103,6 +116,7 @@ impl PolicyPublisher {
                     Err(_) => return,
                 },
                 () = api.env().sleep(BOOKMARK_INTERVAL) => true,
+                () = level_rose, if is_for_0_2 => false,
             };
         }
     }

@@ -1,6 +1,6 @@
 //! Explains Ingresses: their controller, rules, backends and certificates.
 
-use kactor_json::{Value, json};
+use kactor_json::Value;
 use kactor_model::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, INGRESS_CONTROLLER};
 use kactor_model::{json, meta};
 
@@ -11,8 +11,7 @@ use crate::certificates::{self, last_edit};
 use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::{Finding, HealthVerdict};
 use crate::near_miss::closest;
-use crate::network_policy::advice::add_rule_command;
-use crate::network_policy::{Direction, allows_port, isolating};
+use crate::network_policy::ingress_proxy;
 use crate::object::{join_truncated, message, title};
 use crate::service::names::Referrer;
 use crate::service::{self, Clients};
@@ -263,8 +262,7 @@ async fn explain_backend(
             ),
         );
     }
-    if is_built_in
-        && let Some(blocked) = explain_blocked_proxy(cluster, ingress, &pods, target).await
+    if is_built_in && let Some(blocked) = ingress_proxy::explain_block(cluster, &pods, target).await
     {
         return blocked;
     }
@@ -273,44 +271,6 @@ async fn explain_backend(
         *answers = access_log::explain(cluster, &pods, ends_tls).await.or(answers.take());
     }
     rules::explain_output(cluster, ingress, rule, pod).await.unwrap_or(finding)
-}
-
-/// The proxy connects from each host that serves the Ingress. Policies admit a pod's own node, but no selector matches
-/// another one.
-async fn explain_blocked_proxy(
-    cluster: &Cluster<'_>,
-    ingress: &Value,
-    pods: &[Value],
-    port: i64,
-) -> Option<Finding> {
-    let policies =
-        cluster.list(ApiResourceType::NETWORK_POLICIES, meta::namespace(ingress)).await?;
-    let (pod, policy) = pods.iter().find_map(|pod| {
-        let isolating = isolating(&policies, pod, Direction::Ingress);
-        let may_admit = |rule: &Value| {
-            let peers = json::list(rule, "from");
-            allows_port(rule, pod, port, "TCP")
-                && (peers.is_empty() || peers.iter().any(|it| !it["ipBlock"].is_null()))
-        };
-        let is_open = isolating.iter().flat_map(|it| json::list(it, "spec.ingress")).any(may_admit);
-        let is_remote = addresses(ingress).iter().any(|it| *it != json::text(pod, "status.hostIP"));
-        Some((pod, *isolating.first().filter(|_| is_remote && !is_open)?))
-    })?;
-    cluster.list(ApiResourceType::NODES, "").await?.get(1)?;
-    let command =
-        add_rule_command(policy, Direction::Ingress, json!({ "ports": [{ "port": port }] }));
-    let finding = Finding::problem(
-        format!(
-            "{} keeps the Ingress proxy of other hosts from port {port} of {}. The proxy is no pod, so no selector \
-             matches it.",
-            title(policy),
-            title(pod)
-        ),
-        format!(
-            "Allow the hosts' addresses with an ipBlock, or open the port to all clients: {command}."
-        ),
-    );
-    Some(finding.with_link(policy, "does not admit the proxy"))
 }
 
 /// Returns `None` if the Ingress belongs to the built-in controller.

@@ -8,6 +8,7 @@ use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 
 pub(crate) mod advice;
+pub(crate) mod ingress_proxy;
 pub(crate) mod review;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

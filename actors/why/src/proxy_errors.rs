@@ -33,7 +33,8 @@ const FIXES: [(&str, &str); 7] = [
     ),
     (
         "ConnectFailed",
-        "Clients get 502. Check that each pod listens on the Service's targetPort, and whether pods were restarting.",
+        "Clients get 502. Check that each pod listens on the Service's targetPort, and whether pods were restarting. \
+         With --network cni, or until all hosts run kactor 0.3, a NetworkPolicy must admit the hosts with an ipBlock.",
     ),
     (
         "BodyTooLarge",

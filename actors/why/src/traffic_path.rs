@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use kactor_json::{Value, json};
+use kactor_model::built_in_pods::BuiltInPod;
 use kactor_model::{json, meta};
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
@@ -199,11 +200,9 @@ impl TrafficPath<'_> {
 
     /// Checks that no policy keeps the source from cluster DNS.
     pub async fn check_dns_policies(&self, directions: &[Direction]) -> CheckResult<()> {
-        let mut server = pod_peer(json!({
-            "kind": "Service",
-            "metadata": { "name": DNS_SERVICE, "namespace": DNS_NAMESPACE, "labels": { "k8s-app": DNS_SERVICE } },
-            "spec": { "containers": [{ "ports": [{ "name": "dns", "containerPort": DNS_PORT, "protocol": "UDP" }] }] },
-        }));
+        let mut server = pod_peer(BuiltInPod::cluster_dns().to_pod());
+        server.pod["kind"] = json!("Service");
+        server.pod["metadata"]["name"] = json!(DNS_SERVICE);
         // An ipBlock matches cluster DNS by its Service address, or by the pod CIDR of the client's node.
         let service =
             self.cluster.get(ApiResourceType::SERVICES, DNS_NAMESPACE, DNS_SERVICE).await.found();

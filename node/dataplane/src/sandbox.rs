@@ -7,6 +7,7 @@ use std::ffi::CStr;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use kactor_network::sandbox_users;
 use nix::sys::prctl;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
@@ -62,12 +63,10 @@ impl ChildRole {
         }
     }
 
-    /// The user and group ID. Both choices are in ranges that distributions and systemd leave unused. The second is
-    /// for a host that is itself a container with 65,536 IDs.
     fn ids(self) -> [u32; 2] {
         match self {
-            Self::Proxy => [2_000_065_521, 65_521],
-            Self::Dns => [2_000_065_522, 65_522],
+            Self::Proxy => sandbox_users::PROXY,
+            Self::Dns => sandbox_users::DNS,
         }
     }
 }
@@ -113,11 +112,7 @@ impl Sandbox {
     }
 
     fn leave_root(&self) -> anyhow::Result<()> {
-        // A kernel without user namespaces has no maps.
-        let maps = ["uid_map", "gid_map"]
-            .map(|it| std::fs::read_to_string(format!("/proc/self/{it}")).ok());
-        let is_usable = |id: &u32| maps.iter().flatten().all(|it| is_mapped(it, *id));
-        let id = self.role.ids().into_iter().find(is_usable);
+        let id = sandbox_users::first_usable(self.role.ids());
         unistd::chroot(&self.root).and_then(|()| unistd::chdir("/")).with_context(|| {
             format!("failed to chroot to {}, which needs CAP_SYS_CHROOT", self.root.display())
         })?;
@@ -154,14 +149,6 @@ fn limit(resource: Resource, value: u64) -> nix::Result<()> {
     setrlimit(resource, value, value)
 }
 
-/// Each line of a map is `FIRST FIRST_OUTSIDE COUNT`.
-fn is_mapped(map: &str, id: u32) -> bool {
-    map.lines().any(|line| {
-        let numbers: Vec<u64> = line.split_whitespace().filter_map(|it| it.parse().ok()).collect();
-        matches!(numbers[..], [first, _, count] if (first..first + count).contains(&u64::from(id)))
-    })
-}
-
 /// Closes all but the standard streams. Call it before the process opens anything.
 pub fn close_inherited_descriptors() -> anyhow::Result<()> {
     let entries = std::fs::read_dir("/proc/self/fd").context("failed to list the open files")?;
@@ -172,20 +159,4 @@ pub fn close_inherited_descriptors() -> anyhow::Result<()> {
         unsafe { libc::close(number) };
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn user_id_fits_the_user_namespace() {
-        for (map, expected) in [
-            ("         0          0 4294967295\n", Some(2_000_065_521)),
-            ("0 1000 1\n1 100000 65536\n", Some(65_521)),
-            ("0 1000 1\n", None),
-        ] {
-            assert_eq!(ChildRole::Proxy.ids().into_iter().find(|it| is_mapped(map, *it)), expected);
-        }
-    }
 }

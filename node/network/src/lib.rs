@@ -35,3 +35,4 @@ pub mod prober;
 pub mod proxy_health;
 pub mod routes;
 pub mod ruleset;
+pub mod sandbox_users;

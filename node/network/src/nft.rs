@@ -15,6 +15,7 @@ use self::table::tunnel::VxlanPortFilter;
 use crate::cidr::IpFamily;
 use crate::policies::PolicyRules;
 use crate::policies::dns::DnsFilter;
+use crate::policies::ingress_proxy::ProxyNat;
 use crate::ruleset::Ruleset;
 use crate::ruleset::planner::RulesetChange;
 
@@ -136,18 +137,27 @@ pub fn replace_policies<'a>(
     table: impl Into<TableId<'a>>,
     policies: &PolicyRules,
 ) -> Result<(), NftError> {
-    replace_policies_with(table.into(), policies, None, None)
+    replace_policies_with(table.into(), policies, None, None, None)
 }
 
-/// Like `replace_policies`, and also filters pod traffic to the VXLAN port and to cluster DNS.
+/// Like `replace_policies`, and also filters pod traffic to the VXLAN port and to cluster DNS, and gives the Ingress
+/// proxy its address.
 pub(crate) fn replace_policies_with(
     TableId { family, name: table }: TableId<'_>,
     policies: &PolicyRules,
     tunnel_filter: Option<&VxlanPortFilter>,
     dns_filter: Option<&DnsFilter>,
+    proxy_nat: Option<&ProxyNat>,
 ) -> Result<(), NftError> {
     let mut batch = message::NftBatch::new(family);
-    table::policies::write_with_filters(table, policies, tunnel_filter, dns_filter, &mut batch);
+    table::policies::write_with_filters(
+        table,
+        policies,
+        tunnel_filter,
+        dns_filter,
+        proxy_nat,
+        &mut batch,
+    );
     commit(batch, table)
 }
 

@@ -18,6 +18,7 @@ use crate::fair_share::list_names;
 use crate::ipam::Protocol;
 
 pub mod dns;
+pub(crate) mod ingress_proxy;
 
 /// The policy data received from the control plane, by chunk name. A chunk is one policy, part of a group of peer
 /// addresses, the socket addresses that a named port resolves to (`Sockets`), or the list of local pods with the
@@ -209,7 +210,11 @@ pub fn plan_for_family(
                 let sockets = sockets.filter(|it| family.contains(it.0));
                 policy_rules.named_ports.entry(group.clone()).or_default().extend(sockets);
             }
-            PolicyChunk::Subjects(_) | PolicyChunk::Policy(_) | PolicyChunk::OverLimit(_) => {}
+            PolicyChunk::Subjects(_)
+            | PolicyChunk::Policy(_)
+            | PolicyChunk::OverLimit(_)
+            | PolicyChunk::IngressProxies(_)
+            | PolicyChunk::ProxyDestinations(_) => {}
         }
     }
     policy_rules

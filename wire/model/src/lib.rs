@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod built_in_pods;
 pub mod components;
 pub mod csi_names;
 pub mod field_error;

@@ -66,6 +66,8 @@ pub const POD_KEY_ANNOTATION: &str = "kactor.dev/pod-key";
 pub const NAT_ANNOTATION: &str = "kactor.dev/nat";
 /// Marks the Node of a control host. NodeRestriction forbids a node to set it.
 pub const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// A worker whose Node has this label serves Ingresses. The label's value is ignored.
+pub const INGRESS_NODE_LABEL: &str = "node-role.kubernetes.io/ingress";
 /// On a kactor host's Node, while other kinds of nodes exist: the address at which it answers their DNS queries.
 pub const DNS_ENDPOINT_ANNOTATION: &str = "kactor.dev/dns-endpoint";
 /// A Node's flannel lease: whether it has one, the backend, the backend's data and the node's address.

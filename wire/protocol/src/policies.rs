@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 pub const CLUSTER_DNS_UID: &str = "cluster-dns";
 /// The placeholder address that represents cluster DNS in a peer group. No packet has this address.
 pub const CLUSTER_DNS_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+/// The placeholder that represents all `PolicyChunk::IngressProxies` in a peer group. No host forwards this address.
+pub const INGRESS_PROXY_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 80));
 
 /// One object of the `Policies` watch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +42,17 @@ pub enum PolicyChunk {
     /// The policy `NAMESPACE/NAME` was sent without its rules, because its namespace exceeds the limits. Needs feature
     /// level 5.
     OverLimit(String),
+    /// The Ingress proxy of each host that may run one, once per IP family. Needs feature level 5.
+    IngressProxies(Vec<ProxySource>),
+    /// The pod CIDRs in which this node's Ingress proxy must appear with its own address. Needs feature level 5.
+    ProxyDestinations(Vec<String>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProxySource {
+    pub address: IpAddr,
+    /// An `ipBlock` that admits one of these admits the proxy too.
+    pub host_addresses: Vec<IpAddr>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

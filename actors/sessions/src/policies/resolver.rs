@@ -17,11 +17,11 @@ use kactor_protocol::store::Key;
 
 use super::{
     ChunkKey, EncodedGroup, EncodedPolicy, PolicySnapshot, PolicySubjects, Prefix24,
-    affects_policies, chunk_name, cluster_dns, encode_chunk, group_chunks, is_on_pod_network,
-    limits, member_candidates, named_ports, pod_prefix24,
+    affects_policies, built_in_pods, chunk_name, encode_chunk, group_chunks, ingress_proxies,
+    is_on_pod_network, limits, member_candidates, named_ports, pod_prefix24,
 };
 
-/// The snapshot, and an index of pods by /24. Both are empty while the cluster has no policies.
+/// The snapshot, and an index of pods by /24. The index is empty while the cluster has no policies.
 #[derive(Debug, Default)]
 pub struct PolicyResolver {
     pods_by_prefix: BTreeMap<Prefix24, BTreeSet<Key>>,
@@ -30,6 +30,12 @@ pub struct PolicyResolver {
 
 impl PolicyResolver {
     pub fn from_cache(cache: &ClusterCache) -> Self {
+        let mut resolver = Self::without_proxies(cache);
+        resolver.snapshot.proxies = ingress_proxies::encode(cache).map(Arc::new);
+        resolver
+    }
+
+    fn without_proxies(cache: &ClusterCache) -> Self {
         let mut resolver = Self::default();
         if cache.network_policies().is_empty() {
             return resolver;
@@ -44,7 +50,7 @@ impl PolicyResolver {
             cache.network_policies().iter().map(|it| it.meta.namespace()).collect();
         namespaces.into_iter().for_each(|it| resolver.apply_limits(it));
         resolver.update_groups(cache);
-        resolver.update_cluster_dns(cache);
+        resolver.update_built_in_pods(cache);
         for node in cache.pods().bound_nodes() {
             resolver.update_node(node, cache);
         }
@@ -57,14 +63,20 @@ impl PolicyResolver {
 
     /// Recomputes what these changes may affect. The cache includes all of them, and possibly later ones.
     pub fn apply_changes(&mut self, changes: &[ObjectChange], cache: &ClusterCache) {
+        let is_node = |it: &ObjectChange| matches!(it.object(), Some(Object::Node(_)));
+        if changes.iter().any(|it| is_node(it) && affects_policies(it)) {
+            self.snapshot.proxies = ingress_proxies::encode(cache).map(Arc::new);
+        }
         if self.snapshot.policies.is_empty() || cache.network_policies().is_empty() {
-            *self = Self::from_cache(cache);
+            let proxies = self.snapshot.proxies.take();
+            *self = Self::without_proxies(cache);
+            self.snapshot.proxies = proxies;
             return;
         }
         let mut nodes: BTreeSet<Arc<str>> = BTreeSet::new();
         let mut networks: BTreeSet<Prefix24> = BTreeSet::new();
         let mut policy_namespaces: BTreeSet<String> = BTreeSet::new();
-        let mut is_dns_namespace_changed = false;
+        let mut is_namespace_changed = false;
         for change in changes.iter().filter(|it| affects_policies(it)) {
             match change.object() {
                 Some(Object::Pod(_)) => {
@@ -80,7 +92,7 @@ impl PolicyResolver {
                     }
                 }
                 Some(Object::Namespace(it)) => {
-                    is_dns_namespace_changed |= it.meta.name() == cluster_dns::NAMESPACE;
+                    is_namespace_changed = true;
                     let pods = cache.pods().in_namespace(it.meta.name());
                     networks.extend(pods.filter_map(|it| pod_prefix24(it)));
                 }
@@ -102,8 +114,8 @@ impl PolicyResolver {
         if are_groups_stale {
             self.update_groups(cache);
         }
-        if are_groups_stale || is_dns_namespace_changed {
-            self.update_cluster_dns(cache);
+        if are_groups_stale || is_namespace_changed {
+            self.update_built_in_pods(cache);
         }
         for network in networks {
             self.update_prefix(network, cache);
@@ -174,12 +186,13 @@ impl PolicyResolver {
         }
     }
 
-    fn update_cluster_dns(&mut self, cache: &ClusterCache) {
-        self.snapshot.cluster_dns = cluster_dns::subject(&self.snapshot, cache);
+    fn update_built_in_pods(&mut self, cache: &ClusterCache) {
+        self.snapshot.cluster_dns = built_in_pods::dns_subject(&self.snapshot, cache);
+        let built_in = built_in_pods::list(cache);
         for (name, members) in &mut self.snapshot.groups {
-            let chunk_name = format!("group {name} cluster DNS");
-            let chunk =
-                cluster_dns::membership(name, &members.group, cache).map(|it| encode_chunk(&it));
+            let chunk_name = format!("group {name} built-in");
+            let chunk = built_in_pods::membership(name, &members.group, &built_in, cache)
+                .map(|it| encode_chunk(&it));
             if members.chunks.get(&chunk_name) != chunk.as_ref() {
                 let chunks = &mut Arc::make_mut(members).chunks;
                 chunks.remove(&chunk_name);

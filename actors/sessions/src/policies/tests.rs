@@ -16,6 +16,10 @@ pod/host     app=web ip=192.0.2.1 node=n2 .spec.hostNetwork=true
 pod/succeeded    app=web ip=10.244.1.9 node=n2 phase=Succeeded
 pod/creating   app=db node=n1
 "#;
+const CONTROL_HOST: &str =
+    r#"node/n1 label=node-role.kubernetes.io/control-plane:true .spec.podCIDR="10.244.0.0/24""#;
+const WORKER: &str = r#"node/n2 .spec.podCIDR="10.244.1.0/24""#;
+const PROXY_IN_SHOP: &str = r#".metadata.annotations={"kactor.dev/ingress-namespace":"shop"}"#;
 
 /// Returns a node's chunks, one line each, when `db` has a policy with this spec.
 fn describe_chunks(spec: &str, node: &str) -> Vec<String> {
@@ -32,6 +36,7 @@ fn describe_chunks(spec: &str, node: &str) -> Vec<String> {
         PolicyChunk::OverLimit(it) => format!("{it} is over the limit"),
         PolicyChunk::Peers { addresses, .. } => joined(&addresses),
         PolicyChunk::Sockets { sockets, .. } => joined(&sockets),
+        other => format!("{other:?}"),
     };
     chunks.values().map(describe).collect()
 }
@@ -120,6 +125,52 @@ fn cluster_dns_is_selected_like_kube_system_pod() {
     assert!(json.contains(r#""name":"deny-all""#), "every node gets the policy: {json}");
 }
 
+fn text_of(chunks: &EncodedChunks) -> String {
+    chunks.values().map(|it| String::from_utf8_lossy(it)).collect()
+}
+
+#[test]
+fn ingress_proxy_is_selected_by_its_settings() {
+    let nginx =
+        r#""namespaceSelector":{"matchLabels":{"kubernetes.io/metadata.name":"ingress-nginx"}}"#;
+    let team = r#""namespaceSelector":{"matchLabels":{"team":"a"}}"#;
+    let named = |name: &str| {
+        format!(r#"{nginx},"podSelector":{{"matchLabels":{{"app.kubernetes.io/name":"{name}"}}}}"#)
+    };
+    for (settings, peer, is_member) in [
+        ("", nginx, true),
+        ("", named("ingress-nginx").as_str(), true),
+        ("", named("traefik").as_str(), false),
+        ("", team, false),
+        ("", r#""podSelector":{}"#, false),
+        (PROXY_IN_SHOP, team, true),
+        (PROXY_IN_SHOP, nginx, false),
+        (r#".metadata.annotations={"kactor.dev/ingress-labels":"?"}"#, nginx, false),
+    ] {
+        let spec = format!(r#"{{"podSelector":{{}},"ingress":[{{"from":[{{{peer}}}]}}]}}"#);
+        let cluster =
+            fixture::parse(&format!("{CLUSTER}ns/kube-system {settings}\nnetpol/p .spec={spec}"));
+        let chunks = PolicyResolver::from_cache(cluster.cache()).snapshot().chunks_for("n1");
+        assert_eq!(text_of(&chunks).contains("127.0.0.80"), is_member, "{settings} {peer}");
+    }
+}
+
+#[test]
+fn proxy_uses_its_address_only_toward_hosts_that_know_it() {
+    let kubelet = r#"node/n3 kubelet .spec.podCIDR="10.244.2.0/24""#;
+    let mut cluster = fixture::parse(&format!("{CLUSTER}{CONTROL_HOST}\n{WORKER}\n{kubelet}"));
+    let mut resolver = PolicyResolver::from_cache(cluster.cache());
+    assert_eq!(
+        ["n1", "n2"].map(|it| text_of(&resolver.snapshot().chunks_for(it))),
+        [r#"{"ProxyDestinations":["10.244.0.0/24","10.244.1.0/24"]}"#, ""]
+    );
+    resolver.apply_changes(&[cluster.apply_line("netpol/db")], cluster.cache());
+    let proxies =
+        r#"{"IngressProxies":[{"address":"10.244.0.0","host_addresses":["10.244.0.1"]}]}"#;
+    assert!(text_of(&resolver.snapshot().chunks_for("n2")).contains(proxies));
+    assert!(!text_of(&resolver.snapshot().chunks_for_0_2("n1")).contains("Prox"));
+}
+
 #[test]
 fn sends_nothing_without_policies() {
     let cluster = fixture::parse(CLUSTER);
@@ -156,6 +207,13 @@ fn incremental_snapshot_equals_full_recompute() {
         "ns/kube-system label=team:a".to_owned(),
         format!("netpol/kube-system/dns {}", policy_spec("{}", team)),
         "ns/kube-system label=team:b".to_owned(),
+        "ns/ingress-nginx label=team:a".to_owned(),
+        format!("ns/kube-system {PROXY_IN_SHOP}"),
+        CONTROL_HOST.to_owned(),
+        "node/n2".to_owned(),
+        WORKER.to_owned(),
+        "- node/n2".to_owned(),
+        WORKER.to_owned(),
         "- netpol/kube-system/dns".to_owned(),
         "- netpol/all".to_owned(),
         "- pod/db".to_owned(),

@@ -7,7 +7,9 @@ use kactor_model::{json, meta};
 use super::advice::{describe_peer, describe_rules, explain_service_port, selects_all};
 use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::{Finding, HealthVerdict};
-use crate::network_policy::{Direction, allows_port, isolating, protocol_of, selects};
+use crate::network_policy::{
+    Direction, allows_port, ingress_proxy, isolating, protocol_of, selects,
+};
 use crate::object::{join_truncated, title};
 use crate::service::names::set_command;
 use crate::service::selector::{
@@ -119,7 +121,10 @@ async fn explain_peer(cluster: &Cluster<'_>, policy: &Value, peer: &Value) -> Op
     let namespaces = &peer["namespaceSelector"];
     if !namespaces.is_null() {
         let all = cluster.list(ApiResourceType::NAMESPACES, "").await?;
-        if all.iter().any(|it| selects(namespaces, meta::labels(it))) {
+        if all.iter().any(|it| selects(namespaces, meta::labels(it)))
+            || ingress_proxy::identity(&all)
+                .is_ok_and(|it| selects(namespaces, &it.namespace_labels))
+        {
             return None;
         }
         let values = json::text_map(namespaces, "matchLabels");

@@ -46,6 +46,9 @@ const SERVICE: &str = "//services/default/web";
 const INGRESS: &str = "/networking.k8s.io/ingresses/default/shop";
 const POLICY: &str = "/networking.k8s.io/networkpolicies/default/p";
 const ROUTE: &str = "/gateway.networking.k8s.io/httproutes/default/shop";
+const CONTROL_HOST: &str = "{kind: Node, name: n1, labels: {node-role.kubernetes.io/control-plane: 'true'}, \
+    spec: {podCIDRs: [10.1.0.0/24]}, \
+    status: {addresses: [{type: InternalIP, address: 192.0.2.1}]}}";
 const TO: &str = "service/default/web:80";
 const CLIENT_ELSEWHERE: &str = "client}, namespace: default => client}, namespace: other";
 
@@ -195,7 +198,7 @@ fn policies() {
         (POLICY, &[&policy("shops", "Ingress", "")], "matches no pod", "/spec/podSelector"),
         (POLICY, &[&policy("client", "Egress", "{ports: [{port: 53}]}")], "The DNS lookup fails", "UDP"),
         (POLICY, &[&policy("client", "Egress", "{}"), "[Egress] => [Ingress]"], "policyTypes lack Egress", "/spec/policyTypes/-"),
-        (INGRESS, &[&deny, "{kind: Node, name: n1}", "{kind: Node, name: n2}"], "keeps the Ingress proxy", "ipBlock"),
+        (INGRESS, &[&deny, CONTROL_HOST], "keeps the Ingress proxy", "ipBlock"),
     ]);
     check(Healthy, &[
         (INGRESS, &[&deny, "{kind: Node, name: n2}"], "backends are ready", ""),
@@ -321,4 +324,22 @@ fn backends_that_serve_no_request_are_not_healthy() {
     );
     check(HealthVerdict::Unknown, &[(INGRESS, &[&log([403; 3])], "got 403", "index file")]);
     check(Healthy, &[(SERVICE, &[&log([200, 404, 404])], "1 of 1 pods ready", "")]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn policies_and_the_ingress_proxy() {
+    let from = |peer: &str| policy("shop", "Ingress", &format!("{{from: [{{{peer}}}]}}"));
+    let nginx = from("namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: ingress-nginx}}");
+    let moved = |to: &str| format!("{{kind: Namespace, metadata: {{name: kube-system, annotations: {{kactor.dev/ingress-namespace: {to}}}}}}}");
+    check(Healthy, &[
+        (INGRESS, &[CONTROL_HOST, &nginx], "backends are ready", ""),
+        (INGRESS, &[CONTROL_HOST, &from("ipBlock: {cidr: 10.1.0.0/16}")], "backends are ready", ""),
+        (INGRESS, &[CONTROL_HOST, &from("ipBlock: {cidr: 192.0.2.1/32}")], "backends are ready", ""),
+    ]);
+    check(Problem, &[
+        (INGRESS, &[CONTROL_HOST, &from("ipBlock: {cidr: 10.9.0.0/16}")], "keeps the Ingress proxy", "namespace ingress-nginx"),
+        (INGRESS, &[CONTROL_HOST, &nginx, &moved("edge")], "keeps the Ingress proxy", "namespace edge"),
+        (INGRESS, &[CONTROL_HOST, &nginx, &moved("Edge")], "keeps the Ingress proxy", "is not a namespace name"),
+    ]);
 }

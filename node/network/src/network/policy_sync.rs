@@ -25,13 +25,14 @@ use super::table_monitor::TableMonitor;
 use crate::cidr::IpFamily;
 use crate::cni::config::PolicyLimitation;
 use crate::ipam::IpLease;
-use crate::links;
 use crate::nft::message::NftFamily;
 use crate::nft::table::source_filter::AllowedSources;
 use crate::nft::table::tunnel::VxlanPortFilter;
 use crate::nft::{self, TableId};
 use crate::policies::dns::{DnsAddresses, DnsFilter};
+use crate::policies::ingress_proxy::{self, ProxyNat};
 use crate::policies::{self, PolicyCache, PolicyChunkError, PolicyRules};
+use crate::{links, sandbox_users};
 
 const TASK: TaskSpec =
     TaskSpec::new("network/policies", Executor::Blocking, "writes the rules for NetworkPolicies");
@@ -61,6 +62,7 @@ struct PolicyTable {
     policies: PolicyRules,
     tunnel_filter: Option<VxlanPortFilter>,
     dns_filter: Option<DnsFilter>,
+    proxy_nat: Option<ProxyNat>,
 }
 
 impl PolicySync {
@@ -162,6 +164,7 @@ impl NodeNetwork {
             network: network.clone(),
             applied_tables: BTreeMap::new(),
             written_sources: None,
+            proxy_user: sandbox_users::first_usable(sandbox_users::PROXY),
             monitor: TableMonitor::new(&network.names.policy_table, "ingress"),
         });
     }
@@ -227,13 +230,22 @@ impl NodeNetwork {
     }
 
     /// Returns `None` until policies are fully synced, which keeps the rules of an earlier run in place.
-    fn plan_policies(&self, family: IpFamily, is_delegated: bool) -> Option<PolicyTable> {
+    fn plan_policies(
+        &self,
+        family: IpFamily,
+        is_delegated: bool,
+        proxy_user: Option<u32>,
+    ) -> Option<PolicyTable> {
         let addresses: BTreeMap<String, IpAddr> = {
             let ipam = self.ipam();
             let leases = ipam.as_ref()?.leases();
             leases.filter_map(|(uid, it)| Some((uid.to_owned(), it.address_of(family)?))).collect()
         };
         let gateway = self.ipam().as_ref()?.gateway();
+        let pod_cidr = match family {
+            IpFamily::V4 => self.ipam().as_ref()?.cidr(),
+            IpFamily::V6 => self.ipam().as_ref()?.cidr6()?,
+        };
         let server = DnsAddresses { service: self.dns_address, gateway };
         let tunnel_filter = self.plan_tunnel_filter(family);
         let serves_other_nodes = self.cni.is_none()
@@ -245,9 +257,16 @@ impl NodeNetwork {
                     policies: PolicyRules::default(),
                     tunnel_filter,
                     dns_filter: None,
+                    proxy_nat: None,
                 };
             }
-            let policies = policies::plan_for_family(family, &cache, &addresses);
+            let mut policies = policies::plan_for_family(family, &cache, &addresses);
+            let proxy_nat = if self.cni.is_none() {
+                ingress_proxy::admit(family, &cache, &mut policies);
+                proxy_user.and_then(|it| ingress_proxy::plan_nat(&cache, pod_cidr, it))
+            } else {
+                None
+            };
             let dns_filter = match family {
                 IpFamily::V4 if self.serves_dns() => {
                     policies::dns::plan(&cache, &policies, &addresses, server)
@@ -261,9 +280,18 @@ impl NodeNetwork {
                 }
                 false => dns_filter,
             };
-            PolicyTable { policies, tunnel_filter, dns_filter }
+            PolicyTable { policies, tunnel_filter, dns_filter, proxy_nat }
         };
         cache.is_complete().then(plan)
+    }
+
+    /// Describes the policies with which a CNI plugin blocks cluster DNS although they allow it.
+    fn dns_problem_under_plugin(&self, limitation: Option<&PolicyLimitation>) -> Option<String> {
+        let is_used = self.serves_dns() && self.pod_nameserver() == self.dns_address;
+        let PolicyLimitation::Delegated(plugin) = limitation.filter(|_| is_used)? else {
+            return None;
+        };
+        policies::dns::problem_under_plugin(&self.policy_sync.cache(), self.dns_address, plugin)
     }
 
     /// Waits briefly for the node's pod CIDR and saved leases. After a restart, the pods may be listed before the Node.
@@ -341,28 +369,31 @@ struct PolicyWriter {
     network: Arc<NodeNetwork>,
     applied_tables: BTreeMap<IpFamily, PolicyTable>,
     written_sources: Option<AllowedSources>,
+    proxy_user: Option<u32>,
     monitor: TableMonitor,
 }
 
 impl Task for PolicyWriter {
     async fn activate(&mut self) -> TaskResult {
-        let Self { network, applied_tables, written_sources, monitor } = self;
+        let Self { network, applied_tables, written_sources, proxy_user, monitor } = self;
         let generation = network.routes_and_policies_generation.load(Ordering::SeqCst);
         network.sync_source_filter(written_sources, monitor);
         let limitation = network.policy_limitation();
         let is_delegated = limitation.as_ref().is_some_and(PolicyLimitation::needs_no_rules);
         let left_out = network.policy_sync.cache().problem().filter(|_| !is_delegated);
         network.problems.set(NetworkComponent::PolicyLimits, left_out);
+        let dns_problem = network.dns_problem_under_plugin(limitation.as_ref());
+        network.problems.set(NetworkComponent::DnsUnderPlugin, dns_problem);
         let mut first_error = None;
         for &family in network.families() {
-            let rules = network.plan_policies(family, is_delegated);
+            let rules = network.plan_policies(family, is_delegated, *proxy_user);
             let Some(rules) = rules.filter(|it| applied_tables.get(&family) != Some(it)) else {
                 continue;
             };
             let table = TableId { family, name: &network.names.policy_table };
-            let (tunnel_filter, dns_filter) =
-                (rules.tunnel_filter.as_ref(), rules.dns_filter.as_ref());
-            match nft::replace_policies_with(table, &rules.policies, tunnel_filter, dns_filter) {
+            let (tunnel, dns, nat) =
+                (rules.tunnel_filter.as_ref(), rules.dns_filter.as_ref(), rules.proxy_nat.as_ref());
+            match nft::replace_policies_with(table, &rules.policies, tunnel, dns, nat) {
                 Ok(()) => {
                     monitor.record_write(&network.env, family);
                     applied_tables.insert(family, rules);

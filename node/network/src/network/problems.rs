@@ -10,6 +10,7 @@ pub(super) enum NetworkComponent {
     ServiceRules,
     ServiceLimits,
     PolicyLimits,
+    DnsUnderPlugin,
     NodePorts,
     Routes,
     Dns,

@@ -29,6 +29,8 @@ pub enum MetaKey {
     Mark = 3,
     InputInterfaceName = 6,
     OutputInterfaceName = 7,
+    /// The user of the sending socket. The rule does not match if that is in another network namespace.
+    SocketUser = 10,
     Protocol = 16,
     PacketType = 19,
 }
@@ -346,6 +348,15 @@ impl RuleBuilder<'_, '_> {
             it.number(2, u32::from(family));
             it.number(3, address);
             it.number(5, port);
+        })
+    }
+
+    pub fn source_nat(&mut self, address: u32) -> &mut Self {
+        let family = family_number(self.1);
+        self.add("nat", |it| {
+            it.number(1, 0); // NFT_NAT_SNAT
+            it.number(2, u32::from(family));
+            it.number(3, address);
         })
     }
 

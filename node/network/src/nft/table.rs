@@ -35,6 +35,7 @@ mod dns_filter;
 pub mod encrypted;
 pub mod peers;
 pub mod policies;
+mod proxy_nat;
 mod service_chain;
 mod set_metadata;
 pub mod source_filter;

@@ -14,9 +14,10 @@ use kactor_protocol::policies::{
     ResolvedPort, ResolvedRule,
 };
 
-use super::{PolicyCache, PolicyRules};
+use super::{PolicyCache, PolicyRules, plan_for_family};
 use crate::cidr::{Cidr, IpFamily};
-use crate::dns::DNS_PORT;
+use crate::dns::{DNS_PORT, LISTEN_PORT};
+use crate::fair_share::list_names;
 use crate::ipam::Protocol;
 
 /// A block with more exceptions does not fit into one rule, and allows no query from another node.
@@ -75,7 +76,7 @@ pub fn plan(
     for (uid, &address) in pods {
         let egress = subjects.get(uid).and_then(|it| rules_of(it, false));
         for protocol in [Protocol::Udp, Protocol::Tcp] {
-            let query = DnsPolicyQuery { resolved, dns_pod, protocol };
+            let query = DnsPolicyQuery { resolved, dns_pod, protocol, port: DNS_PORT };
             let server_addresses = [server.service.into(), server.gateway.into()];
             if !query.is_allowed(egress.as_deref(), CLUSTER_DNS_ADDRESS, &server_addresses)
                 || !query.is_allowed(ingress.as_deref(), address, &[address])
@@ -85,6 +86,43 @@ pub fn plan(
         }
     }
     (!denied.is_empty()).then_some(DnsFilter { server: server.service, denied, remote: None })
+}
+
+/// Names the egress policies that allow cluster DNS only as a pod on port 53. A plugin that enforces policies knows no
+/// such pod, and sees the query after its translation to the server's real port.
+pub(crate) fn problem_under_plugin(
+    cache: &PolicyCache,
+    server: Ipv4Addr,
+    plugin: &str,
+) -> Option<String> {
+    let subjects = cache.policies_by_pod()?;
+    let (dns_pod, protocol) = (subjects.get(CLUSTER_DNS_UID)?, Protocol::Udp);
+    let allowing = |query: DnsPolicyQuery<'_>| -> BTreeSet<String> {
+        let policies = cache.policies().filter(|policy| {
+            let rules: Vec<&ResolvedRule> = policy.egress.iter().flatten().collect();
+            query.is_allowed(Some(rules.as_slice()), CLUSTER_DNS_ADDRESS, &[server.into()])
+        });
+        policies.map(ResolvedPolicy::qualified_name).collect()
+    };
+    let resolved = &plan_for_family(IpFamily::V4, cache, &BTreeMap::new());
+    let intended = allowing(DnsPolicyQuery { resolved, dns_pod, protocol, port: DNS_PORT });
+    let (resolved, dns_pod) = (&PolicyRules::default(), &PolicySubject::default());
+    let effective = allowing(DnsPolicyQuery { resolved, dns_pod, protocol, port: LISTEN_PORT });
+    let pods = subjects.iter().filter(|it| it.0 != CLUSTER_DNS_UID).map(|it| &it.1.policies);
+    let blocked = pods.filter(|names| !names.iter().any(|it| effective.contains(it)));
+    let names: BTreeSet<String> =
+        blocked.flatten().filter(|it| intended.contains(*it)).cloned().collect();
+    // Cilium matches no address of the host with an ipBlock.
+    let addition = match plugin {
+        "cilium-cni" => ", and to the entity host in a CiliumNetworkPolicy",
+        _ => "",
+    };
+    Some(format!(
+        "the DNS rule of the NetworkPolicy {} cannot match, because the CNI plugin {plugin} enforces it and cluster \
+         DNS is not a pod; also allow egress on {LISTEN_PORT}/UDP and {LISTEN_PORT}/TCP to the ipBlock \
+         {server}/32{addition}, or run CoreDNS and use --disable dns",
+        list_names(names.into_iter())?
+    ))
 }
 
 /// Adds the filter for queries from other nodes to the result of `plan`.
@@ -113,7 +151,7 @@ fn plan_remote(
     }
     let mut filter = RemoteDnsFilter { bridge: bridge.to_owned(), ..RemoteDnsFilter::default() };
     for protocol in [Protocol::Udp, Protocol::Tcp] {
-        let query = DnsPolicyQuery { resolved, dns_pod, protocol };
+        let query = DnsPolicyQuery { resolved, dns_pod, protocol, port: DNS_PORT };
         for rule in lists.iter().copied().flatten() {
             if rule.ports.as_ref().is_none_or(|it| it.iter().any(|it| query.matches_port(it))) {
                 filter.allow(rule, protocol, resolved);
@@ -149,6 +187,7 @@ struct DnsPolicyQuery<'a> {
     resolved: &'a PolicyRules,
     dns_pod: &'a PolicySubject,
     protocol: Protocol,
+    port: u16,
 }
 
 impl DnsPolicyQuery<'_> {
@@ -184,7 +223,7 @@ impl DnsPolicyQuery<'_> {
         let matches_protocol = |protocol: &str| Protocol::parse(protocol) == Some(self.protocol);
         match port {
             ResolvedPort::Numbers { protocol, first, last } => {
-                matches_protocol(protocol) && (*first..=*last).contains(&DNS_PORT)
+                matches_protocol(protocol) && (*first..=*last).contains(&self.port)
             }
             ResolvedPort::Named { protocol, name } => {
                 let mut dns_ports = self.dns_pod.ports.iter();
@@ -192,7 +231,7 @@ impl DnsPolicyQuery<'_> {
                     && dns_ports.any(|it| it.name == *name && it.protocol == *protocol)
             }
             ResolvedPort::Sockets(group) => {
-                let socket = (CLUSTER_DNS_ADDRESS, self.protocol, DNS_PORT);
+                let socket = (CLUSTER_DNS_ADDRESS, self.protocol, self.port);
                 self.resolved.named_ports.get(group).is_some_and(|it| it.contains(&socket))
             }
         }
@@ -206,7 +245,6 @@ mod tests {
     use kactor_json::{Value, json};
 
     use super::*;
-    use crate::policies::plan_for_family;
 
     /// Returns a cache with one policy, which selects the pod (`egress`) or cluster DNS (`ingress`).
     fn cache_with_policy(direction: &str, rules: &Value, dns_uid: &str) -> PolicyCache {
@@ -261,6 +299,25 @@ mod tests {
             let resolved = plan_for_family(IpFamily::V4, &cache, &BTreeMap::new());
             let filter = plan_remote(&cache, &resolved, "kb");
             assert_eq!(filter.map(|it| (it.pods.len(), it.blocks.len())), expected, "{rules}");
+        }
+    }
+
+    #[test]
+    fn dns_rule_that_a_plugin_cannot_match_is_reported() {
+        let port = |it: u16| json!([{"Numbers": {"protocol": "UDP", "first": it, "last": it}}]);
+        let server = json!([{"Block": {"cidr": "10.96.0.10/32", "except": []}}]);
+        for (rules, is_reported) in [
+            (json!([{"ports": port(53)}]), true),
+            (json!([{"peers": [{"Pods": "dns"}]}]), true),
+            (json!([{"ports": [{"Sockets": "UDP dns"}]}]), true),
+            (json!([{"ports": port(53)}, {"peers": server, "ports": port(LISTEN_PORT)}]), false),
+            (json!([{}]), false),
+            (json!([]), false),
+        ] {
+            let cache = cache_with_policy("egress", &rules, CLUSTER_DNS_UID);
+            let problem = problem_under_plugin(&cache, [10, 96, 0, 10].into(), "calico");
+            let has_fix = problem.map(|it| it.contains("n/p") && it.contains("10253/UDP"));
+            assert_eq!(has_fix, is_reported.then_some(true), "{rules}");
         }
     }
 

@@ -11,6 +11,7 @@ use super::*;
 mod dual_stack_hosts;
 mod encrypted;
 mod flannel;
+mod ingress_proxy;
 mod link_layer;
 
 /// A host with its network and one pod that serves the host's name on port 8080.

@@ -6,6 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use kactor_json::{Value, json};
+use kactor_model::built_in_pods::BuiltInPod;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 use kactor_why::network_policy::{
@@ -146,10 +147,7 @@ pub(super) fn admits_remaining([before, after]: [&ClusterObjects; 2], service: &
 pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
     let network = Network::new(state);
     let dns_port = json!({"name": "dns", "containerPort": 53, "protocol": "UDP"});
-    let dns_pod = json!({
-        "metadata": {"namespace": "kube-system", "labels": {"k8s-app": "kube-dns"}},
-        "spec": {"containers": [{"ports": [dns_port]}]},
-    });
+    let dns_pod = BuiltInPod::cluster_dns().to_pod();
     let dns_service = state.get(SERVICES, "kube-system", "kube-dns").unwrap_or_default();
     for workload in state.active().filter(|_| !network.policies.is_empty()) {
         let client = network.peer(workload);

@@ -22,6 +22,7 @@ use crate::cidr::{Cidr, IpFamily, octets};
 use crate::ipam::Protocol;
 use crate::nft::expression::ConntrackKey;
 use crate::policies::dns::DnsFilter;
+use crate::policies::ingress_proxy::ProxyNat;
 use crate::policies::{AllowRule, AllowedPeer, AllowedPort, DirectionRules, PolicyRules};
 
 /// NF_CT_STATE_INVALID_BIT and NF_CT_STATE_UNTRACKED_BIT.
@@ -34,25 +35,37 @@ const HAIRPIN_SET: &str = "themselves";
 
 /// Replaces the table, or deletes it if no pod is isolated.
 pub fn write(name: &str, policies: &PolicyRules, batch: &mut NftBatch) {
-    write_with_filters(name, policies, None, None, batch);
+    write_with_filters(name, policies, None, None, None, batch);
 }
 
-/// Like `write`, and also writes the VXLAN port filter and the DNS filter. The VXLAN port filter is needed even if no
-/// local pod is isolated, since isolated pods may run on another node.
+/// Like `write`, and also writes the VXLAN port filter, the DNS filter and the proxy's NAT. The first is needed even if
+/// no local pod is isolated, since isolated pods may run on another node.
 pub(crate) fn write_with_filters(
     name: &str,
     policies: &PolicyRules,
     tunnel_filter: Option<&VxlanPortFilter>,
     dns_filter: Option<&DnsFilter>,
+    proxy_nat: Option<&ProxyNat>,
     batch: &mut NftBatch,
 ) {
     create_table(name, batch);
     delete_table(name, batch);
-    if policies.is_empty() && tunnel_filter.is_none() && dns_filter.is_none() {
+    let has_filters = !policies.is_empty() || tunnel_filter.is_some() || dns_filter.is_some();
+    if !has_filters && proxy_nat.is_none() {
         return;
     }
     create_table(name, batch);
     let mut table = TableWriter { table_name: name, batch, n_sets: 0 };
+    if let Some(proxy_nat) = proxy_nat {
+        table.translate_proxy_source(proxy_nat);
+    }
+    if !has_filters {
+        // `TableMonitor` notices a flush by this chain. Without a hook, it costs packets nothing.
+        table.chain("ingress", None);
+        return table.rule("ingress", |it| {
+            it.verdict(NftVerdict::Accept);
+        });
+    }
     let sets = PolicySets {
         peers: short_names("peers", policies.peers.keys()),
         // A named port resolves to socket addresses.

@@ -13,6 +13,7 @@ use crate::links::tests::in_test_namespace;
 use crate::names::NetworkNames;
 use crate::nft::{self, TableId};
 use crate::policies::dns::{DnsAddresses, DnsFilter, RemoteDnsFilter};
+use crate::policies::ingress_proxy::ProxyNat;
 use crate::policies::{AllowRule, AllowedPeer, AllowedPort, DirectionRules, PolicyRules};
 use crate::routes::other_nodes::DnsClients;
 use crate::ruleset::{Ruleset, ServiceChain, SourceNat};
@@ -85,7 +86,13 @@ fn write_policies(names: &NetworkNames, network: Cidr) {
     let dns = DnsFilter { server: DNS, denied: pods, remote };
     let table = TableId { family: network.family(), name: &names.policy_table };
     let (tunnel, dns) = (table.family == IpFamily::V4).then_some((&tunnel, &dns)).unzip();
-    nft::replace_policies_with(table, &policy_rules(network), tunnel, dns).unwrap();
+    let nat = ProxyNat {
+        user: 65_521,
+        address: network.first_address(),
+        destinations: vec![network],
+        is_guarded: true,
+    };
+    nft::replace_policies_with(table, &policy_rules(network), tunnel, dns, Some(&nat)).unwrap();
 }
 
 #[track_caller]
