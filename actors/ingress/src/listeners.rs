@@ -193,7 +193,9 @@ impl IngressServer {
         let spec = state.spec.clone().filter(|_| !state.is_shutting_down);
         let desired = spec.as_deref().map(listen_addresses).unwrap_or_default();
         if state.given_sockets.is_none() {
-            state.own_sockets.bind(&spec.as_deref().map(IngressSpec::sockets).unwrap_or_default());
+            let wanted = spec.as_deref().map(IngressSpec::sockets).unwrap_or_default();
+            let addresses = spec.as_deref().map(|it| it.listen.addresses.as_slice());
+            state.own_sockets.bind(&wanted, addresses.unwrap_or_default());
         }
         let unused = state.open.extract_if(.., |key, _| !desired.contains(key));
         for listener in unused.map(|(_, it)| it) {

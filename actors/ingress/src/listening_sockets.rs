@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
@@ -41,7 +41,7 @@ impl ListenAddress {
     }
 
     /// An IPv6 socket accepts only IPv6, so that IPv4 clients keep their plain addresses.
-    fn bind(self) -> nix::Result<OwnedFd> {
+    fn bind(self, host_addresses: &[IpAddr]) -> nix::Result<OwnedFd> {
         let (address, is_tcp) = (self.address(), matches!(self, Self::Tcp(_)));
         let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
         let kind = if is_tcp { SockType::Stream } else { SockType::Datagram };
@@ -50,6 +50,9 @@ impl ListenAddress {
         setsockopt(&fd, sockopt::ReuseAddr, &is_tcp)?;
         if address.is_ipv6() {
             setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
+        }
+        if !host_addresses.contains(&address.ip()) {
+            setsockopt(&fd, sockopt::IpFreebind, &true)?;
         }
         socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(address))?;
         if is_tcp {
@@ -76,14 +79,15 @@ impl ListeningSockets {
     }
 
     /// Closes the sockets that are not wanted and binds the missing ones. Returns whether anything changed.
-    pub fn bind(&mut self, wanted: &BTreeSet<ListenAddress>) -> bool {
+    /// Only `host_addresses` must exist: the host has a load balancer's address only while it announces it.
+    pub fn bind(&mut self, wanted: &BTreeSet<ListenAddress>, host_addresses: &[IpAddr]) -> bool {
         let n_before = self.sockets.len();
         self.sockets.retain(|it, _| wanted.contains(it));
         let n_kept = self.sockets.len();
         let previous_errors = std::mem::take(&mut self.errors);
         let missing: Vec<_> = wanted.iter().filter(|it| !self.sockets.contains_key(*it)).collect();
         for address in missing {
-            match address.bind() {
+            match address.bind(host_addresses) {
                 Ok(socket) => self.sockets.extend([(*address, socket)]),
                 Err(errno) => self.errors.push((*address, errno as i32)),
             }
@@ -117,19 +121,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn binds_an_address_that_the_host_does_not_announce_yet() {
+        let mut sockets = ListeningSockets::default();
+        sockets.bind(&[ListenAddress::Udp("192.0.2.64:0".parse().unwrap())].into(), &[]);
+        assert_eq!(sockets.export().unwrap().len(), 1, "{:?}", sockets.errors());
+    }
+
+    #[test]
     fn receiver_gets_the_sockets_and_the_failures() {
         let (tcp, udp) = (TcpListener::bind("127.0.0.1:0"), UdpSocket::bind("127.0.0.1:0"));
         let (tcp, udp) = (tcp.unwrap(), udp.unwrap());
         let in_use = ListenAddress::Tcp(tcp.local_addr().unwrap());
         let adopted = ListenAddress::Udp(udp.local_addr().unwrap());
         let mut bound = ListeningSockets::new(vec![udp.into()], Vec::new());
-        assert!(bound.bind(&[in_use, adopted].into()));
-        assert!(!bound.bind(&[in_use, adopted].into()), "the same failure is not a change");
+        assert!(bound.bind(&[in_use, adopted].into(), &[]));
+        assert!(!bound.bind(&[in_use, adopted].into(), &[]), "the same failure is not a change");
 
         let received = ListeningSockets::new(bound.export().unwrap(), bound.errors().clone());
         assert_eq!(ListenAddress::of(&received.get(adopted).unwrap()), Some(adopted));
         assert_eq!(received.get(in_use).unwrap_err().kind(), io::ErrorKind::AddrInUse);
-        assert!(bound.bind(&BTreeSet::new()));
+        assert!(bound.bind(&BTreeSet::new(), &[]));
         assert!(bound.export().unwrap().is_empty());
     }
 }

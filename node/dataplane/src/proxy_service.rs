@@ -110,7 +110,7 @@ impl DesiredState for Mutex<ProxyState> {
         if is_sent && state.sockets.errors().is_empty() {
             return Ok(update);
         }
-        if state.sockets.bind(&spec.sockets()) || sent.is_none() {
+        if state.sockets.bind(&spec.sockets(), &spec.listen.addresses) || sent.is_none() {
             update.sockets = state.sockets.export()?;
             update.requests.push(ChildRequest::UseSockets(state.sockets.errors().clone()));
         }

@@ -24,9 +24,8 @@ impl GatewayConfig {
     }
 
     /// Returns the ports that each host must open.
-    pub fn host_ports(&self) -> BTreeSet<TransportPort> {
-        let ports = self.ports.iter().filter(|it| it.port.needs_socket(it.scope.is_dedicated));
-        ports.map(|it| it.port).collect()
+    pub fn host_ports(&self) -> Vec<&GatewayPort> {
+        self.ports.iter().filter(|it| it.port.needs_socket(it.scope.is_dedicated)).collect()
     }
 }
 

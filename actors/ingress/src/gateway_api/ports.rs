@@ -18,11 +18,11 @@ use crate::annotations::values::{ExpectedFormat, Parsed};
 use crate::config::gateways::{
     AddressScope, GatewayPort, HttpsListener, PortAction, TransportPort,
 };
+use crate::port_conflicts::virtual_ips;
 
 pub(crate) const PORTS_SETTING: &str = "gateway-ports";
 /// SSH, the API, pod traffic between hosts, the kubelet API, cluster DNS and the health check for load balancers.
 const RESERVED: [u16; 7] = [22, 6443, 8472, 8473, 10_250, 10_253, 10_256];
-/// All sockets, for two IP families, must fit into one message to the proxy's process.
 const HOST_PORTS_MAX: usize = 100;
 const HOST_PORTS_PER_NAMESPACE_MAX: usize = 25;
 /// An EndpointSlice has at most 100 ports.
@@ -287,6 +287,7 @@ fn takes_port(cache: &ClusterCache, service: &Service, port: TransportPort) -> b
 
 /// Adds the Gateway's own ports and its HTTPS listeners to the output. Call it once the routes are attached.
 pub(super) fn publish(translation: &mut Translation<'_>, gateway: &Gateway<'_>) {
+    let cache = translation.inputs.cache;
     let (output, mut scope) = (&mut translation.output, gateway.scope());
     if !gateway.is_valid() {
         return;
@@ -314,6 +315,13 @@ pub(super) fn publish(translation: &mut Translation<'_>, gateway: &Gateway<'_>) 
         }
     }
     for (port, action) in actions {
+        // A proxy that does not listen on all addresses learns the virtual IP from an entry of its own. Older proxies
+        // would reject a new field.
+        let addresses = virtual_ips(cache);
+        if scope == AddressScope::default() && !addresses.is_empty() {
+            let scope = AddressScope { is_dedicated: false, addresses };
+            output.gateways.ports.push(GatewayPort { port, scope, action: action.clone() });
+        }
         output.gateways.ports.push(GatewayPort { port, scope: scope.clone(), action });
     }
     let https =

@@ -1,7 +1,7 @@
 //! Sets up a new connection: reads the PROXY protocol header, then terminates TLS or passes it through.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use tokio_rustls::StartHandshake;
 
 use crate::client_limiter::{ClientLimiter, ClientSlot};
 use crate::config::gateways::TransportPort;
-use crate::proxy::{ActiveConfig, PortTarget, TlsDecision};
+use crate::proxy::{ActiveConfig, EndpointRotation, PortTarget, TlsDecision};
 use crate::route_table::{BackendProtocol, Entrypoint, is_in_networks};
 use crate::sockets;
 use crate::tls::TlsClientIdentity;
@@ -144,7 +144,7 @@ async fn negotiate(
                 identity,
             })
         }
-        TlsDecision::Passthrough(source, addresses) => {
+        TlsDecision::Passthrough(source, rotation) => {
             if gateway_port.is_some()
                 && config.is_foreign_host(
                     (destination, &name),
@@ -154,7 +154,7 @@ async fn negotiate(
             {
                 return Err(io::Error::other("the server name belongs to another namespace"));
             }
-            forward(env, batcher, (stream, buffer), source, addresses).await
+            forward(env, batcher, (stream, buffer), source, rotation).await
         }
     }
 }
@@ -165,10 +165,13 @@ async fn forward(
     batcher: &WriteBatcher,
     (stream, buffer): (TcpStream, Vec<u8>),
     source: &str,
-    addresses: Vec<SocketAddr>,
+    rotation: Option<EndpointRotation<'_>>,
 ) -> io::Result<EstablishedConnection> {
     let mut error = io::Error::other("the backend has no endpoints");
-    for address in addresses {
+    let Some(rotation) = rotation else { return Err(error) };
+    let mut index = rotation.first(None, || env.monotonic());
+    for _ in 0..rotation.attempts_max() {
+        let address = rotation.endpoints[index];
         let endpoint = UpstreamEndpoint {
             address,
             protocol: BackendProtocol::Http1,
@@ -186,6 +189,8 @@ async fn forward(
             }
             Err(cause) => error = cause,
         }
+        rotation.record_failure(address, env.monotonic());
+        index = rotation.after(index);
     }
     Err(error)
 }

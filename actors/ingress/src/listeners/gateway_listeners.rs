@@ -11,7 +11,7 @@ use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 
 use super::udp_relay::UdpRelay;
-use crate::config::gateways::{GatewayConfig, TransportPort};
+use crate::config::gateways::{GatewayConfig, GatewayPort, TransportPort};
 use crate::listener::ProxyListener;
 use crate::listening_sockets::ListenAddress;
 use crate::proxy::IngressProxy;
@@ -23,11 +23,16 @@ pub(super) fn sockets(
     addresses: &[IpAddr],
     own_ports: [u16; 2],
 ) -> BTreeSet<ListenAddress> {
+    // No Service translates these ports, so their packets keep the Gateway's address.
+    let needs_gateway_addresses =
+        addresses.iter().all(|it| !it.is_unspecified() && !it.is_loopback());
     let mut sockets = BTreeSet::new();
-    for port in config.host_ports() {
-        let addresses = addresses.iter().map(|it| SocketAddr::new(*it, port.number()));
+    for GatewayPort { port, scope, .. } in config.host_ports() {
+        let further = scope.addresses.iter().filter(|_| needs_gateway_addresses);
+        let addresses =
+            addresses.iter().chain(further).map(|it| SocketAddr::new(*it, port.number()));
         match port {
-            TransportPort::Tcp(number) if own_ports.contains(&number) => {}
+            TransportPort::Tcp(number) if own_ports.contains(number) => {}
             TransportPort::Tcp(_) => sockets.extend(addresses.map(ListenAddress::Tcp)),
             TransportPort::Udp(_) => sockets.extend(addresses.map(ListenAddress::Udp)),
         }
@@ -91,5 +96,33 @@ impl GatewayListeners {
     pub fn take_all(&mut self) -> Vec<ProxyListener> {
         self.udp.clear();
         std::mem::take(&mut self.tcp).into_values().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::gateways::{AddressScope, PortAction};
+
+    #[test]
+    fn udp_port_is_open_at_the_address_of_the_gateway() {
+        let port = |port| GatewayPort {
+            port,
+            scope: AddressScope {
+                is_dedicated: true,
+                addresses: [IpAddr::from([192, 0, 2, 64])].into(),
+            },
+            action: PortAction::Forward { source: String::new(), backends: Vec::new() },
+        };
+        let ports = vec![port(TransportPort::Udp(5300)), port(TransportPort::Tcp(5300))];
+        let config = GatewayConfig { ports, ..GatewayConfig::default() };
+        for (listen, expected) in [
+            ("192.0.2.1", "{Udp(192.0.2.1:5300), Udp(192.0.2.64:5300)}"),
+            ("0.0.0.0", "{Udp(0.0.0.0:5300)}"),
+            ("127.0.0.1", "{Udp(127.0.0.1:5300)}"),
+        ] {
+            let sockets = sockets(&config, &[listen.parse().unwrap()], [80, 443]);
+            assert_eq!(format!("{sockets:?}"), expected);
+        }
     }
 }

@@ -63,6 +63,7 @@ impl UdpRelay {
                 env: task_env,
                 proxy,
                 socket,
+                local: address.ip(),
                 port: TransportPort::Udp(address.port()),
                 sessions: Mutex::default(),
                 buffer: Mutex::new(vec![0; DATAGRAM_BYTES_MAX]),
@@ -100,6 +101,7 @@ struct Relay {
     env: Env,
     proxy: Arc<IngressProxy>,
     socket: UdpSocket,
+    local: IpAddr,
     port: TransportPort,
     sessions: Mutex<BTreeMap<Flow, Arc<Session>>>,
     /// All tasks of a relay run on one thread, so they share one buffer without waiting.
@@ -143,9 +145,10 @@ impl Relay {
             close(&mut sessions, flow);
         }
         if !sessions.contains_key(&flow) {
-            let Some(&endpoint) = backends.choose().first() else { return };
-            let limit =
-                (SESSIONS_MAX / config.n_udp_ports().max(1)).clamp(1, SESSIONS_PER_SOCKET_MAX);
+            let Some(rotation) = backends.choose() else { return };
+            let endpoint = rotation.endpoints[rotation.first(None, || self.env.monotonic())];
+            let limit = (SESSIONS_MAX / config.n_udp_sockets(self.local).max(1))
+                .clamp(1, SESSIONS_PER_SOCKET_MAX);
             while sessions.len() >= limit {
                 evict(&mut sessions, flow);
             }
@@ -162,6 +165,7 @@ impl Relay {
         session.last_used.set(self.env.monotonic());
         let sent = socket::send(session.socket.as_raw_fd(), datagram, MsgFlags::empty());
         if sent == Err(nix::errno::Errno::ECONNREFUSED) {
+            backends.record_failure(session.endpoint, self.env.monotonic());
             close(&mut sessions, flow); // The client's next datagram tries another endpoint.
         }
     }

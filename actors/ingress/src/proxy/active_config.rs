@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use super::balancer::{BackendState, Balancer, RoundRobinCounter, cookie_value};
 use super::gateway_ports::ActiveGateways;
 use super::rate_limit::RateLimiter;
+use super::rotation::{EndpointRotation, RotationState};
 use crate::config::challenges::AcmeChallenges;
 use crate::config::snapshot::ItemSet;
 use crate::config::{ConfigSnapshot, ProxySettings};
@@ -31,9 +32,6 @@ use crate::tls::{
 use crate::url_template::{self, HostSource};
 
 mod sets;
-
-/// Maximum number of endpoints to which one request or connection tries to connect.
-pub(super) const ENDPOINTS_TRIED_MAX: usize = 3;
 
 pub(super) struct ActiveRoute {
     pub route: Route,
@@ -70,7 +68,7 @@ pub(super) enum AuthAddresses {
 struct ActivePassthrough {
     route: Arc<PassthroughRoute>,
     counter: RoundRobinCounter,
-    backend_counters: Vec<RoundRobinCounter>,
+    rotations: Vec<RotationState>,
 }
 
 pub(crate) struct ActiveConfig {
@@ -132,7 +130,7 @@ impl TlsServer {
 pub(crate) enum TlsDecision<'a> {
     Terminate(&'a TlsConfig, Option<&'a Arc<ClientValidator>>),
     /// The route's source, and the endpoints to try. Without any, the connection is closed.
-    Passthrough(&'a str, Vec<SocketAddr>),
+    Passthrough(&'a str, Option<EndpointRotation<'a>>),
 }
 
 impl ActiveConfig {
@@ -180,20 +178,14 @@ impl RouteSet {
         };
         if let Some(it) = candidates.find(is_served).filter(outranks_routes) {
             let Some(index) = choose_by_weight(&it.route.backends, it.counter.next()) else {
-                return TlsDecision::Passthrough("", Vec::new());
+                return TlsDecision::Passthrough("", None);
             };
             let endpoints = &it.route.backends[index].endpoints;
-            let first =
-                it.backend_counters[index].next().checked_rem(endpoints.len() as u64).unwrap_or(0);
-            let rotated = endpoints.iter().cycle().skip(first as usize);
-            return TlsDecision::Passthrough(
-                &it.route.source,
-                rotated.take(endpoints.len().min(ENDPOINTS_TRIED_MAX)).copied().collect(),
-            );
+            return TlsDecision::Passthrough(&it.route.source, it.rotations[index].over(endpoints));
         }
         // The Gateway API requires that a name without a listener is refused.
         if !self.server.gateway.is_empty() && !self.server.resolver.has_certificate(name) {
-            return TlsDecision::Passthrough("", Vec::new());
+            return TlsDecision::Passthrough("", None);
         }
         let validating = routes().1.filter(|it| it.validator.is_some());
         let validator =
@@ -437,7 +429,7 @@ impl Compiler {
             backend.endpoints.iter().filter(|_| route.policies.affinity.is_some());
         let cookie_values = affinity_endpoints.map(|it| cookie_value(&route.source, *it)).collect();
         Ok(BackendState {
-            counter: RoundRobinCounter::starting_at(self.seed),
+            rotation: RotationState::starting_at(self.seed),
             tls: tls.transpose()?,
             cookie_values,
         })

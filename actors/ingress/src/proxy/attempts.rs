@@ -19,7 +19,6 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, Version};
 use hyper::body::Body;
 use kactor_protocol::ErrorChain;
 
-use super::active_config::ENDPOINTS_TRIED_MAX;
 use super::balancer::Destination;
 use super::headers::has_other_coding;
 use super::request::is_safe_path;
@@ -187,10 +186,10 @@ impl<'a> Attempts<'a> {
         mut head: Box<OutboundHead>,
         body: RequestBody,
     ) -> Result<BackendResponse, ProxyError> {
-        let Destination { backend, state, .. } = self.destination;
-        if backend.endpoints.is_empty() {
+        let Destination { backend, state, pinned } = self.destination;
+        let Some(rotation) = state.rotation.over(&backend.endpoints) else {
             return Err(ProxyError::with_status(backend.empty_status, FailureCause::NoEndpoints));
-        }
+        };
         backend.request_headers.apply(&mut head.headers);
         // HTTP/2 has no upgrade mechanism.
         let protocol =
@@ -201,7 +200,8 @@ impl<'a> Attempts<'a> {
         let mut request = head
             .into_request(protocol, state.tls.is_some(), body)
             .ok_or(ProxyError::BAD_REQUEST)?;
-        let (mut index, mut n_failed) = (self.destination.first_endpoint(), 0);
+        let (mut index, mut n_failed) =
+            (rotation.first(pinned, || self.upstreams.env.monotonic()), 0);
         loop {
             let (address, tls) = (backend.endpoints[index], state.tls.as_deref());
             let endpoint =
@@ -228,6 +228,9 @@ impl<'a> Attempts<'a> {
                 Err(UpstreamError::Unsent(unsent, error)) => {
                     tracing::debug!(%address, error = %ErrorChain(&error), "failed to connect to backend");
                     request = unsent;
+                    if error.kind() != io::ErrorKind::QuotaExceeded {
+                        rotation.record_failure(address, self.upstreams.env.monotonic());
+                    }
                     connect_failure(address, &error)
                 }
                 Err(UpstreamError::Lost { error, was_reused }) => {
@@ -245,10 +248,10 @@ impl<'a> Attempts<'a> {
                 }
             };
             n_failed += 1;
-            if n_failed >= backend.endpoints.len().min(ENDPOINTS_TRIED_MAX) {
+            if n_failed >= rotation.attempts_max() {
                 return Err(failure);
             }
-            index = (index + 1) % backend.endpoints.len();
+            index = rotation.after(index);
         }
     }
 

@@ -8,6 +8,7 @@ use http::{HeaderMap, HeaderValue};
 use ring::digest::{SHA256, digest};
 
 use super::headers::cookie;
+use super::rotation::RotationState;
 use crate::route_table::{Backend, Canary, CookieAffinity, Route, choose_by_weight, spread};
 use crate::tls::BackendConnector;
 
@@ -27,7 +28,7 @@ impl RoundRobinCounter {
 
 /// The proxy's runtime state for a `Backend`.
 pub(super) struct BackendState {
-    pub counter: RoundRobinCounter,
+    pub rotation: RotationState,
     pub tls: Option<Arc<BackendConnector>>,
     /// The affinity cookie's value for each endpoint, if the route has affinity.
     pub cookie_values: Vec<String>,
@@ -51,14 +52,6 @@ pub(super) struct Destination<'a> {
 impl<'a> Destination<'a> {
     pub fn new(backend: &'a Backend, state: &'a BackendState) -> Self {
         Self { backend, state, pinned: None }
-    }
-
-    /// Returns the index of the endpoint to try first. There must be endpoints.
-    pub fn first_endpoint(&self) -> usize {
-        self.pinned.unwrap_or_else(|| match self.backend.endpoints.len() as u64 {
-            1 => 0,
-            n_endpoints => (self.state.counter.next() % n_endpoints) as usize,
-        })
     }
 
     /// Returns the `Set-Cookie` header, unless the client is already pinned to this endpoint.

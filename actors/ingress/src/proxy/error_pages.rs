@@ -11,10 +11,11 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 
 use super::attempts::{Attempts, BackendResponse, OutboundHead};
-use super::balancer::{BackendState, Destination, RoundRobinCounter};
+use super::balancer::{BackendState, Destination};
 use super::headers;
 use super::request::ProxyRequest;
 use super::response::{ProxyResponse, ResponseBody, status_response};
+use super::rotation::RotationState;
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::RequestBody;
 use crate::route_table::ErrorPages;
@@ -76,8 +77,8 @@ impl<'a> ErrorPageRequest<'a> {
             original.headers().get_all(WWW_AUTHENTICATE).iter().cloned().collect();
         drop(original);
         head.headers.insert(&CODE, status.as_u16().into());
-        let counter = RoundRobinCounter::starting_at(upstreams.env.random_u64());
-        let state = BackendState { counter, tls: None, cookie_values: Vec::new() };
+        let rotation = RotationState::starting_at(upstreams.env.random_u64());
+        let state = BackendState { rotation, tls: None, cookie_values: Vec::new() };
         let destination = Destination::new(&pages.backend, &state);
         let attempts = Attempts::with_timeout(upstreams, source, destination, PAGE_TIMEOUT);
         let reply = attempts.send(head, RequestBody::empty()).await.ok();

@@ -14,10 +14,11 @@ use hyper_util::rt::TokioIo;
 
 use super::active_config::{ActiveRoute, GlobalConfig};
 use super::attempts::{Attempts, BackendResponse, OutboundHead};
-use super::balancer::{BackendState, Destination, RoundRobinCounter};
+use super::balancer::{BackendState, Destination};
 use super::record::RequestRecord;
 use super::request::ProxyRequest;
 use super::response::{ProxyResponse, ResponseBody};
+use super::rotation::RotationState;
 use super::shared_limits::SharedLimits;
 use super::{consistent_hash, headers};
 use crate::client::ClientConnection;
@@ -183,8 +184,9 @@ impl Forwarder<'_> {
                 (self.upstreams.clone(), mirror.backend.clone(), Box::new(head.clone()));
             // The task outlives this configuration, so it gets its own state, which starts at the mirror's round-robin
             // position.
-            let counter = RoundRobinCounter::starting_at(state.counter.next());
-            let state = BackendState { counter, tls: state.tls.clone(), cookie_values: Vec::new() };
+            let rotation = RotationState::starting_at(state.rotation.counter.next());
+            let state =
+                BackendState { rotation, tls: state.tls.clone(), cookie_values: Vec::new() };
             let (upload, source) = (self.upload.cloned(), self.active.route.source.clone());
             self.upstreams.env.spawn(self.upstreams.executor, async move {
                 let mut attempts = Attempts::with_timeout(

@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::active_config::{ActiveConfig, ENDPOINTS_TRIED_MAX, RouteSet};
+use super::active_config::{ActiveConfig, RouteSet};
 use super::balancer::RoundRobinCounter;
+use super::rotation::{EndpointRotation, RotationState};
 use crate::client::ClientConnection;
 use crate::config::gateways::{
     AddressScope, GatewayConfig, HttpsListener, PortAction, TransportPort,
@@ -33,19 +35,22 @@ pub(crate) struct WeightedBackends {
     pub source: String,
     backends: Vec<Backend>,
     counter: RoundRobinCounter,
-    backend_counters: Vec<RoundRobinCounter>,
+    rotations: Vec<RotationState>,
 }
 
 impl WeightedBackends {
     /// Returns the endpoints to try for a new connection. A backend without endpoints keeps its share, which is refused.
-    pub fn choose(&self) -> Vec<SocketAddr> {
-        let Some(index) = choose_by_weight(&self.backends, self.counter.next()) else {
-            return Vec::new();
-        };
-        let endpoints = &self.backends[index].endpoints;
-        let first = self.backend_counters[index].next().checked_rem(endpoints.len() as u64);
-        let rotated = endpoints.iter().cycle().skip(first.unwrap_or(0) as usize);
-        rotated.take(endpoints.len().min(ENDPOINTS_TRIED_MAX)).copied().collect()
+    pub fn choose(&self) -> Option<EndpointRotation<'_>> {
+        let index = choose_by_weight(&self.backends, self.counter.next())?;
+        self.rotations[index].over(&self.backends[index].endpoints)
+    }
+
+    pub fn record_failure(&self, endpoint: SocketAddr, now: Duration) {
+        let rotations = self.rotations.iter().zip(&self.backends);
+        let rotations = rotations.filter_map(|(state, backend)| state.over(&backend.endpoints));
+        for rotation in rotations.filter(|it| it.endpoints.contains(&endpoint)) {
+            rotation.record_failure(endpoint, now);
+        }
     }
 
     pub fn has_endpoint(&self, endpoint: SocketAddr) -> bool {
@@ -63,12 +68,14 @@ impl ActiveGateways {
                     PortTarget::Routes(*entrypoint, set.clone())
                 }
                 PortAction::Forward { source, backends } => {
-                    let counter = || RoundRobinCounter::starting_at(seed);
                     PortTarget::Backends(WeightedBackends {
                         source: source.clone(),
                         backends: backends.clone(),
-                        counter: counter(),
-                        backend_counters: backends.iter().map(|_| counter()).collect(),
+                        counter: RoundRobinCounter::starting_at(seed),
+                        rotations: backends
+                            .iter()
+                            .map(|_| RotationState::starting_at(seed))
+                            .collect(),
                     })
                 }
             };
@@ -89,8 +96,11 @@ impl ActiveConfig {
         targets.find(|it| it.0.contains(address, self.is_dedicated(address))).map(|it| &it.1)
     }
 
-    pub fn n_udp_ports(&self) -> usize {
-        self.gateways.ports.range(TransportPort::Udp(0)..).count()
+    /// Returns how many UDP sockets share the sessions with one that is bound to `local`. Gateways with the same port
+    /// have a socket each, unless the proxy listens on all addresses.
+    pub fn n_udp_sockets(&self, local: IpAddr) -> usize {
+        let ports = self.gateways.ports.range(TransportPort::Udp(0)..);
+        ports.map(|it| if local.is_unspecified() { 1 } else { it.1.len() }).sum()
     }
 
     /// Returns `None` if the client's port is no longer served.

@@ -99,7 +99,7 @@ fn older_set_does_not_block_a_port_that_it_may_not_use() {
     let tcp = "{name: l, protocol: TCP, port: 9050}";
     let output = run(&[gateway(HTTP, ALLOW_ALL), set("older", tcp), set("shop/newer", tcp)]);
     assert_eq!(["older", "newer"].map(|it| problems(status(&output, it))), [NOT_VALID, ""]);
-    assert_eq!(output.gateways.ports.len(), 1);
+    assert_eq!(output.gateways.ports.len(), 2, "one port, and its entry for the virtual IP");
 }
 
 #[test]

@@ -60,7 +60,8 @@ fn edited_older_gateway_does_not_take_a_port() {
     let output = run(&[with_listener("old", "protocol: HTTP, port: 9000"), holder]);
     assert_eq!(listener_problems(&output, "holder"), "");
     assert_eq!(listener_problems(&output, "old"), UNAVAILABLE);
-    assert_eq!(output.gateways.ports.len(), 1);
+    let scopes = Vec::from_iter(output.gateways.ports.iter().map(|it| &it.scope.addresses));
+    assert_eq!(format!("{scopes:?}"), "[{192.0.2.70}, {}]", "the virtual IP, and all addresses");
 }
 
 #[test]

@@ -12,6 +12,7 @@ use super::{
 use crate::config::snapshot::{ItemSet, SharedCertificate, SharedRoute};
 use crate::config::update::{Edit, edits};
 use crate::proxy::balancer::RoundRobinCounter;
+use crate::proxy::rotation::RotationState;
 use crate::route_table::{HostGroup, HostMap, KeyPair, PassthroughRoute, RouteTable};
 use crate::tls::ServerCertificate;
 
@@ -143,9 +144,10 @@ impl Compiler {
         let (mut passthrough, mut routes) = (HostMap::default(), items.to_vec());
         routes.sort_by_key(|it| it.created);
         for route in routes {
-            let backend_counters = route.backends.iter().map(|_| counter()).collect();
+            let rotations =
+                route.backends.iter().map(|_| RotationState::starting_at(self.seed)).collect();
             let host = route.host.clone();
-            let active = ActivePassthrough { route, counter: counter(), backend_counters };
+            let active = ActivePassthrough { route, counter: counter(), rotations };
             passthrough.push(&host, Arc::new(active));
         }
         passthrough
