@@ -36,3 +36,4 @@ pub mod prober;
 pub mod proxy_health;
 pub mod routes;
 pub mod ruleset;
+pub mod sandbox_users;

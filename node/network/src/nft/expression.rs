@@ -29,6 +29,8 @@ pub enum MetaKey {
     Mark = 3,
     InputInterfaceName = 6,
     OutputInterfaceName = 7,
+    /// The user of the sending socket. The rule does not match if that is in another network namespace.
+    SocketUser = 10,
     Protocol = 16,
     PacketType = 19,
 }
