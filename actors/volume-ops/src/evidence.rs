@@ -6,7 +6,6 @@ use std::fmt;
 use kactor_json::Value;
 use kactor_model::volume_transfer::volume_path;
 use kactor_model::{json, meta};
-use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::ClusterIds;
 use kactor_text::format::format_bytes;
 use kactor_volume_model::backup::Backup;
@@ -35,8 +34,6 @@ pub struct Evidence {
     /// Those of one PVC's name, oldest first.
     pub backups: Vec<Backup>,
     pub cluster: Option<ClusterIds>,
-    /// When each PV was created.
-    pub created: BTreeMap<String, Option<Timestamp>>,
 }
 
 /// A copy from which a volume could get its data.
@@ -127,10 +124,6 @@ impl Evidence {
         Self {
             hosts,
             volumes: kept.map(|it| meta::name(it).to_owned()).collect(),
-            created: volumes
-                .iter()
-                .map(|it| (meta::name(it).to_owned(), meta::creation_timestamp(it)))
-                .collect(),
             ..Self::default()
         }
     }
@@ -153,20 +146,6 @@ impl Evidence {
     /// Whether the host has said all that it holds.
     pub fn is_known(&self, host: &str) -> bool {
         self.report(host).is_some_and(|it| it.missing_disks.is_empty())
-    }
-
-    /// Whether the PV's host still has the original directory of a PV that is no younger, and so has not been wiped.
-    pub fn has_kept_disk(&self, volume: &Value) -> bool {
-        let (host, created) = (host_of(volume), meta::creation_timestamp(volume));
-        let mut copies = self.report(host).into_iter().flat_map(|it| &it.copies);
-        self.is_known(host)
-            && copies.any(|copy| {
-                copy.identity.as_ref().is_some_and(|it| it.generation.number == 0)
-                    && self
-                        .created
-                        .get(&copy.volume)
-                        .is_some_and(|it| it.is_some() && *it <= created)
-            })
     }
 
     /// All directories and trash entries, each with its host.

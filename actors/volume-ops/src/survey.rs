@@ -327,25 +327,13 @@ impl Survey<'_> {
         if let Some(order) = self.resumed_order() {
             return self.order(order);
         }
-        let is_pending =
-            meta::annotation(self.volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING);
-        // A pod may have used it since the snapshot, but would have left a directory or the note of a move.
-        let is_still_unused = is_pending
-            && self.destination() == host_of(self.volume)
-            && self.evidence.has_kept_disk(self.volume)
-            && self.sightings(&[]).len() == 1;
-        if self.record.expects_backup && !self.is_cloning() && !is_still_unused {
+        if self.record.expects_backup && !self.is_cloning() {
             return self.wait(
                 "no backup of it was found; check the flags of the backups, or cancel the restore",
             );
         }
-        if self.record.expects_backup && !self.is_cloning() {
-            let message =
-                "the volume starts empty: it was unused in the snapshot, and no copy was found";
-            let event = Some(("Warning", "VolumeStartsEmpty", message.to_owned()));
-            return self.with_notice(Verdict { event, ..self.release() });
-        }
-        let is_unused = self.is_cloning() || is_pending;
+        let is_unused = self.is_cloning()
+            || meta::annotation(self.volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING);
         let message = "no directory, trash entry or backup of the volume was found".to_owned();
         self.with_notice(Verdict {
             event: (!is_unused).then_some(("Warning", "VolumeLost", message)),

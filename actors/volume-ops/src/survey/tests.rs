@@ -206,34 +206,6 @@ fn trash_of_any_host_is_kept_until_the_volume_has_outdated_it() {
 }
 
 #[test]
-fn selected_volume_starts_empty_only_if_its_host_shows_that_it_was_never_used() {
-    for (words, directory, year, expected) in [
-        ("a:dir:first", "pending", 2021, "release, newer none, VolumeStartsEmpty"),
-        ("a:dir:first", "pending", 2019, "no backup of it"),
-        ("a:dir:first", "created", 2021, "no backup of it"),
-        ("a:dir:rebuilt", "pending", 2021, "no backup of it"),
-        ("", "pending", 2021, "no backup of it"),
-    ] {
-        let (mut neighbor, mut unused) = (volume(""), volume(""));
-        json::set(&mut neighbor, "metadata.creationTimestamp", "2020-01-01T00:00:00Z");
-        let created = format!("{year}-01-01T00:00:00Z");
-        json::set(&mut unused, "metadata.creationTimestamp", created.as_str());
-        json::set(&mut unused, "metadata.name", "pvc-3");
-        meta::set_annotation(&mut unused, DIRECTORY_ANNOTATION, directory);
-        let survey = Survey {
-            volume: &unused,
-            record: &SurveyRecord { expects_backup: true, ..SurveyRecord::default() },
-            evidence: &Evidence::new(evidence(words).hosts, &[neighbor]),
-            backups_error: None,
-            waited: PATIENCE,
-            stamp: STAMP,
-        };
-        let found = outcome(&survey.decide());
-        assert!(found.contains(expected), "{words} {directory} {year}: {found}");
-    }
-}
-
-#[test]
 fn claims_share_an_instant_only_if_both_get_the_backup_of_that_time() {
     let other = evidence("a:backup:later").backups.remove(0);
     for (named, words, expected) in [
