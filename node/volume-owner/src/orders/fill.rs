@@ -12,7 +12,7 @@ use kactor_volume_model::records::{BackupRecord, VolumeRecords};
 use super::Restore;
 use crate::owner::{Owner, Permit};
 use crate::ports::{OnOutage, Repositories, StoreAccess};
-use crate::space::{BLOCK_BYTES, CHECK_INTERVAL};
+use crate::space::CHECK_INTERVAL;
 use crate::states::Activity;
 use crate::store::Volume;
 use crate::store::unfinished::StagedCopy;
@@ -157,10 +157,8 @@ impl Owner {
             })
         });
         remember.await?;
-        // The size allows generously for metadata. A volume that was merely full must still fit its quota.
-        let least_bytes = size.bytes.saturating_sub(size.inodes.saturating_mul(2 * BLOCK_BYTES));
         let dir = self
-            .stage(target, attempt, least_bytes)
+            .stage(target, attempt, 0)
             .await
             .context("failed to create a directory for the restored data")?;
         let ladder = self.ladder(target.parent()).await?;
