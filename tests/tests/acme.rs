@@ -184,7 +184,11 @@ fn certificate_is_issued_across_a_change_of_leader_and_renewed() {
     block_self_check(&hosts, true);
     client.apply(INGRESS);
     let system = client.with_namespace("kube-system");
-    let order = wait_until("the order is stored", || pending_order(&system));
+    let order = wait_until("the order is stored with its challenges", || {
+        let order = pending_order(&system)?;
+        let has_answer = order["challenges"]["answers"][NAMES[0]].is_string();
+        if has_answer { Ok(order) } else { Err(order.to_string()) }
+    });
     let answer = order["challenges"]["answers"][NAMES[0]].as_str().unwrap();
     let token = answer.split('.').next().unwrap();
     for host in hosts.all() {

@@ -170,9 +170,11 @@ fn trace_follows_a_rollout_from_the_request_to_a_node_on_another_host() {
     assert!(notices.next().unwrap().unwrap().contains("Ctrl-C"));
     roll_out(&control, "other");
     roll_out(&control, "tapped");
-    let line = BufReader::new(tap.stdout.as_mut().unwrap()).lines().next();
+    // A message of the rollout's trace need not name an object.
+    let lines = BufReader::new(tap.stdout.as_mut().unwrap()).lines();
+    let line = lines.map_while(Result::ok).find(|it| it.contains("/default/"));
     tap.kill().unwrap();
     tap.wait().unwrap();
-    let line = line.unwrap().unwrap();
+    let line = line.unwrap();
     assert!(line.contains("/default/tapped-"), "{line}");
 }

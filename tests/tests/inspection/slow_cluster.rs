@@ -116,13 +116,14 @@ fn slow_disk() {
     cluster.wait_ready();
     is_slow.store(true, Ordering::Relaxed);
     let (mut repl, cause) = (Repl::of(&cluster), "The disk of host-a is slow");
-    let top = wait_until("`top` names the disk", || {
+    let top = wait_until("`requests` names the commit, and `top` the disk", || {
         create(&cluster, "configmaps", &json!({"metadata": {"generateName": "a"}}));
+        // Only the last slow requests are kept, and the controllers' are slow too.
+        repl.check("requests --user kubernetes-admin", &["create configmaps", "the commit"])?;
         repl.check("top", &[cause])
     });
     is_slow.store(false, Ordering::Relaxed);
     repl.follow(&top, cause, &["sync"]);
-    repl.wait_for("requests --user kubernetes-admin", &["create configmaps", "the commit"]);
 }
 
 #[test]
