@@ -6,6 +6,7 @@ use kactor_tests::tidy::{self, SourceFile, WorkspaceMember};
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire/protocol", &[]),
     ("wire/streams", &[]),
+    ("wire/tunnel", &[]),
     ("wire/json", &[]),
     ("wire/disk-budget", &[]),
     ("wire/schema", &["wire/json", "wire/protocol", "wire/quantity"]),
@@ -251,11 +252,12 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
         names: &["actix::", "use actix", "actix_rt::"],
         allowed_in: &["actors/runtime", "*_actor.rs"],
     },
-    RestrictedNames { names: &["quinn::", "use quinn"], allowed_in: &["wire/quic"] },
+    RestrictedNames { names: &["quinn::", "use quinn"], allowed_in: &["wire/quic", "wire/tunnel"] },
     RestrictedNames {
         names: &["rustls::", "use rustls", "tokio_rustls::"],
         allowed_in: &[
             "wire/quic",
+            "wire/tunnel",
             "actors/apiserver/src/listener",
             "actors/apiserver/src/rotation",
             "actors/apiserver/src/tls",
@@ -360,12 +362,13 @@ const UNSAFE_ALLOWED_IN: &[&str] = &[
     "node/dataplane/src/lib.rs",   // fork, Landlock
     "node/embedded/src/lib.rs",    // fork, exec, bpf, seccomp
     "node/images/src/lib.rs",      // mount_setattr
-    "node/network/src/lib.rs",     // TUN devices
+    "node/network/src/lib.rs",     // registering a netlink socket
     "node/volumes/src/lib.rs",     // project quotas
     "raft/replica/src/lib.rs",     // memory-mapped files
     "simulations/fork/src/lib.rs", // seccomp
     "tests/allocator/src/lib.rs",  // an allocator
     "tests/src/lib.rs",            // terminals, TUN devices, intercepted system calls
+    "wire/tunnel/src/lib.rs",      // TUN devices
 ];
 
 #[test]

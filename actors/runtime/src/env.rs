@@ -59,6 +59,8 @@ pub enum Executor {
     Blocking,
     /// High-volume API requests from control plane actors: node calls, bindings, Leases and Events.
     Api,
+    /// The encrypted pod tunnel, which pods can keep busy all the time.
+    Tunnel,
 }
 
 /// A source of random bytes: the operating system on a real host, a seeded RNG in a simulation.

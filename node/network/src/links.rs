@@ -30,7 +30,6 @@ pub mod kernel_events;
 mod netlink;
 pub mod remote;
 mod route_socket;
-pub mod tun;
 mod vxlan_neighbor;
 
 const BRIDGE_NETFILTER_SYSCTL: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";

@@ -13,7 +13,7 @@ use kactor_model::well_known::{
     CONTROL_PLANE_LABEL, DNS_ENDPOINT_ANNOTATION, FLANNEL_ANNOTATIONS, PATH_FALLBACKS_ANNOTATION,
     PATH_KEY_ANNOTATION, POD_PATH_ANNOTATION,
 };
-use kactor_quic::packet_tunnel::PublicKey;
+use kactor_tunnel::PublicKey;
 use serde::Deserialize;
 
 use crate::nat::{NAT_ANNOTATION, Nat};

@@ -10,8 +10,6 @@
 //!
 //! Authorization happens in the layer above (`kactor_runtime::remote`): a certificate identifies a host but grants
 //! nothing.
-//!
-//! Separately, [`packet_tunnel`] carries encrypted pod traffic.
 
 #![forbid(unsafe_code)]
 
@@ -22,7 +20,6 @@ mod env_runtime;
 mod hello;
 mod identity;
 mod manager;
-pub mod packet_tunnel;
 mod peer;
 mod priority;
 mod rejections;

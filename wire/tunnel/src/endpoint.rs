@@ -6,32 +6,25 @@
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use quinn::crypto::rustls::QuicServerConfig;
+use parking_lot::Mutex;
 use quinn::{
-    ClientConfig, Connection, Endpoint, EndpointConfig, IdleTimeout, Incoming, ServerConfig,
-    TransportConfig, VarInt,
+    ClientConfig, Connection, Endpoint, EndpointConfig, Incoming, Runtime, ServerConfig, VarInt,
 };
 use rustls::pki_types::CertificateDer;
 
-pub use self::keys::{PublicKey, SecretKey};
-use crate::env_runtime::{TransportRuntime, quinn_runtime};
-use crate::settings::SERVER_NAME;
+use crate::keys::{self, PublicKey, SecretKey};
+use crate::packet::Packet;
+use crate::settings::{QUEUE_BYTES, transport};
+use crate::socket::{BatchRuntime, BatchSocket};
+use crate::split::Splitter;
 
-mod keys;
-
-/// Per-packet overhead, excluding the UDP header. QUIC's short header, the frame header and the AEAD tag take at most
-/// 38 bytes.
-pub const OVERHEAD_BYTES: u16 = 52;
-/// The largest tunnel MTU: what fits into one UDP packet over IPv4 on Ethernet.
-pub const MTU_MAX: u16 = 1472 - OVERHEAD_BYTES;
-const IDLE_TIMEOUT: Duration = Duration::from_secs(8);
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// Maximum queued bytes per tunnel and direction. The oldest packets are dropped beyond it.
-const QUEUE_BYTES: usize = 1 << 20;
+/// TLS needs a name, but no peer checks it.
+const SERVER_NAME: &str = "host.kactor";
 /// Maximum number of incoming handshakes waiting to be accepted.
 const INCOMING_MAX: usize = 256;
 
@@ -51,39 +44,39 @@ pub enum PacketTunnelError {
 pub struct PacketTunnelEndpoint {
     endpoint: Endpoint,
     key: SecretKey,
-    server_crypto: Arc<QuicServerConfig>,
 }
 
 impl PacketTunnelEndpoint {
-    /// Starts accepting on the socket. Must be called on the event loop of `transport_runtime`.
+    /// Starts accepting on the socket. Must be called on the event loop of `runtime`.
     pub fn new(
-        transport_runtime: Arc<dyn TransportRuntime>,
+        runtime: Arc<dyn Runtime>,
         socket: UdpSocket,
         key: SecretKey,
     ) -> Result<Self, PacketTunnelError> {
-        let server_crypto = keys::server_config(&key);
-        let mut config = ServerConfig::with_crypto(server_crypto.clone());
+        let mut config = ServerConfig::with_crypto(keys::server_config(&key));
+        config.transport_config(transport());
         config.max_incoming(INCOMING_MAX).incoming_buffer_size_total(QUEUE_BYTES as u64);
-        let endpoint = Endpoint::new(
+        let socket = Arc::new(BatchSocket::new(socket).map_err(PacketTunnelError::Socket)?);
+        let runtime = Arc::new(BatchRuntime { inner: runtime, socket: socket.clone() });
+        let endpoint = Endpoint::new_with_abstract_socket(
             EndpointConfig::default(),
             Some(config),
             socket,
-            quinn_runtime(transport_runtime),
+            runtime,
         );
-        Ok(Self { endpoint: endpoint.map_err(PacketTunnelError::Socket)?, key, server_crypto })
+        Ok(Self { endpoint: endpoint.map_err(PacketTunnelError::Socket)?, key })
     }
 
-    /// Opens a tunnel for packets of up to `mtu` bytes. Fails unless the peer holds `key`.
+    /// Opens a tunnel. Fails unless the peer holds `key`.
     pub async fn dial(
         &self,
         address: SocketAddr,
         key: PublicKey,
-        mtu: u16,
     ) -> Result<PacketTunnel, PacketTunnelError> {
         let mut config = ClientConfig::new(keys::client_config(&self.key, key));
-        config.transport_config(transport(mtu));
+        config.transport_config(transport());
         let connection = self.endpoint.connect_with(config, address, SERVER_NAME)?.await?;
-        Ok(PacketTunnel { connection, key })
+        Ok(PacketTunnel { connection, key, splitter: Arc::default() })
     }
 
     /// Returns the next incoming connection whose address is validated, so a spoofed address costs no handshake.
@@ -92,10 +85,7 @@ impl PacketTunnelEndpoint {
         loop {
             let incoming = self.endpoint.accept().await?;
             if incoming.remote_address_validated() {
-                return Some(IncomingPacketTunnel {
-                    incoming,
-                    server_crypto: self.server_crypto.clone(),
-                });
+                return Some(IncomingPacketTunnel { incoming });
             }
             let _ = incoming.retry(); // Only fails if the address is already validated.
         }
@@ -105,21 +95,18 @@ impl PacketTunnelEndpoint {
 /// An incoming tunnel connection. Dropping it rejects the connection.
 pub struct IncomingPacketTunnel {
     incoming: Incoming,
-    server_crypto: Arc<QuicServerConfig>,
 }
 
 impl IncomingPacketTunnel {
     /// Completes the handshake with any peer. `PacketTunnel::key` returns the key that the peer proved it holds.
-    pub async fn accept(self, mtu: u16) -> Result<PacketTunnel, PacketTunnelError> {
-        let mut config = ServerConfig::with_crypto(self.server_crypto);
-        config.transport_config(transport(mtu));
-        let connection = self.incoming.accept_with(Arc::new(config))?.await?;
+    pub async fn accept(self) -> Result<PacketTunnel, PacketTunnelError> {
+        let connection = self.incoming.accept()?.await?;
         let presented = connection.peer_identity().ok_or(PacketTunnelError::NoKey)?;
         let presented =
             presented.downcast_ref::<Vec<CertificateDer<'static>>>().and_then(|it| it.first());
         let key =
             presented.and_then(|it| PublicKey::from_spki(it)).ok_or(PacketTunnelError::NoKey)?;
-        Ok(PacketTunnel { connection, key })
+        Ok(PacketTunnel { connection, key, splitter: Arc::default() })
     }
 }
 
@@ -128,6 +115,14 @@ impl IncomingPacketTunnel {
 pub struct PacketTunnel {
     connection: Connection,
     key: PublicKey,
+    /// Not shared between tunnels, or the queue of a stalled one would keep the buffers of all others alive.
+    splitter: Arc<Mutex<Splitter>>,
+}
+
+impl PartialEq for PacketTunnel {
+    fn eq(&self, other: &Self) -> bool {
+        self.connection.stable_id() == other.connection.stable_id()
+    }
 }
 
 impl PacketTunnel {
@@ -140,13 +135,25 @@ impl PacketTunnel {
         self.connection.remote_address()
     }
 
-    /// Sends a packet. As on a physical link, it is silently dropped if it is too large or the tunnel is closed.
-    pub fn send(&self, packet: Bytes) {
-        let _ = self.connection.send_datagram(packet);
+    /// Sends a packet in pieces that fit the path, except the first `n_dropped`. A closed tunnel drops them all.
+    pub(crate) fn send(&self, packet: Packet<'_>, mut n_dropped: usize) {
+        let Some(limit) = self.connection.max_datagram_size() else { return };
+        self.splitter.lock().split(packet, limit, &mut |piece| match n_dropped {
+            0 => drop(self.connection.send_datagram(piece)),
+            _ => n_dropped -= 1,
+        });
+    }
+
+    /// Returns a packet that has already arrived.
+    pub(crate) fn try_receive(&self) -> Option<Bytes> {
+        match pin!(self.connection.read_datagram()).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(result) => result.ok(),
+            Poll::Pending => None,
+        }
     }
 
     /// Receives the next packet. After an error the tunnel is closed.
-    pub async fn receive(&self) -> Result<Bytes, PacketTunnelError> {
+    pub(crate) async fn receive(&self) -> Result<Bytes, PacketTunnelError> {
         Ok(self.connection.read_datagram().await?)
     }
 
@@ -154,27 +161,6 @@ impl PacketTunnel {
     pub fn close(&self, reason: &str) {
         self.connection.close(VarInt::from_u32(0), reason.as_bytes());
     }
-}
-
-/// Disables MTU discovery, because senders rely on the configured MTU.
-fn transport(packet_mtu: u16) -> Arc<TransportConfig> {
-    let mtu = packet_mtu.min(MTU_MAX) + OVERHEAD_BYTES;
-    let mut transport = TransportConfig::default();
-    transport
-        .max_idle_timeout(Some(
-            IdleTimeout::try_from(IDLE_TIMEOUT).expect("the timeout fits in a QUIC varint"),
-        ))
-        .keep_alive_interval(Some(KEEP_ALIVE))
-        .max_concurrent_bidi_streams(VarInt::from_u32(0))
-        .max_concurrent_uni_streams(VarInt::from_u32(0))
-        .initial_mtu(mtu)
-        .min_mtu(mtu)
-        .mtu_discovery_config(None)
-        // The kernel rejects a GSO batch whose packets would need fragmenting for a link with a smaller MTU.
-        .enable_segmentation_offload(false)
-        .datagram_send_buffer_size(QUEUE_BYTES)
-        .datagram_receive_buffer_size(Some(QUEUE_BYTES));
-    Arc::new(transport)
 }
 
 #[cfg(test)]

@@ -14,7 +14,9 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use rustls::{
+    CertificateError, CipherSuite, DigitallySignedStruct, DistinguishedName, SignatureScheme,
+};
 
 /// The ALPN protocol: one IP packet per datagram. A different format needs a different name.
 const PROTOCOL: &[u8] = b"kactor-packets/1";
@@ -36,7 +38,7 @@ impl PublicKey {
     }
 
     /// Parses a SubjectPublicKeyInfo.
-    pub(super) fn from_spki(info: &[u8]) -> Option<Self> {
+    pub(crate) fn from_spki(info: &[u8]) -> Option<Self> {
         info.strip_prefix(SPKI_PREFIX)?.try_into().ok().map(Self)
     }
 }
@@ -70,8 +72,8 @@ impl SecretKey {
 
 /// Accepts any client that proves it holds its key. Session resumption is disabled, so every handshake includes that
 /// proof.
-pub(super) fn server_config(local_key: &SecretKey) -> Arc<QuicServerConfig> {
-    let provider = Arc::new(ring::default_provider());
+pub(crate) fn server_config(local_key: &SecretKey) -> Arc<QuicServerConfig> {
+    let provider = provider();
     let resolver = AlwaysResolvesServerRawPublicKeys::new(local_key.signing.clone());
     let mut tls = rustls::ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
@@ -81,12 +83,13 @@ pub(super) fn server_config(local_key: &SecretKey) -> Arc<QuicServerConfig> {
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
     tls.session_storage = Arc::new(NoServerSessionStorage {});
     tls.send_tls13_tickets = 0;
+    tls.ignore_client_order = !has_aes_instructions();
     Arc::new(QuicServerConfig::try_from(tls).expect("ring supports QUIC's initial cipher suite"))
 }
 
 /// Accepts only a server that holds `server_key`.
-pub(super) fn client_config(local_key: &SecretKey, server_key: PublicKey) -> Arc<QuicClientConfig> {
-    let provider = Arc::new(ring::default_provider());
+pub(crate) fn client_config(local_key: &SecretKey, server_key: PublicKey) -> Arc<QuicClientConfig> {
+    let provider = provider();
     let resolver = AlwaysResolvesClientRawPublicKeys::new(local_key.signing.clone());
     let mut tls = rustls::ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
@@ -100,6 +103,27 @@ pub(super) fn client_config(local_key: &SecretKey, server_key: PublicKey) -> Arc
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
     tls.resumption = Resumption::disabled();
     Arc::new(QuicClientConfig::try_from(tls).expect("ring supports QUIC's initial cipher suite"))
+}
+
+/// Prefers ChaCha20 where AES would run in software, as on a Raspberry Pi 4.
+fn provider() -> Arc<CryptoProvider> {
+    let mut provider = ring::default_provider();
+    if !has_aes_instructions() {
+        provider
+            .cipher_suites
+            .sort_by_key(|it| it.suite() != CipherSuite::TLS13_CHACHA20_POLY1305_SHA256);
+    }
+    Arc::new(provider)
+}
+
+fn has_aes_instructions() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    let has_aes = std::arch::is_x86_feature_detected!("aes");
+    #[cfg(target_arch = "aarch64")]
+    let has_aes = std::arch::is_aarch64_feature_detected!("aes");
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+    let has_aes = false;
+    has_aes
 }
 
 /// Verifies that the peer holds the key that it presents.
@@ -220,7 +244,7 @@ impl ServerCertVerifier for RawKeyVerifier {
 #[cfg(test)]
 impl SecretKey {
     /// Returns a key that presents `other`'s public key but signs with its own.
-    pub(super) fn impersonating(&self, other: &Self) -> Self {
+    pub(crate) fn impersonating(&self, other: &Self) -> Self {
         let signing = CertifiedKey::new(other.signing.cert.clone(), self.signing.key.clone());
         Self { signing: Arc::new(signing), public: other.public }
     }

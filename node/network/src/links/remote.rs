@@ -14,7 +14,7 @@ use rtnetlink::LinkVxlan;
 
 use super::route_socket::{KernelRoute, NetworkInterface, RouteMark, RouteSocket};
 use super::vxlan_neighbor::VxlanNeighbor;
-use super::{LinkError, host_sysctls, set_sysctl, tun};
+use super::{LinkError, host_sysctls, set_sysctl};
 use crate::cidr::{Cidr, IpFamily, ipv4};
 use crate::names::NetworkNames;
 use crate::paths::probe::REDUCED_MTU;
@@ -207,7 +207,10 @@ fn set_up_tun(
 ) -> Result<u32, LinkError> {
     let name = &names.encrypted_tunnel;
     if netlink.link_index(name)?.is_none() {
-        tun::open(name)?;
+        let action =
+            format!("open TUN device {name} for the encrypted pod tunnel (requires /dev/net/tun)");
+        kactor_tunnel::create_device(name)
+            .map_err(|source| LinkError::Failed { action, source })?;
     }
     let device =
         netlink.link(name)?.ok_or_else(|| LinkError::LinkNotFound { name: name.clone() })?;

@@ -1,48 +1,41 @@
-//! Forwards pod packets between the TUN device and the encrypted QUIC connections to other hosts.
+//! Keeps the encrypted QUIC connections to other hosts, and tells `kactor_tunnel` where each packet goes.
 //!
 //! Each pair of peers shares one connection. A host with `--nat outbound` dials it. Otherwise the host with
 //! the lower public key does, and the other one too if that has no success. QUIC's connection migration follows a NAT
 //! that changes its address or port. Packets for a peer without a connection are relayed or dropped. Everything runs on
-//! the node executor: on the executor for control plane connections, a busy pod would delay Raft.
+//! an executor of its own, so that a busy pod delays neither Raft nor the node agent.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::fs::File;
-use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use kactor_protocol::ErrorChain;
 use kactor_quic::TransportRuntime;
-use kactor_quic::packet_tunnel::{
-    IncomingPacketTunnel, MTU_MAX, PacketTunnel, PacketTunnelEndpoint, PacketTunnelError,
-    PublicKey, SecretKey,
-};
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use kactor_runtime::watch;
-use nix::sys::socket::{setsockopt, sockopt::RcvBufForce};
+use kactor_tunnel::{
+    Destination, Forwarder, IncomingPacketTunnel, PacketTunnel, PacketTunnelEndpoint,
+    PacketTunnelError, PublicKey, Router, SecretKey,
+};
 use parking_lot::{Mutex, MutexGuard};
-use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 
 use super::encryption_status::{EncryptionReporter, ProblemSource};
 use crate::encryption::PORT;
-use crate::links::{LinkError, tun};
 use crate::routes::encrypted::{EncryptedPeer, EncryptedRoutes, PacketAction};
 
 const TASK: TaskSpec =
-    TaskSpec::new("network/tunnel", Executor::Node, "encrypts and sends pod traffic")
+    TaskSpec::new("network/tunnel", Executor::Tunnel, "encrypts and sends pod traffic")
         .without_time_limit();
 const PEER: TaskSpec =
-    TaskSpec::new("network/tunnel-peer", Executor::Node, "receives the pod traffic of one host");
+    TaskSpec::new("network/tunnel-peer", Executor::Tunnel, "receives the pod traffic of one host");
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDSHAKES_MAX: usize = 64;
 /// The first redial delay is short, because the peer may learn this host's key slightly later than this host learns the
@@ -54,9 +47,8 @@ const REDIAL_DELAY_MAX: Duration = Duration::from_secs(2);
 const ACCEPTED_AFTER: Duration = Duration::from_secs(1);
 /// If both hosts dial, the one with the higher key waits this long, so that only one connection is made.
 const SECOND_DIALER_DELAY: Duration = Duration::from_millis(500);
-/// Packets to read before yielding to other tasks, including those that transmit them.
-const PACKETS_PER_YIELD: usize = 64;
-const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
+/// How long a direct connection may take before one through a relay is dialed.
+const RELAY_DELAY: Duration = Duration::from_secs(1);
 
 /// Inputs of the tunnel task.
 pub(super) struct EncryptedTunnelConfig {
@@ -70,8 +62,8 @@ pub(super) struct EncryptedTunnelConfig {
 /// Why the tunnel stopped.
 #[derive(Debug, thiserror::Error)]
 enum TunnelError {
-    #[error(transparent)]
-    OpenDevice(#[from] LinkError),
+    #[error("failed to open TUN device {device} (requires /dev/net/tun)")]
+    OpenDevice { device: String, source: io::Error },
     #[error("TUN device {device}")]
     Device { device: String, source: io::Error },
     #[error("port {PORT}/udp")]
@@ -110,52 +102,44 @@ async fn run_once(config: &EncryptedTunnelConfig) -> Result<(), TunnelError> {
         config.reporter.set_problem(ProblemSource::Tunnel, None);
         routes.next_change().await;
     }
-    let device = tun::open(&config.device)?;
+    let forwarder = Forwarder::open(&config.device)
+        .map_err(|source| TunnelError::OpenDevice { device: config.device.clone(), source })?;
+    if !forwarder.has_offloads() {
+        tracing::warn!(
+            "the kernel refused offloads on the TUN device; the pod tunnel will be slow"
+        );
+    }
     let device_error = |source| TunnelError::Device { device: config.device.clone(), source };
-    // SAFETY: a `File` owns its descriptor, and nothing here replaces it.
-    let device = unsafe { AsyncFd::register_with_interest(device, Interest::READABLE) };
-    let device = device.map_err(|it| device_error(it.into()))?;
     let endpoint = listen(config).map_err(TunnelError::Listen)?;
     config.reporter.set_problem(ProblemSource::Tunnel, None);
     let context = Arc::new(TunnelContext {
         env: config.env.clone(),
         local_key: config.key.public(),
         reporter: config.reporter.clone(),
-        device,
+        forwarder,
         endpoint,
         forwarding: Mutex::default(),
     });
-    let tunnel = EncryptedTunnel { context, peers: Mutex::default() };
+    let tunnel = EncryptedTunnel { context: context.clone(), peers: Mutex::default() };
     tokio::select! { biased;
         () = tunnel.watch_routes(routes) => Ok(()),
         () = tunnel.accept_loop() => Err(TunnelError::SocketClosed),
-        Err(error) = tunnel.forward_outgoing() => Err(device_error(error)),
+        Err(error) = context.forwarder.forward_outgoing(&*context) => Err(device_error(error)),
     }
 }
 
 fn listen(config: &EncryptedTunnelConfig) -> Result<PacketTunnelEndpoint, PacketTunnelError> {
     let socket =
         UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).map_err(PacketTunnelError::Socket)?;
-    // Best effort: a smaller buffer only drops more packets in bursts.
-    let _ = setsockopt(&socket, RcvBufForce, &RECEIVE_BUFFER_BYTES);
-    let quic_socket = socket.try_clone().map_err(PacketTunnelError::Socket)?;
-    let endpoint = PacketTunnelEndpoint::new(
-        Arc::new(NodeExecutorRuntime(config.env.clone())),
-        quic_socket,
-        config.key.clone(),
-    )?;
-    // QUIC has just disabled fragmentation. Allow it again, as for VXLAN, so that a path with a small MTU is slow
-    // instead of broken.
-    set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::OMIT)
-        .map_err(|it| PacketTunnelError::Socket(it.into()))?;
-    Ok(endpoint)
+    let runtime = kactor_quic::quinn_runtime(Arc::new(TunnelRuntime(config.env.clone())));
+    PacketTunnelEndpoint::new(runtime, socket, config.key.clone())
 }
 
-struct NodeExecutorRuntime(Env);
+struct TunnelRuntime(Env);
 
-impl TransportRuntime for NodeExecutorRuntime {
+impl TransportRuntime for TunnelRuntime {
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.0.spawn(Executor::Node, task);
+        self.0.spawn(Executor::Tunnel, task);
     }
 
     fn now(&self) -> Duration {
@@ -172,22 +156,30 @@ struct TunnelContext {
     env: Env,
     local_key: PublicKey,
     reporter: Arc<EncryptionReporter>,
-    device: AsyncFd<File>,
+    forwarder: Forwarder,
     endpoint: PacketTunnelEndpoint,
     forwarding: Mutex<ForwardingTable>,
+}
+
+/// The way that a connection takes. A peer can have one of each.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Route {
+    Direct,
+    /// Between the gateway addresses, so its packets enter the device and pass a relay, still encrypted.
+    Relayed,
 }
 
 #[derive(Default)]
 struct ForwardingTable {
     routes: EncryptedRoutes,
     /// Only open connections, so that a relay that has failed is passed over.
-    connections: BTreeMap<PublicKey, PacketTunnel>,
+    connections: BTreeMap<(Route, PublicKey), PacketTunnel>,
 }
 
 impl ForwardingTable {
     /// Returns the connection to the first of `peers` that has one.
-    fn first_connected(&self, peers: &[PublicKey]) -> Option<&PacketTunnel> {
-        peers.iter().find_map(|it| self.connections.get(it))
+    fn first_connected(&self, route: Route, peers: &[PublicKey]) -> Option<&PacketTunnel> {
+        peers.iter().find_map(|it| self.connections.get(&(route, *it)))
     }
 }
 
@@ -196,11 +188,7 @@ struct EncryptedTunnel {
     peers: Mutex<TunnelPeers>,
 }
 
-#[derive(Default)]
-struct TunnelPeers {
-    by_key: BTreeMap<PublicKey, TunnelPeerTask>,
-    mtu: u16,
-}
+type TunnelPeers = BTreeMap<PublicKey, TunnelPeerTask>;
 
 impl EncryptedTunnel {
     fn peers(&self) -> MutexGuard<'_, TunnelPeers> {
@@ -218,24 +206,20 @@ impl EncryptedTunnel {
     /// Applies `routes` to the set of peers. Any change to a peer closes its connection.
     fn update_peers(&self, routes: &EncryptedRoutes) {
         let mut peers = self.peers();
-        let is_same_mtu = std::mem::replace(&mut peers.mtu, routes.mtu) == routes.mtu;
-        peers
-            .by_key
-            .retain(|key, it| is_same_mtu && routes.peers.get(key) == Some(&it.peer.config));
+        peers.retain(|key, it| routes.peers.get(key) == Some(&it.peer.config));
         self.context.forwarding.lock().routes.clone_from(routes);
         for (key, peer) in routes.peers.iter().filter(|it| *it.0 != self.context.local_key) {
-            peers.by_key.entry(*key).or_insert_with(|| {
+            peers.entry(*key).or_insert_with(|| {
                 let tunnel_peer = Arc::new(TunnelPeer {
                     context: self.context.clone(),
                     key: *key,
                     config: peer.clone(),
-                    incoming: Mutex::default(),
-                    accepted: Notify::new(),
-                    disconnected: Notify::new(),
+                    direct: RouteState::default(),
+                    relayed: RouteState::default(),
                 });
-                let (served, mtu) = (tunnel_peer.clone(), routes.mtu);
+                let served = tunnel_peer.clone();
                 TunnelPeerTask {
-                    task: self.context.env.start_pump(PEER, async move || served.run(mtu).await),
+                    task: self.context.env.start_pump(PEER, async move || served.run().await),
                     peer: tunnel_peer,
                 }
             });
@@ -258,63 +242,44 @@ impl EncryptedTunnel {
     /// Completes an incoming handshake. Failures are not reported here, since anyone can connect; the dialing host
     /// reports them.
     async fn accept(&self, incoming: IncomingPacketTunnel) {
-        let mtu = self.peers().mtu;
-        let Ok(connection) = self.context.with_timeout(incoming.accept(mtu)).await else { return };
+        let Ok(connection) = self.context.with_timeout(incoming.accept()).await else { return };
         let peers = self.peers();
-        if peers.mtu != mtu {
-            // A connection keeps its MTU, and would drop larger packets for as long as it lasts.
-            return connection.close("the peer's MTU changed during the handshake");
-        }
-        match peers.by_key.get(&connection.key()).filter(|it| it.peer.should_accept()) {
-            Some(TunnelPeerTask { peer, .. }) => {
-                peer.set_connection(None);
-                *peer.incoming.lock() = Some(connection);
-                peer.accepted.notify_one();
-            }
-            None => connection.close("the peer does not know a node with this host's key"),
-        }
-    }
-
-    async fn forward_outgoing(&self) -> io::Result<Infallible> {
-        let mut buffer = [0; MTU_MAX as usize];
-        loop {
-            for _ in 0..PACKETS_PER_YIELD {
-                // A removed device signals an error, not readability.
-                let interest = Interest::READABLE | Interest::ERROR;
-                let len =
-                    self.context.device.async_io(interest, |mut it| it.read(&mut buffer)).await?;
-                self.send(&buffer[..len]);
-            }
-            tokio::task::yield_now().await;
-        }
-    }
-
-    fn send(&self, packet: &[u8]) {
-        let table = self.context.forwarding.lock();
-        let preferred = table.first_connected(table.routes.next_hops(packet));
-        if let Some(connection) =
-            preferred.or_else(|| table.first_connected(table.routes.fallback_hops(packet)))
+        if let Some(TunnelPeerTask { peer, .. }) = peers.get(&connection.key())
+            && let Some(route) = peer.accepted_route(connection.remote_address().ip())
         {
-            connection.send(Bytes::copy_from_slice(packet));
+            peer.set_connection(route, None);
+            *peer.state(route).incoming.lock() = Some(connection);
+            peer.state(route).accepted.notify_one();
+        } else {
+            connection.close("the peer does not know a node with this host's key");
+        }
+    }
+}
+
+impl Router for TunnelContext {
+    fn route_outgoing(&self, packet: &[u8]) -> Option<PacketTunnel> {
+        let table = self.forwarding.lock();
+        let next_hops = table.routes.next_hops(packet);
+        table
+            .first_connected(Route::Direct, next_hops)
+            .or_else(|| table.first_connected(Route::Direct, table.routes.fallback_hops(packet)))
+            .or_else(|| table.first_connected(Route::Relayed, next_hops))
+            .filter(|it| !table.routes.would_loop(packet, it.remote_address().ip()))
+            .cloned()
+    }
+
+    fn route_incoming(&self, peer: PublicKey, packet: &[u8]) -> Option<Destination> {
+        let table = self.forwarding.lock();
+        match table.routes.receive(peer, packet)? {
+            PacketAction::Deliver => Some(Destination::Device),
+            PacketAction::Relay(to) => {
+                table.connections.get(&(Route::Direct, to)).cloned().map(Destination::Peer)
+            }
         }
     }
 }
 
 impl TunnelContext {
-    fn receive(&self, peer: PublicKey, packet: Bytes) {
-        let table = self.forwarding.lock();
-        match table.routes.receive(peer, &packet) {
-            // A packet that the kernel rejects is dropped, as on any network.
-            Some(PacketAction::Deliver) => drop(self.device.get_ref().write(&packet)),
-            Some(PacketAction::Relay(to)) => {
-                if let Some(connection) = table.connections.get(&to) {
-                    connection.send(packet);
-                }
-            }
-            None => {}
-        }
-    }
-
     async fn with_timeout(
         &self,
         handshake: impl Future<Output = Result<PacketTunnel, PacketTunnelError>>,
@@ -331,11 +296,18 @@ struct TunnelPeer {
     context: Arc<TunnelContext>,
     key: PublicKey,
     config: EncryptedPeer,
+    direct: RouteState,
+    relayed: RouteState,
+}
+
+#[derive(Default)]
+struct RouteState {
     /// A connection that the peer dialed, until the peer's task takes it.
     incoming: Mutex<Option<PacketTunnel>>,
     /// Notified when `incoming` is set.
     accepted: Notify,
-    disconnected: Notify,
+    /// Notified when the direct connection ends.
+    should_redial: Notify,
 }
 
 /// A peer and the task that serves it. Dropping this closes the connection and stops the task.
@@ -347,7 +319,8 @@ struct TunnelPeerTask {
 impl Drop for TunnelPeerTask {
     fn drop(&mut self) {
         self.task.abort();
-        self.peer.set_connection(None);
+        self.peer.set_connection(Route::Relayed, None);
+        self.peer.set_connection(Route::Direct, None);
         self.peer.report_problem(None);
     }
 }
@@ -357,8 +330,24 @@ impl TunnelPeer {
         self.config.must_dial || self.config.both_dial || self.context.local_key < self.key
     }
 
-    fn should_accept(&self) -> bool {
-        self.config.is_behind_nat || self.config.both_dial || !self.should_dial()
+    /// Returns `None` if the peer should not have dialed.
+    fn accepted_route(&self, from: IpAddr) -> Option<Route> {
+        if self.config.gateways.iter().any(|it| IpAddr::V4(*it) == from) {
+            return Some(Route::Relayed);
+        }
+        (self.config.is_behind_nat || self.config.both_dial || !self.should_dial())
+            .then_some(Route::Direct)
+    }
+
+    fn state(&self, route: Route) -> &RouteState {
+        match route {
+            Route::Direct => &self.direct,
+            Route::Relayed => &self.relayed,
+        }
+    }
+
+    fn connection(&self, route: Route) -> Option<PacketTunnel> {
+        self.context.forwarding.lock().connections.get(&(route, self.key)).cloned()
     }
 
     /// If both hosts dial, waits until this one should.
@@ -368,26 +357,28 @@ impl TunnelPeer {
             if context.local_key > self.key {
                 context.env.sleep(SECOND_DIALER_DELAY).await;
             }
-            if !context.forwarding.lock().connections.contains_key(&self.key) {
+            if self.connection(Route::Direct).is_none() {
                 return;
             }
-            self.disconnected.notified().await;
+            self.direct.should_redial.notified().await;
         }
     }
 
-    fn set_connection(&self, connection: Option<PacketTunnel>) {
-        let mut table = self.context.forwarding.lock();
-        let mut addresses = self.context.reporter.connections.lock();
-        let old = match connection {
-            Some(connection) => {
+    fn set_connection(&self, route: Route, connection: Option<PacketTunnel>) {
+        if route == Route::Direct {
+            let mut addresses = self.context.reporter.connections.lock();
+            if let Some(connection) = &connection {
                 addresses.insert(self.key, connection.remote_address().ip());
-                table.connections.insert(self.key, connection)
-            }
-            None => {
+            } else {
                 addresses.remove(&self.key);
-                self.disconnected.notify_one();
-                table.connections.remove(&self.key)
+                self.direct.should_redial.notify_one();
+                self.relayed.should_redial.notify_one();
             }
+        }
+        let mut table = self.context.forwarding.lock();
+        let old = match connection {
+            Some(connection) => table.connections.insert((route, self.key), connection),
+            None => table.connections.remove(&(route, self.key)),
         };
         if let Some(old) = old {
             old.close("the peer closed this connection");
@@ -400,29 +391,52 @@ impl TunnelPeer {
         self.context.reporter.set_problem(ProblemSource::Peer(self.key), problem);
     }
 
-    /// Both loops are active if both hosts dial, or if two nodes publish this key. The one that holds it gets through.
-    async fn run(&self, mtu: u16) {
-        futures::future::join(self.dial_loop(mtu), self.serve_incoming()).await;
+    /// A host both dials and accepts if two nodes publish this key, too. The one that holds it gets through.
+    async fn run(&self) {
+        let [direct, relayed] = [Route::Direct, Route::Relayed].map(|it| self.serve_incoming(it));
+        futures::future::join4(self.dial_loop(), direct, self.dial_through_relay(), relayed).await;
     }
 
-    async fn serve_incoming(&self) {
+    async fn serve_incoming(&self, route: Route) {
         loop {
-            self.accepted.notified().await;
-            let Some(connection) = self.incoming.lock().take() else { continue };
-            let _ = self.forward_incoming(&connection).await; // The peer will redial.
+            self.state(route).accepted.notified().await;
+            let Some(connection) = self.state(route).incoming.lock().take() else { continue };
+            let _ = self.forward_incoming(route, &connection).await; // The peer will redial.
         }
     }
 
-    async fn dial_loop(&self, mtu: u16) {
+    /// Keeps a relayed connection while there is no direct one. The probes report it if neither works.
+    async fn dial_through_relay(&self) {
+        let context = &*self.context;
+        for gateway in self.config.gateways.iter().filter(|_| context.local_key < self.key).cycle()
+        {
+            context.env.sleep(RELAY_DELAY).await;
+            if self.connection(Route::Direct).is_some() {
+                self.relayed.should_redial.notified().await;
+                continue;
+            }
+            let dial = context.endpoint.dial(SocketAddr::from((*gateway, PORT)), self.key);
+            let Ok(connection) = context.with_timeout(dial).await else { continue };
+            let replaced = async {
+                while self.connection(Route::Direct).is_none() {
+                    context.env.sleep(REDIAL_DELAY_MAX).await;
+                }
+            };
+            tokio::select! { biased;
+                _ = self.forward_incoming(Route::Relayed, &connection) => {}
+                () = replaced => self.set_connection(Route::Relayed, None),
+            }
+        }
+    }
+
+    async fn dial_loop(&self) {
         let (context, mut delay) = (&*self.context, REDIAL_DELAY_MIN);
         for (node, host) in self.config.nodes.iter().filter(|_| self.should_dial()).cycle() {
             if self.config.both_dial {
                 self.wait_for_turn().await;
             }
             let address = SocketAddr::from((*host, PORT));
-            let reason = match context
-                .with_timeout(context.endpoint.dial(address, self.key, mtu))
-                .await
+            let reason = match context.with_timeout(context.endpoint.dial(address, self.key)).await
             {
                 Err(error) => ErrorChain(&error).to_string(),
                 Ok(connection) => {
@@ -433,7 +447,9 @@ impl TunnelPeer {
                         std::future::pending().await
                     };
                     tokio::select! { biased;
-                        Err(error) = self.forward_incoming(&connection) => ErrorChain(&error).to_string(),
+                        Err(error) = self.forward_incoming(Route::Direct, &connection) => {
+                            ErrorChain(&error).to_string()
+                        }
                         reason = accepted => reason,
                     }
                 }
@@ -449,16 +465,15 @@ impl TunnelPeer {
     /// Uses the connection in both directions until it is closed.
     async fn forward_incoming(
         &self,
+        route: Route,
         connection: &PacketTunnel,
     ) -> Result<Infallible, PacketTunnelError> {
-        self.set_connection(Some(connection.clone()));
-        loop {
-            for _ in 0..PACKETS_PER_YIELD {
-                let packet =
-                    connection.receive().await.inspect_err(|_| self.set_connection(None))?;
-                self.context.receive(self.key, packet);
-            }
-            tokio::task::yield_now().await;
+        self.set_connection(route, Some(connection.clone()));
+        let result = self.context.forwarder.forward_incoming(&*self.context, connection).await;
+        // A newer connection may have replaced this one.
+        if self.connection(route).as_ref() == Some(connection) {
+            self.set_connection(route, None);
         }
+        result
     }
 }

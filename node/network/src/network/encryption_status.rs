@@ -15,9 +15,9 @@ use kactor_model::well_known::{
 };
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
-use kactor_quic::packet_tunnel::PublicKey;
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
+use kactor_tunnel::PublicKey;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 

@@ -6,10 +6,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kactor_protocol::ErrorChain;
-use kactor_quic::packet_tunnel::SecretKey;
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use kactor_runtime::watch;
+use kactor_tunnel::SecretKey;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use kactor_quic::packet_tunnel::PublicKey;
+use kactor_tunnel::PublicKey;
 
 use super::probe::REDUCED_MTU;
 use super::{PathChoice, PathHealth, PathKind};

@@ -8,13 +8,14 @@
 //! each packet and checks its source like any receiver. It needs no more trust than it has: a control host can already
 //! replace the key in any Node.
 //!
-//! Two hosts that answer probes need no `--nat`: both dial, and they use a relay while they have no connection. Without
-//! `--pod-encryption`, they use the same tunnel as their last path.
+//! Two hosts that answer probes need no `--nat`: both dial, and they use a relay while they have no connection. With
+//! `--pod-encryption`, that relay carries only a second connection between their gateway addresses, so it can neither
+//! read nor forge their pods' packets. Without it, the tunnel is their last path, and is relayed hop by hop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use kactor_quic::packet_tunnel::{MTU_MAX, OVERHEAD_BYTES, PublicKey};
+use kactor_tunnel::{MTU_MAX, OVERHEAD_BYTES, PublicKey, UdpPart, packet_addresses};
 
 use super::host_paths::{self, PathPeers};
 use super::{
@@ -22,11 +23,13 @@ use super::{
 };
 use crate::cache::NetworkCache;
 use crate::cidr::{Cidr, IpFamily};
+use crate::encryption::PORT;
 use crate::nat::Nat;
 use crate::paths::PathKind;
 
 /// Size of the outer headers: IPv4 and UDP.
 const OUTER_HEADER_BYTES: u16 = 28;
+const TUNNEL_PORTS: UdpPart = UdpPart::Start { source_port: PORT, destination_port: PORT };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EncryptedRoutes {
@@ -62,6 +65,8 @@ pub struct EncryptedPeer {
     pub is_behind_nat: bool,
     /// Either host may be behind NAT, so both dial.
     pub both_dial: bool,
+    /// The addresses at which the nodes can be dialed through a relay.
+    pub gateways: Vec<Ipv4Addr>,
 }
 
 /// The node that has a pod CIDR.
@@ -71,8 +76,16 @@ struct NetworkOwner {
     is_behind_nat: bool,
     /// This host has no connection with the node, and reaches it through a relay.
     is_relayed: bool,
-    /// The node uses a relay while it has no connection.
-    can_use_relay: bool,
+    fallback: RelayFallback,
+}
+
+/// What a relay carries while this host has no direct connection with a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RelayFallback {
+    Nothing,
+    PodPackets,
+    /// Only a tunnel connection with this gateway address.
+    Connection(Ipv4Addr),
 }
 
 /// What to do with a packet from a peer.
@@ -112,7 +125,9 @@ pub fn plan(
         let is_behind_nat = peering.nat == Nat::Outbound;
         let is_relayed = (must_dial || is_behind_nat) && !is_relay && !peering.is_relay;
         let can_use_relay = peering.path_key.is_some();
-        let owner = NetworkOwner { key, is_behind_nat, is_relayed, can_use_relay };
+        let gateway = gateway_of(&networks).filter(|_| can_use_relay);
+        let fallback = gateway.map_or(RelayFallback::Nothing, RelayFallback::Connection);
+        let owner = NetworkOwner { key, is_behind_nat, is_relayed, fallback };
         owners.extend(networks.into_iter().map(|it| (it, owner)));
         if is_relayed {
             relayed_node = Some(name);
@@ -120,6 +135,7 @@ pub fn plan(
         }
         relays.extend(peering.is_relay.then_some(key));
         let peer = peers.entry(key).or_default();
+        peer.gateways.extend(gateway);
         peer.must_dial = must_dial;
         peer.is_behind_nat |= is_behind_nat;
         peer.both_dial |= can_use_relay && !must_dial && !is_behind_nat;
@@ -132,8 +148,7 @@ pub fn plan(
         ));
         problems.truncate(PROBLEMS_MAX);
     }
-    // A relay cannot report that a packet is too large for its next hop. Home links often have a small MTU, and some
-    // NATs drop fragments, so the relay's own packets must be small too.
+    // A relay of 0.2 drops a packet that is too large for its next hop, and home links often have a small MTU.
     let mtu =
         if must_dial || owners.values().any(|it| it.is_behind_nat) { MTU_IPV6_MIN } else { mtu };
     // In sorted order, a network precedes those that it contains.
@@ -144,6 +159,10 @@ pub fn plan(
         }
     }
     EncryptedRoutes { networks, local_cidrs, peers, owners, relays, is_relay, paths, mtu, problems }
+}
+
+fn gateway_of(networks: &[Cidr]) -> Option<Ipv4Addr> {
+    networks.first()?.ipv4_address_at(1)
 }
 
 fn own_cidrs(local: &LocalNetworks<'_>) -> Vec<Cidr> {
@@ -158,7 +177,12 @@ pub(super) fn add_fallback_peer(
     out: &mut EncryptedRoutes,
 ) {
     (out.local_cidrs, out.mtu) = (own_cidrs(local), MTU_IPV6_MIN);
-    let owner = NetworkOwner { key, is_behind_nat: false, is_relayed: false, can_use_relay: true };
+    let owner = NetworkOwner {
+        key,
+        is_behind_nat: false,
+        is_relayed: false,
+        fallback: RelayFallback::PodPackets,
+    };
     out.owners.extend(node.networks.iter().map(|it| (*it, owner)));
     out.relays.extend(node.peering.is_relay.then_some(key));
     let peer = out.peers.entry(key).or_default();
@@ -191,18 +215,6 @@ pub fn mismatch_warnings(cache: &NetworkCache, node: &str, key: Option<PublicKey
     messages.take(PROBLEMS_MAX).collect()
 }
 
-/// Returns the source and destination addresses of an IP packet.
-pub fn packet_addresses(packet: &[u8]) -> Option<(IpAddr, IpAddr)> {
-    fn read_bytes<const N: usize>(packet: &[u8], offset: usize) -> Option<[u8; N]> {
-        packet.get(offset..)?.first_chunk().copied()
-    }
-    match packet.first()? >> 4 {
-        4 => Some((read_bytes::<4>(packet, 12)?.into(), read_bytes::<4>(packet, 16)?.into())),
-        6 => Some((read_bytes::<16>(packet, 8)?.into(), read_bytes::<16>(packet, 24)?.into())),
-        _ => None,
-    }
-}
-
 impl EncryptedRoutes {
     pub fn is_enabled(&self) -> bool {
         !self.local_cidrs.is_empty()
@@ -224,10 +236,34 @@ impl EncryptedRoutes {
 
     /// Returns the relays that can take the packet if none of `next_hops` is connected.
     pub fn fallback_hops(&self, packet: &[u8]) -> &[PublicKey] {
-        match packet_addresses(packet).and_then(|it| self.owner(it.1)) {
-            Some(owner) if owner.can_use_relay => &self.relays,
-            _ => &[],
-        }
+        let Some((source, destination)) = packet_addresses(packet) else { return &[] };
+        // The tunnel's own packets fit the device, so a fragment is another program's.
+        let part = UdpPart::of(packet).filter(|it| *it != UdpPart::LaterFragment);
+        if self.may_use_relay(source, destination, part) { &self.relays } else { &[] }
+    }
+
+    fn may_use_relay(&self, local: IpAddr, remote: IpAddr, part: Option<UdpPart>) -> bool {
+        self.owner(remote).is_some_and(|owner| match owner.fallback {
+            RelayFallback::Nothing => false,
+            RelayFallback::PodPackets => true,
+            RelayFallback::Connection(gateway) => {
+                remote == IpAddr::V4(gateway)
+                    && self.is_own_gateway(local)
+                    && matches!(part, Some(TUNNEL_PORTS | UdpPart::LaterFragment))
+            }
+        })
+    }
+
+    fn is_own_gateway(&self, address: IpAddr) -> bool {
+        gateway_of(&self.local_cidrs).map(IpAddr::V4) == Some(address)
+    }
+
+    /// Whether this is the tunnel's own packet, and a connection with `peer_address` would send it into the device
+    /// again.
+    pub fn would_loop(&self, packet: &[u8], peer_address: IpAddr) -> bool {
+        matches!(UdpPart::of(packet), Some(UdpPart::Start { source_port: PORT, .. }))
+            && packet_addresses(packet).is_some_and(|it| self.is_own_gateway(it.0))
+            && self.owner(peer_address).is_some()
     }
 
     /// Decides on a packet from `peer`; `None` drops it. A peer may send only from its own pods, and a relay also from
@@ -236,8 +272,8 @@ impl EncryptedRoutes {
         let (source, destination) = packet_addresses(packet)?;
         let sender = self.owner(source)?;
         let is_from_owner = !sender.is_relayed && sender.key == peer;
-        let is_from_relay =
-            (sender.is_relayed || sender.can_use_relay) && self.relays.contains(&peer);
+        let is_from_relay = self.relays.contains(&peer)
+            && (sender.is_relayed || self.may_use_relay(destination, source, UdpPart::of(packet)));
         if !is_from_owner && !is_from_relay {
             return None;
         }
@@ -245,7 +281,9 @@ impl EncryptedRoutes {
             return Some(PacketAction::Deliver);
         }
         let receiver = self.owner(destination).filter(|it| self.is_relay && it.key != peer)?;
-        let needs_relay = sender.is_behind_nat || receiver.is_behind_nat || receiver.can_use_relay;
+        let needs_relay = sender.is_behind_nat
+            || receiver.is_behind_nat
+            || receiver.fallback != RelayFallback::Nothing;
         (is_from_owner && needs_relay).then_some(PacketAction::Relay(receiver.key))
     }
 }
@@ -254,7 +292,7 @@ impl EncryptedRoutes {
 mod tests {
     use kactor_json::json;
     use kactor_protocol::node::NodeWatchKind;
-    use kactor_quic::packet_tunnel::SecretKey;
+    use kactor_tunnel::SecretKey;
 
     use super::super::tests::{dual_stack_networks, host_address, local_networks};
     use super::*;
@@ -343,9 +381,13 @@ mod tests {
     fn peer_may_send_only_from_its_pods_to_local_pods() {
         let host = [host_address("192.0.2.1", 24, 7, 1500)];
         let routes = plan(&dual_stack_networks(&host), &test_cache(), &[]);
+        assert_eq!(routes.next_hops(&packet("10.244.0.9", "10.244.1.0")), [key(2)]);
         let may_send = |packet: &[u8]| routes.receive(key(2), packet).is_some();
         for (source, destination, is_allowed) in [
             ("10.244.1.7", "10.244.0.9", true),
+            ("10.244.1.0", "10.244.0.0", true), // The addresses of the Ingress proxies.
+            ("fd00:244:0:1::", "fd00:244::", true),
+            ("10.244.2.0", "10.244.0.9", false),
             ("10.244.2.7", "10.244.0.9", false),
             ("10.244.1.7", "192.0.2.1", false),
             ("fd00:244:0:1::7", "fd00:244::9", true),
@@ -369,13 +411,20 @@ mod tests {
     /// Plans for node `own`. Node N has key N and 10.244.N.0/24. Nodes 0 and 1 are control hosts, 2 and 3 are ordinary
     /// workers, and 4 and 5 are behind NAT and have the same address as 3.
     fn plan_with_nat(own: u8) -> EncryptedRoutes {
+        plan_with_probing_nodes(own, &[])
+    }
+
+    fn plan_with_probing_nodes(own: u8, probing: &[u8]) -> EncryptedRoutes {
         let address = |node: u8| format!("192.0.2.{}", node.min(3) + 1);
         let cidr = |node: u8| format!("10.244.{node}.0/24");
         let mut cache = NetworkCache::default();
         for (index, nat) in (0..).zip(["203.0.113.1", "off", "off", "off", "outbound", "outbound"])
         {
-            let annotations =
-                json!({"kactor.dev/pod-key": key(index).to_string(), "kactor.dev/nat": nat});
+            let pod_key = key(index).to_string();
+            let path_key = if probing.contains(&index) { pod_key.clone() } else { String::new() };
+            let annotations = json!({
+                "kactor.dev/pod-key": pod_key, "kactor.dev/path-key": path_key, "kactor.dev/nat": nat,
+            });
             let labels = if index < 2 {
                 json!({"node-role.kubernetes.io/control-plane": ""})
             } else {
@@ -425,8 +474,40 @@ mod tests {
             (2, 3, 3, 1, None),
         ] {
             let (mut routes, packet) = (plan_with_nat(own), pod_packet(source, destination));
-            routes.owners.values_mut().for_each(|it| it.can_use_relay = true);
+            routes.owners.values_mut().for_each(|it| it.fallback = RelayFallback::PodPackets);
             assert_eq!(routes.receive(key(peer), &packet), expected, "at {own} from {peer}");
+        }
+    }
+
+    #[test]
+    fn relay_between_encrypting_workers_carries_only_their_connection() {
+        let [relay, sender, receiver] =
+            [0, 2, 3].map(|it| plan_with_probing_nodes(it, &[0, 1, 2, 3]));
+        let gateway = Ipv4Addr::new(10, 244, 3, 1);
+        assert_eq!(sender.peers[&key(3)].gateways, [gateway]);
+        let build = |from: u8, to: u8, protocol: u8, port: u16, offset: u8| {
+            let mut bytes = packet(&format!("10.244.2.{from}"), &format!("10.244.3.{to}"));
+            bytes[6..10].copy_from_slice(&[0, offset, 64, protocol]);
+            bytes.extend([PORT, port].into_iter().flat_map(u16::to_be_bytes));
+            bytes
+        };
+        let (own, of_pod) = (build(1, 1, 17, PORT, 0), build(7, 1, 17, PORT, 0));
+        assert_eq!(relay.receive(key(2), &own), Some(PacketAction::Relay(key(3))));
+        assert!(sender.would_loop(&own, gateway.into()));
+        assert!(!sender.would_loop(&own, IpAddr::from([192, 0, 2, 1])));
+        assert!(!sender.would_loop(&of_pod, gateway.into()));
+        for (bytes, is_sent, is_accepted) in [
+            (own, true, true),
+            (build(1, 1, 17, PORT, 9), false, true),
+            (of_pod, false, false),
+            (build(1, 7, 17, PORT, 0), false, false),
+            (build(7, 7, 17, PORT, 9), false, false),
+            (build(1, 1, 17, 53, 0), false, false),
+            (build(1, 1, 6, PORT, 0), false, false),
+        ] {
+            assert_eq!(sender.fallback_hops(&bytes).contains(&key(0)), is_sent, "{bytes:?}");
+            assert_eq!(receiver.receive(key(0), &bytes).is_some(), is_accepted, "{bytes:?}");
+            assert_eq!(receiver.receive(key(2), &bytes), Some(PacketAction::Deliver));
         }
     }
 

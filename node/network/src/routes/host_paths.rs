@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use kactor_quic::packet_tunnel::PublicKey;
+use kactor_tunnel::PublicKey;
 
 use super::{
     DirectRoute, LocalNetworks, PodRoutes, RemoteNode, VxlanPeer, encrypted, local_peering,

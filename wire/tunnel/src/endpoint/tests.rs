@@ -1,27 +1,11 @@
-//! Packet tunnels over loopback: authentication and MTU.
+//! Packet tunnels over loopback: authentication, MTU, batches and peers of 0.2.
 
-#![expect(clippy::disallowed_methods, reason = "the tests run directly on tokio")]
+use std::time::Duration;
 
-use futures::future::{BoxFuture, join};
-use tokio::time::Instant;
+use quinn::{TokioRuntime, TransportConfig};
 
 use super::*;
-
-struct Tokio(Instant);
-
-impl TransportRuntime for Tokio {
-    fn spawn(&self, task: BoxFuture<'static, ()>) {
-        tokio::spawn(task);
-    }
-
-    fn now(&self) -> Duration {
-        self.0.elapsed()
-    }
-
-    fn sleep_until(&self, deadline: Duration) -> BoxFuture<'static, ()> {
-        Box::pin(tokio::time::sleep_until(self.0 + deadline))
-    }
-}
+use crate::settings::MTU_MAX;
 
 fn key(seed: u8) -> SecretKey {
     SecretKey::new([seed; 32])
@@ -29,7 +13,7 @@ fn key(seed: u8) -> SecretKey {
 
 fn endpoint(key: SecretKey) -> PacketTunnelEndpoint {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    PacketTunnelEndpoint::new(Arc::new(Tokio(Instant::now())), socket, key).unwrap()
+    PacketTunnelEndpoint::new(Arc::new(TokioRuntime), socket, key).unwrap()
 }
 
 /// Connects two endpoints and returns the result on each side.
@@ -38,9 +22,52 @@ async fn connect(
     to: &PacketTunnelEndpoint,
     expected: PublicKey,
 ) -> [Result<PacketTunnel, PacketTunnelError>; 2] {
-    let dialed = from.dial(to.endpoint.local_addr().unwrap(), expected, MTU_MAX);
-    let accepted = async { to.accept().await.unwrap().accept(MTU_MAX).await };
-    join(dialed, accepted).await.into()
+    let dialed = from.dial(to.endpoint.local_addr().unwrap(), expected);
+    let accepted = async { to.accept().await.unwrap().accept().await };
+    let (dialed, accepted) = tokio::join!(dialed, accepted);
+    [dialed, accepted]
+}
+
+/// Waits until the MTU has been found, and sends more than one batch.
+async fn check_burst(from: &PacketTunnel, to: &PacketTunnel) {
+    let full = usize::from(MTU_MAX);
+    let packets: Vec<Vec<u8>> =
+        (0..56_u8).map(|it| vec![it; if it == 50 { 40 } else { full }]).collect();
+    let check = async {
+        while from.connection.max_datagram_size().unwrap() < full {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        packets.iter().for_each(|it| from.send(Packet::single(it), 0));
+        for packet in &packets {
+            assert_eq!(to.receive().await.unwrap(), *packet);
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), check).await.unwrap();
+    assert_eq!(to.try_receive(), None);
+}
+
+/// 0.2 has quinn's own socket and congestion control, a fixed MTU and no GSO.
+#[tokio::test]
+async fn talks_to_a_peer_with_the_settings_of_0_2() {
+    let mut settings = TransportConfig::default();
+    settings.initial_mtu(1472).min_mtu(1472).mtu_discovery_config(None);
+    settings.enable_segmentation_offload(false);
+    let mut server = ServerConfig::with_crypto(keys::server_config(&key(2)));
+    let mut client = ClientConfig::new(keys::client_config(&key(2), key(1).public()));
+    server.transport_config(Arc::new(settings));
+    client.transport_config(server.transport.clone());
+    let old = Endpoint::server(server, "127.0.0.1:0".parse().unwrap()).unwrap();
+    let (old, new) = (PacketTunnelEndpoint { endpoint: old, key: key(2) }, endpoint(key(1)));
+    let dialed_by_new = connect(&new, &old, key(2).public()).await.map(Result::unwrap);
+    let dialing =
+        old.endpoint.connect_with(client, new.endpoint.local_addr().unwrap(), SERVER_NAME);
+    let accepted = new.accept().await.unwrap().accept().await.unwrap();
+    let connection = dialing.unwrap().await.unwrap();
+    let dialed = PacketTunnel { connection, key: key(1).public(), splitter: Arc::default() };
+    for [a, b] in [dialed_by_new, [dialed, accepted]] {
+        check_burst(&a, &b).await;
+        check_burst(&b, &a).await;
+    }
 }
 
 #[tokio::test]
@@ -48,11 +75,8 @@ async fn exchanges_keys_and_carries_full_mtu_packets() {
     let (a, b) = (endpoint(key(1)), endpoint(key(2)));
     let [tunnel_a, tunnel_b] = connect(&a, &b, key(2).public()).await.map(Result::unwrap);
     assert_eq!([tunnel_a.key(), tunnel_b.key()], [key(2).public(), key(1).public()]);
-    let packet = Bytes::from(vec![7; usize::from(MTU_MAX)]);
-    for (from, to) in [(&tunnel_a, &tunnel_b), (&tunnel_b, &tunnel_a)] {
-        from.send(packet.clone());
-        assert_eq!(to.receive().await.unwrap(), packet);
-    }
+    check_burst(&tunnel_a, &tunnel_b).await;
+    check_burst(&tunnel_b, &tunnel_a).await;
     tunnel_b.close("unknown key");
     assert!(tunnel_a.receive().await.unwrap_err().to_string().contains("unknown key"));
 }

@@ -47,7 +47,11 @@ pub fn replace(names: &NetworkNames, rules: &PeerRules) -> Result<(), NftError> 
         let mut table = TableWriter { table_name: &name, batch: &mut batch, n_sets: 0 };
         admit_hosts(&mut table, rules);
         if let Some(address) = rules.probe_address {
-            admit_probes(&mut table, address);
+            table.chain("output", Some(("filter", 3, -150)));
+            table.chain("probes", Some(("nat", 4, 99)));
+            admit_probes(&mut table, address, probe::PORT);
+            // A relayed tunnel connection runs between the same addresses.
+            admit_probes(&mut table, address, encryption::PORT);
         }
         if let Some(pod_cidr) = rules.fallback_source {
             masquerade_foreign_sources(&mut table, names, pod_cidr);
@@ -84,13 +88,11 @@ fn admit_hosts(table: &mut TableWriter<'_>, rules: &PeerRules) {
     }
 }
 
-fn admit_probes(table: &mut TableWriter<'_>, address: Ipv4Addr) {
+fn admit_probes(table: &mut TableWriter<'_>, address: Ipv4Addr, port: u16) {
     let match_probe = |rule: &mut RuleBuilder<'_, '_>, field: PacketField| {
         rule.payload(field, REG1).compare(REG1, CompareOp::Equal, &address.octets());
-        match_udp_port(rule, probe::PORT);
+        match_udp_port(rule, port);
     };
-    table.chain("output", Some(("filter", 3, -150)));
-    table.chain("probes", Some(("nat", 4, 99)));
     for (chain, field) in [("input", PacketField::Destination), ("output", PacketField::Source)] {
         table.rule(chain, |it| {
             match_probe(it, field);

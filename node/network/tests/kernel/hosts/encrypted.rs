@@ -223,6 +223,63 @@ fn traffic_works_and_no_plaintext_is_visible() {
     tear_down(hosts);
 }
 
+fn count_created_fragments() -> u64 {
+    let counters = fs::read_to_string("/proc/thread-self/net/snmp").unwrap();
+    let mut rows = counters.lines().map(|it| it.split(' '));
+    let mut columns = rows.next().unwrap().zip(rows.next().unwrap());
+    columns.find(|it| it.0 == "FragCreates").unwrap().1.parse().unwrap()
+}
+
+#[test]
+fn link_with_an_mtu_of_1280_carries_no_fragments() {
+    if !is_root() {
+        return;
+    }
+    let router = create_router();
+    ip(&router, "link set one mtu 1280");
+    ip(&router, "link set two mtu 1280");
+    let (_, hosts) = start_encrypted_cluster(&router);
+    assert_bulk_transfer(&hosts[0], &hosts[2]);
+    for address in [IpAddr::from(hosts[2].pod_address), "fd00:244:0:2::2".parse().unwrap()] {
+        let [sender, receiver] = [&hosts[0], &hosts[2]].map(|host| {
+            let any = if address.is_ipv4() { "0.0.0.0:7000" } else { "[::]:7000" };
+            netns::run_in(&host.pod.netns, || UdpSocket::bind(any).unwrap()).unwrap()
+        });
+        receiver.set_nonblocking(true).unwrap();
+        for len in [1350, 4000] {
+            let (sent, mut buffer) = (vec![7_u8; len], [0_u8; 4096]);
+            wait_until("a large datagram arrives", || {
+                sender.send_to(&sent, (address, 7000)).is_ok()
+                    && receiver.recv(&mut buffer).is_ok_and(|it| buffer[..it] == sent[..])
+            });
+        }
+    }
+    assert_eq!(netns::run_in(&router.netns, count_created_fragments).unwrap(), 0);
+    tear_down(hosts);
+}
+
+/// 0.2 cannot use a device whose offloads are on.
+#[test]
+fn device_does_not_persist_while_it_has_offloads() {
+    if !is_root() {
+        return;
+    }
+    let details = || {
+        let output = std::process::Command::new("ip").args(["-d", "link", "show", "t0"]).output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    let check = || {
+        let event_loop = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+        let _entered = event_loop.enter();
+        kactor_tunnel::create_device("t0").unwrap();
+        let forwarder = kactor_tunnel::Forwarder::open("t0").unwrap();
+        assert!(forwarder.has_offloads() && details().contains("persist off"), "{}", details());
+        drop(forwarder);
+        assert!(details().contains("persist on"), "{}", details());
+    };
+    netns::run_in(&new_namespace().netns, check).unwrap();
+}
+
 #[test]
 fn restarted_host_is_rejected_until_new_key_is_known() {
     if !is_root() {
