@@ -53,16 +53,31 @@ impl PathKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PathChoice {
     pub path: PathKind,
+    /// Equals `path`, except that IPv6 has no direct routes and then needs a choice of its own.
+    pub ipv6_path: PathKind,
     /// The candidates up to this one can send and receive.
     pub open_up_to: PathKind,
+    /// VXLAN has worked since it was opened. Until then, only probes need to pass.
+    pub has_vxlan_worked: bool,
     pub is_mtu_reduced: bool,
     /// The peer has asked this host to relay.
     pub is_relay_client: bool,
 }
 
 impl PathChoice {
+    pub fn tunnels_only_ipv6(&self) -> bool {
+        self.ipv6_path == PathKind::Tunnel && self.path != PathKind::Tunnel
+    }
+
     pub fn new(path: PathKind) -> Self {
-        Self { path, open_up_to: path, is_mtu_reduced: false, is_relay_client: false }
+        Self {
+            path,
+            ipv6_path: path,
+            open_up_to: path,
+            has_vxlan_worked: path == PathKind::Vxlan,
+            is_mtu_reduced: false,
+            is_relay_client: false,
+        }
     }
 }
 
@@ -73,6 +88,7 @@ pub struct PathOptions {
     pub candidates: Vec<PathKind>,
     /// False if the peer runs 0.2 or is known to be down.
     pub is_probed: bool,
+    pub has_ipv6: bool,
     /// What the kernel has now.
     pub installed: PathChoice,
 }
@@ -88,6 +104,7 @@ impl PathOptions {
 pub enum PathHealth {
     Silent,
     OnlySmallPackets,
+    OnlyIpv4,
     Testing,
     Untested,
     Working,
@@ -98,6 +115,7 @@ impl PathHealth {
         match self {
             Self::Silent => "no answer",
             Self::OnlySmallPackets => "loses large packets",
+            Self::OnlyIpv4 => "carries only IPv4",
             Self::Testing => "testing",
             Self::Untested => "untested",
             Self::Working => "works",

@@ -23,7 +23,9 @@ use crate::cidr::IpFamily;
 use crate::conntrack::{self, kernel};
 use crate::links::remote::{self, TunnelEndpoint};
 use crate::nft::TableId;
-use crate::nft::table::peers::{self, PeerRules};
+use crate::nft::fingerprint::{self, TableFingerprint};
+use crate::nft::table::peers::{self, PeerRules, VxlanGuard};
+use crate::paths::PathKind;
 use crate::routes::host_paths::PathPeers;
 use crate::routes::{self, LocalNetworks, PodRoutes, encrypted};
 use crate::{links, nft};
@@ -43,7 +45,7 @@ pub(super) struct PeerState {
     tunnel_routes: watch::Sender<encrypted::EncryptedRoutes>,
     is_tunnel_started: AtomicBool,
     /// Remembered because every write makes the firewall task read all of nftables again.
-    written_rules: Mutex<Option<PeerRules>>,
+    written_rules: Mutex<Option<(PeerRules, TableFingerprint)>>,
 }
 
 /// The routes that were last written to the kernel.
@@ -98,8 +100,15 @@ impl RoutePlan {
             let flannel = routes.flannel.iter().flat_map(|it| it.tunneled.values());
             rules.vxlan_hosts =
                 hosts.map(|it| it.host).chain(flannel.map(|it| it.public_ip)).collect();
-            rules.restricted_vni =
-                (has_hosts && !routes.accepts_any_vxlan_source).then_some(endpoint.vni);
+            let working = routes.paths.values().filter(|it| {
+                it.options.installed.has_vxlan_worked && it.options.is_open(PathKind::Vxlan)
+            });
+            rules.vxlan_guard =
+                (has_hosts && !routes.accepts_any_vxlan_source).then(|| VxlanGuard {
+                    vni: endpoint.vni,
+                    pod_cidr: endpoint.pod_cidr,
+                    working_hosts: working.map(|it| it.host).collect(),
+                });
             rules.fallback_source = routes.fallback.is_enabled().then_some(endpoint.pod_cidr);
         }
         rules
@@ -298,12 +307,13 @@ impl NodeNetwork {
         endpoint: &TunnelEndpoint,
         desired: &AppliedRoutes,
     ) -> Result<(), NodeNetworkError> {
-        let rules = desired.routes.peer_rules(endpoint);
+        let table = self.names.peers_table();
+        let current = (desired.routes.peer_rules(endpoint), fingerprint::read(&table, "input")?);
         let mut written = self.peer_state.written_rules.lock();
-        let is_outdated = desired.are_nodes_synced && written.as_ref() != Some(&rules);
-        if is_outdated || !nft::exists(&self.names.peers_table())? {
-            peers::replace(&self.names, &rules)?;
-            *written = Some(rules);
+        let is_outdated = desired.are_nodes_synced && written.as_ref() != Some(&current);
+        if is_outdated || !nft::exists(&table)? {
+            peers::replace(&self.names, &current.0)?;
+            *written = Some((current.0, fingerprint::read(&table, "input")?));
         }
         Ok(())
     }
@@ -433,7 +443,7 @@ impl Task for RouteSync {
     async fn changed(&mut self) {
         let (network, [peers, encrypted, dns]) = (&*self.network, &mut self.monitors);
         tokio::select! { biased;
-            () = peers.wait_for_damage(network) => *network.peer_state.written_rules.lock() = None,
+            () = peers.wait_for_damage(network) => {}
             () = encrypted.wait_for_damage(network) => {}
             () = dns.wait_for_damage(network) => {}
             () = network.routes_lost.notified() => {}

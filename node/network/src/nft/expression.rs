@@ -49,6 +49,11 @@ pub enum PacketField {
     TcpFlags,
     /// The network identifier in a VXLAN header that follows a UDP header.
     VxlanVni,
+    /// Bytes of the Ethernet frame inside a VXLAN packet.
+    VxlanFrame {
+        offset: u32,
+        len: u32,
+    },
     /// The first byte of the destination MAC address. Its lowest bit is set for multicast and broadcast.
     FirstMacByte,
 }
@@ -212,6 +217,7 @@ impl RuleBuilder<'_, '_> {
             (PacketField::ArpSender, _) => (1, 14, 4),
             (PacketField::TcpFlags, _) => (2, 13, 1),
             (PacketField::VxlanVni, _) => (2, 12, 3),
+            (PacketField::VxlanFrame { offset, len }, _) => (2, 16 + offset, len),
             (PacketField::FirstMacByte, _) => (0, 0, 1),
         };
         self.add("payload", |it| {

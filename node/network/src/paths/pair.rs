@@ -1,5 +1,6 @@
 //! The state machine of one pair of hosts. A *round* sends a probe of each size on the path in use and on all better
-//! ones, and also on worse ones while the path in use is silent.
+//! ones, and also on worse ones while the path in use is silent. VXLAN and the tunnel carry both IP families inside
+//! IPv4, so their probes count for IPv6 too.
 
 use std::time::Duration;
 
@@ -50,6 +51,9 @@ pub(super) struct PairState {
     candidates: Vec<PathKind>,
     is_probed: bool,
     path: PathKind,
+    /// Never better than `path`.
+    ipv6_path: PathKind,
+    best_for_ipv6: PathKind,
     probe_up_to: PathKind,
     /// Indexed by `PathKind`.
     streaks: [Streak; 3],
@@ -57,6 +61,7 @@ pub(super) struct PairState {
     full_size: Streak,
     is_mtu_reduced: bool,
     has_worked: bool,
+    has_vxlan_worked: bool,
     had_any_answer: bool,
     /// A worse path that the peer may still use, and when it is closed.
     previous_path: Option<(PathKind, Duration)>,
@@ -69,17 +74,23 @@ pub(super) struct PairState {
 
 impl PairState {
     pub(super) fn new(options: &PathOptions) -> Self {
-        let PathChoice { path, is_mtu_reduced, .. } = options.installed;
+        let PathChoice { path, ipv6_path, is_mtu_reduced, has_vxlan_worked, .. } =
+            options.installed;
         assert!(options.candidates.contains(&path));
+        let best_for_ipv6 = best_for_ipv6(options);
+        let ipv6_path = if path < best_for_ipv6 { ipv6_path.max(best_for_ipv6) } else { path };
         Self {
             candidates: options.candidates.clone(),
             is_probed: options.is_probed,
             path,
-            probe_up_to: path,
+            ipv6_path,
+            best_for_ipv6,
+            probe_up_to: ipv6_path,
             streaks: Default::default(),
             full_size: Streak::default(),
             is_mtu_reduced,
             has_worked: false,
+            has_vxlan_worked,
             had_any_answer: false,
             previous_path: None,
             relay_until: None,
@@ -89,21 +100,26 @@ impl PairState {
     }
 
     pub(super) fn has_options(&self, options: &PathOptions) -> bool {
-        self.candidates == options.candidates && self.is_probed == options.is_probed
+        self.candidates == options.candidates
+            && self.is_probed == options.is_probed
+            && self.best_for_ipv6 == best_for_ipv6(options)
     }
 
     pub(super) fn choice(&self) -> PathChoice {
         PathChoice {
             path: self.path,
+            ipv6_path: self.ipv6_path,
             open_up_to: self.previous_path.map_or(self.path, |it| it.0).max(self.probe_up_to),
+            has_vxlan_worked: self.has_vxlan_worked,
             is_mtu_reduced: self.is_mtu_reduced,
             is_relay_client: self.relay_until.is_some(),
         }
     }
 
     pub(super) fn health(&self) -> PathHealth {
-        match self.streak(self.path).lost {
+        match self.lost_rounds() {
             _ if !self.is_probed => PathHealth::Untested,
+            REPORT_ROUNDS.. if self.streak(self.path).lost < REPORT_ROUNDS => PathHealth::OnlyIpv4,
             REPORT_ROUNDS.. if self.had_any_answer => PathHealth::OnlySmallPackets,
             REPORT_ROUNDS.. => PathHealth::Silent,
             0 if self.has_worked => PathHealth::Working,
@@ -121,10 +137,14 @@ impl PairState {
 
     /// Whether the next few rounds may change the choice.
     pub(super) fn is_in_doubt(&self) -> bool {
-        match self.streak(self.path).lost {
-            0 => self.full_size.lost > 0 && !self.is_mtu_reduced,
-            lost => lost < REPORT_ROUNDS || self.best_answering(1).is_some(),
-        }
+        let may_leave = |path: PathKind, best: PathKind| match self.streak(path).lost {
+            0 => false,
+            lost => lost < REPORT_ROUNDS || self.best_answering(best, 1).is_some(),
+        };
+        let loses_full_size = self.streak(self.path).lost == 0 && self.full_size.lost > 0;
+        may_leave(self.path, PathKind::Direct)
+            || may_leave(self.ipv6_path, self.best_for_ipv6)
+            || (loses_full_size && !self.is_mtu_reduced)
     }
 
     pub(super) fn start_round(
@@ -133,7 +153,7 @@ impl PairState {
         random: &mut dyn FnMut() -> u64,
     ) -> &[SentProbe] {
         assert!(self.can_start_round(now));
-        let is_short = !self.has_worked && self.streak(self.path).lost < SHORT_ROUNDS;
+        let is_short = !self.has_worked && self.lost_rounds() < SHORT_ROUNDS;
         self.deadline = now + if is_short { TICK } else { ROUND_TIMEOUT };
         for &path in self.candidates.iter().filter(|it| **it <= self.probe_up_to) {
             for size in ProbeSize::ALL {
@@ -173,8 +193,16 @@ impl PairState {
         self.streaks[path as usize]
     }
 
-    fn best_answering(&self, rounds: i16) -> Option<PathKind> {
-        self.candidates.iter().copied().find(|it| self.streak(*it).answered >= rounds)
+    fn lost_rounds(&self) -> i16 {
+        self.streak(self.path).lost.max(self.streak(self.ipv6_path).lost)
+    }
+
+    /// Leaves out the candidates that are better than `best`.
+    fn best_answering(&self, best: PathKind, rounds: i16) -> Option<PathKind> {
+        self.candidates
+            .iter()
+            .copied()
+            .find(|it| *it >= best && self.streak(*it).answered >= rounds)
     }
 
     fn record_round(&mut self) {
@@ -192,27 +220,50 @@ impl PairState {
     }
 
     fn choose(&mut self, now: Duration) {
-        let replacement = if self.streak(self.path).lost >= SWITCH_ROUNDS {
-            self.best_answering(SWITCH_ROUNDS)
-        } else {
-            self.best_answering(RETURN_ROUNDS).filter(|it| *it < self.path)
+        let path = self.next_path(self.path, PathKind::Direct);
+        let ipv6_path = match path < self.best_for_ipv6 {
+            true => self.next_path(self.ipv6_path, self.best_for_ipv6),
+            false => path,
         };
-        if let Some(path) = replacement {
-            if path < self.path {
-                self.previous_path = Some((self.choice().open_up_to, now + LINGER));
-            }
-            (self.path, self.full_size, self.is_mtu_reduced) = (path, Streak::default(), false);
+        if ipv6_path < self.ipv6_path {
+            self.previous_path = Some((self.choice().open_up_to, now + LINGER));
         }
+        if path != self.path {
+            (self.full_size, self.is_mtu_reduced) = (Streak::default(), false);
+        }
+        (self.path, self.ipv6_path) = (path, ipv6_path);
         self.is_mtu_reduced |= self.full_size.lost >= REDUCE_MTU_ROUNDS;
         self.is_mtu_reduced &= self.full_size.answered < RETURN_ROUNDS;
-        let lost = self.streak(self.path).lost;
-        self.has_worked |= lost == 0;
-        let mut worse = self.candidates.iter().copied().filter(|it| *it > self.path);
-        let fallback = match lost {
+        self.has_worked |= self.lost_rounds() == 0;
+        self.probe_up_to = self.worst_to_probe(path).max(self.worst_to_probe(ipv6_path));
+        self.has_vxlan_worked |= self.streak(PathKind::Vxlan).answered > 0;
+        self.has_vxlan_worked &= self.choice().open_up_to >= PathKind::Vxlan;
+    }
+
+    fn next_path(&self, current: PathKind, best: PathKind) -> PathKind {
+        let replacement = if self.streak(current).lost >= SWITCH_ROUNDS {
+            self.best_answering(best, SWITCH_ROUNDS)
+        } else {
+            self.best_answering(best, RETURN_ROUNDS).filter(|it| *it < current)
+        };
+        replacement.unwrap_or(current)
+    }
+
+    fn worst_to_probe(&self, current: PathKind) -> PathKind {
+        let mut worse = self.candidates.iter().copied().filter(|it| *it > current);
+        let fallback = match self.streak(current).lost {
             TRY_ALL_ROUNDS.. => worse.next_back(),
             SWITCH_ROUNDS..TRY_ALL_ROUNDS => worse.next(),
             _ => None,
         };
-        self.probe_up_to = fallback.unwrap_or(self.path);
+        fallback.unwrap_or(current)
+    }
+}
+
+/// `Direct` means that there is no choice for IPv6.
+fn best_for_ipv6(options: &PathOptions) -> PathKind {
+    match options.has_ipv6 && options.candidates.contains(&PathKind::Vxlan) {
+        true => PathKind::Vxlan,
+        false => PathKind::Direct,
     }
 }

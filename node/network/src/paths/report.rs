@@ -36,7 +36,9 @@ impl PathReport {
         connections: &TunnelConnections,
     ) -> Self {
         let is_fallback = |peer: &PathPeer, choice: PathChoice| {
-            choice.is_mtu_reduced || Some(&choice.path) != peer.options.candidates.first()
+            choice.is_mtu_reduced
+                || choice.tunnels_only_ipv6()
+                || Some(&choice.path) != peer.options.candidates.first()
         };
         let mut results: Vec<_> = results.collect();
         results.sort_by_key(|it| (it.2.min(PathHealth::Testing), !is_fallback(it.0, it.1)));
@@ -52,6 +54,9 @@ impl PathReport {
                     path += &format!(", behind NAT at {seen}")
                 }
                 _ => {}
+            }
+            if choice.tunnels_only_ipv6() {
+                path += ", IPv6 by tunnel";
             }
             if choice.is_mtu_reduced {
                 path += &format!(", MTU {REDUCED_MTU}");

@@ -22,6 +22,7 @@ fn options(candidates: &[PathKind]) -> PathOptions {
     PathOptions {
         candidates: candidates.to_vec(),
         is_probed: true,
+        has_ipv6: false,
         installed: PathChoice::new(candidates[0]),
     }
 }
@@ -144,6 +145,40 @@ fn flapping_path_is_not_used_until_it_is_stable() {
     }
     model.run(70, OPEN);
     assert_eq!(model.run(1, OPEN), BTreeSet::from([Direct]));
+}
+
+#[test]
+fn ipv6_finds_its_own_path_and_leaves_ipv4_direct() {
+    let mut model = PairModel::default();
+    let dual_stack = PathOptions { has_ipv6: true, ..options(&PathKind::ALL) };
+    for end in &mut model.ends {
+        end.set_peers([(PEER, &dual_stack)].into_iter());
+    }
+    for (network, expected) in [
+        ([OPEN[0], [0; 2], [0; 2]], (Vxlan, PathHealth::OnlyIpv4)),
+        ([OPEN[0], [0; 2], OPEN[2]], (Tunnel, PathHealth::Working)),
+        (OPEN, (Vxlan, PathHealth::Working)),
+    ] {
+        assert_eq!(model.run(90, network), BTreeSet::from([Direct]));
+        for (choice, health) in [model.result(0), model.result(1)] {
+            assert_eq!((choice.ipv6_path, health), expected);
+        }
+    }
+}
+
+#[test]
+fn vxlan_is_trusted_only_after_an_answer_and_while_it_is_needed() {
+    let mut model = PairModel::new(1, &PathKind::ALL);
+    for (seconds, network, expected) in [
+        (30, [[0; 2]; 3], false),
+        (30, NAT, false),
+        (90, [[0; 2], OPEN[1], OPEN[2]], true),
+        (90, OPEN, true),
+        (400, OPEN, false),
+    ] {
+        model.run(seconds, network);
+        assert_eq!(model.result(0).0.has_vxlan_worked, expected, "{seconds} {network:?}");
+    }
 }
 
 #[test]

@@ -45,13 +45,17 @@ pub(super) fn describe(
 ) -> Option<(Ipv4Addr, PathPeer)> {
     let gateway = node.networks.first()?.ipv4_address_at(1)?;
     let (key, best) = (node.peering.path_key, *candidates.first()?);
-    let chosen = cache
-        .path_choices
-        .get(&gateway)
-        .filter(|it| key.is_some() && candidates.contains(&it.path));
+    let chosen = cache.path_choices.get(&gateway).filter(|it| {
+        key.is_some() && candidates.contains(&it.path) && candidates.contains(&it.ipv6_path)
+    });
+    let has_ipv6 = node.networks.iter().any(|it| it.family() == IpFamily::V6);
     let installed = chosen.copied().unwrap_or(PathChoice::new(best));
-    let options =
-        PathOptions { candidates, is_probed: key.is_some() && !node.peering.is_down, installed };
+    let options = PathOptions {
+        candidates,
+        is_probed: key.is_some() && !node.peering.is_down,
+        has_ipv6,
+        installed,
+    };
     let link = local.host_addresses.iter().find(|it| Some(it.link) == node.link);
     let link = link.map(|it| PathDevice { index: it.link, mtu: it.mtu });
     let relays_on_request = node.peering.is_relay && node.public_key.is_none();
@@ -121,19 +125,21 @@ fn add_routes(
     options: &PathOptions,
     out: &mut PodRoutes,
 ) {
-    let PathChoice { path, is_mtu_reduced, .. } = options.installed;
+    let PathChoice { path, ipv6_path, has_vxlan_worked, is_mtu_reduced, .. } = options.installed;
     let vxlan = VxlanPeer { host: node.host, next_hop_v4: node.next_hop_v4 };
     for &cidr in &node.networks {
         let link = node.link.filter(|_| cidr.family() == IpFamily::V4);
         let direct = link.map(|link| (cidr, DirectRoute { via: node.host, link }));
-        match path {
+        let family_path = if cidr.family() == IpFamily::V4 { path } else { ipv6_path };
+        match family_path {
             PathKind::Direct if direct.is_some() => out.direct.extend(direct),
-            PathKind::Direct | PathKind::Vxlan => {
-                out.accepts_any_vxlan_source |= direct.is_none();
-                out.tunneled.insert(cidr, vxlan);
-            }
+            PathKind::Direct | PathKind::Vxlan => out.tunneled.extend([(cidr, vxlan)]),
             PathKind::Tunnel => out.fallback.networks.extend([cidr]),
         }
+        // The peer may return to VXLAN before this host does.
+        let expects_vxlan = family_path != PathKind::Tunnel
+            || (has_vxlan_worked && options.is_open(PathKind::Vxlan));
+        out.accepts_any_vxlan_source |= direct.is_none() && expects_vxlan;
         if path != PathKind::Direct && options.is_open(PathKind::Direct) {
             out.standby_direct.extend(direct);
         }

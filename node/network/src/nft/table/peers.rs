@@ -1,6 +1,5 @@
 //! An nftables table that marks probes, and tunnel packets from the cluster's other nodes, so that the rules of
-//! `nft::forwarding` accept them in the host's firewall. It also keeps others away from a VXLAN device that is only a
-//! fallback.
+//! `nft::forwarding` accept them in the host's firewall. It also guards a VXLAN device that is only a fallback.
 //!
 //! A host may join with only the API port open. Without this table its pods would silently fail to reach pods on other
 //! hosts.
@@ -11,7 +10,7 @@ use std::net::Ipv4Addr;
 use super::encrypted::masquerade_foreign_sources;
 use super::{
     CompareOp, ElementValue, MetaKey, NftBatch, NftVerdict, PacketField, REG1, RuleBuilder,
-    SetType, TableWriter, create_table, delete_table, mark_connection,
+    SetType, TableWriter, create_table, delete_table, mark_connection, match_address,
 };
 use crate::cidr::Cidr;
 use crate::encryption;
@@ -25,12 +24,21 @@ use crate::paths::probe;
 pub struct PeerRules {
     pub vxlan_hosts: BTreeSet<Ipv4Addr>,
     pub tunnel_hosts: BTreeSet<Ipv4Addr>,
-    /// A VNI that only `vxlan_hosts` may send to.
-    pub restricted_vni: Option<u32>,
+    pub vxlan_guard: Option<VxlanGuard>,
     /// This node's gateway address, if there are hosts to probe.
     pub probe_address: Option<Ipv4Addr>,
     /// This node's pod CIDR, if the encrypted tunnel is open as a fallback.
     pub fallback_source: Option<Cidr>,
+}
+
+/// VXLAN is not authenticated, and any silence of a peer opens it. So `vxlan_hosts` may send only probes, and nothing
+/// may reach an address outside the pod CIDR.
+#[derive(Debug, PartialEq, Eq)]
+pub struct VxlanGuard {
+    pub vni: u32,
+    pub pod_cidr: Cidr,
+    /// The hosts that may also send to pods.
+    pub working_hosts: BTreeSet<Ipv4Addr>,
 }
 
 /// Replaces the table, or deletes it if there are no rules.
@@ -48,6 +56,9 @@ pub fn replace(names: &NetworkNames, rules: &PeerRules) -> Result<(), NftError> 
         admit_hosts(&mut table, rules);
         if let Some(address) = rules.probe_address {
             admit_probes(&mut table, address);
+            if let Some(guard) = &rules.vxlan_guard {
+                guard_vxlan(&mut table, guard, address);
+            }
         }
         if let Some(pod_cidr) = rules.fallback_source {
             masquerade_foreign_sources(&mut table, names, pod_cidr);
@@ -58,30 +69,62 @@ pub fn replace(names: &NetworkNames, rules: &PeerRules) -> Result<(), NftError> 
 
 fn admit_hosts(table: &mut TableWriter<'_>, rules: &PeerRules) {
     table.chain("input", Some(("filter", 1, -300)));
-    let set_type = SetType { key: table.address_type(), data: None };
     for (set, port, hosts) in [
         ("peers", TUNNEL_PORT, &rules.vxlan_hosts),
         ("encrypted-peers", encryption::PORT, &rules.tunnel_hosts),
     ] {
-        let elements: Vec<_> =
-            hosts.iter().map(|it| (it.octets().to_vec(), ElementValue::None)).collect();
-        table.set(set, &set_type, &elements);
+        write_hosts(table, set, hosts);
         table.rule("input", |it| {
             match_udp_port(it, port);
             mark_connection(it.payload(PacketField::Source, REG1).in_set(set, REG1));
         });
     }
-    if let Some(vni) = rules.restricted_vni {
-        table.rule("input", |it| {
-            match_udp_port(it, TUNNEL_PORT);
-            it.payload(PacketField::Source, REG1).in_set("peers", REG1).verdict(NftVerdict::Accept);
-        });
-        table.rule("input", |it| {
-            match_udp_port(it, TUNNEL_PORT);
-            it.payload(PacketField::VxlanVni, REG1);
-            it.compare(REG1, CompareOp::Equal, &vni.to_be_bytes()[1..]).verdict(NftVerdict::Drop);
-        });
-    }
+}
+
+fn write_hosts(table: &mut TableWriter<'_>, set: &str, hosts: &BTreeSet<Ipv4Addr>) {
+    let set_type = SetType { key: table.address_type(), data: None };
+    let elements: Vec<_> =
+        hosts.iter().map(|it| (it.octets().to_vec(), ElementValue::None)).collect();
+    table.set(set, &set_type, &elements);
+}
+
+/// The rules look into the outer packet, because no later hook knows which host has sent it.
+fn guard_vxlan(table: &mut TableWriter<'_>, guard: &VxlanGuard, gateway: Ipv4Addr) {
+    const CHAIN: &str = "vxlan-guard";
+    const ETHER_TYPE: u32 = 12;
+    const PROTOCOL: u32 = 23;
+    const DESTINATION: u32 = 30;
+    const DESTINATION_PORT: u32 = 36;
+    let match_frame = |rule: &mut RuleBuilder<'_, '_>, offset: u32, bytes: &[u8]| {
+        rule.payload(PacketField::VxlanFrame { offset, len: bytes.len() as u32 }, REG1);
+        rule.compare(REG1, CompareOp::Equal, bytes);
+    };
+    write_hosts(table, "working-peers", &guard.working_hosts);
+    table.chain(CHAIN, None);
+    table.rule("input", |it| {
+        match_udp_port(it, TUNNEL_PORT);
+        it.payload(PacketField::VxlanVni, REG1);
+        it.compare(REG1, CompareOp::Equal, &guard.vni.to_be_bytes()[1..]);
+        it.verdict(NftVerdict::Goto(CHAIN));
+    });
+    table.rule(CHAIN, |it| {
+        it.payload(PacketField::Source, REG1).in_set("working-peers", REG1);
+        match_frame(it, ETHER_TYPE, &[0x08, 0x00]); // IPv4
+        let destination = PacketField::VxlanFrame { offset: DESTINATION, len: 4 };
+        match_address(it, destination, guard.pod_cidr, CompareOp::Equal);
+        it.verdict(NftVerdict::Accept);
+    });
+    table.rule(CHAIN, |it| {
+        it.payload(PacketField::Source, REG1).in_set("peers", REG1);
+        match_frame(it, ETHER_TYPE, &[0x08, 0x00, 0x45]); // IPv4 without options
+        match_frame(it, PROTOCOL, &[Protocol::Udp.number()]);
+        match_frame(it, DESTINATION, &gateway.octets());
+        match_frame(it, DESTINATION_PORT, &probe::PORT.to_be_bytes());
+        it.verdict(NftVerdict::Accept);
+    });
+    table.rule(CHAIN, |it| {
+        it.verdict(NftVerdict::Drop);
+    });
 }
 
 fn admit_probes(table: &mut TableWriter<'_>, address: Ipv4Addr) {
@@ -109,4 +152,60 @@ fn match_udp_port(rule: &mut RuleBuilder<'_, '_>, port: u16) {
     rule.meta(MetaKey::Protocol, REG1).compare(REG1, CompareOp::Equal, &[Protocol::Udp.number()]);
     rule.payload(PacketField::DestinationPort, REG1);
     rule.compare(REG1, CompareOp::Equal, &port.to_be_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::links::tests::in_test_namespace;
+
+    const GATEWAY: [u8; 4] = [10, 244, 0, 1];
+    const POD: [u8; 4] = [10, 244, 0, 2];
+
+    /// A UDP packet inside VXLAN, with only the fields that the rules read.
+    fn vxlan_packet(vni: u8, destination: [u8; 4], port: u16) -> [u8; 50] {
+        let mut packet = [0; 50];
+        (packet[6], packet[20], packet[22], packet[31]) = (vni, 0x08, 0x45, 17);
+        packet[38..42].copy_from_slice(&destination);
+        packet[44..46].copy_from_slice(&port.to_be_bytes());
+        packet
+    }
+
+    #[test]
+    fn fallback_vxlan_admits_only_what_each_host_needs() {
+        in_test_namespace(&[], &[], || {
+            let [working, tested, stranger] = [2, 3, 4].map(|it| Ipv4Addr::new(127, 0, 0, it));
+            let pod_cidr = "10.244.0.0/24".parse().unwrap();
+            let rules = PeerRules {
+                vxlan_hosts: [working, tested].into(),
+                vxlan_guard: Some(VxlanGuard { vni: 7, pod_cidr, working_hosts: [working].into() }),
+                probe_address: Some(GATEWAY.into()),
+                ..PeerRules::default()
+            };
+            replace(&NetworkNames::for_node("a"), &rules).unwrap();
+            let address = (Ipv4Addr::LOCALHOST, TUNNEL_PORT);
+            let device = UdpSocket::bind(address).unwrap();
+            device.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+            // A packet that wrongly passes is received in place of the next admitted one.
+            for (sender, packet, is_admitted) in [
+                (stranger, vxlan_packet(7, GATEWAY, probe::PORT), false),
+                (tested, vxlan_packet(7, POD, probe::PORT), false),
+                (tested, vxlan_packet(7, GATEWAY, 53), false),
+                (working, vxlan_packet(7, [192, 0, 2, 1], 53), false),
+                (working, vxlan_packet(7, POD, 53), true),
+                (tested, vxlan_packet(7, GATEWAY, probe::PORT), true),
+                (stranger, vxlan_packet(1, POD, 53), true),
+            ] {
+                UdpSocket::bind((sender, 0)).unwrap().send_to(&packet, address).unwrap();
+                if is_admitted {
+                    let mut received = [0; 50];
+                    device.recv(&mut received).unwrap();
+                    assert_eq!(received, packet, "from {sender}");
+                }
+            }
+        });
+    }
 }

@@ -120,7 +120,11 @@ fn nft_loads_the_ruleset_that_it_lists() {
         let rules = peers::PeerRules {
             vxlan_hosts: [host].into(),
             tunnel_hosts: [host].into(),
-            restricted_vni: Some(0x12_3456),
+            vxlan_guard: Some(peers::VxlanGuard {
+                vni: 0x12_3456,
+                pod_cidr: networks[0],
+                working_hosts: [host].into(),
+            }),
             probe_address: Some(host),
             fallback_source: Some(networks[0]),
         };
