@@ -16,13 +16,14 @@ use std::path::Path;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
 
-use self::route_socket::{KernelRoute, NetworkInterface, RouteMark, RouteSocket};
+use self::route_socket::{KernelRoute, NetworkInterface, RouteSocket};
 use crate::cidr::{Cidr, IpFamily};
 use crate::default_route;
 use crate::names::{NetworkNames, completion_mark};
 use crate::netns::{self, NetnsError};
 
 pub mod announced;
+pub mod bridge_repair;
 pub mod foreign;
 pub mod host_sysctls;
 pub mod ipv6;
@@ -133,26 +134,6 @@ fn route_services(
     let service_route = KernelRoute::new(bridge.service_cidr, None, source);
     netlink.add_route(index, &service_route)?;
     set_sysctl(host_sysctls::IP_FORWARD, "1")
-}
-
-/// Adds the bridge's IPv4 routes again if they are gone, and returns whether any was.
-pub fn restore_bridge_routes(
-    names: &NetworkNames,
-    pod_cidr: Cidr,
-    service_cidr: Cidr,
-) -> Result<bool, LinkError> {
-    let mut netlink = RouteSocket::open()?;
-    let Some(bridge) = netlink.link(&names.bridge)?.filter(|it| it.is_up) else { return Ok(false) };
-    let mut was_missing = false;
-    for (cidr, protocol) in [(pod_cidr, libc::RTPROT_KERNEL), (service_cidr, libc::RTPROT_STATIC)] {
-        let mark = RouteMark { protocol, metric: 0 };
-        if !netlink.routes(mark)?.iter().any(|it| it.1.destination == cidr) {
-            let route = KernelRoute::new(cidr, None, pod_cidr.address_at(1));
-            netlink.add_route(bridge.index, &KernelRoute { mark: Some(mark), ..route })?;
-            was_missing = true;
-        }
-    }
-    Ok(was_missing)
 }
 
 /// Brings up a pod's loopback interface, which CNI plugins leave to the runtime.

@@ -107,13 +107,16 @@ impl NetworkNames {
     }
 
     pub fn owns_link(&self, name: &str) -> bool {
-        let pod_prefixes = [&self.pod_link_prefix, &self.legacy_pod_link_prefix];
         name == self.bridge
             || name == self.tunnel
             || name == self.encrypted_tunnel
             || name == self.flannel_tunnel
-            || (name.len() == LINK_NAME_LEN_MAX
-                && pod_prefixes.iter().any(|it| name.starts_with(*it)))
+            || self.is_pod_link(name)
+    }
+
+    pub(crate) fn is_pod_link(&self, name: &str) -> bool {
+        let prefixes = [&self.pod_link_prefix, &self.legacy_pod_link_prefix];
+        name.len() == LINK_NAME_LEN_MAX && prefixes.iter().any(|it| name.starts_with(*it))
     }
 }
 

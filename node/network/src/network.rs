@@ -37,11 +37,10 @@ use crate::dns::zone::{ClusterDomainError, DNS_INDEX, DnsZone};
 use crate::dns::{DNS_PORT, DnsServer};
 use crate::encryption::{self, EncryptionSettings};
 use crate::ipam::{HostPortMapping, PodIpam};
-use crate::links::{self, BridgeConfig};
 use crate::names::NetworkNames;
 use crate::nft::forwarding::FirewallRuleWriter;
 use crate::ruleset::RuleContext;
-use crate::{atomic_file, nft};
+use crate::{atomic_file, links, nft};
 
 pub use self::dns_delegation::ZoneFeed;
 use self::encryption_status::EncryptionReporter;
@@ -53,6 +52,7 @@ use self::policy_sync::PolicySync;
 use self::problems::NetworkProblems;
 use self::route_sync::PeerState;
 
+mod bridge;
 mod cluster_dns;
 mod cni_mode;
 mod conntrack_cleanup;
@@ -394,19 +394,7 @@ impl NodeNetwork {
             Some(current) => current,
             None => self.load_ipam(cidr)?.with_ipv6(cidr6)?,
         };
-        let bridge = BridgeConfig {
-            gateway: ipam.gateway(),
-            pod_cidr: cidr,
-            service_cidr: self.service_cidr,
-            dns_address: self.dns_address,
-            serves_dns: self.serves_dns(),
-        };
-        links::set_up_bridge(&self.names, &bridge)?;
-        if let (Some(gateway), Some(pod_cidr6), Some(service_cidr6)) =
-            (ipam.gateway6(), cidr6, self.service_cidr6)
-        {
-            links::ipv6::set_up_bridge(&self.names, gateway, pod_cidr6, service_cidr6)?;
-        }
+        self.set_up_bridge(&ipam)?;
         // Do not overwrite leases that were allocated in the meantime.
         self.ipam().get_or_insert(ipam);
         self.enforce_encryption()?;

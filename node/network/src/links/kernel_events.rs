@@ -1,4 +1,4 @@
-//! Receives the kernel's notifications about routes, forwarding and nftables. They only say what to check again.
+//! Receives the kernel's notifications about links, routes, forwarding and nftables. They only say what to check again.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,8 +10,8 @@ use tokio::io::unix::AsyncFd;
 
 use super::remote::PROTOCOL;
 
-/// RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV6_ROUTE, RTNLGRP_IPV4_NETCONF and RTNLGRP_IPV6_NETCONF.
-const ROUTE_GROUPS: [u32; 4] = [7, 11, 24, 25];
+/// RTNLGRP_LINK, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV6_ROUTE, RTNLGRP_IPV4_NETCONF and RTNLGRP_IPV6_NETCONF.
+const ROUTE_GROUPS: [u32; 5] = [1, 7, 11, 24, 25];
 const NFTABLES_GROUP: u32 = 7;
 const HEADER_BYTES: usize = 16;
 const NEW_NETCONF: u16 = 80;
@@ -98,11 +98,12 @@ fn classify(message_type: u16, payload: &[u8], own_table: &str) -> Option<Kernel
     match (message_type, family, table, protocol) {
         // The kernel silently drops the routes of an interface that goes down or away. It only reports the interface's
         // own routes, which DHCP clients such as dhcpcd add themselves.
-        (libc::RTM_DELROUTE, _, _, PROTOCOL)
-        | (libc::RTM_DELROUTE, IPV4, _, libc::RTPROT_KERNEL | libc::RTPROT_STATIC)
+        (libc::RTM_DELROUTE, _, _, PROTOCOL | libc::RTPROT_STATIC)
+        | (libc::RTM_DELROUTE, IPV4, _, libc::RTPROT_KERNEL)
         | (libc::RTM_NEWROUTE, IPV4, libc::RT_TABLE_MAIN, libc::RTPROT_KERNEL | DHCP) => {
             Some(KernelChange::Routes)
         }
+        (libc::RTM_NEWLINK, ..) if is_own_device_down(payload) => Some(KernelChange::Routes),
         (NEW_NETCONF, ..) => Some(KernelChange::Sysctls),
         (NFT_NEW_TABLE..=NFT_DELETE_RULE, ..) if name.starts_with(own_table.as_bytes()) => {
             Some(KernelChange::OwnTables)
@@ -110,6 +111,12 @@ fn classify(message_type: u16, payload: &[u8], own_table: &str) -> Option<Kernel
         (NFT_NEW_TABLE..=NFT_DELETE_RULE, ..) => Some(KernelChange::ForeignTables),
         _ => None,
     }
+}
+
+/// The name is the first attribute after `ifinfomsg`. Those of the bridge and the tunnels start with `k`.
+fn is_own_device_down(payload: &[u8]) -> bool {
+    let Some(&[a, b, c, d, .., initial]) = payload.get(8..21) else { return false };
+    initial == b'k' && i32::from_ne_bytes([a, b, c, d]) & libc::IFF_UP == 0
 }
 
 #[cfg(test)]

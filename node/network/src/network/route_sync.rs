@@ -222,6 +222,7 @@ impl NodeNetwork {
                 TableMonitor::new(&network, &network.names.dns_table(), "prerouting"),
             ],
             n_routes: 0,
+            is_bridge_damaged: false,
             applied: None,
             resync_at: Duration::ZERO,
             failing_since: None,
@@ -380,23 +381,27 @@ struct RouteSync {
     monitors: [TableMonitor; 3],
     /// How many routes the kernel had after the last write.
     n_routes: usize,
+    /// Stays set until a repair is complete, because half of one looks intact.
+    is_bridge_damaged: bool,
     /// A fixed time, because in a large cluster constant changes would postpone a timer forever.
     resync_at: Duration,
     failing_since: Option<Duration>,
 }
 
 impl RouteSync {
-    /// Also restores the routes that `sync_routes` does not write.
-    fn report_lost_routes(&self) -> Result<(), links::LinkError> {
+    /// Reports what is gone, and restores what `sync_routes` does not write.
+    fn check_for_losses(&mut self) -> Result<(), links::LinkError> {
         let network = &self.network;
         if self.n_routes > 0 && remote::count_routes(&network.names)? < self.n_routes {
             network.report_repair("the routes to other nodes' pods");
         }
-        let pod_cidr = network.ipam().as_ref().map(|it| it.cidr());
-        if let Some(pod_cidr) = pod_cidr
-            && links::restore_bridge_routes(&network.names, pod_cidr, network.service_cidr)?
-        {
-            network.report_repair("the routes to local pods and Services");
+        let Some(ipam) = network.ipam().clone() else { return Ok(()) };
+        self.is_bridge_damaged |= !network.is_bridge_intact(&ipam)?;
+        if self.is_bridge_damaged {
+            network.report_repair("the bridge of the local pods and its routes");
+            network.set_up_bridge(&ipam)?;
+            self.is_bridge_damaged = false;
+            network.request_service_sync(); // A new bridge lacks `route_localnet`.
         }
         Ok(())
     }
@@ -404,9 +409,9 @@ impl RouteSync {
 
 impl Task for RouteSync {
     async fn activate(&mut self) -> TaskResult {
-        let (network, now) = (&self.network, self.network.env.monotonic());
         let mut applied = self.applied.take();
-        let checked = if applied.is_none() { self.report_lost_routes() } else { Ok(()) };
+        let checked = if applied.is_none() { self.check_for_losses() } else { Ok(()) };
+        let (network, now) = (&self.network, self.network.env.monotonic());
         if now >= self.resync_at {
             self.resync_at = now + RESYNC_INTERVAL;
             applied = applied.filter(AppliedRoutes::is_empty);

@@ -67,7 +67,7 @@ impl NodeNetwork {
         }
         let rules = change.after;
         if family == IpFamily::V4
-            && (!is_incremental || rules != change.before)
+            && (!is_incremental || rules != change.before || rules.serves_loopback())
             && let Err(error) = links::set_route_localnet(&self.names, rules.serves_loopback())
         {
             tracing::warn!(
