@@ -11,7 +11,7 @@ use kactor_json::Value;
 use kactor_model::hosts::is_kactor_version;
 use kactor_model::well_known::{
     CONTROL_PLANE_LABEL, DNS_ENDPOINT_ANNOTATION, FLANNEL_ANNOTATIONS, PATH_FALLBACKS_ANNOTATION,
-    PATH_KEY_ANNOTATION, POD_PATH_ANNOTATION,
+    PATH_KEY_ANNOTATION, POD_PATH_ANNOTATION, ROUTE_SOURCES_ANNOTATION,
 };
 use kactor_quic::packet_tunnel::PublicKey;
 use serde::Deserialize;
@@ -77,6 +77,8 @@ pub struct NodePeering {
     pub has_invalid_pin: bool,
     /// Known only of this host's own Node.
     pub path_fallbacks: Option<String>,
+    /// Likewise.
+    pub route_sources: Option<String>,
     /// The control plane has lost contact with the node.
     pub is_down: bool,
 }
@@ -120,6 +122,7 @@ impl NodePeering {
             pinned_path: pin.flatten(),
             has_invalid_pin: pin == Some(None),
             path_fallbacks: of_host(PATH_FALLBACKS_ANNOTATION).map(str::to_owned),
+            route_sources: of_host(ROUTE_SOURCES_ANNOTATION).map(str::to_owned),
             is_down: conditions.any(|it| it["type"] == "Ready" && it["status"] == "Unknown"),
         }
     }

@@ -97,6 +97,12 @@ impl BuiltInPod {
     }
 }
 
+/// Splits the value of `ROUTE_SOURCES_ANNOTATION`.
+pub fn route_sources(annotation: Option<&str>) -> impl Iterator<Item = &str> {
+    const ADDRESSES_MAX: usize = 16;
+    annotation.unwrap_or_default().split_terminator(',').take(ADDRESSES_MAX)
+}
+
 /// Returns the addresses of a host's proxy in the family of `pod_cidr`.
 ///
 /// The proxy has the network address. No version of kactor gives that to a pod, and unlike the gateway address, nothing

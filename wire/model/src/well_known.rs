@@ -68,6 +68,8 @@ pub const PATH_KEY_ANNOTATION: &str = "kactor.dev/path-key";
 pub const POD_PATH_ANNOTATION: &str = "kactor.dev/pod-path";
 /// On a Node: the first few hosts that it does not reach by the usual path, as text for people.
 pub const PATH_FALLBACKS_ANNOTATION: &str = "kactor.dev/path-fallbacks";
+/// On a Node: the addresses besides its InternalIP from which the host reaches other hosts' pods, with commas between.
+pub const ROUTE_SOURCES_ANNOTATION: &str = "kactor.dev/route-sources";
 /// The value of `--nat` on a Node's host, unless it is `off`.
 pub const NAT_ANNOTATION: &str = "kactor.dev/nat";
 /// Marks the Node of a control host. NodeRestriction forbids a node to set it.

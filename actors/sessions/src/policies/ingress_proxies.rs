@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kactor_cache::{ClusterCache, Node};
-use kactor_model::built_in_pods::{PROXY_NODE_LABELS, proxy_source};
+use kactor_model::built_in_pods::{PROXY_NODE_LABELS, proxy_source, route_sources};
+use kactor_model::well_known::ROUTE_SOURCES_ANNOTATION;
 use kactor_protocol::policies::PolicyChunk;
 
 use super::encode_chunk;
@@ -30,8 +31,7 @@ pub(super) fn encode(cache: &ClusterCache) -> Option<EncodedProxies> {
     let (mut nodes, mut sources) = (BTreeSet::new(), Vec::new());
     for node in hosts().filter(|it| has_proxy_label(it)) {
         nodes.insert(node.name().to_owned());
-        let addresses = || node.addresses.iter().map(String::as_str);
-        sources.extend(pod_cidrs(node).filter_map(|it| proxy_source(it, addresses())));
+        sources.extend(pod_cidrs(node).filter_map(|it| proxy_source(it, host_addresses(node))));
     }
     let destinations = hosts().flat_map(|it| pod_cidrs(it)).cloned().collect();
     (!sources.is_empty()).then(|| EncodedProxies {
@@ -45,8 +45,14 @@ pub(super) fn encode(cache: &ClusterCache) -> Option<EncodedProxies> {
 pub(super) fn has_changed(before: &Node, after: &Node) -> bool {
     before.is_kactor_host() != after.is_kactor_host()
         || has_proxy_label(before) != has_proxy_label(after)
-        || before.addresses != after.addresses
+        || host_addresses(before).ne(host_addresses(after))
         || pod_cidrs(before).ne(pod_cidrs(after))
+}
+
+/// The addresses from which the proxy would connect if it had none of its own.
+fn host_addresses(node: &Node) -> impl Iterator<Item = &str> {
+    let further = route_sources(node.meta.annotation(ROUTE_SOURCES_ANNOTATION));
+    node.addresses.iter().map(String::as_str).chain(further)
 }
 
 fn has_proxy_label(node: &Node) -> bool {

@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use kactor_json::{Value, json};
 use kactor_model::built_in_pods::{
     BuiltInPod, PROXY_LABELS_ANNOTATION, PROXY_NAMESPACE_ANNOTATION, PROXY_NODE_LABELS,
-    ProxyIdentityError, SYSTEM_NAMESPACE, proxy_source,
+    ProxyIdentityError, SYSTEM_NAMESPACE, proxy_source, route_sources,
 };
 use kactor_model::hosts::is_kactor_host;
 use kactor_model::labels::print_object;
+use kactor_model::well_known::ROUTE_SOURCES_ANNOTATION;
 use kactor_model::{json, meta};
 
 use super::advice::{NAMESPACE_NAME_LABEL, add_rule_command};
@@ -82,9 +83,10 @@ pub(crate) async fn explain_block(
 fn addresses(node: &Value) -> Vec<IpAddr> {
     let internal =
         json::list(node, "status.addresses").iter().filter(|it| it["type"] == "InternalIP");
-    let internal: Vec<&str> = internal.map(|it| json::text(it, "address")).collect();
+    let mut own: Vec<&str> = internal.map(|it| json::text(it, "address")).collect();
+    own.extend(route_sources(meta::annotation(node, ROUTE_SOURCES_ANNOTATION)));
     let cidrs = json::list(node, "spec.podCIDRs").iter();
-    let sources = cidrs.filter_map(|it| proxy_source(it.as_str()?, internal.iter().copied()));
+    let sources = cidrs.filter_map(|it| proxy_source(it.as_str()?, own.iter().copied()));
     sources.flat_map(|it| it.host_addresses.into_iter().chain([it.address])).collect()
 }
 

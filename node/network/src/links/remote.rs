@@ -219,6 +219,13 @@ pub fn path_device(name: &str) -> Result<Option<PathDevice>, LinkError> {
     Ok(RouteSocket::open()?.link(name)?.map(|it| PathDevice { index: it.index, mtu: it.mtu }))
 }
 
+/// Returns the source address that the kernel chooses for `destination`. It sends nothing.
+pub fn source_address(destination: Ipv4Addr) -> Option<IpAddr> {
+    let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((destination, TUNNEL_PORT)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
 pub fn count_routes(names: &NetworkNames) -> Result<usize, LinkError> {
     Ok(RouteSocket::open()?.routes(route_mark(names))?.len())
 }

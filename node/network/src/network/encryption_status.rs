@@ -5,13 +5,14 @@
 //! they no longer apply. A single host without encryption causes no requests.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_interfaces::{ControlPlaneClient, NetworkNodeClient, NoResponseError};
 use kactor_json::{Value, json};
 use kactor_model::well_known::{
-    PATH_FALLBACKS_ANNOTATION, PATH_KEY_ANNOTATION, POD_PATH_ANNOTATION,
+    PATH_FALLBACKS_ANNOTATION, PATH_KEY_ANNOTATION, POD_PATH_ANNOTATION, ROUTE_SOURCES_ANNOTATION,
 };
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
@@ -61,6 +62,8 @@ pub(super) struct EncryptionReporter {
     /// Repairs that have no Event yet.
     repairs: Mutex<BTreeSet<String>>,
     fallbacks: Mutex<Option<String>>,
+    /// The host's source addresses toward other hosts' pods. `None` until the routes are written.
+    pub(super) route_sources: Mutex<Option<BTreeSet<IpAddr>>>,
     pub(super) connections: Mutex<TunnelConnections>,
     pub(super) wake: Notify,
 }
@@ -143,6 +146,17 @@ impl NodeNetwork {
         self.cache().node_networks().any(|it| it.0 == self.config.node_name && test(&it.1.peering))
     }
 
+    /// An `ipBlock` with one of these addresses must admit the Ingress proxy, which would have it without source NAT.
+    fn route_sources_annotation(&self) -> Option<String> {
+        let sources = self.encryption_reporter.route_sources.lock().clone();
+        let cache = self.cache();
+        let (_, node) = cache.node_networks().find(|it| it.0 == self.config.node_name)?;
+        let Some(mut sources) = sources else { return node.peering.route_sources.clone() };
+        sources.retain(|it| !node.addresses.contains(it));
+        let texts: Vec<String> = sources.iter().map(IpAddr::to_string).collect();
+        (!texts.is_empty()).then(|| texts.join(","))
+    }
+
     async fn publish_key(
         &self,
         api: &NetworkNodeClient,
@@ -155,11 +169,13 @@ impl NodeNetwork {
         let answers_probes = self.cni.is_none() && (had_key || self.has_path_peers());
         let path_key = answers_probes.then(|| self.tunnel_key().public());
         let fallbacks = self.encryption_reporter.fallbacks.lock().clone();
+        let route_sources = self.route_sources_annotation();
         let is_outdated = |it: &NodeNetworkInfo| {
             it.public_key != key
                 || it.peering.nat != nat
                 || it.peering.path_key != path_key
                 || it.peering.path_fallbacks != fallbacks
+                || it.peering.route_sources != route_sources
         };
         if !self.cache().node_networks().any(|(name, it)| name == node && is_outdated(it)) {
             return Ok(());
@@ -171,6 +187,7 @@ impl NodeNetwork {
             json!({
                 KEY_ANNOTATION: key, NAT_ANNOTATION: nat,
                 PATH_KEY_ANNOTATION: path_key, PATH_FALLBACKS_ANNOTATION: fallbacks,
+                ROUTE_SOURCES_ANNOTATION: route_sources,
             }),
         )
         .await

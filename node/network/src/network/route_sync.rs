@@ -35,6 +35,7 @@ const TASK: TaskSpec =
         .quiet();
 /// A write can fail for a moment while an interface changes.
 const FAILURE_GRACE: Duration = Duration::from_secs(30);
+const SOURCE_LOOKUPS_MAX: usize = 256;
 const RESYNC_INTERVAL: Duration = Duration::from_secs(15);
 
 /// What connects this host to others, besides its routes.
@@ -293,6 +294,10 @@ impl NodeNetwork {
         }
         written?;
         if is_synced {
+            let peers = desired.routes.paths().keys().copied().take(SOURCE_LOOKUPS_MAX);
+            let sources = peers.filter_map(remote::source_address);
+            let sources = sources.filter(|it| !endpoint.pod_cidr.contains(*it)).collect();
+            *self.encryption_reporter.route_sources.lock() = Some(sources);
             let unencrypted = match &desired.routes {
                 RoutePlan::Unencrypted(routes) => Some(&**routes),
                 RoutePlan::Encrypted(_) => None,
