@@ -86,7 +86,12 @@ pub trait ClusterHandler: Send + Sync {
     fn has_valid_token(&self, body: &[u8]) -> bool;
 
     /// Handles a join request. The client is unauthenticated; the body is all that it has presented.
-    fn join(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'_, Result<Value, Status>>;
+    fn join(
+        &self,
+        body: Bytes,
+        source: IpAddr,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<Value, Status>>;
 
     /// Handles an administrator's request. The caller is already authorized.
     fn handle_request(

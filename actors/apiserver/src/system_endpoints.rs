@@ -214,11 +214,14 @@ impl ApiServer {
                 let body = self
                     .read_body_within(&request, cluster_handler::JOIN_BYTES_MAX, deadline)
                     .await?;
+                let source = request.connection.address.ip();
                 if !self.cluster_handler.has_valid_token(&body) {
-                    self.join_limiter
-                        .acquire(request.connection.address.ip(), self.env.monotonic())?;
+                    self.join_limiter.acquire(source, self.env.monotonic())?;
                 }
-                Ok(reply::json(200, &self.cluster_handler.join(body, request.deadline).await?))
+                Ok(reply::json(
+                    200,
+                    &self.cluster_handler.join(body, source, request.deadline).await?,
+                ))
             }
             _ => Err(method_not_allowed()),
         }

@@ -158,8 +158,9 @@ fn dry_run_and_preview_match_golden_files() {
         pod_cidr: "10.61.0.0/16".to_owned(),
         service_cidr: "10.62.0.0/16".to_owned(),
         pod_encryption: false,
+        behind_nat: false,
     };
     check(include_str!("formats/join-preview.2.json"), &preview);
-    let encrypting = JoinPreview { pod_encryption: true, ..preview };
+    let encrypting = JoinPreview { pod_encryption: true, behind_nat: true, ..preview };
     check(include_str!("formats/join-preview-encrypted.2.json"), &encrypting);
 }

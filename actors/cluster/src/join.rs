@@ -116,6 +116,9 @@ pub struct JoinPreview {
     /// Whether the cluster encrypts pod traffic.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pod_encryption: bool,
+    /// Whether other hosts cannot connect to the joining one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub behind_nat: bool,
 }
 
 /// The response to an accepted [`JoinRequest`].

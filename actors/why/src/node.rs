@@ -62,8 +62,12 @@ pub(crate) fn explain(node: &Value) -> Finding {
             .with_link(node, "not initialized");
     }
     let fallbacks = node["metadata"]["annotations"][PATH_FALLBACKS_ANNOTATION].as_str();
-    let paths =
+    let mut paths =
         fallbacks.map(|it| format!(" Its pods use fallback paths to {it}.")).unwrap_or_default();
+    if paths.contains("tunnel") {
+        paths += " The usual cause is a worker behind NAT. To keep LoadBalancer Services away from it, give it \
+                  --nat outbound, and all hosts --pod-encryption on.";
+    }
     match condition(node, "Ready", "True") {
         Some(_) => {
             Finding::healthy(format!("Node {name} is Ready and reports no problems.{paths}"))

@@ -34,6 +34,7 @@ mod host_network;
 mod hosts_status;
 mod ipv6_listener;
 mod join_handler;
+mod join_network;
 mod kubelet_names;
 mod membership;
 mod old_cluster;

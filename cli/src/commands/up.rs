@@ -103,6 +103,12 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
         let network = pod_network::validate(&dir, args.network, options.runtime)?;
         pod_encryption::validate(&dir, encryption, network)?;
     }
+    if options.nat == nat::Nat::Off && preview.as_ref().is_some_and(|it| it.behind_nat) {
+        print_line(
+            "this host is behind NAT, so it joins as a worker, and its pods need 8473/udp of the control hosts; to \
+             keep LoadBalancer Services away from it, add --nat outbound and use --pod-encryption on everywhere",
+        );
+    }
     reserved_space::release_if_disk_is_full(&check_env, &dir);
     let lock = dir.lock(&holder)?;
     dir.check_not_interrupted()?;

@@ -2,7 +2,7 @@
 //! everything about hosts is rejected.
 
 use std::future::ready;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use kactor_api::{Caller, Status, StatusReason};
@@ -106,7 +106,7 @@ impl ClusterHandler for ForkAdmin {
         false
     }
 
-    fn join(&self, _: Bytes, _: Deadline) -> BoxFuture<'_, Result<Value, Status>> {
+    fn join(&self, _: Bytes, _: IpAddr, _: Deadline) -> BoxFuture<'_, Result<Value, Status>> {
         Box::pin(ready(Err(Status::new(StatusReason::MethodNotAllowed, NO_HOSTS))))
     }
 

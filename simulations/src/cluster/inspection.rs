@@ -1,5 +1,7 @@
 //! A simulated host's admin endpoints: inspection for the REPL, and a join handler that rejects everything.
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
 use kactor_api::{Status, StatusReason};
 use kactor_apiserver::{
@@ -60,7 +62,7 @@ impl ClusterHandler for NoJoinHandler {
         false
     }
 
-    fn join(&self, _: Bytes, _: Deadline) -> BoxFuture<'_, Result<Value, Status>> {
+    fn join(&self, _: Bytes, _: IpAddr, _: Deadline) -> BoxFuture<'_, Result<Value, Status>> {
         self.reject()
     }
 

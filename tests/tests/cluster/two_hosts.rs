@@ -102,6 +102,10 @@ fn check_mismatch_is_reported_and_flag_persists(hosts: &mut TestHosts, kubectl: 
         let why = hosts.all()[0].kactor(&["why", "node/host-1"]);
         if why.stdout.contains(message) { Ok(()) } else { Err(why.combined()) }
     });
+    wait_until("`kactor status` reports the mismatch", || {
+        let problems = hosts.status(0)?["problems"].to_string();
+        if problems.contains(message) { Ok(()) } else { Err(problems) }
+    });
     let mut key = String::new();
     for flags in [&["--pod-encryption", "on"][..], &[]] {
         hosts.host(1).kill();

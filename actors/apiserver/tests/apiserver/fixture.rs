@@ -114,7 +114,12 @@ impl ClusterHandler for FakeCluster {
         body == b"valid-token"
     }
 
-    fn join(&self, body: bytes::Bytes, _: Deadline) -> BoxFuture<'_, Result<Value, Status>> {
+    fn join(
+        &self,
+        body: bytes::Bytes,
+        _: IpAddr,
+        _: Deadline,
+    ) -> BoxFuture<'_, Result<Value, Status>> {
         Box::pin(async move {
             match &*body {
                 b"valid-token" => Ok(json!({"welcome": true})),

@@ -39,7 +39,7 @@ impl HostNetwork for RealHostNetwork {
 }
 
 /// Never completes if the host is unreachable.
-async fn connect(address: SocketAddr) -> ProbeOutcome {
+pub(super) async fn connect(address: SocketAddr) -> ProbeOutcome {
     match TcpStream::connect(address).await.map_err(|it| it.kind()) {
         Ok(_) | Err(ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset) => {
             ProbeOutcome::Answered

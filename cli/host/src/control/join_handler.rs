@@ -5,7 +5,7 @@
 //! a join, because the decision goes through the Raft log.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use kactor_api::{Api, ServiceRange, Status, StatusReason};
 use kactor_apiserver::{ClusterHandler, ClusterRequest, HostMembership};
 use kactor_client::admin_api::checksum::ChecksumReport;
 use kactor_client::admin_api::tokens::{CreatedToken, TokenList, TokenSummary};
-use kactor_cluster::host::{HostRecord, HostRole, KeyHash, known_hosts};
+use kactor_cluster::host::{HostRecord, HostRole, KeyHash, NO_PORT, known_hosts};
 use kactor_cluster::join::{
     ControlCredentials, JoinPreview, JoinReply, JoinRequest, KubeletCredentials,
 };
@@ -41,9 +41,10 @@ use kactor_runtime::env::{Env, Executor};
 use kactor_store::MembershipControl;
 use kactor_streams::BoxFuture;
 
-use super::kubelet_names;
 use super::snapshot_requests::SnapshotRequests;
+use super::{join_network, kubelet_names};
 use crate::imported_settings::{IMPORTED_FIELD, ImportedSettings};
+use crate::network::pod_encryption::{self, PodEncryption};
 
 /// Maximum length of a host's explanation of why it cannot be a worker.
 const REASON_LEN_MAX: usize = 1000;
@@ -64,6 +65,7 @@ pub(super) struct JoinHandler {
     pub settings: SavedSettings,
     pub imported_settings: Option<ImportedSettings>,
     pub is_api_only: bool,
+    pub pod_encryption: Option<PodEncryption>,
     pub snapshots: SnapshotRequests,
 }
 
@@ -87,15 +89,26 @@ impl ClusterHandler for JoinHandler {
         self.records.token(id).is_some_and(|it| it.admits(&KeyHash::of(secret.as_bytes()), now))
     }
 
-    fn join(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'_, Result<Value, Status>> {
+    fn join(
+        &self,
+        body: Bytes,
+        source: IpAddr,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<Value, Status>> {
         Box::pin(async move {
             if self.is_api_only {
                 return Err(Status::bad_request(
                     "this cluster runs with --api-only, which allows only one host",
                 ));
             }
-            let request =
+            let mut request =
                 JoinRequest::parse(&body).map_err(|it| Status::bad_request(it.to_string()))?;
+            if self.has_valid_token(&body)
+                && self.may_become_worker(&request)
+                && join_network::is_behind_nat(&self.env, source, request.listen).await
+            {
+                request.listen.set_port(NO_PORT); // It joins as with `--nat outbound`.
+            }
             let node = request.node.clone();
             let log_rejection =
                 |status: &Status| tracing::warn!(%node, %status, "rejected join request");
@@ -174,6 +187,14 @@ impl JoinHandler {
         self.members.state().voters.into_iter().flatten().collect()
     }
 
+    /// Noticing a NAT must not turn a join into a rejection.
+    fn may_become_worker(&self, request: &JoinRequest) -> bool {
+        let token = split_credential(&request.token).ok().and_then(|it| self.records.token(it.0));
+        token.is_some_and(|it| it.role != TokenRole::Control)
+            && request.worker_unsupported_reason.is_none()
+            && self.records.host(&request.node).is_none_or(|it| it.role == HostRole::Worker)
+    }
+
     /// A caller without a valid token learns nothing here, and a name with a record is left to the rules for hosts.
     fn check_no_kubelet(&self, joining: &JoiningHost, token_id: &str) -> Result<(), Status> {
         let (token, now) = (self.records.token(token_id), self.env.wall());
@@ -202,7 +223,9 @@ impl JoinHandler {
         let role = self.records.preview_join(&joining_host, id, &self.voters(), deadline).await;
         Ok(JoinPreview {
             role: role.map_err(to_status)?,
-            pod_encryption: crate::network::pod_encryption::is_on(&self.env, &self.dir, None),
+            pod_encryption: pod_encryption::is_on(&self.env, &self.dir, self.pod_encryption)
+                || join_network::most_nodes_encrypt(&self.records),
+            behind_nat: request.listen.port() == NO_PORT,
             pod_cidr: self.pod_cidr.clone(),
             service_cidr: self.service_cidr.clone(),
         })

@@ -1,6 +1,7 @@
 //! Rejects the requests about hosts, because the API server of envtest has none.
 
 use std::future::ready;
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use kactor_api::Status;
@@ -65,7 +66,7 @@ impl ClusterHandler for NoHost {
         false
     }
 
-    fn join(&self, _: Bytes, _: Deadline) -> BoxFuture<'_, Result<Value, Status>> {
+    fn join(&self, _: Bytes, _: IpAddr, _: Deadline) -> BoxFuture<'_, Result<Value, Status>> {
         not_found()
     }
 

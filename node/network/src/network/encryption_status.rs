@@ -139,6 +139,7 @@ impl NodeNetwork {
             api: api.clone(),
             schedule: ReportSchedule::default(),
             reported_repairs: BTreeMap::new(),
+            lasting_mismatches: BTreeSet::new(),
         });
     }
 
@@ -224,11 +225,13 @@ struct EncryptionStatusSync {
     api: Arc<NetworkNodeClient>,
     schedule: ReportSchedule,
     reported_repairs: BTreeMap<String, Duration>,
+    /// The differences in encryption that have outlasted the start of a node.
+    lasting_mismatches: BTreeSet<String>,
 }
 
 impl Task for EncryptionStatusSync {
     async fn activate(&mut self) -> TaskResult {
-        let Self { network, api, schedule, reported_repairs } = self;
+        let Self { network, api, schedule, reported_repairs, lasting_mismatches } = self;
         let now = network.env.monotonic();
         reported_repairs.retain(|_, at| now < *at + REPAIR_EVENT_INTERVAL);
         let mut repairs = std::mem::take(&mut *network.encryption_reporter.repairs.lock());
@@ -251,14 +254,21 @@ impl Task for EncryptionStatusSync {
             format!("failed to update annotation {KEY_ANNOTATION} of node {node}: {reason}")
         });
         network.encryption_reporter.set_problem(ProblemSource::Key, error.clone());
-        let mut problems = BTreeSet::from_iter(mismatch_warnings(&network.cache(), node, key));
+        let mismatches = mismatch_warnings(&network.cache(), node, key);
+        let mut problems: BTreeSet<String> = mismatches.iter().cloned().collect();
         problems
             .extend(network.encryption_reporter.problems().values().take(PROBLEMS_MAX).cloned());
         for message in schedule.take_due(&problems, network.env.monotonic()) {
             tracing::warn!(error = %message, "some pods on other nodes are unreachable from this host");
             // Records a Warning Event with this reason.
             (api.warn)("PodsNotReached", &message);
+            lasting_mismatches.insert(message);
         }
+        lasting_mismatches.retain(|it| mismatches.contains(it));
+        // Control hosts speak for a node that cannot report it. Encrypting workers would only repeat them.
+        let reports_mismatch = key.is_none() || network.own_node_matches(|it| it.is_relay);
+        let mismatch = lasting_mismatches.first().filter(|_| reports_mismatch).cloned();
+        network.problems.set(NetworkComponent::Encryption, mismatch);
         if let Some(error) = error {
             return Err(TaskError::new(error));
         }

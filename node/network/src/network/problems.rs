@@ -13,6 +13,7 @@ pub(super) enum NetworkComponent {
     DnsUnderPlugin,
     NodePorts,
     Routes,
+    Encryption,
     Paths,
     PathPin,
     Dns,
