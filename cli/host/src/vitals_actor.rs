@@ -1,7 +1,7 @@
 //! The `vitals` actor, on every host. It tells `kactor status` on any host about this one's clock and disk.
 //!
 //! A leader with a frozen disk still commits through its followers, so nothing else would show it. Nothing is sent
-//! until somebody asks.
+//! until somebody asks. An idle cluster needs no test write, because the nodes' Leases are renewed every ten seconds.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -66,6 +66,8 @@ pub struct WriterStats {
     pub sync_us_max: AtomicU64,
     /// The monotonic start time of the current sync, or 0 if there is none.
     pub syncing_since_us: AtomicU64,
+    /// Likewise for all work on the current requests, including a purge and the allocation of a segment.
+    busy_since_us: AtomicU64,
     /// Recent sync durations, newest last.
     recent_us: Mutex<VecDeque<u64>>,
     window: Mutex<WindowMeter>,
@@ -102,9 +104,9 @@ impl WriterStats {
         }
     }
 
-    /// Returns the duration of the current sync so far, or else zero.
+    /// Returns how long the current requests have waited for the disk, or else zero.
     pub fn sync_wait(&self, now: Duration) -> Duration {
-        match self.syncing_since_us.load(Ordering::Relaxed) {
+        match self.busy_since_us.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
             since => now.saturating_sub(Duration::from_micros(since)),
         }
@@ -225,6 +227,8 @@ struct WriterTask {
 impl WriterTask {
     async fn run(mut self) {
         while let Some(first) = self.next_request().await {
+            let now_us = u64::try_from(self.env.monotonic().as_micros()).unwrap_or(u64::MAX);
+            self.stats.busy_since_us.store(now_us.max(1), Ordering::Relaxed);
             self.group_commit(first).await;
             self.prepare_spare();
             // From now on, the loss of this whole segment is detected even after a crash.
@@ -233,6 +237,7 @@ impl WriterTask {
             {
                 self.record_end().await;
             }
+            self.stats.busy_since_us.store(0, Ordering::Relaxed);
         }
     }
 

@@ -45,6 +45,17 @@ fn start_with_old_clocks_replaces_no_host_certificate() {
     }
 }
 
+fn check_freeze_is_reported(hosts: &mut TestHosts, leader: usize) {
+    hosts.host(leader).disk().freeze();
+    let text = format!("on host {}, the disk is slow or frozen", hosts.all()[leader].name());
+    (0..4).for_each(|index| wait_for_problem(hosts, index, &text));
+    hosts.host(leader).disk().thaw();
+    wait_until("the problem has ended", || {
+        let summary = hosts.status(3)?["wrong"].to_string();
+        if summary.contains(&text) { Err(summary) } else { Ok(()) }
+    });
+}
+
 #[test]
 fn every_host_reports_the_leaders_frozen_disk() {
     let Some(mut hosts) = TestHosts::new(4) else { return };
@@ -57,16 +68,10 @@ fn every_host_reports_the_leaders_frozen_disk() {
     hosts.wait_voters(3);
     let leader = hosts.leader();
     hosts.join(3, "worker");
+    check_freeze_is_reported(&mut hosts, leader); // No client writes yet.
     let load = Workload::start_on(&hosts, &[0, 1, 2], CLIENTS);
     load.wait_for_writes(20);
-    hosts.host(leader).disk().freeze();
-    let text = format!("on host {}, the disk is slow or frozen", hosts.all()[leader].name());
-    (0..4).for_each(|index| wait_for_problem(&hosts, index, &text));
-    hosts.host(leader).disk().thaw();
-    wait_until("the problem has ended", || {
-        let summary = hosts.status(3)?["wrong"].to_string();
-        if summary.contains(&text) { Err(summary) } else { Ok(()) }
-    });
+    check_freeze_is_reported(&mut hosts, leader);
     load.wait_for_writes(20);
     verify("frozen disk", load);
 }
