@@ -9,6 +9,7 @@ mod checker;
 mod failover;
 mod hosts;
 mod imported_images;
+mod ingress_proxy;
 mod joining;
 mod nat;
 mod pod_paths;

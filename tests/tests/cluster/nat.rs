@@ -41,7 +41,7 @@ metadata: {name: HOST}
 spec: {selector: {app: HOST}, ports: [{port: 80, targetPort: 8080}]}
 "#;
 
-fn wait_for_shell(kubectl: &Kubectl, pod: &str, script: &str, suffix: &str) {
+pub(super) fn wait_for_shell(kubectl: &Kubectl, pod: &str, script: &str, suffix: &str) {
     kubectl
         .wait_for(&["exec", pod, "--", "sh", "-c", script], |it| it.trim_end().ends_with(suffix));
 }

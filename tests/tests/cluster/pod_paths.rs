@@ -1,16 +1,19 @@
 //! Hosts that join with nothing but the printed command find a path between their pods, and keep it.
 
 use std::net::Ipv4Addr;
+use std::process::Command;
 
-use kactor_tests::harness::{Kubectl, TestHosts, busybox, kubectl, skip, wait_until};
+use kactor_tests::harness::{
+    Kubectl, TestHost, TestHosts, busybox, kubectl, process, skip, wait_until,
+};
 
-use super::nat::{WORKLOAD, check_pods_reach_each_other};
+use super::nat::{WORKLOAD, check_pods_reach_each_other, wait_for_shell};
 
-const HOSTS: [&str; 6] = ["host-1", "host-2", "host-3", "host-4", "host-5", "host-6"];
+const HOSTS: [&str; 7] = ["host-1", "host-2", "host-3", "host-4", "host-5", "host-6", "host-7"];
 const HOME_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 2);
 
 /// Only the first host gets `flags`. Returns once every pod has fetched a large page from every other.
-fn start_cluster(hosts: &mut TestHosts, flags: &[&str]) -> Option<Kubectl> {
+pub(super) fn start_cluster(hosts: &mut TestHosts, flags: &[&str]) -> Option<Kubectl> {
     let (Some(binary), true) = (kubectl::kubectl_binaries().pop(), busybox::is_available()) else {
         skip("this needs kubectl and the package busybox-static");
         return None;
@@ -18,7 +21,11 @@ fn start_cluster(hosts: &mut TestHosts, flags: &[&str]) -> Option<Kubectl> {
     (0..hosts.len()).for_each(|it| hosts.host(it).set_runtime("embedded"));
     hosts.host(0).spawn_with(flags);
     hosts.host(0).wait_ready();
-    (1..hosts.len()).for_each(|it| hosts.join(it, "worker"));
+    for index in 1..hosts.len() {
+        // A host behind NAT must become a worker by itself.
+        let role = if hosts.all()[index].address() == HOME_ADDRESS { "any" } else { "worker" };
+        hosts.join(index, role);
+    }
     let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
     kubectl
         .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
@@ -33,12 +40,18 @@ fn start_cluster(hosts: &mut TestHosts, flags: &[&str]) -> Option<Kubectl> {
 }
 
 /// Runs the command on the first host. The width of columns does not matter.
-fn wait_for_output(hosts: &TestHosts, args: &[&str], expected: &str) {
+pub(super) fn wait_for_output(hosts: &TestHosts, args: &[&str], expected: &str) {
     wait_until(expected, || {
         let output = hosts.all()[0].kactor(args).combined();
         let words: Vec<&str> = output.split_whitespace().collect();
         if words.join(" ").contains(expected) { Ok(()) } else { Err(output) }
     });
+}
+
+fn bridge_of(host: &TestHost) -> String {
+    let args = ["-brief", "link", "show", "type", "bridge"];
+    let links = host.in_netns(|| process::run(Command::new("ip").args(args), "")).stdout;
+    links.split_whitespace().next().expect("the host has a bridge").to_owned()
 }
 
 /// Like a cloud's address check.
@@ -54,10 +67,10 @@ fn drop_foreign_addresses(hosts: &TestHosts, index: usize) {
 
 #[test]
 fn printed_command_is_enough_on_any_network() {
-    let Some(mut hosts) = TestHosts::new(6) else { return };
+    let Some(mut hosts) = TestHosts::new(7) else { return };
     hosts.host(2).put_behind_router(1500);
     drop_foreign_addresses(&hosts, 3);
-    let _home = hosts.host(4).put_behind_nat(HOME_ADDRESS);
+    let _homes = [4, 6].map(|it| hosts.host(it).put_behind_nat(HOME_ADDRESS));
     hosts.host(5).put_behind_router(1280);
     let Some(kubectl) = start_cluster(&mut hosts, &[]) else { return };
     for row in ["host-2 direct works", "host-3 vxlan works", "host-4 vxlan works", "host-6 vxlan"] {
@@ -65,6 +78,13 @@ fn printed_command_is_enough_on_any_network() {
     }
     wait_for_output(&hosts, &["status"], "host-5: tunnel, behind NAT at 10.203.0.5 (works)");
     wait_for_output(&hosts, &["why", "node/host-3"], "host-5: tunnel, relayed");
+    wait_for_output(&hosts, &["why", "node/host-7"], "--nat outbound");
+    for home in [&hosts.all()[4], &hosts.all()[6]] {
+        assert!(home.output().contains("behind NAT, so it joins as a worker"), "{}", home.output());
+    }
+    let control_hosts =
+        ["get", "nodes", "-l", "node-role.kubernetes.io/control-plane", "-o", "name"];
+    assert_eq!(kubectl.ok(&control_hosts).trim(), "node/host-1");
     hosts.host(0).kill();
     hosts.host(0).start();
     check_pods_reach_each_other(&kubectl, &HOSTS[2..5]);
@@ -73,8 +93,7 @@ fn printed_command_is_enough_on_any_network() {
 #[test]
 fn encryption_is_inherited_and_passes_nat() {
     let Some(mut hosts) = TestHosts::new(3) else { return };
-    let _homes = [1_u8, 2]
-        .map(|it| hosts.host(usize::from(it)).put_behind_nat(Ipv4Addr::new(192, 168, it, 2)));
+    let _homes = [1, 2].map(|it| hosts.host(it).put_behind_nat(HOME_ADDRESS));
     if start_cluster(&mut hosts, &["--pod-encryption", "on"]).is_none() {
         return;
     }
@@ -82,6 +101,26 @@ fn encryption_is_inherited_and_passes_nat() {
         assert!(host.output().contains("to other hosts is encrypted"), "{}", host.output());
     }
     wait_for_output(&hosts, &["links"], "host-2 tunnel, behind NAT");
+}
+
+#[test]
+fn ipv6_takes_the_tunnel_if_only_vxlan_is_blocked() {
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    hosts.all()[1].nft(
+        "table ip lan {
+            chain closed { type filter hook prerouting priority -400; udp dport 8472 drop; }
+        }",
+    );
+    let (pods, services) = ("10.244.0.0/16,fd00:10:244::/56", "10.96.0.0/16,fd00:10:96::/112");
+    let flags = ["--pod-cidr", pods, "--service-cidr", services];
+    let Some(kubectl) = start_cluster(&mut hosts, &flags) else { return };
+    wait_for_output(&hosts, &["links"], "host-2 direct, IPv6 by tunnel works");
+    let address = kubectl.field("pod/host-2", ".status.podIPs[1].ip");
+    let script = format!(r"printf 'GET / HTTP/1.0\r\n\r\n' | nc -w 2 {address} 8080");
+    wait_for_shell(&kubectl, "host-1", &script, "host-2");
+    let worker = &hosts.all()[1];
+    worker.ip(&format!("link del {}", bridge_of(worker)));
+    wait_for_shell(&kubectl, "host-1", &script, "host-2");
 }
 
 #[test]
@@ -101,6 +140,10 @@ fn losses_are_repaired_and_a_broken_pinned_path_is_reported() {
     check_repair("nftables table");
     worker.in_netns(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "0")).unwrap();
     check_repair("IP forwarding");
+    worker.ip(&format!("link del {}", bridge_of(worker)));
+    check_repair("the bridge");
+    worker.ip(&format!("link set {} down", bridge_of(worker)));
+    check_repair("the bridge");
 
     kubectl.ok(&["annotate", "node", "host-2", "kactor.dev/pod-path=direct"]);
     drop_foreign_addresses(&hosts, 1);

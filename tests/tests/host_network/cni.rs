@@ -116,3 +116,40 @@ fn pod_without_a_network_still_waits_after_a_restart() {
     wait_pod_ready(&kubectl, "victim");
     assert_ne!(kubectl.field("pod/victim", ".status.podIP"), "");
 }
+
+#[test]
+fn status_names_the_dns_rule_that_works_under_a_policy_plugin() {
+    let Some((hosts, kubectl)) = start_with_chained_plugin() else { return };
+    shell(
+        &hosts,
+        "mv /opt/cni/bin/pass-through /opt/cni/bin/calico
+         sed -i s/pass-through/calico/ /etc/cni/net.d/10-test.conflist",
+    );
+    let allow_egress = |rules: &str| {
+        kubectl.apply(&format!(
+            "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {{name: dns}}\n\
+             spec: {{podSelector: {{}}, policyTypes: [Egress], egress: [{rules}]}}\n"
+        ))
+    };
+    let usual = "{ports: [{port: 53, protocol: UDP}]}";
+    allow_egress(usual);
+    // The plugin has only Calico's name, so these rules enforce the policy for it.
+    let (host, client) = (&hosts.all()[0], kubectl.field("pod/client", ".status.podIP"));
+    host.nft(&format!(
+        "table ip plugin {{
+            chain pods {{ type filter hook input priority 0; ip saddr {client} udp dport != 53 drop; }}
+        }}"
+    ));
+    wait_for_failure(&kubectl, "the plugin blocks DNS", RESOLVE_API);
+    let advice = "10253/UDP and 10253/TCP to the ipBlock 10.96.0.10/32";
+    wait_for_problem(&hosts, advice, true);
+
+    let advised = "{to: [{ipBlock: {cidr: 10.96.0.10/32}}], ports: [{port: 10253, protocol: UDP}]}";
+    allow_egress(&format!("{usual}, {advised}"));
+    host.nft("insert rule ip plugin pods ip daddr 10.96.0.10 udp dport 10253 accept");
+    wait_for_success(&kubectl, "the advised rule admits DNS", RESOLVE_API);
+    wait_for_problem(&hosts, advice, false);
+
+    // The plugin that this pod started with is uninstalled by now.
+    kubectl.ok(&["delete", "pod", "client", "--grace-period=1"]);
+}
