@@ -125,6 +125,10 @@ fn status_names_the_dns_rule_that_works_under_a_policy_plugin() {
         "mv /opt/cni/bin/pass-through /opt/cni/bin/calico
          sed -i s/pass-through/calico/ /etc/cni/net.d/10-test.conflist",
     );
+    // The plugin that this pod started with is now uninstalled, which must not block its deletion.
+    kubectl.ok(&["delete", "pod", "client", "--grace-period=1"]);
+    kubectl.set_up(&pod_manifest("client", "exec sleep 100000", "", ""));
+    wait_pod_ready(&kubectl, "client");
     let allow_egress = |rules: &str| {
         kubectl.apply(&format!(
             "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {{name: dns}}\n\
@@ -149,7 +153,4 @@ fn status_names_the_dns_rule_that_works_under_a_policy_plugin() {
     host.nft("insert rule ip plugin pods ip daddr 10.96.0.10 udp dport 10253 accept");
     wait_for_success(&kubectl, "the advised rule admits DNS", RESOLVE_API);
     wait_for_problem(&hosts, advice, false);
-
-    // The plugin that this pod started with is uninstalled by now.
-    kubectl.ok(&["delete", "pod", "client", "--grace-period=1"]);
 }
