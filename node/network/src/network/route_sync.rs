@@ -23,7 +23,9 @@ use crate::cidr::IpFamily;
 use crate::conntrack::{self, kernel};
 use crate::links::remote::{self, TunnelEndpoint};
 use crate::nft::TableId;
-use crate::nft::table::peers::{self, PeerRules};
+use crate::nft::fingerprint::{self, TableFingerprint};
+use crate::nft::table::peers::{self, PeerRules, VxlanGuard};
+use crate::paths::PathKind;
 use crate::routes::host_paths::PathPeers;
 use crate::routes::{self, LocalNetworks, PodRoutes, encrypted};
 use crate::{links, nft};
@@ -33,6 +35,7 @@ const TASK: TaskSpec =
         .quiet();
 /// A write can fail for a moment while an interface changes.
 const FAILURE_GRACE: Duration = Duration::from_secs(30);
+const SOURCE_LOOKUPS_MAX: usize = 256;
 const RESYNC_INTERVAL: Duration = Duration::from_secs(15);
 
 /// What connects this host to others, besides its routes.
@@ -43,7 +46,7 @@ pub(super) struct PeerState {
     tunnel_routes: watch::Sender<encrypted::EncryptedRoutes>,
     is_tunnel_started: AtomicBool,
     /// Remembered because every write makes the firewall task read all of nftables again.
-    written_rules: Mutex<Option<PeerRules>>,
+    written_rules: Mutex<Option<(PeerRules, TableFingerprint)>>,
 }
 
 /// The routes that were last written to the kernel.
@@ -98,8 +101,15 @@ impl RoutePlan {
             let flannel = routes.flannel.iter().flat_map(|it| it.tunneled.values());
             rules.vxlan_hosts =
                 hosts.map(|it| it.host).chain(flannel.map(|it| it.public_ip)).collect();
-            rules.restricted_vni =
-                (has_hosts && !routes.accepts_any_vxlan_source).then_some(endpoint.vni);
+            let working = routes.paths.values().filter(|it| {
+                it.options.installed.has_vxlan_worked && it.options.is_open(PathKind::Vxlan)
+            });
+            rules.vxlan_guard =
+                (has_hosts && !routes.accepts_any_vxlan_source).then(|| VxlanGuard {
+                    vni: endpoint.vni,
+                    pod_cidr: endpoint.pod_cidr,
+                    working_hosts: working.map(|it| it.host).collect(),
+                });
             rules.fallback_source = routes.fallback.is_enabled().then_some(endpoint.pod_cidr);
         }
         rules
@@ -213,6 +223,7 @@ impl NodeNetwork {
                 TableMonitor::new(&network, &network.names.dns_table(), "prerouting"),
             ],
             n_routes: 0,
+            is_bridge_damaged: false,
             applied: None,
             resync_at: Duration::ZERO,
             failing_since: None,
@@ -283,6 +294,10 @@ impl NodeNetwork {
         }
         written?;
         if is_synced {
+            let peers = desired.routes.paths().keys().copied().take(SOURCE_LOOKUPS_MAX);
+            let sources = peers.filter_map(remote::source_address);
+            let sources = sources.filter(|it| !endpoint.pod_cidr.contains(*it)).collect();
+            *self.encryption_reporter.route_sources.lock() = Some(sources);
             let unencrypted = match &desired.routes {
                 RoutePlan::Unencrypted(routes) => Some(&**routes),
                 RoutePlan::Encrypted(_) => None,
@@ -298,12 +313,13 @@ impl NodeNetwork {
         endpoint: &TunnelEndpoint,
         desired: &AppliedRoutes,
     ) -> Result<(), NodeNetworkError> {
-        let rules = desired.routes.peer_rules(endpoint);
+        let table = self.names.peers_table();
+        let current = (desired.routes.peer_rules(endpoint), fingerprint::read(&table, "input")?);
         let mut written = self.peer_state.written_rules.lock();
-        let is_outdated = desired.are_nodes_synced && written.as_ref() != Some(&rules);
-        if is_outdated || !nft::exists(&self.names.peers_table())? {
-            peers::replace(&self.names, &rules)?;
-            *written = Some(rules);
+        let is_outdated = desired.are_nodes_synced && written.as_ref() != Some(&current);
+        if is_outdated || !nft::exists(&table)? {
+            peers::replace(&self.names, &current.0)?;
+            *written = Some((current.0, fingerprint::read(&table, "input")?));
         }
         Ok(())
     }
@@ -370,23 +386,27 @@ struct RouteSync {
     monitors: [TableMonitor; 3],
     /// How many routes the kernel had after the last write.
     n_routes: usize,
+    /// Stays set until a repair is complete, because half of one looks intact.
+    is_bridge_damaged: bool,
     /// A fixed time, because in a large cluster constant changes would postpone a timer forever.
     resync_at: Duration,
     failing_since: Option<Duration>,
 }
 
 impl RouteSync {
-    /// Also restores the routes that `sync_routes` does not write.
-    fn report_lost_routes(&self) -> Result<(), links::LinkError> {
+    /// Reports what is gone, and restores what `sync_routes` does not write.
+    fn check_for_losses(&mut self) -> Result<(), links::LinkError> {
         let network = &self.network;
         if self.n_routes > 0 && remote::count_routes(&network.names)? < self.n_routes {
             network.report_repair("the routes to other nodes' pods");
         }
-        let pod_cidr = network.ipam().as_ref().map(|it| it.cidr());
-        if let Some(pod_cidr) = pod_cidr
-            && links::restore_bridge_routes(&network.names, pod_cidr, network.service_cidr)?
-        {
-            network.report_repair("the routes to local pods and Services");
+        let Some(ipam) = network.ipam().clone() else { return Ok(()) };
+        self.is_bridge_damaged |= !network.is_bridge_intact(&ipam)?;
+        if self.is_bridge_damaged {
+            network.report_repair("the bridge of the local pods and its routes");
+            network.set_up_bridge(&ipam)?;
+            self.is_bridge_damaged = false;
+            network.request_service_sync(); // A new bridge lacks `route_localnet`.
         }
         Ok(())
     }
@@ -394,9 +414,9 @@ impl RouteSync {
 
 impl Task for RouteSync {
     async fn activate(&mut self) -> TaskResult {
-        let (network, now) = (&self.network, self.network.env.monotonic());
         let mut applied = self.applied.take();
-        let checked = if applied.is_none() { self.report_lost_routes() } else { Ok(()) };
+        let checked = if applied.is_none() { self.check_for_losses() } else { Ok(()) };
+        let (network, now) = (&self.network, self.network.env.monotonic());
         if now >= self.resync_at {
             self.resync_at = now + RESYNC_INTERVAL;
             applied = applied.filter(AppliedRoutes::is_empty);
@@ -433,7 +453,7 @@ impl Task for RouteSync {
     async fn changed(&mut self) {
         let (network, [peers, encrypted, dns]) = (&*self.network, &mut self.monitors);
         tokio::select! { biased;
-            () = peers.wait_for_damage(network) => *network.peer_state.written_rules.lock() = None,
+            () = peers.wait_for_damage(network) => {}
             () = encrypted.wait_for_damage(network) => {}
             () = dns.wait_for_damage(network) => {}
             () = network.routes_lost.notified() => {}
