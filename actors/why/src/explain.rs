@@ -65,6 +65,13 @@ async fn read_and_explain(
     Explanation::new(cluster, finding, warnings)
 }
 
+/// Whether the API says that the object does not exist. A failed read is no such answer.
+pub async fn is_missing(reader: &dyn ApiReader, target: &ObjectRef) -> bool {
+    let cluster = Cluster::new(reader);
+    let target = ObjectRef { name: mark(&target.name), ..target.clone() };
+    matches!(find(&cluster, &target).await, Lookup::Missing)
+}
+
 pub(crate) async fn find(cluster: &Cluster<'_>, target: &ObjectRef) -> Lookup {
     let Some(versions) = cluster.api_versions(&target.group).await else {
         return Lookup::Unreadable;

@@ -43,7 +43,7 @@ mod workloads;
 
 pub use cluster::{ApiReadError, ApiReader};
 pub use discovery::discover_key;
-pub use explain::explain;
+pub use explain::{explain, is_missing};
 pub use explanation::Explanation;
 pub use finding::{ChainLink, Finding, HealthVerdict};
 pub use object::ObjectRef;

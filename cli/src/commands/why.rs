@@ -227,6 +227,10 @@ pub(super) async fn resolve_key(
     discovered.map_or_else(|| object_key(object, namespace), Ok)
 }
 
+pub(super) async fn is_missing(client: &ApiClient, key: &str) -> bool {
+    kactor_why::is_missing(&ClientReader(client), &ObjectRef::from_key(key)).await
+}
+
 /// Replaces the argument of `kactor trace` with its store key, if it names an object.
 pub async fn resolve_object(client: &ApiClient, command: &InspectCommand) -> InspectCommand {
     let mut command = command.clone();

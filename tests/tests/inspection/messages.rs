@@ -1,10 +1,7 @@
 //! `kactor tap` and `kactor trace` show the actor messages of a rollout. `tap` prints the messages that one actor
 //! receives, and `trace` follows one request across actors and hosts.
 
-use std::io::{BufRead, BufReader};
-use std::process::Stdio;
-
-use kactor_tests::harness::process;
+use kactor_tests::harness::process::{self, BackgroundProcess};
 use kactor_tests::harness::rest::RestRequest;
 use kactor_tests::harness::{NodeRuntime, TestCluster, wait_until};
 use serde_json::{Value, json};
@@ -161,20 +158,19 @@ fn trace_follows_a_rollout_from_the_request_to_a_node_on_another_host() {
     let listing = control.kactor(&["trace", "deployment/web", "--all"]).combined();
     assert!(listing.contains("CacheChanged"), "{listing}");
 
+    for (object, is_missing) in [("deployment/web", false), ("deployment/absent", true)] {
+        let notices = control.kactor(&["decisions", object]).stderr;
+        assert_eq!(notices.contains("does not exist"), is_missing, "{object}: {notices}");
+    }
+
     // Without --max, a tap runs until it is stopped.
     let mut tap =
         control.command(&["tap", "scheduler", "--object", "deployment/tapped", "--data-dir"]);
-    tap.arg(control.data_dir()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut tap = tap.spawn().unwrap();
-    let mut notices = BufReader::new(tap.stderr.take().unwrap()).lines();
-    assert!(notices.next().unwrap().unwrap().contains("Ctrl-C"));
+    let mut tap = BackgroundProcess::start(tap.arg(control.data_dir()));
+    tap.wait_for("Ctrl-C");
     roll_out(&control, "other");
     roll_out(&control, "tapped");
     // A message of the rollout's trace need not name an object.
-    let lines = BufReader::new(tap.stdout.as_mut().unwrap()).lines();
-    let line = lines.map_while(Result::ok).find(|it| it.contains("/default/"));
-    tap.kill().unwrap();
-    tap.wait().unwrap();
-    let line = line.unwrap();
+    let line = tap.wait_for("/default/");
     assert!(line.contains("/default/tapped-"), "{line}");
 }

@@ -10,7 +10,7 @@ use kactor_text::terminal::escape;
 use super::query_or_fail;
 use super::requests::render_in_flight;
 use crate::commands::insight::format_time;
-use crate::commands::why::resolve_key;
+use crate::commands::why::{is_missing, resolve_key};
 use crate::flags::OutputFormat;
 use crate::print::{self, table};
 
@@ -21,7 +21,11 @@ pub(super) async fn run(
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
     let key = resolve_key(client, object, &client.namespace).await?;
-    let response = query_or_fail(client, host, WorkQuery::Decisions { key }).await?;
+    let response = query_or_fail(client, host, WorkQuery::Decisions { key: key.clone() }).await?;
+    // Not an error, because the decisions about a deleted object are still of use. A worker has no objects to read.
+    if !response.is_from_worker && is_missing(client, &key).await {
+        eprintln!("{} does not exist.", escape(object));
+    }
     let report = response.report;
     if output == OutputFormat::Json {
         print::json(&json!({ "Decisions": {

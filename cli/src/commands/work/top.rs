@@ -98,7 +98,8 @@ async fn read_load(client: &ApiClient, host: &str, by: TopSortKey) -> anyhow::Re
 }
 
 /// Each actor has the fields of `kactor actors`, and its load under `load`.
-fn to_json(WorkResponse { report, bottlenecks, unanswered, .. }: &WorkResponse) -> Value {
+fn to_json(response: &WorkResponse) -> Value {
+    let WorkResponse { report, bottlenecks, unanswered, is_from_worker } = response;
     let actors = report.actors.iter().map(|actor| {
         let mut load = json!(actor);
         let mut row = load.as_object_mut().and_then(|it| it.remove("row")).unwrap_or_default();
@@ -109,6 +110,7 @@ fn to_json(WorkResponse { report, bottlenecks, unanswered, .. }: &WorkResponse) 
     json!({ "Top": {
         "actors": Value::Array(actors.collect()), "bottlenecks": bottlenecks, "clients": report.clients,
         "stages": report.stages, "disks": report.disks, "links": report.links, "unanswered": unanswered,
+        "is_from_worker": is_from_worker,
     }})
 }
 
