@@ -1,4 +1,5 @@
-//! Every background task either runs in the simulator, or its README says why not.
+//! Every background task either runs in the simulator, or its README says why not. Every actor that runs there
+//! shows its state, or what it waits for.
 //!
 //! `volumes/leader` runs here, but has data to work on only in `simulations/volumes`.
 
@@ -44,6 +45,17 @@ fn is_listed(name: &str) -> bool {
     patterns.any(|it| it.strip_suffix('*').map_or(it == name, |it| name.starts_with(it)))
 }
 
+/// Whether `kactor inspect` shows more than the actor's description.
+fn explains_itself(kind: &str, state: &str) -> bool {
+    let state: serde_json::Value = serde_json::from_str(state).unwrap();
+    let shown = match kind {
+        "Pump" => &state["state"],
+        "Task" => &state["phase"],
+        _ => &state,
+    };
+    !shown.is_null()
+}
+
 #[test]
 fn each_task_is_either_simulated_or_listed() {
     let mut names = BTreeSet::new();
@@ -67,9 +79,20 @@ fn each_task_is_either_simulated_or_listed() {
         let mut running = Vec::new();
         for system in [cluster.worker_hosts()[0].system(), cluster.leader().unwrap().system()] {
             let query = InspectionQuery::Actors { prefix: String::new(), limit: ROWS_MAX };
-            let InspectionReply::Actors { actors } = system.unwrap().query(query).await else {
-                panic!()
-            };
+            let system = system.unwrap();
+            let InspectionReply::Actors { actors } = system.query(query).await else { panic!() };
+            for row in &actors {
+                let query = InspectionQuery::Inspect { actor: row.address.name.clone() };
+                // A transient task may have ended by now.
+                if let InspectionReply::Inspect { report } = system.query(query).await {
+                    let state = report.state.as_deref().unwrap();
+                    assert!(
+                        explains_itself(&row.kind, state),
+                        "{} shows only {state}",
+                        row.address.name
+                    );
+                }
+            }
             running.extend(actors.iter().map(|it| format!("{}/", it.address.name)));
         }
         let runs = |name: &str| running.iter().any(|it| it.starts_with(&format!("{name}/")));

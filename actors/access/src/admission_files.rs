@@ -13,6 +13,7 @@ use kactor_api::{
     AdmissionControlConfig, Api, ManifestPlugin, StaticManifests, StaticManifestsBuilder,
 };
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskError, TaskResult, TaskSpec};
 use kactor_text::text_file;
 use kactor_text::yaml_source::YamlSource;
@@ -85,6 +86,9 @@ impl AdmissionFiles {
                 tracing::info!(plugin, hash, "reloaded the static admission manifests");
                 self.record(directory);
             }
+        }
+        for directory in directories.iter() {
+            report::show(directory.plugin.name(), directory.status.hash.as_str());
         }
         let problems: Vec<_> =
             directories.iter().filter_map(|it| it.status.problem.clone()).collect();

@@ -19,6 +19,7 @@ use kactor_api::{AuditRecord, AuditSink, WebhookEndpoint};
 use kactor_apiserver::EgressClient;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor, durable};
+use kactor_runtime::report;
 use kactor_runtime::task::TaskSpec;
 use kactor_text::text_file;
 use kactor_text::yaml_source::YamlSource;
@@ -135,11 +136,11 @@ impl LogWriter {
         let mut output = opened.with_context(|| format!("--audit-log {}", log.display()))?;
         let (sender, mut receiver) = mpsc::channel(QUEUED_LINES_MAX);
         let queue = Arc::new(QueueStats::default());
-        let (reporter, stats) = (env.clone(), queue.clone());
+        let stats = queue.clone();
         // The batch outlives a panic: an event had better be written twice than lost.
         let mut batch = Vec::new();
         env.start_pump(PUMP, async move || {
-            write_lines(&reporter, &mut output, &mut receiver, &mut batch, &stats).await;
+            write_lines(&mut output, &mut receiver, &mut batch, &stats).await;
         });
         Ok(Self { sender, queue })
     }
@@ -163,13 +164,13 @@ impl LogWriter {
 }
 
 async fn write_lines(
-    env: &Env,
     output: &mut LogOutput,
     lines: &mut mpsc::Receiver<Vec<u8>>,
     batch: &mut Vec<u8>,
     queue: &QueueStats,
 ) {
     loop {
+        report::show("queuedBytes", queue.bytes.load(Ordering::Relaxed));
         if batch.is_empty() {
             let Some(line) = lines.recv().await else { return };
             *batch = line;
@@ -183,20 +184,21 @@ async fn write_lines(
         let batch = std::mem::take(batch);
         queue.bytes.fetch_sub(batch.len(), Ordering::Relaxed);
         match written {
-            Ok(()) => env.report_result(Ok(())),
+            Ok(()) => report::success(),
             Err(error) => {
                 let n_lines = batch.iter().filter(|it| **it == b'\n').count();
                 queue.dropped.fetch_add(n_lines as u64, Ordering::Relaxed);
                 let cause = ErrorChain(&error);
-                env.report_result(Err(format!(
+                report::failure(format_args!(
                     "failed to write the audit log; events are being dropped: {cause}"
-                )));
+                ));
                 continue;
             }
         }
         let dropped = queue.dropped.swap(0, Ordering::Relaxed);
         if dropped > 0 {
             tracing::error!(dropped, "audit events were dropped");
+            report::error("audit events were dropped", dropped);
         }
     }
 }

@@ -25,7 +25,7 @@ use kactor_api::Status;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::task::TaskSpec;
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use rustls::{CipherSuite, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -243,6 +243,7 @@ impl Acceptor {
                 return;
             }
         };
+        report::waits_for("a connection");
         let mut next_executor = 0;
         let mut draining = self.draining.clone();
         let mut drain_receiver = pin!(async move {
@@ -254,13 +255,15 @@ impl Acceptor {
                 Either::Left(_) => return,
                 Either::Right((Ok(accepted), _)) => accepted,
                 Either::Right((Err(error), _)) => {
-                    tracing::warn!(%error, "failed to accept a connection; retrying in 100 ms");
+                    report::failure(format_args!("failed to accept a connection: {error}"));
                     self.env.sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
             let executor = Executor::Http(next_executor);
             next_executor = (next_executor + 1) % self.env.http_executors.max(1);
+            report::success();
+            report::show("freeSlotsAtLastAccept", self.connections.available_permits());
             self.spawn_connection(executor, stream, address, slot);
         }
     }

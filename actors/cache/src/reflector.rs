@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use kactor_protocol::store::Key;
 use kactor_protocol::{LeaderEpoch, Revision};
-use kactor_runtime::{watch, yield_now};
+use kactor_runtime::{report, watch, yield_now};
 use kactor_store::{Change, Store, StoredObject, Watch, WatchClosed, WatchItem};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -159,6 +159,9 @@ impl SharedCache {
                 if n_applied % CHANGES_BEFORE_YIELD_MAX == 0 {
                     yield_now().await;
                 }
+                report::success();
+                let applied = self.shared.revision.borrow().0;
+                report::show("revision", applied);
                 match next_item(&mut watch, &store).await {
                     Ok(WatchItem::Change(change)) => {
                         if self.handle_change(&change, &store, &decode).await.is_none() {
@@ -168,7 +171,10 @@ impl SharedCache {
                     Ok(WatchItem::Progress(revision)) => self.advance(revision),
                     Err(WatchClosed::Slow) => watch.resume(),
                     Err(WatchClosed::Stopped) => return,
-                    Err(_) => break,
+                    Err(error) => {
+                        report::error("failed to follow the store", error);
+                        break;
+                    }
                 }
             }
         }

@@ -11,7 +11,7 @@ use kactor_json::{Value, json};
 use kactor_protocol::cluster::{AnnounceError, AnnounceHost, HostKind, KnownHosts, KnownPeer};
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::prelude::*;
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 
 use crate::host::{HostRole, KeyHash, KnownHost};
 use crate::hosts_actor::{HOSTS, HostInfo};
@@ -137,6 +137,7 @@ impl AnnounceActor {
                 self.last_failure = Some(reason)
             }
         }
+        report::outcome("failed to announce this host", self.last_failure.as_ref());
     }
 }
 

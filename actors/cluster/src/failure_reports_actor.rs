@@ -10,7 +10,7 @@ use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::prelude::*;
 use kactor_runtime::task::{Next, TaskSpec};
-use kactor_runtime::{ActorStartError, MessageOrigin};
+use kactor_runtime::{ActorStartError, MessageOrigin, report};
 
 use crate::failure_reports::{ACTORS_PER_HOST_MAX, FailureReports, REPORT_INTERVAL};
 
@@ -30,6 +30,7 @@ pub fn start_reporter(
     let (env, system, mut had_failures) = (system.env(), system.clone(), false);
     env.start_task_fn(REPORTER, async move || {
         let mut actors = system.failing_actors();
+        report::show("failingActors", actors.len());
         actors.truncate(ACTORS_PER_HOST_MAX);
         if std::mem::replace(&mut had_failures, !actors.is_empty()) || had_failures {
             let others = control_hosts().into_iter().filter(|it| it != system.host());
@@ -46,7 +47,9 @@ async fn send(system: &ActorSystem, host: HostId, report: ReportFailingActors) {
     let name = ActorName::new(NAME).expect("a valid actor name");
     let receiver =
         system.remote_request_sender(ActorAddress { host, name, incarnation: Incarnation(0) });
-    let _ = receiver.ask(report, system.deadline(REQUEST_TIMEOUT)).await; // Reports repeat and expire.
+    if let Err(error) = receiver.ask(report, system.deadline(REQUEST_TIMEOUT)).await {
+        report::error("failed to send a report", error); // Reports repeat and expire.
+    }
 }
 
 /// Starts the receiver, on a control host.

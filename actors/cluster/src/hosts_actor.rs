@@ -15,6 +15,7 @@ use kactor_protocol::time::Deadline;
 use kactor_protocol::{HostId, Timestamp};
 use kactor_runtime::env::Env;
 use kactor_runtime::prelude::*;
+use kactor_runtime::report;
 use kactor_store::WatchItem;
 
 use crate::host::{HostRecord, HostRole, Hosts, KeyHash};
@@ -93,6 +94,7 @@ impl HostsActor {
         };
         ctx.spawn(result.into_actor(self).map(|result, actor, ctx| {
             actor.last_failure = result.err().map(|it| it.to_string());
+            report::outcome("failed to write this host's record", actor.last_failure.as_ref());
             actor.update_own_record(ctx);
         }));
     }

@@ -13,6 +13,7 @@ use kactor_protocol::store::ProposeError;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
 use kactor_runtime::prelude::*;
+use kactor_runtime::report;
 use kactor_store::{Command, MembershipControl, MembershipError};
 
 use crate::membership_policy::{MembershipChange, MembershipInput, decide_membership_change};
@@ -107,6 +108,9 @@ impl MembershipActor {
     }
 
     fn handle_outcome(&mut self, result: MembershipOutcome, ctx: &mut Context<Self>) {
+        if !matches!(result, MembershipOutcome::Failed(..)) {
+            report::success();
+        }
         let delay = match result {
             MembershipOutcome::NotLeader | MembershipOutcome::NoChange => POLL_INTERVAL,
             MembershipOutcome::Applied(change) => {
@@ -117,6 +121,7 @@ impl MembershipActor {
             MembershipOutcome::Failed(change, error) => {
                 let error = ErrorChain(&error).to_string();
                 tracing::warn!(%change, error, "failed to change Raft membership; will retry");
+                report::error("failed to change Raft membership", &error);
                 self.last_failure = Some(format!("{change}: {error}"));
                 RETRY_DELAY
             }

@@ -16,8 +16,8 @@ use kactor_protocol::cluster::{
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation, Timestamp};
-use kactor_runtime::MessageOrigin;
 use kactor_runtime::prelude::*;
+use kactor_runtime::{MessageOrigin, report};
 
 use crate::host::{HostRecord, Hosts};
 use crate::hosts_actor::HostInfo;
@@ -123,6 +123,7 @@ impl RejoinActor {
                 }
             };
             (actor.hooks.on_failure)(failure.as_deref());
+            report::outcome("failed to rejoin", failure.as_ref());
             actor.last_failure = failure;
             actor.poll_peers(ctx);
         }));

@@ -18,6 +18,7 @@ use kactor_protocol::ids::LeaderEpoch;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, TraceId};
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskError, TaskResult, TaskSpec};
 use kactor_store::Store;
 
@@ -58,6 +59,7 @@ impl ApiAddress {
         let addresses = service.as_ref().map(addresses).unwrap_or_default();
         let has_ipv6 = addresses.iter().any(IpAddr::is_ipv6);
         let own_ipv6 = if has_ipv6 { node_ipv6(store, &self.node_name) } else { None };
+        report::show("addresses", addresses.len());
         (self.serve_at)(addresses, own_ipv6);
         // `local_epoch` is set only on the leader. It fences the writes, because a deposed leader's state is stale.
         if let Some((service, epoch)) = service.zip(store.leadership().current().local_epoch) {

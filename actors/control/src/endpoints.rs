@@ -11,7 +11,7 @@ use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, HostId, LeaderEpoch};
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use kactor_store::{Store, WriteState};
 
 const TASK: TaskSpec = TaskSpec::new(
@@ -138,6 +138,7 @@ pub fn publish_endpoints(api: Api, endpoints: ApiEndpoints) {
             "failed to update the endpoints of the `kubernetes` Service",
         ))?;
         published = desired;
+        report::show("isPublisher", published.is_some());
         Ok(Next::After(PUBLISH_INTERVAL))
     });
 }

@@ -14,9 +14,9 @@ use kactor_protocol::ids::LeaderEpoch;
 use kactor_protocol::node::{Heartbeats, NODES_PER_HEARTBEATS_MAX, SilentHosts};
 use kactor_protocol::store::Key;
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation, TraceId, v0_2};
-use kactor_runtime::MessageOrigin;
 use kactor_runtime::env::BoxFuture;
 use kactor_runtime::prelude::*;
+use kactor_runtime::{MessageOrigin, report};
 use kactor_sessions::heartbeats_actor::LeaderHostFn;
 use kactor_store::LEVEL_0_3;
 
@@ -191,6 +191,7 @@ impl HostMonitorActor {
         let api = self.context.api.clone();
         let write = async move {
             let error = api.merge_patch_batch(&requests).await.into_iter().find_map(Result::err);
+            report::outcome("failed to record the suspected hosts", error.as_ref());
             if let Some(status) = error {
                 tracing::warn!(%status, "failed to record which hosts are suspected to be down; will retry");
                 api.env().sleep(RETRY_DELAY).await;

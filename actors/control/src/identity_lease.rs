@@ -11,6 +11,7 @@ use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use ring::digest;
 
@@ -29,12 +30,14 @@ pub(super) fn start(api: Api, host: String) {
     let name = lease_name(&host);
     let holder = format!("{name}_{}", env.random_uuid());
     env.start_task_fn(TASK, async move || {
+        report::show("lease", name.as_str());
         let client = InternalClient { api: api.clone(), name: "apiserver", leader_epoch: None };
         let lease = build_lease(&name, &holder, &host, api.env().wall());
         let failed = TaskError::context("failed to renew the API server's identity Lease");
         client.apply(leases().named(&name), lease).await.map_err(failed)?;
         if let Err(status) = delete_expired(&client).await {
             tracing::debug!(%status, "failed to delete expired identity Leases; will retry");
+            report::error("failed to delete expired identity Leases", status);
         }
         Ok(Next::After(RENEW_INTERVAL))
     });

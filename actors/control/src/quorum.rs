@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskError, TaskResult, TaskSpec};
 use kactor_store::{MembershipControl, Store};
 use parking_lot::Mutex;
@@ -46,6 +47,7 @@ impl QuorumProbe {
             false => store.read_index(deadline).await.err().map(|it| it.to_string()),
         };
         self.0.lock().clone_from(&failure);
+        report::show("isSingleHost", is_single_host);
         let Some(cause) = failure else { return Ok(Next::After(PROBE_INTERVAL)) };
         Err(TaskError::new(format!("failed to reach a quorum: {cause}"))
             .retry_after(RETRY_INTERVAL))

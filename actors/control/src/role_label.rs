@@ -11,6 +11,7 @@ use kactor_model::well_known::CONTROL_PLANE_LABEL;
 use kactor_objects::meta;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
 
 const TASK: TaskSpec =
@@ -39,6 +40,7 @@ pub(super) fn start(api: Api, node: String) {
             labeled_creation_revision = Some(stored.created);
             interval = interval.max(Duration::from_secs(1));
         }
+        report::show("isLabeled", labeled_creation_revision.is_some());
         interval = interval.mul_f32(1.25).min(INTERVAL_MAX);
         Ok(Next::After(interval))
     });

@@ -16,6 +16,7 @@ use kactor_objects::meta;
 use kactor_protocol::HostId;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use ring::digest;
 use serde::{Deserialize, Serialize};
@@ -99,6 +100,7 @@ pub fn publish(
             return Ok(Next::After(CHECK_INTERVAL));
         };
         let published = read_published(&records);
+        report::show("publishingHosts", published.len());
         let mut own = PublishedSettings { format: FORMAT, started_at, values: values.clone() };
         own.values.extend(admission_fingerprint().map(|it| (ADMISSION_MANIFESTS.to_owned(), it)));
         if published.get(host.as_str()) == Some(&own) || (published.is_empty() && !is_customized) {

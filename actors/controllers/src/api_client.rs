@@ -17,6 +17,7 @@ use kactor_cache::events::writer::EventWriteResult;
 use kactor_cache::kinds;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, LeaderEpoch, Revision, TraceId, Uid};
+use kactor_runtime::report;
 use serde_json::{Value, json};
 
 use crate::certificate_requests::{SignFn, SigningRequest};
@@ -364,6 +365,7 @@ impl ControllerClient {
                     status = status.message,
                     "failed to write Event"
                 );
+                report::error("failed to write an Event", &status.message);
                 EventWriteResult::Rejected
             }
         }

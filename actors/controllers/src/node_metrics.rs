@@ -7,6 +7,7 @@ use kactor_cache::reflector::{ChangeBatch, SharedCache};
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Object, ObjectChange};
 use kactor_metrics::{MetricType, MetricsPage};
+use kactor_runtime::report;
 use parking_lot::Mutex;
 
 use crate::node_taints;
@@ -36,9 +37,11 @@ impl NodeLifecycleMetrics {
     /// Counts evictions until the host stops. Evictions during a resync are not counted.
     pub async fn count_evictions(self, cache: SharedCache) {
         let changes = cache.subscribe_to(Watches::Only(&[watches::NODES]));
+        report::waits_for("a change to a Node");
         loop {
             if let ChangeBatch::Changes(batch) = changes.next().await {
                 self.record_changes(&batch);
+                report::success();
             }
         }
     }

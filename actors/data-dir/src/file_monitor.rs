@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kactor_runtime::damage::REPAIR_REPORT_DURATION;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use kactor_text::format::error_chain;
 use parking_lot::Mutex;
@@ -50,6 +51,7 @@ impl FileMonitor {
         env.start_task_fn(TASK, async move || {
             periodic.check();
             let problems = periodic.findings.lock().problems.clone();
+            report::show("problems", problems.len());
             if problems.is_empty() {
                 return Ok(Next::After(CHECK_INTERVAL));
             }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskSpec};
 use nix::fcntl::{FallocateFlags, fallocate};
 
@@ -58,6 +59,7 @@ pub fn reserve_when_possible(env: Env, dir: DataDir) {
 }
 
 fn try_reserve(env: &Env, dir: &DataDir) -> Next {
+    report::waits_for("free disk space");
     if path(dir).metadata().is_ok_and(|it| it.len() >= RESERVED_BYTES) {
         return Next::Stop;
     }

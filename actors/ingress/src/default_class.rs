@@ -5,6 +5,7 @@ use std::time::Duration;
 use kactor_api::Api;
 use kactor_protocol::Deadline;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 
 use crate::controller::RESYNC_INTERVAL;
@@ -30,6 +31,7 @@ pub(crate) fn start(api: Api) {
 impl Task for DefaultClass {
     async fn activate(&mut self) -> TaskResult {
         self.was_leader = self.api.store().leadership().current().local_epoch.is_some();
+        report::show("isLeader", self.was_leader);
         if !self.was_leader {
             return Ok(Next::OnChange);
         }

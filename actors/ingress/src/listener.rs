@@ -23,7 +23,7 @@ use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::http::HyperExecutor;
 use kactor_runtime::task::TaskSpec;
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -168,6 +168,7 @@ impl AcceptLoop {
                 return;
             }
         };
+        report::waits_for("a connection");
         let mut next_executor = 0;
         let mut drained = pin!(self.wait_for(DrainState::Lingering));
         loop {
@@ -176,11 +177,13 @@ impl AcceptLoop {
                 Either::Left(_) => return,
                 Either::Right((Ok(accepted), _)) => accepted,
                 Either::Right((Err(error), _)) => {
-                    tracing::warn!(%error, "failed to accept a connection; retrying in 100 ms");
+                    report::failure(format_args!("failed to accept a connection: {error}"));
                     self.env.sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
             };
+            report::success();
+            report::show("freeSlotsAtLastAccept", self.connections.available_permits());
             let connection = self.clone().serve(stream, address, next_executor, permit);
             self.env.spawn(Executor::Http(next_executor), connection);
             next_executor = (next_executor + 1) % self.env.http_executors.max(1);

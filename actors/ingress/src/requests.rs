@@ -15,6 +15,7 @@ use kactor_model::json;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, TraceId};
 use kactor_runtime::env::BoxFuture;
+use kactor_runtime::report;
 
 /// The name of the actor and of its service account in kube-system, and the reporting component of Events.
 pub(crate) const NAME: &str = "ingress-controller";
@@ -117,7 +118,10 @@ pub(crate) fn event_sink(api: &Api) -> EventWriteFn {
             {
                 Ok(_) => EventWriteResult::Written,
                 Err(status) if status.code == 404 => EventWriteResult::NotFound,
-                Err(_) => EventWriteResult::Rejected,
+                Err(status) => {
+                    report::error("failed to write an Event", status);
+                    EventWriteResult::Rejected
+                }
             }
         })
     })

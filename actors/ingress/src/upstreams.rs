@@ -18,6 +18,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::TrySendError;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskSpec};
 use parking_lot::Mutex;
 
@@ -217,6 +218,8 @@ impl Upstreams {
                 .values_mut()
                 .for_each(|idle| idle.retain(|it| now < it.0 && !it.1.is_closed()));
             state.http2.retain(|_, it| !it.is_empty());
+            report::show("http1Backends", state.idle.len());
+            report::show("http2Backends", state.http2.len());
             if state.idle.is_empty() && state.http2.is_empty() {
                 state.has_sweeper = false;
                 return Ok(Next::Stop);

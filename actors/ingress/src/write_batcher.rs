@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::report;
 use kactor_runtime::task::TaskSpec;
 use nix::sys::socket::{Shutdown, shutdown};
 use parking_lot::Mutex;
@@ -37,12 +38,14 @@ impl WriteBatcher {
         let spec = TaskSpec::new("ingress/writes", executor, "writes to sockets in batches");
         env.start_pump(spec, async move || {
             let mut batch = Vec::new();
+            report::waits_for("data to write");
             while receiver.recv_many(&mut batch, BATCH_WRITES_MAX).await > 0 {
                 for writer in batch.drain(..) {
                     if writer.try_send_queued().is_err() {
                         spawner.spawn(executor, writer.send_when_writable());
                     }
                 }
+                report::success();
             }
         });
         Self(sender)

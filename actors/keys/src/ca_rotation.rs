@@ -19,9 +19,9 @@ use kactor_pki::{CaPhase, CaSet};
 use kactor_protocol::certificates::{CaSyncStatus, SyncCa};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ActorAddress, ActorName, ErrorChain, HostId, Incarnation};
-use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
+use kactor_runtime::{ActorSystem, report};
 use kactor_store::{MembershipControl, Store};
 use kactor_transport::HostTransport;
 
@@ -71,6 +71,7 @@ impl CaRotation {
         let record = CaRecord::read(self.api.store())?;
         self.adopt(&record).map_err(internal)?;
         let is_leader = self.api.store().leadership().current().local_epoch.is_some();
+        report::show("appliedVersion", self.pki.applied_version());
         if is_leader && self.pki.applied_version() > 0 {
             publish::update_config_maps(&self.api, &self.pki.current()).await?;
         }

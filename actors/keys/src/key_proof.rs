@@ -23,7 +23,7 @@ use kactor_protocol::time::Deadline;
 use kactor_protocol::{ErrorChain, HostId};
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use kactor_store::StoredObject;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -345,6 +345,7 @@ impl KeyProof {
         let written = self.api.store().propose(Propose::single_write(write), deadline).await;
         if let Err(error) = &written {
             tracing::debug!(error = %ErrorChain(error), "failed to record this host's key fingerprints; will retry");
+            report::error("failed to record the key fingerprints", ErrorChain(error));
         }
         written.is_ok()
     }

@@ -32,6 +32,7 @@ use crate::health::Health;
 use crate::mailbox::{ControlMessage, Envelope, Mailbox, MailboxItem};
 use crate::message::{ScopeGuard, TraceContext, TraceScope, take_annotation};
 use crate::message_history::MessageHistory;
+use crate::report::POLLED_ACTOR;
 use crate::supervise::{ChildSpec, StopOrder};
 use crate::work::{ActorWork, WindowMeter};
 
@@ -268,12 +269,14 @@ impl Future for ActorInstance {
         let name = self.cell.info.address.name.clone();
         let scope = TraceScope { trace: TraceId::NONE, cause: EnvelopeId::NONE, actor: Some(name) };
         let started_at = self.cell.clock.monotonic();
+        let outer = POLLED_ACTOR.replace(Some(self.cell.clone()));
         let context =
             self.context.as_mut().expect("a finished actor instance must not be polled again");
         let poll_result = catch_unwind(AssertUnwindSafe(|| {
             let _scope = ScopeGuard::enter(scope);
             Pin::new(context).poll(cx)
         }));
+        POLLED_ACTOR.set(outer);
         // Busy time covers messages, timers and the actor's own futures.
         let busy = self.cell.clock.monotonic().saturating_sub(started_at);
         {

@@ -16,6 +16,8 @@ pub(crate) const ERROR_GRACE: Duration = Duration::from_secs(60);
 /// This many panics are reported, if each comes within `PANIC_WINDOW` of the one before, until that much time passes.
 const PANICS_MIN: u32 = 3;
 const PANIC_WINDOW: Duration = Duration::from_secs(120);
+/// Errors repeat if there are this many, each within `PANIC_WINDOW` of the one before.
+const REPEATS_MIN: u32 = 3;
 /// Work that fails sooner after its start is in a crash loop.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 const ERROR_BYTES_MAX: usize = 1000;
@@ -26,6 +28,16 @@ const ERRORS_MAX: usize = 2000;
 struct Moment {
     monotonic: Duration,
     wall: Timestamp,
+}
+
+/// How long an error counts against an actor.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Persistence {
+    /// For work that is retried.
+    #[default]
+    UntilSuccess,
+    /// For work on demand, which may never be tried again.
+    WhileRepeated,
 }
 
 /// Failures in a row.
@@ -43,6 +55,16 @@ impl Streak {
         Self { count: count.saturating_add(1), first, last: now, message }
     }
 
+    fn is_lasting(&self, now: Duration, persistence: Persistence) -> bool {
+        let grace_end = self.first.monotonic + ERROR_GRACE;
+        match persistence {
+            Persistence::UntilSuccess => now >= grace_end,
+            Persistence::WhileRepeated => {
+                self.count >= REPEATS_MIN && self.last.monotonic >= grace_end && self.is_recent(now)
+            }
+        }
+    }
+
     fn is_recent(&self, now: Duration) -> bool {
         now < self.last.monotonic + PANIC_WINDOW
     }
@@ -52,8 +74,10 @@ impl Streak {
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     last_success: Option<Timestamp>,
+    n_successes: u64,
     last_error_at: Option<Timestamp>,
     errors: Option<Streak>,
+    persistence: Persistence,
     /// All errors of the last result.
     current_errors: Vec<String>,
     /// Those of them that the log has.
@@ -61,19 +85,27 @@ pub(crate) struct Health {
     panics: Option<Streak>,
     /// The start of the current activation, and how long it may take.
     activation: Option<(Moment, Duration)>,
+    /// The fields of `report::show`.
+    shown: Vec<(&'static str, Value)>,
 }
 
 impl Health {
     fn record_success(&mut self, now: Moment) {
+        self.n_successes += 1;
         (self.last_success, self.activation, self.errors) = (Some(now.wall), None, None);
     }
 
-    fn record_error(&mut self, now: Moment, message: String) {
+    fn record_error(&mut self, now: Moment, message: String, persistence: Persistence) {
+        self.persistence = persistence;
+        if persistence == Persistence::WhileRepeated {
+            self.errors = self.errors.take().filter(|it| it.is_recent(now.monotonic));
+        }
         (self.last_error_at, self.activation) = (Some(now.wall), None);
         self.errors = Some(Streak::extend(self.errors.take(), now, message));
     }
 
     fn record_panic(&mut self, now: Moment, message: String) {
+        self.shown.clear();
         (self.last_error_at, self.activation) = (Some(now.wall), None);
         let recent = self.panics.take().filter(|it| it.is_recent(now.monotonic));
         self.panics = Some(Streak::extend(recent, now, message));
@@ -102,8 +134,7 @@ impl Health {
         {
             return Some((Failure::Panics { last: it.message.clone() }, it.first.wall));
         }
-        if let Some(it) = self.errors.as_ref().filter(|it| now >= it.first.monotonic + ERROR_GRACE)
-        {
+        if let Some(it) = self.errors.as_ref().filter(|it| it.is_lasting(now, self.persistence)) {
             return Some((Failure::Errors { last: it.message.clone() }, it.first.wall));
         }
         let (start, limit) = self.activation?;
@@ -122,7 +153,12 @@ impl ActorCell {
     }
 
     /// No errors mean success. Returns the number of failures in a row.
-    pub(crate) fn record_result(&self, errors: &[String], log_after: Duration) -> u32 {
+    pub(crate) fn record_result(
+        &self,
+        errors: &[String],
+        log_after: Duration,
+        persistence: Persistence,
+    ) -> u32 {
         let errors =
             errors.iter().take(ERRORS_MAX).map(|it| truncate_utf8(it.clone(), ERROR_BYTES_MAX));
         let mut stats = self.info.stats();
@@ -130,7 +166,7 @@ impl ActorCell {
         health.current_errors = errors.collect();
         let first = health.current_errors.first().cloned();
         match &first {
-            Some(error) => health.record_error(self.now(), error.clone()),
+            Some(error) => health.record_error(self.now(), error.clone(), persistence),
             None => health.record_success(self.now()),
         }
         let (n_errors, unlogged) = (health.n_errors(), health.take_unlogged(log_after));
@@ -141,6 +177,21 @@ impl ActorCell {
             tracing::warn!(actor = %self.info.address.name, %error, "background work failed; will retry");
         }
         n_errors
+    }
+
+    pub(crate) fn record_tolerated_error(&self, message: String) {
+        let mut stats = self.info.stats();
+        stats.health.get_or_insert_default().last_error_at = Some(self.clock.wall());
+        stats.last_error = Some(truncate_utf8(message, ERROR_BYTES_MAX));
+    }
+
+    pub(crate) fn show(&self, name: &'static str, value: Value) {
+        let mut stats = self.info.stats();
+        let shown = &mut stats.health.get_or_insert_default().shown;
+        match shown.iter().position(|it| it.0 == name) {
+            Some(index) => shown[index].1 = value,
+            None => shown.push((name, value)),
+        }
     }
 
     pub(crate) fn record_panic(&self, message: &str) {
@@ -154,7 +205,13 @@ impl ActorCell {
         if let Some(health) = stats.health.as_deref()
             && (state.is_object() || state.is_null())
         {
+            if state["state"].is_object() || state["state"].is_null() {
+                for (name, value) in &health.shown {
+                    state["state"][*name] = value.clone();
+                }
+            }
             state["results"] = json!({
+                "successes": health.n_successes,
                 "lastSuccess": health.last_success.map(Timestamp::rfc3339),
                 "lastError": stats.last_error.clone(),
                 "lastErrorAt": health.last_error_at.map(Timestamp::rfc3339),
@@ -206,7 +263,7 @@ impl Env {
     pub fn report_result(&self, result: Result<(), String>) {
         let actor = current_scope().and_then(|it| it.actor);
         if let Some(cell) = actor.and_then(|it| self.task_supervisor.current()?.entry(&it)) {
-            cell.record_result(result.err().as_slice(), Duration::ZERO);
+            cell.record_result(result.err().as_slice(), Duration::ZERO, Persistence::UntilSuccess);
         }
     }
 }
@@ -227,7 +284,8 @@ mod tests {
             };
             match kind {
                 "ok" => health.record_success(at),
-                "error" => health.record_error(at, event.to_owned()),
+                "error" => health.record_error(at, event.to_owned(), Persistence::UntilSuccess),
+                "item" => health.record_error(at, event.to_owned(), Persistence::WhileRepeated),
                 "panic" => health.record_panic(at, event.to_owned()),
                 _ => health.activation = Some((at, Duration::from_secs(600))),
             }
@@ -245,6 +303,11 @@ mod tests {
             ("error@1 error@30", 61, errors("error@30", 1)),
             ("error@1 ok@70", 71, None),
             ("error@1 ok@2 error@50", 70, None),
+            ("item@1 item@2 item@3", 100, None),
+            ("item@1 item@70", 70, None),
+            ("item@1 item@30 item@61", 61, errors("item@61", 1)),
+            ("item@1 item@30 item@61", 181, None),
+            ("item@1 item@2 item@500", 500, None),
             ("panic@1 panic@2", 100, None),
             ("panic@1 ok@1 panic@2 ok@2 panic@3 ok@3", 3, panics("panic@3", 1)),
             ("panic@1 panic@2 panic@3", 123, None),

@@ -20,6 +20,7 @@ pub mod quarantine;
 mod recorder;
 mod remote;
 mod repack;
+pub mod report;
 pub mod retry;
 mod supervise;
 mod system;

@@ -26,6 +26,7 @@ impl ActorSystem {
                 self.trace_events().repack();
                 self.dead_letters().repack();
             }
+            crate::report::show("eventsSinceRepack", n_written - n_repacked);
             Ok(Next::After(REPACK_INTERVAL))
         });
     }

@@ -201,7 +201,7 @@ impl Env {
         task_actor::start(self, spec, Box::new(move || Box::new(factory())))
     }
 
-    /// Starts a task that has no input but its timer, and no state to show. A panic resets what `activate` has captured.
+    /// Starts a task that has no input but its timer. A panic resets what `activate` has captured.
     pub fn start_task_fn(
         &self,
         spec: TaskSpec,

@@ -12,6 +12,7 @@ use kactor_cache::events::writer::EventWriteResult;
 use kactor_cache::json::text;
 use kactor_protocol::store::{Guard, Key};
 use kactor_protocol::{Deadline, LeaderEpoch, Revision, TraceId, Uid};
+use kactor_runtime::report;
 use serde_json::{Value, json};
 
 use crate::scheduler::{BindOutcome, BindRequest, PreBindRequest, PreemptRequest};
@@ -243,6 +244,7 @@ impl SchedulerClient {
             Err(status) if status.code == 404 => EventWriteResult::NotFound,
             Err(status) => {
                 tracing::debug!(status = status.message, "failed to write Event");
+                report::error("failed to write an Event", &status.message);
                 EventWriteResult::Rejected
             }
         }

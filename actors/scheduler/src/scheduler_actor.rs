@@ -26,7 +26,7 @@ use kactor_runtime::env::{BoxFuture, Executor};
 use kactor_runtime::prelude::*;
 use kactor_runtime::quarantine::{EVENT_REASON, ObjectId};
 use kactor_runtime::work::{ActorWork, WindowMeter, clip};
-use kactor_runtime::{ActorStartError, current_trace, with_trace};
+use kactor_runtime::{ActorStartError, current_trace, report, with_trace};
 use serde_json::{Value, json};
 
 use crate::api_client::SchedulerClient;
@@ -385,6 +385,7 @@ impl SchedulerActor {
                         status = status.message,
                         "failed to update the PodScheduled condition"
                     );
+                    report::error("failed to update the PodScheduled condition", &status.message);
                 }
                 // Record the Event last, so that anyone who sees it also finds the condition.
                 self.context.events.record(&self.reporter_of(&event.object), &event);

@@ -14,6 +14,7 @@ use kactor_protocol::node::{
 };
 use kactor_protocol::{ActorAddress, ActorName, Incarnation};
 use kactor_runtime::prelude::*;
+use kactor_runtime::report;
 use kactor_store::Store;
 
 use crate::heartbeats::HeartbeatTracker;
@@ -89,6 +90,7 @@ impl HeartbeatsActor {
             self.system.deadline(FORWARD_TIMEOUT),
         );
         ctx.spawn(request.into_actor(self).map(move |reply, actor, ctx| {
+            report::outcome("failed to forward heartbeats", reply.as_ref().err());
             match reply {
                 Ok(()) => actor.n_forwarded += pending.len() as u64,
                 Err(rejection) => {

@@ -13,6 +13,7 @@ use kactor_protocol::TraceId;
 use kactor_protocol::store::Key;
 use kactor_protocol::time::{Deadline, Timestamp};
 use kactor_runtime::prelude::*;
+use kactor_runtime::report;
 
 use crate::call::node_caller;
 use crate::heartbeats::HeartbeatTracker;
@@ -69,6 +70,7 @@ impl LeaseActor {
         }
         self.n_rounds += u64::from(n_nodes > 0);
         self.n_renewed += (n_nodes - errors.len()) as u64;
+        report::outcome("failed to renew a Lease", errors.last());
         self.last_error = errors.into_iter().next_back().or(self.last_error.take());
     }
 }

@@ -15,6 +15,7 @@ use kactor_metrics::{MetricType, MetricsPage};
 use kactor_protocol::Timestamp;
 use kactor_protocol::ids::Revision;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use kactor_text::format::{error_chain, format_duration};
 use parking_lot::{Mutex, MutexGuard};
@@ -311,7 +312,7 @@ impl SnapshotScheduler {
         self.update_uploads(|it| it.record_verified(name, retention));
         // Write-only credentials are a sensible protection for backups, so this is not a failure.
         if let Err(error) = self.prune_bucket(&*client, name, retention).await {
-            tracing::warn!(error = %error_chain(&error), "failed to delete old snapshots from S3");
+            report::warn("failed to delete old snapshots from S3", error_chain(&error));
         }
         Ok(None)
     }
@@ -333,6 +334,7 @@ impl SnapshotScheduler {
                 self.update_uploads(|it| it.record_verified(&name, retention));
             } else {
                 tracing::warn!(object = %name, "failed to verify an upload; retention ignores it");
+                report::error("failed to verify an upload", &name);
             }
         }
         let expired = self.uploads.lock().expired(&self.series, &listed, (latest, retention));
@@ -348,7 +350,7 @@ impl SnapshotScheduler {
         change(&mut self.uploads.lock());
         let uploads = self.uploads.lock().clone(); // The status must not wait for the disk.
         if let Err(error) = self.storage.record_uploads(&uploads) {
-            tracing::warn!(error = %error_chain(&error), "failed to save the record of uploads");
+            report::warn("failed to save the record of uploads", error_chain(&error));
         }
     }
 

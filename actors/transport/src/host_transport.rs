@@ -22,7 +22,7 @@ use kactor_quic::{
 use kactor_runtime::env::{self, BoxFuture, Env};
 use kactor_runtime::task::{Next, Task, TaskRef, TaskResult, TaskSpec};
 use kactor_runtime::watch;
-use kactor_runtime::{ActorSystem, Transport};
+use kactor_runtime::{ActorSystem, Transport, report};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -291,6 +291,7 @@ impl Task for DirectorySync {
             dialed.entry(host.clone()).and_modify(|it| *it = *address);
         }
         self.connections.set_peers(&dialed);
+        report::show("dialedHosts", dialed.len());
         self.connections.recheck_admission();
         Ok(Next::OnChange)
     }

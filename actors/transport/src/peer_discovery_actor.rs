@@ -12,9 +12,9 @@ use std::time::Duration;
 use kactor_json::{Value, json};
 use kactor_protocol::cluster::{FindHosts, FindHostsReply, FoundHost};
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
-use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::{ActorStartError, report};
 
 use crate::host_transport::HostTransport;
 use crate::peer_discovery::{PeerAddresses, PeerSearch};
@@ -67,6 +67,7 @@ impl PeerDiscoveryActor {
         ctx.spawn(round.into_actor(self).map(|(recorded, live, reported), actor, ctx| {
             actor.overrides = actor.search.next_round(&recorded, &live, &reported);
             actor.transport.set_address_overrides(actor.overrides.clone());
+            report::success();
             actor.run_round(ctx);
         }));
     }

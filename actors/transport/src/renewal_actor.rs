@@ -17,9 +17,9 @@ use kactor_protocol::frame::Rejection;
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::time::Timestamp;
 use kactor_protocol::{ActorAddress, ActorName, ErrorChain, HostId, Incarnation};
-use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::{ActorStartError, report};
 
 use crate::certificates_actor::{CERTIFICATES, CertificatesActor};
 use crate::host_transport::{HostTransport, PemCredentials, TransportStartError};
@@ -141,6 +141,7 @@ impl RenewalActor {
                 tracing::warn!(error = %ErrorChain(error), not_after = %not_after.rfc3339(), "failed to renew this host's certificate; will retry");
             }
             actor.last_error = installed.err().map(|it| ErrorChain(&it).to_string());
+            report::outcome("failed to renew the certificate", actor.last_error.as_ref());
             actor.n_failed = if actor.last_error.is_some() { actor.n_failed + 1 } else { 0 };
             actor.schedule_check(ctx);
         }));

@@ -17,6 +17,7 @@ use kactor_model::volume_transfer::{TransferPhase, VolumeTransfer};
 use kactor_model::well_known::{RESTORE_ANNOTATION, SURVEY_ANNOTATION, TRANSFER_ANNOTATION};
 use kactor_protocol::LeaderEpoch;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
 use kactor_store::{Leadership, MirrorEvent, MirrorWatch, StoredObject, WatchItem};
 use kactor_text::format::error_chain;
@@ -118,6 +119,8 @@ struct LeaderTask {
 impl Task for LeaderTask {
     async fn activate(&mut self) -> TaskResult {
         let Self { leadership, api, store_id, hosts } = self;
+        report::show("isLeader", leadership.current().local_epoch.is_some());
+        report::show("activeVolumes", 0_usize);
         let Some(epoch) = leadership.current().local_epoch else { return Ok(Next::OnChange) };
         let fence = Fence { store: store_id.clone(), epoch: epoch.0 };
         let coordinator = Coordinator::new(api.clone(), hosts.clone(), Some(fence));
@@ -193,6 +196,7 @@ impl Coordinator {
                     tasks.push(self.drive(name).boxed());
                 }
             }
+            report::show("activeVolumes", active.len());
             tokio::select! {
                 biased;
                 item = watch.next() => match item {

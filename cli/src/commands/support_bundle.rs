@@ -219,6 +219,12 @@ async fn actor_state(client: &ApiClient, host: &str, name: &str) -> anyhow::Resu
     };
     let mut state: Value =
         serde_json::from_str(&report.state.context("the actor is not responding")?)?;
+    // An error may quote a Secret.
+    if state["results"].is_object()
+        && let Some(results) = state["results"].as_object_mut()
+    {
+        results.remove("lastError");
+    }
     if name == "log" {
         reduce_log(&mut state);
     }

@@ -23,9 +23,9 @@ use kactor_protocol::node::{
     ApiReply, ApiTarget, ApiVerb, CallApi, Heartbeat, NodeWatchChange, NodeWatchKind,
     ObjectsChanged, StartNodeWatch, StartNodeWatchReply, WatchPosition,
 };
-use kactor_runtime::MessageOrigin;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::{MessageOrigin, report};
 
 use crate::agent_actor::housekeeping::Housekeeping;
 use crate::agent_actor::pod_entry::{LatestUpdate, PodEntry, PodVersion};
@@ -205,6 +205,7 @@ impl AgentActor {
         ctx.spawn(created.into_actor(self).map(|reply, actor, ctx| match reply {
             Ok(reply) if reply.code < 300 || reply.code == 409 => {
                 (actor.registered, actor.registration_error) = (true, None);
+                report::success();
                 actor.end_offline_start();
                 actor.send_heartbeat(ctx);
                 actor.update_node_metadata(ctx);
@@ -218,6 +219,7 @@ impl AgentActor {
                 if actor.registration_error.as_ref() != Some(&reason) {
                     tracing::warn!(reason, "failed to register the node; will retry");
                 }
+                report::error("failed to register the node", &reason);
                 actor.registration_error = Some(reason);
                 ctx.run_later(RETRY_DELAY, |actor, ctx| actor.register(ctx));
             }

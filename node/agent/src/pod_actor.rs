@@ -34,8 +34,8 @@ use kactor_protocol::ErrorChain;
 use kactor_protocol::node::WatchPosition;
 use kactor_protocol::time::Timestamp;
 use kactor_protocol::work::RolloutStep;
-use kactor_runtime::StepFacts;
 use kactor_runtime::prelude::*;
+use kactor_runtime::{StepFacts, report};
 use tracing::{Instrument as _, Span};
 
 use self::evict::Evict;
@@ -278,9 +278,9 @@ impl PodActor {
                 self.run_state_machine(&pod, ctx);
             }
             Err(error) => {
-                tracing::warn!(
-                    error = %ErrorChain(&error),
-                "failed to get the pod's status from the container runtime; will retry"
+                report::warn(
+                    "failed to get the pod's status from the container runtime; will retry",
+                    ErrorChain(&error),
                 );
                 let (error, now) = (ErrorChain(&error).to_string(), self.deps.env.monotonic());
                 self.deps.pod_problems.record(&pod, PodStep::ReadStatus, Some(&error), now);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::task::TaskSpec;
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -140,20 +140,24 @@ impl ProxyInner {
                 return tracing::error!(%error, "failed to register the listener; the API proxy is not running on this host");
             }
         };
+        report::waits_for("a connection");
         loop {
             // Acquire a slot before accepting, so that excess connections wait in the kernel's bounded backlog.
             let Ok(permit) = self.slots.clone().acquire_owned().await else { return };
             let (client, address) = match listener.accept().await {
                 Ok((client, address)) => (client, address.ip()),
                 Err(error) => {
-                    tracing::debug!(%error, "failed to accept connection");
+                    report::failure(format_args!("failed to accept a connection: {error}"));
                     self.env.sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
+            report::success();
+            report::show("freeSlotsAtLastAccept", self.slots.available_permits());
             if !self.try_add_connection(address) {
                 self.counters.rejected.fetch_add(1, Ordering::Relaxed);
                 tracing::debug!(%address, "closing connection: too many open connections from this client address");
+                report::error("a client has too many connections", address);
                 continue;
             }
             let inner = self.clone();

@@ -15,7 +15,7 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::{BackupCall, BackupReply, VolumeAssignment};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use kactor_snapshots::backup_dir::BackupDir;
 use kactor_snapshots::s3::S3Client;
 use kactor_snapshots::schedule::SnapshotSchedule;
@@ -263,6 +263,7 @@ impl Task for StoreCheck {
             self.announced = Some(settings.clone());
             self.owner.settings_changed();
         }
+        report::show("hasSchedule", settings.volumes.schedule.is_some());
         let checked = match settings.volumes.schedule.is_some() {
             true => backups.writable_store(settings).await.map(drop),
             false => backups.check_disk().await,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kactor_drivers::{DriverError, DriverEvent};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 
 use crate::api::container;
@@ -90,7 +91,7 @@ async fn rotate_full_logs(inner: &CriDriverInner, containers: &[CriContainer]) {
         if len > it.spec.log_bytes_max
             && let Err(error) = inner.rotate_log(it).await
         {
-            tracing::warn!(error = %ErrorChain(&error), "failed to rotate container log");
+            report::warn("failed to rotate container log", ErrorChain(&error));
         }
     }
 }

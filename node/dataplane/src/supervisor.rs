@@ -13,7 +13,7 @@ use kactor_ingress::{IngressSpec, IngressUpdate, ListenerStatus, ProxyHandle};
 use kactor_network::network::{NodeNetwork, ZoneFeed};
 use kactor_runtime::env::{BoxFuture, Env, Executor, ProcessSpec};
 use kactor_runtime::task::TaskSpec;
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use kactor_text::format::error_chain;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -123,8 +123,10 @@ impl Supervisor {
         let mut delay = RESTART_DELAY_MIN;
         loop {
             let started_at = self.env.monotonic();
+            report::waits_for("the process to start");
             let (error, is_start_failure) = match self.connect_or_start().await {
                 Ok(connection) => {
+                    report::waits_for("a change to send");
                     let sending = self.send_changes(connection, network, zone);
                     let Err(error) = self.env.report_success_once_stable(sending).await;
                     (error, false)
@@ -142,6 +144,7 @@ impl Supervisor {
                 self.paths.log_file().display()
             );
             self.env.report_result(Err(problem.clone()));
+            report::waits_for("the next restart");
             // A restart that succeeds at once is not worth a Node condition.
             if is_start_failure {
                 network.set_dns_problem(Some(problem.clone()));

@@ -16,7 +16,7 @@ use kactor_plugins::{
 };
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::task::TaskSpec;
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 
@@ -168,6 +168,7 @@ impl DevicePluginManager {
     }
 
     async fn serve_registrations(self: Arc<Self>) {
+        report::waits_for("its socket");
         let mut last_error = String::new();
         loop {
             match clear_sockets_and_bind(&self.dir, SOCKET).await {
@@ -186,6 +187,7 @@ impl DevicePluginManager {
                     if last_error != cause {
                         tracing::warn!(%dir, cause, "failed to serve device plugin registration; will retry");
                     }
+                    report::error("failed to listen", &cause);
                     last_error = cause;
                 }
             }
@@ -227,6 +229,7 @@ impl DevicePluginManager {
 
     /// Tracks the plugin's device list until it disconnects. A restarted plugin registers again.
     async fn watch_plugin(self: Arc<Self>, resource: String, endpoint: PluginEndpoint) {
+        report::waits_for("a list of devices");
         let is_new = self.checkpoint.inspect(|it| !it.resources.contains(&resource));
         let written = match is_new {
             true => {
@@ -236,11 +239,15 @@ impl DevicePluginManager {
         };
         if let Err(error) = written {
             tracing::warn!(resource, %error, "failed to checkpoint device plugin resource; it may be lost on restart");
+            report::error("failed to checkpoint the resource", error);
         }
         let deadline = self.env.monotonic() + CONNECT_TIMEOUT;
         let result = loop {
-            let on_list =
-                |it: ListAndWatchResponse| self.update_devices(&resource, endpoint.generation, it);
+            let on_list = |it: ListAndWatchResponse| {
+                report::success();
+                report::show("devices", it.devices.len());
+                self.update_devices(&resource, endpoint.generation, it)
+            };
             let result = endpoint
                 .plugin
                 .call_streaming("/v1beta1.DevicePlugin/ListAndWatch", &Empty {}, on_list)
@@ -260,6 +267,8 @@ impl DevicePluginManager {
             cause,
             "device plugin disconnected; its devices are no longer allocatable"
         );
+        report::error("the plugin disconnected", cause);
+        report::waits_for("the plugin to register again");
         let now = self.env.monotonic();
         self.inner().pools.entry(resource).or_default().mark_disconnected(now);
         self.health_changes.send_replace(());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kactor_plugins::{GrpcCode, PluginClient};
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::task::TaskSpec;
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use parking_lot::Mutex;
 
 use crate::health::{DeviceHealth, DriverHealth};
@@ -85,11 +85,13 @@ impl HealthMonitor {
 
     /// Returns only if the driver has no version of the service.
     async fn watch_driver(&self, name: &str, endpoint: &DriverEndpoint) {
+        report::waits_for("a report of device health");
         for method in METHODS {
             loop {
                 let on_response = |response: NodeWatchResourcesResponse| {
                     let now = self.env.monotonic();
                     self.modify(name, endpoint.generation, |it| it.update(response, now));
+                    report::success();
                 };
                 let result = endpoint.plugin.call_streaming(method, &Empty {}, on_response).await;
                 if result.as_ref().is_err_and(|it| it.has_code(GrpcCode::UNIMPLEMENTED)) {
@@ -97,6 +99,7 @@ impl HealthMonitor {
                 }
                 let cause = result.err().map(|it| it.to_string()).unwrap_or_default();
                 tracing::debug!(driver = name, cause, "device health stream ended; will retry");
+                report::error("the health stream ended", cause);
                 self.modify(name, endpoint.generation, |it| it.expire(Duration::MAX));
                 self.env.sleep(RECONNECT_DELAY).await;
             }

@@ -11,6 +11,7 @@ use kactor_drivers::CpuSet;
 use kactor_plugins::{GrpcCode, GrpcResponse, clear_sockets_and_bind, serve_async};
 use kactor_runtime::env::Env;
 use kactor_runtime::prelude::Rejection;
+use kactor_runtime::report;
 
 use self::messages::{
     AllocatableResourcesResponse, ContainerDevices, ContainerResources, GetPodResourcesRequest,
@@ -69,6 +70,7 @@ impl NodeDevices {
     /// Serves `pod-resources/kubelet.sock` until the future is dropped. If a kubelet already serves it, waits until the
     /// socket is free.
     pub async fn serve_pod_resources(self: Arc<Self>, env: Env, provider: Arc<dyn PodsProvider>) {
+        report::waits_for("its socket");
         let mut last_error = String::new();
         loop {
             match clear_sockets_and_bind(&self.pod_resources_dir, SOCKET).await {
@@ -85,6 +87,7 @@ impl NodeDevices {
                     if last_error != cause {
                         tracing::warn!(%dir, cause, "failed to serve the pod resources API; will retry");
                     }
+                    report::error("failed to listen", &cause);
                     last_error = cause;
                 }
             }

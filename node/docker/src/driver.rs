@@ -23,6 +23,7 @@ use kactor_drivers::{
     SandboxSpec, SandboxStatus, Seccomp, capabilities, devices, validation,
 };
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::report;
 use kactor_runtime::task::TaskSpec;
 use tokio::sync::Mutex;
 
@@ -126,6 +127,7 @@ impl DockerDriver {
         let watcher = inner.clone();
         let mut has_run = false;
         env.start_pump(EVENTS, async move || {
+            report::waits_for("an event from dockerd");
             if std::mem::replace(&mut has_run, true) {
                 watcher.events.publish(DriverEvent::Resync); // Events were lost during the restart.
             }

@@ -17,7 +17,7 @@ use kactor_drivers::cri_log::CriLog;
 use kactor_drivers::{ContainerSpec, DriverError, Terminal};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::task::TaskSpec;
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot};
 
@@ -145,7 +145,9 @@ enum CopyOutcome {
 
 impl LogCopier {
     async fn run(&mut self) {
+        report::waits_for("the lock of the log");
         let Some(_lock) = self.acquire_lock().await else { return };
+        report::waits_for("output of the container");
         let env = self.env.clone();
         loop {
             let exited = self.has_exited().await;
@@ -159,7 +161,7 @@ impl LogCopier {
                     env.report_result(Err(format!("failed to copy the container's log: {reason}")));
                 }
                 // That dockerd is down is one problem, not one for each container.
-                CopyOutcome::Failed(_) => {}
+                CopyOutcome::Failed(reason) => report::error("failed to reach dockerd", reason),
             }
             self.env.sleep(RETRY_DELAY).await;
         }

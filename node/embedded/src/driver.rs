@@ -25,6 +25,7 @@ use kactor_images::ImageStore;
 use kactor_images::error::driver_error;
 use kactor_images::registry::hosts::RegistryHosts;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::report;
 use kactor_runtime::task::TaskSpec;
 use kactor_volumes::usage;
 use parking_lot::Mutex;
@@ -273,13 +274,15 @@ fn shim_error(id: &ContainerId, kind: ShimErrorKind, reason: String) -> DriverEr
 
 impl EmbeddedDriverInner {
     async fn watch(&self, id: SandboxId) {
+        report::waits_for("a container to exit");
         loop {
-            self.watch_once(&id).await;
+            let Err(error) = self.watch_once(&id).await;
             self.env.sleep(SHIM_EXIT_DELAY).await;
             // If the shim is still alive, it closed the connection. Reconnect so that exits keep being reported.
             if !status::is_shim_alive(&self.layout.pod(&id)) {
                 break;
             }
+            report::error("lost the connection to the shim", kactor_runtime::ErrorChain(&error));
             self.events.publish(DriverEvent::Resync);
             self.env.sleep(REWATCH_DELAY).await;
         }
@@ -289,18 +292,17 @@ impl EmbeddedDriverInner {
         }
     }
 
-    async fn watch_once(&self, id: &SandboxId) {
-        if let Ok(mut connection) = ShimConnection::open(&self.layout.pod(id), id)
-            && self.request_exits(id, &mut connection).await.is_ok()
-        {
-            while let Ok(reply) = connection.receive().await {
-                if let ShimReply::Exited { container, exit } = reply
-                    && let Some(id) = parse_container_dir_name(id, &container)
-                {
-                    let layout = self.layout.pod(&id.sandbox).container(&id);
-                    self.unsaved_exits.record_if_unsaved(&id, &layout, exit);
-                    self.events.publish(DriverEvent::ContainerExited(id));
-                }
+    async fn watch_once(&self, id: &SandboxId) -> Result<std::convert::Infallible, DriverError> {
+        let mut connection = ShimConnection::open(&self.layout.pod(id), id)?;
+        self.request_exits(id, &mut connection).await?;
+        loop {
+            report::success();
+            if let ShimReply::Exited { container, exit } = connection.receive().await?
+                && let Some(id) = parse_container_dir_name(id, &container)
+            {
+                let layout = self.layout.pod(&id.sandbox).container(&id);
+                self.unsaved_exits.record_if_unsaved(&id, &layout, exit);
+                self.events.publish(DriverEvent::ContainerExited(id));
             }
         }
     }

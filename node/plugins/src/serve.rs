@@ -18,6 +18,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kactor_runtime::env::{BoxFuture, Env, Executor};
 use kactor_runtime::http::HyperExecutor;
+use kactor_runtime::report;
 use prost::Message;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
@@ -138,11 +139,17 @@ where
 type BoxedHandler = Arc<dyn Fn(String, Bytes) -> BoxFuture<GrpcResponse> + Send + Sync>;
 
 async fn accept_connections(env: Env, listener: UnixListener, handler: BoxedHandler) {
+    report::waits_for("a connection");
     loop {
-        let Ok((mut stream, _)) = listener.accept().await else {
-            env.sleep(ACCEPT_RETRY_DELAY).await;
-            continue;
+        let mut stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                report::failure(format_args!("failed to accept a connection: {error}"));
+                env.sleep(ACCEPT_RETRY_DELAY).await;
+                continue;
+            }
         };
+        report::success();
         let handler = handler.clone();
         let service = service_fn(move |request: http::Request<Incoming>| {
             let handler = handler.clone();

@@ -18,6 +18,7 @@ use kactor_protocol::raft::{
 };
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskError, TaskRef, TaskSpec};
 use kactor_state::{ObjectChecksum, first_mismatch};
 use kactor_store::MembershipControl;
@@ -66,6 +67,7 @@ pub(crate) fn start_consistency_checks(log: Arc<RaftLog>) -> TaskRef {
         let is_failure = log.peers().next().is_some()
             && matches!(log.check_consistency().await, Err(CompareError::Timeout))
             && do_all_peers_respond(&log);
+        report::show("hasTimedOut", is_failure);
         // An error stands until the next check, which is too long for a single timeout.
         let had_failed = std::mem::replace(&mut has_failed, is_failure);
         if had_failed && is_failure {

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use kactor_runtime::report;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
@@ -22,6 +23,8 @@ pub(crate) async fn pause_ticks_while_alone(log: Arc<RaftLog>) {
                 && memberships.iter().all(|it| it.nodes().all(|(id, _)| *id == current.id))
         };
         log.raft.runtime_config().tick(!is_alone);
+        report::success();
+        report::show("isPaused", is_alone);
         if metrics.changed().await.is_err() {
             return;
         }

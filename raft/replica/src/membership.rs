@@ -11,6 +11,7 @@ use futures::future::{Either, select};
 use kactor_protocol::HostId;
 use kactor_protocol::ids::ReplicaId;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskError, TaskRef, TaskResult, TaskSpec};
 use kactor_store::{
     MemberProgress, MembershipControl, MembershipError, MembershipState, WriteState,
@@ -51,6 +52,9 @@ async fn check_disk(log: &RaftLog) -> TaskResult {
     let sync_time = log.writer.stats.sync_time(log.env.monotonic());
     let is_full = matches!(log.write_state(), WriteState::Full { .. });
     let is_damaged = log.progress.damage.blocks_rewrite();
+    report::show("syncSeconds", sync_time.as_secs_f64());
+    report::show("isFull", is_full);
+    report::show("isDamaged", is_damaged);
     let is_healthy = sync_time < SLOW_SYNC_THRESHOLD && !is_full && !is_damaged;
     if is_healthy || !log.is_leader() || log.transfer_candidates().is_empty() {
         return Ok(Next::After(DISK_CHECK_INTERVAL));

@@ -17,6 +17,7 @@ use kactor_protocol::raft::{RaftRejection, ReadIndexError};
 use kactor_protocol::store::ProposeError;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::report;
 use kactor_state::{Command, CommandOutcome};
 use kactor_store::{
     LeadershipState, Log, LogStatus, ReadError, SharedState, SnapshotTransfer, WriteState,
@@ -105,6 +106,7 @@ pub(crate) struct RaftLog {
 /// Starts a leader epoch in each term in which this replica is the leader, and publishes the epoch while a quorum
 /// responds.
 pub(crate) async fn watch_leadership(log: Arc<RaftLog>) {
+    report::waits_for("a change of leadership");
     let mut metrics = log.raft.metrics();
     let mut server_metrics = log.raft.server_metrics();
     let mut started_epoch: Option<(u64, LeaderEpoch)> = None;
@@ -128,6 +130,12 @@ pub(crate) async fn watch_leadership(log: Arc<RaftLog>) {
         }
         let local_epoch = lease.active_epoch(started_epoch);
         log.shared_state.set_leadership(LeadershipState { leader, local_epoch });
+        report::show("term", lease.term);
+        report::show("isLeading", local_epoch.is_some());
+        report::outcome(
+            "failed to start a leader epoch",
+            was_rejected.then_some("it was rejected"),
+        );
         if lease.is_leader && host_recorded_term != Some(lease.term) {
             host_recorded_term = Some(lease.term);
             let log = log.clone();
@@ -178,17 +186,20 @@ fn lease_status(current_metrics: &RaftMetrics<TypeConfig>) -> (LeaseStatus, Opti
 }
 
 pub(crate) async fn checkpoint_when_due(log: Arc<RaftLog>) {
+    report::waits_for("a checkpoint to become due");
     loop {
         log.state_machine.checkpoint_due.notified().await;
         if log.raft.trigger().snapshot().await.is_err() {
             return;
         }
+        report::success();
     }
 }
 
 /// Purges checkpointed entries once the journal exceeds one sealed segment, so that a few large entries cannot make it
 /// grow. Below that size, entries are retained for lagging followers.
 pub(crate) async fn purge_when_large(log: Arc<RaftLog>) {
+    report::waits_for("a checkpoint");
     let mut progress = log.raft.watch_snapshot_progress();
     loop {
         if let Some(last) = progress.get()
@@ -200,6 +211,8 @@ pub(crate) async fn purge_when_large(log: Arc<RaftLog>) {
                 return;
             }
         }
+        report::success();
+        report::show("sealedSegments", log.writer.stats.n_sealed.load(Ordering::Relaxed));
         if progress.changed().await.is_err() {
             return;
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kactor_runtime::report;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::raft_log::RaftLog;
@@ -39,6 +40,7 @@ pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
             log.state_machine.checkpoint_due.notify_one();
         }
         had_hold = has_hold;
+        report::show("isHeldForTransfer", has_hold);
         log.state_machine.request_rewrite_if_due();
         if let Some(last) = progress.get() {
             let purge_index = log.limit_purge_index(log.last_unneeded_index(last.index));
@@ -47,6 +49,7 @@ pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
                 return;
             }
         }
+        report::success();
         let recheck = async {
             match has_hold {
                 true => log.env.sleep(CATCH_UP_POLL_INTERVAL).await,

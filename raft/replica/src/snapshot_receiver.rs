@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use kactor_protocol::raft::{InstallSnapshot, SnapshotEnd, SnapshotReply};
 use kactor_runtime::env::{DiskFile, Env, Executor, OpenMode};
+use kactor_runtime::report;
 use kactor_runtime::task::TaskSpec;
 use kactor_state::{ClusterState, SnapshotError, SnapshotReader};
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -134,9 +135,11 @@ struct IncomingSnapshot {
 
 impl ReceiverWorker {
     async fn run(mut self, queue: &mut mpsc::Receiver<ReceiverRequest>) {
+        report::waits_for("a chunk of a snapshot");
         // A transfer started before a restart may be resumed too.
         let mut has_files = !self.env.disk.list(&self.dir).unwrap_or_default().is_empty();
         loop {
+            report::show("receivedBytes", self.current.as_ref().map_or(0, |it| it.n_bytes));
             let idle = async {
                 match has_files {
                     true => self.env.sleep(IDLE_TIMEOUT).await,
@@ -151,7 +154,16 @@ impl ReceiverWorker {
             has_files = matches!(next, Some(ReceiverRequest::Receive(..)));
             match next {
                 Some(ReceiverRequest::Receive(message, done)) => {
-                    let _ = done.send(self.receive(message).await);
+                    let outcome = self.receive(message).await;
+                    let cause = match &outcome {
+                        ChunkOutcome::Corrupt { error } => {
+                            Some(kactor_protocol::ErrorChain(error).to_string())
+                        }
+                        ChunkOutcome::Full => Some("the disk is full".to_owned()),
+                        _ => None,
+                    };
+                    report::outcome("failed to receive a snapshot", cause);
+                    let _ = done.send(outcome);
                 }
                 Some(ReceiverRequest::Discard(done)) => {
                     self.discard();

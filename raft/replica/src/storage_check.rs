@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kactor_runtime::damage::REPAIR_REPORT_DURATION;
 use kactor_runtime::env::{Executor, TaskHandle};
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskSpec};
 
 use crate::data_dir::{ReplicaIdentity, repair_identity};
@@ -43,6 +44,7 @@ impl Replica {
             log.verify_identity().await;
             log.verify_storage(STEP_INTERVAL).await;
             let elapsed = log.env.monotonic().saturating_sub(start);
+            report::show("lastPassSeconds", elapsed.as_secs());
             Ok(Next::After(PAUSE_MIN + elapsed * PAUSE_FACTOR))
         });
         let (log, mut reported_for) = (self.log().clone(), Duration::ZERO);
@@ -51,6 +53,7 @@ impl Replica {
             let damage = &log.progress.damage;
             reported_for =
                 if damage.has_repaired() { reported_for + REPAIR_INTERVAL } else { Duration::ZERO };
+            report::show("hasRepaired", damage.has_repaired());
             if reported_for >= REPAIR_REPORT_DURATION {
                 damage.forget_repaired();
             }
@@ -85,7 +88,7 @@ impl RaftLog {
             }
             Err(error) => {
                 let error = kactor_protocol::ErrorChain(&error).to_string();
-                tracing::warn!(%error, "failed to repair the store's identity");
+                report::warn("failed to repair the store's identity", &error);
                 damage.record_identity_check(Some(error));
             }
         }
@@ -157,7 +160,10 @@ impl RaftLog {
                 self.progress.damage.allow_repair();
                 self.state_machine.request_rewrite_if_due();
             }
-            Some(Err(error)) => tracing::error!(%error, "cannot repair the store's database yet"),
+            Some(Err(error)) => {
+                tracing::error!(%error, "cannot repair the store's database yet");
+                report::error("cannot repair the database yet", error);
+            }
             None => {}
         }
     }

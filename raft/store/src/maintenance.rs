@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskSpec};
 use kactor_state::{Command, CompactionPolicy, EXPIRY_BATCH_LEN_MAX};
 
@@ -61,8 +62,12 @@ async fn run_maintenance(store: &Store, policy: &CompactionPolicy) -> usize {
     let deletions = expired.into_iter().map(|it| store.propose(it, deadline));
     let results = futures::future::join_all(deletions).await;
     let compact_revision = store.shared_state().read().plan_compaction(policy, now);
-    if let Some(revision) = compact_revision {
-        let _ = store.submit(Command::Compact { now, revision }, deadline).await;
+    let expiry_error = results.iter().find_map(|it| it.as_ref().err());
+    report::outcome("failed to delete an expired object", expiry_error);
+    if let Some(revision) = compact_revision
+        && let Err(error) = store.submit(Command::Compact { now, revision }, deadline).await
+    {
+        report::error("failed to compact the history", error);
     }
     results.iter().filter(|it| it.is_ok()).count()
 }

@@ -14,6 +14,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{Either, Shared, select};
 use kactor_runtime::env::{BoxFuture, Env, Executor};
+use kactor_runtime::report;
 use kactor_runtime::task::TaskSpec;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -211,13 +212,13 @@ impl BatchSender {
         loop {
             let client = (&self.env, &*self.egress);
             let Err(error) = post(client, &self.endpoint, list.clone(), POST_TIMEOUT).await else {
-                self.env.report_result(Ok(()));
+                report::success();
                 return true;
             };
             if !matches!(error, PostError::Send(SendError::Unreachable(_))) {
                 n_failed += 1;
             }
-            self.env.report_result(Err(describe_failure(&self.endpoint.url, &error)));
+            report::failure(describe_failure(&self.endpoint.url, &error));
             if n_failed == ATTEMPTS_MAX || self.shutdown.clone().now_or_never().is_some() {
                 return false;
             }
@@ -228,6 +229,8 @@ impl BatchSender {
     }
 
     fn log_lost_events(&mut self) {
+        report::show("pendingEvents", self.counters.pending_events.load(Ordering::Relaxed));
+        report::show("lostEvents", self.counters.lost_events.load(Ordering::Relaxed));
         let lost_total = self.counters.lost_events.load(Ordering::Relaxed);
         let lost = lost_total - std::mem::replace(&mut self.n_reported_lost, lost_total);
         if lost > 0 {

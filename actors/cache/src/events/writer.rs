@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kactor_runtime::env::{BoxFuture, Env, Executor};
+use kactor_runtime::report;
 use kactor_runtime::task::TaskSpec;
 use tokio::sync::mpsc;
 
@@ -98,8 +99,18 @@ async fn write_events(
     receiver: &mut mpsc::Receiver<QueuedEvent>,
     write: &EventWriteFn,
 ) {
+    // `write` records its errors, because only it knows their causes.
+    let write = async |reporter: Arc<str>, event_write: EventWrite| {
+        let result = write(reporter, event_write).await;
+        if matches!(result, EventWriteResult::Written) {
+            report::success();
+        }
+        result
+    };
     let (mut correlator, mut n_seen) = (EventCorrelator::default(), 0_u64);
+    report::waits_for("an event");
     while let Some(QueuedEvent { reporter, event, regarding, is_unique }) = receiver.recv().await {
+        report::show("queued", receiver.len());
         if is_unique {
             let event_write = correlator.record_unique(&reporter, &event, &regarding, env.wall());
             write(reporter, event_write).await;

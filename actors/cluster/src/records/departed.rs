@@ -14,6 +14,7 @@ use kactor_protocol::store::{Guard, Key, KeyError, Precondition, Write};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ErrorChain, HostId, Revision};
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use kactor_store::{Watch, WatchItem};
 use tokio::sync::Mutex;
@@ -193,6 +194,7 @@ impl DepartedWorkers {
             Ok(is_removed) => is_removed,
             Err(error) => {
                 tracing::warn!(%host, error = %ErrorChain(&error), "failed to remove a departed worker");
+                report::error("failed to remove a departed worker", ErrorChain(&error));
                 false
             }
         }

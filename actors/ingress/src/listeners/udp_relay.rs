@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::report;
 use kactor_runtime::task::TaskSpec;
 use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
 use nix::sys::socket::{
@@ -116,17 +117,20 @@ struct Session {
 
 impl Relay {
     async fn relay_requests(self: &Arc<Self>) {
+        report::waits_for("a datagram");
         let mut control = vec![0; CONTROL_BYTES_MAX];
         loop {
             let relayed = self.socket.async_io(Interest::READABLE, || {
                 let mut buffer = self.buffer.lock();
                 if let Some((flow, length)) = receive(&self.socket, &mut buffer, &mut control)? {
                     self.send_to_backend(flow, &buffer[..length]);
+                    report::success();
                 }
                 Ok(())
             });
             if let Err(error) = relayed.await {
                 tracing::debug!(port = %self.port, %error, "failed to receive a datagram");
+                report::error("failed to receive a datagram", error);
                 self.env.sleep(RECEIVE_BACKOFF).await;
             }
         }
@@ -152,10 +156,12 @@ impl Relay {
             let session = match Session::open(endpoint) {
                 Ok(session) => Arc::new(session),
                 Err(error) => {
+                    report::error("failed to open a UDP session", &error);
                     return tracing::debug!(%endpoint, %error, "failed to open a UDP session");
                 }
             };
             sessions.insert(flow, session.clone());
+            report::show("sessionsAtLastOpen", sessions.len());
             self.env.spawn(EXECUTOR, self.clone().relay_replies(flow, session));
         }
         let Some(session) = sessions.get(&flow) else { return };

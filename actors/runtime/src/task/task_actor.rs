@@ -12,6 +12,7 @@ use super::schedule::{Wait, next_wait};
 use super::{Task, TaskRef, TaskResult, TaskSpec, Value, json};
 use crate::cell::ActorCell;
 use crate::env::Env;
+use crate::health::Persistence;
 use crate::prelude::*;
 
 /// `Task` in a form that can be a trait object.
@@ -93,7 +94,8 @@ impl TaskActor {
 
     fn finish(&mut self, result: &TaskResult, ctx: &mut Context<Self>) {
         let errors = result.as_ref().err().map(|it| it.messages.as_slice()).unwrap_or_default();
-        let n_failures = self.cell.record_result(errors, self.spec.log_after);
+        let n_failures =
+            self.cell.record_result(errors, self.spec.log_after, Persistence::UntilSuccess);
         let Some(wait) = next_wait(&self.spec, result, n_failures) else { return ctx.stop() };
         if let Phase::Active { queued: Some(message), .. } = self.phase {
             self.send(message);
@@ -174,13 +176,15 @@ impl Inspect for TaskActor {
     const KIND: &'static str = "Task";
 
     fn state(&self) -> Value {
-        let (since, until) = match self.phase {
-            Phase::Starting => (None, None),
-            Phase::Active { since, .. } => (Some(since), None),
-            Phase::Waiting { until, .. } => (None, until),
+        let (phase, since, until) = match self.phase {
+            Phase::Starting => ("starting", None, None),
+            Phase::Active { since, .. } => ("working", Some(since), None),
+            Phase::Waiting { until: None, .. } => ("waiting for a change", None, None),
+            Phase::Waiting { until, .. } => ("waiting for the next activation", None, until),
         };
         json!({
             "description": self.spec.description,
+            "phase": phase,
             "activeSince": since.map(Timestamp::rfc3339),
             "nextActivation": until.map(Timestamp::rfc3339),
             "state": self.task_state.clone(),

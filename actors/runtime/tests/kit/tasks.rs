@@ -6,7 +6,7 @@ use std::time::Duration;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_runtime::env::{Executor, HostRuntime};
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
-use kactor_runtime::{ActorSystem, LocalDelivery};
+use kactor_runtime::{ActorSystem, LocalDelivery, report};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::test_actor::{actor_name, block_on, new_system, wait_until};
@@ -74,6 +74,9 @@ fn pump_keeps_its_queue_across_a_panic_and_joins_a_later_system() {
     let (queue, mut items) = mpsc::channel::<Option<oneshot::Sender<()>>>(2);
     runtime.env().start_pump(SPEC.instance("a b@c"), async move || {
         while let Some(item) = items.recv().await {
+            report::success();
+            report::error("failed to read", "bad input");
+            report::show("queued", items.len());
             item.expect("a bad item").send(()).unwrap();
         }
     });
@@ -84,6 +87,12 @@ fn pump_keeps_its_queue_across_a_panic_and_joins_a_later_system() {
         queue.send(Some(item)).await.unwrap();
         done.await.unwrap();
         assert_eq!(addresses(&system).await, ["t/a_b_c@n1"]);
+        let query = InspectionQuery::Inspect { actor: actor_name("t/a_b_c") };
+        let InspectionReply::Inspect { report } = system.query(query).await else { panic!() };
+        let state = report.state.as_ref().unwrap();
+        for text in [r#""queued":0"#, r#""successes":2"#, r#""errorsInARow":0"#, "bad input"] {
+            assert!(state.contains(text), "{state}");
+        }
         drop(queue);
         wait_until(&system, async || addresses(&system).await.is_empty()).await;
     };

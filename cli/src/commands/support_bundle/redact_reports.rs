@@ -94,7 +94,7 @@ pub(super) fn reduce_log(state: &mut Value) {
     for line in items_mut(state, "lines") {
         let module = line["module"].as_str().unwrap_or_default();
         let actor = line["actor"].as_str().unwrap_or_default();
-        if module == "kactor_runtime::health"
+        if matches!(module, "kactor_runtime::health" | "kactor_runtime::report")
             && ACTORS_WITHOUT_SECRETS.iter().any(|it| actor.starts_with(it))
         {
             continue;

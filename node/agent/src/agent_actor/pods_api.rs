@@ -19,6 +19,7 @@ use kactor_plugins::{
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::report;
 use kactor_runtime::task::TaskSpec;
 use tokio::sync::oneshot;
 
@@ -89,6 +90,7 @@ struct PodsServer {
 impl PodsServer {
     /// If a kubelet already serves the socket, waits until it is free.
     async fn run(&self, dir: &Path) {
+        report::waits_for("its socket");
         let mut last_error = String::new();
         loop {
             if let Err(error) = self.listen(dir).await {
@@ -96,6 +98,7 @@ impl PodsServer {
                 if last_error != cause {
                     tracing::warn!(dir = %dir.display(), cause, "failed to serve the Pods API; will retry");
                 }
+                report::error("failed to listen", &cause);
                 last_error = cause;
             }
             self.system.env().sleep(LISTEN_RETRY_INTERVAL).await;

@@ -10,7 +10,7 @@ use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
-use kactor_runtime::{ActorSystem, watch};
+use kactor_runtime::{ActorSystem, report, watch};
 
 use crate::node::object_event::build_event;
 
@@ -77,8 +77,10 @@ impl Task for PolicyReporter {
                     error = %ErrorChain(&error),
                     "failed to record the event for an unenforced NetworkPolicy"
                 );
+                report::error("failed to write an Event", ErrorChain(&error));
             }
         }
+        report::show("policies", current.as_ref().map_or(0, |it| it.policies.len()));
         *reported = current;
         Ok(Next::OnChange)
     }

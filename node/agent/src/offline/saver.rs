@@ -14,6 +14,7 @@ use kactor_pod::references::{self, RequiredObjects};
 use kactor_protocol::node::{ApiTarget, NodeWatchChange, NodeWatchKind};
 use kactor_protocol::{ErrorChain, fnv};
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_volumes::iscsi;
 
@@ -119,6 +120,9 @@ impl Saver {
             } else if may_read && due_at.is_none_or(|it| now >= it) {
                 let result = self.read_objects(&pod, text).await;
                 let name = meta::full_name(&pod);
+                if let Err(error) = &result {
+                    report::error("failed to save a pod's objects", ErrorChain(error));
+                }
                 match &result {
                     Ok(None) if due_at.is_none() => tracing::info!(
                         pod = name,

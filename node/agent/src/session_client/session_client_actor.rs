@@ -18,7 +18,7 @@ use kactor_protocol::node::{OpenSession, OpenSessionError, SessionOpened};
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use kactor_runtime::{PeerDown, watch};
+use kactor_runtime::{PeerDown, report, watch};
 use tokio::sync::Notify;
 
 use crate::agent_actor::{AgentActor, SessionRenewed};
@@ -179,6 +179,7 @@ impl SessionClientActor {
                 OpenReply::Unavailable(reason) => (true, reason),
             };
             self.last_error = Some(format!("{host}: {reason}"));
+            report::error("failed to open a session", format_args!("{host}: {reason}"));
             if is_unavailable
                 && previous.as_ref().is_some_and(|(current_host, _)| *current_host == host)
             {
@@ -187,6 +188,7 @@ impl SessionClientActor {
         }
         self.is_unhealthy = false; // If no other host is serving, the current one is as good as any.
         let Some((host, opened)) = granted else { return };
+        report::success();
         if previous == Some((host.clone(), opened.session)) {
             return;
         }

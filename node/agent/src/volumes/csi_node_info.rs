@@ -12,7 +12,7 @@ use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 
 use crate::api::{ApiCallError, get_object};
 use crate::volumes::VolumeContext;
@@ -40,6 +40,8 @@ struct CsiInfoPublisher {
 impl Task for CsiInfoPublisher {
     async fn activate(&mut self) -> TaskResult {
         let state = self.updates.borrow_and_update().clone();
+        report::show("drivers", state.drivers.len());
+        report::show("volumesInUse", state.in_use.len());
         let published = publish(&self.ctx, &state).await;
         published.map_err(TaskError::context("failed to publish the node's CSI information"))?;
         Ok(Next::After(RESYNC_INTERVAL))

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use kactor_runtime::report;
 use kactor_text::terminal;
 use tokio::io::AsyncReadExt;
 use tokio::process::ChildStderr;
@@ -20,8 +21,10 @@ pub enum LogDestination {
 /// Returns when the child has exited.
 pub async fn relay(pipe: &mut ChildStderr, destination: LogDestination) {
     let (mut chunk, mut partial_line) = (vec![0; LINE_BYTES_MAX], Vec::new());
+    report::waits_for("output of the child process");
     while let Ok(len @ 1..) = pipe.read(&mut chunk).await {
         write(&complete_lines(&mut partial_line, &chunk[..len]), destination);
+        report::success();
     }
     write(&complete_lines(&mut partial_line, b"\n"), destination);
 }

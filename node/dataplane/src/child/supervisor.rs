@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::bail;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::task::TaskSpec;
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use kactor_text::format::error_chain;
 use tokio::sync::{mpsc, oneshot};
 
@@ -202,6 +202,7 @@ impl ChildSupervisor {
                 let _ = instructions.changed().await;
                 continue;
             }
+            report::waits_for("the process to start");
             let mut progress = Progress::Starting;
             let result = self.run_process(&mut instructions, queries, &mut progress).await;
             let Err(error) = result else { continue };
@@ -223,6 +224,7 @@ impl ChildSupervisor {
     }
 
     fn become_unused(&self, applied_generation: u64) {
+        report::waits_for("something to serve");
         self.desired.close_sockets();
         self.status.send_replace(ChildStatus { applied_generation, ..Default::default() });
     }
@@ -238,6 +240,8 @@ impl ChildSupervisor {
             )),
             Progress::ServingSince(_) => Some(format!("it keeps failing ({cause})")),
         };
+        report::error("the process failed", &cause);
+        report::waits_for("the next restart");
         let is_repeated = failure.is_some() && self.status.borrow().failure == failure;
         if !is_repeated {
             tracing::warn!(cause, "{} has failed; restarting it", role.description());
@@ -305,7 +309,9 @@ impl ChildSupervisor {
                 return Ok(current);
             }
             // After a failure the child keeps the previous files, and the next round tries again.
-            let _ = root.refresh();
+            if let Err(error) = root.refresh() {
+                report::error("failed to refresh the sandbox's files", error);
+            }
             // The ping comes first, because an update has much longer to complete.
             let mut reply = process.request(&ChildRequest::Ping).await?;
             let is_new = !matches!(progress, Progress::ServingSince(_));
@@ -322,6 +328,9 @@ impl ChildSupervisor {
                 (status.applied_generation, status.reply) = (current.generation, reply);
                 (status.is_running, status.failure) = (true, None);
             });
+            report::success();
+            report::show("appliedGeneration", current.generation);
+            report::waits_for("a change or a query");
             let query = tokio::select! {
                 biased;
                 () = process.closed() => bail!("it closed its connection"),

@@ -9,6 +9,7 @@ use hickory_proto::rr::Name;
 use kactor_pod::pod_files::ResolvConf;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
 
 use super::NodeNetwork;
@@ -55,6 +56,7 @@ impl NodeNetwork {
                 log_unusable(&nameservers);
             }
             network.report_nameservers(&nameservers);
+            report::show("nameservers", nameservers.usable.len());
             previous = Some(nameservers);
             // `zone_feed` is set once another process serves DNS instead of `dns_server`.
             let is_serving = network.zone_feed.get().is_none();

@@ -25,7 +25,7 @@ use kactor_quic::packet_tunnel::{
 };
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::task::{TaskError, TaskSpec};
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use nix::sys::socket::{setsockopt, sockopt::RcvBufForce};
 use parking_lot::{Mutex, MutexGuard};
 use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
@@ -363,6 +363,7 @@ impl TunnelPeer {
 
     /// Both loops are active only if two nodes publish this key. Then the one that holds it still gets through.
     async fn run(&self, mtu: u16) {
+        report::show("dials", self.should_dial());
         futures::future::join(self.dial_loop(mtu), self.serve_incoming()).await;
     }
 
@@ -370,7 +371,9 @@ impl TunnelPeer {
         loop {
             self.accepted.notified().await;
             let Some(connection) = self.incoming.lock().take() else { continue };
-            let _ = self.forward_incoming(&connection).await; // The peer will redial.
+            report::success();
+            let result = self.forward_incoming(&connection).await; // The peer will redial.
+            report::outcome("the tunnel failed", result.err());
         }
     }
 
@@ -388,6 +391,7 @@ impl TunnelPeer {
                         context.env.sleep(ACCEPTED_AFTER).await;
                         delay = REDIAL_DELAY_MIN;
                         self.report_problem(None);
+                        report::success();
                         std::future::pending().await
                     };
                     tokio::select! { biased;
@@ -396,6 +400,7 @@ impl TunnelPeer {
                     }
                 }
             };
+            report::error("the tunnel failed", &reason);
             self.report_problem(Some(format!(
                 "pods on node {node} are unreachable via {address}/udp: {reason}"
             )));

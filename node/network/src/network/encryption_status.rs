@@ -13,6 +13,7 @@ use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_quic::packet_tunnel::PublicKey;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -172,6 +173,7 @@ impl Task for EncryptionStatusSync {
         let mut problems = BTreeSet::from_iter(mismatch_warnings(&network.cache(), node, key));
         problems
             .extend(network.encryption_reporter.problems().values().take(PROBLEMS_MAX).cloned());
+        report::show("problems", problems.len());
         for message in schedule.take_due(&problems, network.env.monotonic()) {
             tracing::warn!(error = %message, "some pods on other nodes are unreachable from this host");
             // Records a Warning Event with this reason.

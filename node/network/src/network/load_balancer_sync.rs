@@ -10,6 +10,7 @@ use futures::stream::{self, StreamExt};
 use kactor_interfaces::ControlPlaneClient;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Executor, TaskHandle};
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -96,19 +97,16 @@ impl NodeNetwork {
         let mut next_warning_at = self.load_balancer_sync.next_warning_at.lock();
         if now >= *next_warning_at {
             *next_warning_at = now + UNCONFIRMED_WARNING_INTERVAL;
-            tracing::warn!(
-                error = %ErrorChain(error),
-                "not announcing load balancer addresses until the API confirms them"
+            report::warn(
+                "not announcing load balancer addresses until the API confirms them",
+                ErrorChain(error),
             );
         }
     }
 
     fn renew_announced(&self) {
         if let Err(error) = announced::renew(&self.names) {
-            tracing::warn!(
-                error = %ErrorChain(&error),
-                "failed to renew load balancer addresses"
-            );
+            report::warn("failed to renew load balancer addresses", ErrorChain(&error));
         }
     }
 
@@ -122,8 +120,9 @@ impl NodeNetwork {
 
     async fn serve_health(self: &Arc<Self>, port: (IpFamily, u16)) {
         let mut retry_delay = RETRY_DELAY_MIN;
+        report::waits_for("its port");
         let listener = loop {
-            match listen(port) {
+            match listen(port).inspect_err(|it| report::error("failed to listen", it)) {
                 Ok(it) => break it,
                 // Another proxy may hold the port for good, so warn only once.
                 Err(error) if retry_delay == RETRY_DELAY_MIN => {
@@ -134,9 +133,12 @@ impl NodeNetwork {
             self.env.sleep(retry_delay).await;
             retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
         };
+        report::waits_for("a connection");
         let mut connections: VecDeque<TaskHandle> = VecDeque::new();
         loop {
-            let Ok((stream, _)) = listener.accept().await else {
+            let accepted = listener.accept().await;
+            report::outcome("failed to accept a connection", accepted.as_ref().err());
+            let Ok((stream, _)) = accepted else {
                 // Most likely out of file descriptors. Wait for other connections to close.
                 self.env.sleep(Duration::from_millis(100)).await;
                 continue;
@@ -190,9 +192,9 @@ impl NodeNetwork {
 
 fn announce(address: AssignedAddress) {
     if let Err(error) = announced::announce(address) {
-        tracing::warn!(
-            error = %ErrorChain(&error),
-            "failed to announce a load balancer address; ARP and NDP caches on the network may be stale for a while"
+        report::warn(
+            "failed to announce a load balancer address; ARP and NDP caches on the network may be stale for a while",
+            ErrorChain(&error),
         );
     }
 }

@@ -9,6 +9,7 @@ use kactor_apiserver::rotation::{self, IssueServingCertFn, ServingCertError};
 use kactor_apiserver::tls::ServingCertificate;
 use kactor_data_dir::shared_pki::SharedPki;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use parking_lot::Mutex;
 
@@ -49,6 +50,7 @@ pub fn issue_and_renew(
     let (cert, sans) = (serving.clone(), Arc::new(Mutex::new(first_sans)));
     env.start_task_fn(TASK, async move || {
         let current = host_facts::current_addresses(listen);
+        report::show("addresses", current.len());
         if !current.is_empty() && current != *sans.lock() {
             let result = issue().map_err(ServingCertError::from).and_then(|it| Ok(cert.set(&it)?));
             result.map_err(TaskError::context("failed to reissue the kubelet's certificate"))?;
