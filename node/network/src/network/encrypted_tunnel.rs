@@ -363,6 +363,8 @@ impl TunnelPeer {
 
     /// Both loops are active only if two nodes publish this key. Then the one that holds it still gets through.
     async fn run(&self, mtu: u16) {
+        // A panic leaves a connection that nothing reads. The peer redials only once it is closed.
+        self.set_connection(None);
         futures::future::join(self.dial_loop(mtu), self.serve_incoming()).await;
     }
 
