@@ -22,6 +22,7 @@ use kactor_drivers::{
     ExecSpec, Features, FreezeGate, Image, PodAccess, QosCgroup, RegistryAuth, SandboxId,
     SandboxSpec, SandboxStatus, Seccomp, capabilities, devices, validation,
 };
+use kactor_protocol::Timestamp;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::task::TaskSpec;
 use tokio::sync::Mutex;
@@ -124,15 +125,10 @@ impl DockerDriver {
         });
         inner.recover().await?;
         let watcher = inner.clone();
-        let mut has_run = false;
         env.start_pump(EVENTS, async move || {
-            if std::mem::replace(&mut has_run, true) {
-                watcher.events.publish(DriverEvent::Resync); // Events were lost during the restart.
-            }
             loop {
                 let result = watcher.env.report_success_once_stable(watcher.watch_events()).await;
                 watcher.env.report_result(result.map_err(|it| it.to_string()));
-                watcher.events.publish(DriverEvent::Resync);
                 watcher.env.sleep(RESUBSCRIBE_DELAY).await;
             }
         });
@@ -183,7 +179,11 @@ impl DockerDriverInner {
             (owned("label"), vec![format!("{}={}", labels::NODE_ID, self.node_id)]),
         ];
         let filters = Some(filters.into_iter().collect());
-        let options = EventsOptions { filters, ..Default::default() };
+        // `Resync` covers the events until now. dockerd replays those between now and the subscription.
+        let now = self.env.wall().since(Timestamp::EPOCH);
+        let since = Some(format!("{}.{:09}", now.as_secs(), now.subsec_nanos()));
+        self.events.publish(DriverEvent::Resync);
+        let options = EventsOptions { filters, since, ..Default::default() };
         let mut events = self.engine.docker.events(Some(options));
         while let Some(event) = events.next().await {
             let event = event.map_err(|it| self.engine.convert_error("watching events", it))?;
