@@ -24,6 +24,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use self::load::{DnsClient, Load, REQUEST, connect, exchange, fetch};
+use crate::supervision::{enable_panics, panic_actors};
 
 const WORKER: usize = 3;
 const INGRESS_LABEL: &str = "node-role.kubernetes.io/ingress";
@@ -121,6 +122,7 @@ fn start() -> Option<Fixture> {
         hosts.host(index).add_ipv6();
     }
     hosts.host(WORKER).listen_on_all_addresses();
+    enable_panics(hosts.host(WORKER));
     hosts.host(0).spawn_with(&FLAGS);
     hosts.host(0).wait_ready();
     [(1, "any"), (2, "any"), (WORKER, "worker")].into_iter().for_each(|it| hosts.join(it.0, it.1));
@@ -304,6 +306,7 @@ fn only_a_labeled_worker_serves(fixture: &Fixture) {
         fixture.kubectl.wait_for(&["get", "--raw", path], |it| it.contains("\nkactor_ingress_"));
     }
 
+    panic_actors(worker, |it| it == "ingress-poller");
     fixture.label(worker.name(), &format!("{INGRESS_LABEL}-"));
     wait_until_not_serving();
     fixture.label(worker.name(), &format!("{INGRESS_LABEL}="));

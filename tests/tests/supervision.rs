@@ -73,8 +73,14 @@ fn restarts(host: &TestHost) -> Result<BTreeMap<String, Option<u64>>, String> {
     Ok(actors.filter(|it| it["parent"].is_null()).map(row).collect())
 }
 
+/// Prepares a host that has not started yet for `panic_actors`.
+pub(crate) fn enable_panics(host: &mut TestHost) {
+    let file = host.dir().join("panics");
+    host.set_env("KACTOR_TEST_ACTOR_PANICS", file.to_str().unwrap());
+}
+
 /// Makes the selected actors of the registry panic, and waits until they run again.
-fn panic_actors(host: &TestHost, is_selected: impl Fn(&str) -> bool) {
+pub(crate) fn panic_actors(host: &TestHost, is_selected: impl Fn(&str) -> bool) {
     let mut before = restarts(host).unwrap();
     before.retain(|name, _| is_selected(name));
     assert!(!before.is_empty());
@@ -114,8 +120,7 @@ fn add_service(hosts: &TestHosts, nth: u8) {
 fn hosts_work_after_every_actor_has_panicked() {
     let Some(mut hosts) = TestHosts::new(2) else { return };
     for index in 0..2 {
-        let file = hosts.host(index).dir().join("panics");
-        hosts.host(index).set_env("KACTOR_TEST_ACTOR_PANICS", file.to_str().unwrap());
+        enable_panics(hosts.host(index));
         hosts.host(index).set_runtime("embedded");
     }
     let manifests = hosts.host(0).dir().join("manifests");

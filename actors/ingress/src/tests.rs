@@ -12,6 +12,7 @@ mod limits;
 mod nginx;
 mod nginx_class;
 mod ownership;
+mod panics;
 mod refusals;
 mod request_cost;
 mod snippets;

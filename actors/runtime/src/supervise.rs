@@ -17,7 +17,7 @@ use kactor_protocol::frame::Rejection;
 use kactor_protocol::inspection::ActorStatus;
 
 use crate::cell::{ActorCell, ActorExit, InstanceFactory, panic_message};
-use crate::env::Executor;
+use crate::env::{Env, Executor};
 use crate::mailbox::ControlMessage;
 use crate::message::current_scope;
 use crate::system::{ActorSystem, DownReason};
@@ -274,6 +274,35 @@ impl ActorSystem {
             }
             StepPanic { message }
         })
+    }
+}
+
+impl Env {
+    /// For tests: makes the actor `name` and its instances `name/*` panic, and waits until each has restarted.
+    ///
+    /// # Panics
+    /// If there is no such actor, or one of them stops instead.
+    pub async fn panic_actors(&self, name: &str) {
+        let mut cells = self.task_supervisor.system(self).entries(name);
+        cells.retain(|it| {
+            let rest = &it.info.address.name.as_str()[name.len()..];
+            rest.is_empty() || rest.starts_with('/')
+        });
+        assert!(!cells.is_empty(), "actor {name} is not running");
+        for cell in cells {
+            let n_restarts = cell.summary().restarts;
+            cell.mailbox.push_control(ControlMessage::Panic);
+            loop {
+                let row = cell.summary();
+                match row.status {
+                    ActorStatus::Running | ActorStatus::Stopped if row.restarts > n_restarts => {
+                        break;
+                    }
+                    ActorStatus::Stopped => panic!("{} was not restarted", row.address),
+                    _ => self.sleep(Duration::from_millis(10)).await,
+                }
+            }
+        }
     }
 }
 

@@ -74,6 +74,7 @@ fn cri_driver_passes_driver_suite() {
                 leftovers: Box::new(find_leftovers),
                 skipped: unsupported_cases(),
             };
+            kactor_driver_suite::assert_work_goes_on_after_panics(&fixture, &["cri/relist"]).await;
             let report = kactor_driver_suite::run(&fixture).await;
             kactor_driver_suite::assert_sandbox_is_lost_when_pause_container_dies(&driver, kill)
                 .await;

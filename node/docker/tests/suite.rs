@@ -68,6 +68,11 @@ fn docker_driver_passes_suite() {
                     "rejected with an error that names the field",
                 )]),
             };
+            kactor_driver_suite::assert_work_goes_on_after_panics(
+                &fixture,
+                &["docker/events", "docker/log"],
+            )
+            .await;
             let report = kactor_driver_suite::run(&fixture).await;
             kactor_driver_suite::assert_sandbox_is_lost_when_pause_container_dies(&driver, kill)
                 .await;

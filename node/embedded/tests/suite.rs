@@ -185,6 +185,7 @@ fn embedded_driver_passes_suite() {
                 leftovers: Box::new(move |uid| leftovers(uid, &pod_dirs)),
                 skipped: BTreeMap::new(),
             };
+            kactor_driver_suite::assert_work_goes_on_after_panics(&fixture, &["shim"]).await;
             let report = kactor_driver_suite::run(&fixture).await;
             // Start two shims, because a page of the executable counts as private while only one process maps it.
             for uid in ["memory", "memory-2"] {

@@ -79,6 +79,14 @@ pub async fn assert_sandbox_is_lost_when_pause_container_dies(driver: &dyn Drive
     driver.remove_sandbox(&spec.id).await.expect("the new sandbox is removed");
 }
 
+/// Makes the driver's `actors` panic while a container runs, and checks its log and the event of its exit. Call this
+/// before `run`, which starts further drivers with actors of the same names.
+pub async fn assert_work_goes_on_after_panics(fixture: &DriverFixture, actors: &[&str]) {
+    let ctx = CaseContext { fixture, uid: format!("suite-{}-panics", fixture.env.random_u64()) };
+    let result = recovery::survives_panics(&ctx, actors).await;
+    assert_eq!(result.and(ctx.clean_up().await), Ok(()));
+}
+
 /// Creates a new driver on the same state.
 pub type RestartFn = Box<dyn Fn() -> LocalBoxFuture<'static, Arc<dyn Driver>>>;
 

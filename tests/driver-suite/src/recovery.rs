@@ -1,5 +1,7 @@
 //! Recovery cases: after a restart, the agent finds the containers that it started earlier.
 
+use kactor_drivers::DriverEvent;
+
 use super::*;
 
 pub(super) async fn recovers_running_container(ctx: &CaseContext<'_>) -> CaseResult {
@@ -48,4 +50,35 @@ pub(super) async fn recovers_exited_container(ctx: &CaseContext<'_>) -> CaseResu
         })
         .await?;
     ensure(matches!(state, ContainerState::Exited { exit_code: 9, .. }), || format!("{state:?}"))
+}
+
+pub(super) async fn survives_panics(ctx: &CaseContext<'_>, actors: &[&str]) -> CaseResult {
+    let dir = ctx.dir().join("sync");
+    std::fs::create_dir_all(&dir).map_err(|it| it.to_string())?;
+    let script =
+        "for it in one two; do echo $it; until [ -e /sync/$it ]; do sleep 0.02; done; done";
+    let mut spec = ctx.shell_container("main", script);
+    spec.mounts.push(isolation::host_mount(&dir, "/sync"));
+    ctx.create_pod(&ctx.sandbox_spec()).await?;
+    ctx.start(&spec).await?;
+    ctx.wait_for_log(&spec, "one").await?;
+    let mut events = ctx.driver().events();
+    for actor in actors {
+        ctx.fixture.env.panic_actors(actor).await;
+    }
+    ctx.wait_until("the driver reports that events were lost", async || {
+        Ok(events.next().now_or_never().flatten().filter(|it| *it == DriverEvent::Resync))
+    })
+    .await?;
+    std::fs::write(dir.join("one"), "").map_err(|it| it.to_string())?;
+    ctx.wait_for_log(&spec, "two").await?;
+    std::fs::write(dir.join("two"), "").map_err(|it| it.to_string())?;
+    let exited = DriverEvent::ContainerExited(spec.id.clone());
+    ctx.wait_until("the driver reports the exit", async || {
+        Ok(events.next().now_or_never().flatten().filter(|it| *it == exited))
+    })
+    .await?;
+    ctx.wait_for_exit(&spec.id).await?;
+    let lines = log_messages(&read_log(&spec.log_path));
+    ensure(lines == ["one", "two"], || format!("the log has {lines:?}"))
 }

@@ -13,6 +13,7 @@ use nix::unistd::Pid;
 
 use super::load::{DnsClient, REQUEST, connect};
 use super::{dataplane_pids, process_name, wait_for_pids, write};
+use crate::supervision::{enable_panics, panic_actors};
 
 const FLAGS: [&str; 4] = ["--service-cidr", "10.96.0.0/16", "--ingress-memory-limit", "512Mi"];
 
@@ -24,6 +25,7 @@ fn start(runtime: &'static str) -> Option<(TestHosts, Kubectl)> {
     };
     let mut hosts = TestHosts::new(1)?;
     hosts.host(0).set_runtime(runtime);
+    enable_panics(hosts.host(0));
     hosts.host(0).set_env("KACTOR_TEST_PROXY_HANG_SECONDS", "3");
     hosts.host(0).spawn_with(&FLAGS);
     hosts.host(0).wait_ready();
@@ -90,7 +92,7 @@ fn assert_sandboxed(pid: i32, id: &str, memory_bytes: u64) {
 
 #[test]
 fn proxy_of_kactor_up_cannot_open_the_key_of_the_ca() {
-    let Some((mut hosts, _kubectl)) = start("none") else { return };
+    let Some((mut hosts, kubectl)) = start("none") else { return };
     let (host, data_dir) = (&hosts.all()[0], hosts.all()[0].data_dir());
     assert_sandboxed(child_pid(host, "kactor-proxy"), "65521", 512 << 20);
 
@@ -112,8 +114,26 @@ fn proxy_of_kactor_up_cannot_open_the_key_of_the_ca() {
     ];
     assert_eq!(lines, expected, "{}", result.combined());
 
+    proxy_serves_and_logs_after_panics(host, &kubectl);
     hosts.host(0).kill();
     wait_for_pids(&data_dir, "the proxy ends with kactor", <[i32]>::is_empty);
+}
+
+/// Needs a host without a runtime, where the actors around the proxy run in `kactor up`.
+fn proxy_serves_and_logs_after_panics(host: &TestHost, kubectl: &Kubectl) {
+    let proxy = child_pid(host, "kactor-proxy");
+    panic_actors(host, |it| it == "dataplane-child");
+    wait_for_pids(&host.data_dir(), "the old proxy is gone", |it| !it.contains(&proxy));
+    send_request(host).and_then(read_response).unwrap();
+
+    panic_actors(host, |it| it.starts_with("dataplane-child/log"));
+    let access_log = "nginx.ingress.kubernetes.io/enable-access-log=true";
+    write(kubectl, &["annotate", "--overwrite", "ingress", "web", access_log], "");
+    wait_until("the log of kactor has a request", || {
+        send_request(host).and_then(read_response)?;
+        let log = host.output();
+        if log.contains("status=503 bytes=") { Ok(()) } else { Err(log) }
+    });
 }
 
 #[test]
@@ -155,5 +175,12 @@ fn killed_or_hung_proxy_is_replaced_and_dns_keeps_serving() {
     wait_until("status reports the restarts", || {
         let status = hosts.status(0)?.to_string();
         if status.contains("restarted 2 times: it did not respond") { Ok(()) } else { Err(status) }
+    });
+
+    panic_actors(host, |it| it == "dataplane");
+    write(&kubectl, &["delete", "--ignore-not-found", "service", "web"], "");
+    wait_until("DNS follows a change after the panic", || match resolve(1) {
+        Err(error) if error.starts_with("unexpected response") => Ok(()),
+        other => Err(format!("{other:?}")),
     });
 }

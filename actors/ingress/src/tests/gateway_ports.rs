@@ -82,6 +82,9 @@ fn udp_client_keeps_its_session_until_the_endpoint_is_removed() {
                 endpoint.send_to(&buffer[..=received], session).await.unwrap();
                 assert_eq!(client.recv(&mut buffer).await.unwrap(), length + 1);
                 sessions.push(session);
+                if length == 1 {
+                    env.panic_actors("ingress/udp").await;
+                }
             }
             assert_eq!(sessions[0], sessions[1]);
         }

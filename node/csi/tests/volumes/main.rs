@@ -87,6 +87,7 @@ fn registers_driver_and_unregisters_with_its_socket() {
                 && !info.capabilities.volume_mount_group
         );
         assert_eq!(driver.state().is_registered, Some(true));
+        env.panic_actors("csi/drivers").await;
         fs::remove_file(&driver.registration_socket).unwrap();
         wait_for_state(&manager, |it| it.drivers.is_empty()).await;
         let error = manager.publish(&mount("a")).await.unwrap_err();
@@ -347,6 +348,19 @@ fn stages_again_after_an_unstage_that_was_not_recorded() {
             manager.publish(&mount("b")).await.unwrap();
         });
     }
+}
+
+#[test]
+fn failed_unstage_is_retried_after_a_panic() {
+    run(|env, root| async move {
+        let (driver, manager) = with_driver(&env, &root).await;
+        manager.publish(&mount("a")).await.unwrap();
+        driver.state().unstage_fault = Some(InjectedFault::FailBefore(GrpcCode::UNAVAILABLE));
+        manager.unpublish("a").await.unwrap();
+        env.panic_actors("csi/unstage").await;
+        wait_for_state(&manager, |it| it.in_use.is_empty()).await;
+        assert_eq!(driver.calls(), ["stage", "publish a", "unpublish a", "unstage", "unstage"]);
+    });
 }
 
 #[test]

@@ -80,6 +80,23 @@ fn advertises_plugin_devices_and_health() {
 }
 
 #[test]
+fn plugins_are_watched_and_registered_after_panics() {
+    run(|env, root| async move {
+        let devices = start(&env, &root, TIMEOUTS);
+        let plugin = GpuPlugin::start(&env, &root, "a b").await;
+        wait_for_counts(&devices, 2, 2).await;
+        env.panic_actors("device-plugin").await;
+        plugin.mark_unhealthy("b");
+        wait_for_counts(&devices, 2, 1).await;
+        // As after a restart of the kubelet, a plugin registers again because its socket is removed.
+        env.panic_actors("device-plugins").await;
+        GpuPlugin::start(&env, &root, "a b c").await;
+        wait_for_counts(&devices, 3, 3).await;
+        devices.device_plugins.allocate("p", &requests(3)).await.unwrap();
+    });
+}
+
+#[test]
 fn capacity_drops_to_zero_after_grace_period() {
     run(|env, root| async move {
         let devices =
@@ -267,6 +284,12 @@ fn driver_health_is_unknown_after_its_timeout_or_a_disconnect() {
         assert_eq!(manager.device_health("p", "gpu", "")[&id].message, "hot");
         driver.lock().report_health(ReportedDeviceHealth::UNHEALTHY, "hot", 1);
         wait_for(HealthStatus::Unknown).await;
+        driver.lock().report_health(ReportedDeviceHealth::HEALTHY, "", 600);
+        wait_for(HealthStatus::Healthy).await;
+        env.panic_actors("dra/health").await;
+        driver.lock().report_health(ReportedDeviceHealth::UNHEALTHY, "hot", 600);
+        wait_for(HealthStatus::Unhealthy).await;
+        env.panic_actors("dra/drivers").await;
         driver.lock().report_health(ReportedDeviceHealth::HEALTHY, "", 600);
         wait_for(HealthStatus::Healthy).await;
         driver.lock().health_watchers.clear();

@@ -166,7 +166,7 @@ impl GpuPlugin {
         let mut state = self.state();
         state.devices.insert(id.to_owned(), false);
         let list = state.list();
-        assert!(state.watchers.iter().all(|it| it.send(&list)));
+        state.watchers.retain(|it| it.send(&list));
     }
 
     /// Closes all open streams and calls.

@@ -31,6 +31,10 @@ fn serves_once_the_port_is_free_despite_idle_clients() {
         drop(other_proxy);
         let is_healthy = || status_code("/healthz").as_deref() == Some("200");
         wait_until("the node is healthy", is_healthy);
+        for actor in ["network/health-port", "network/health-ports"] {
+            node.runtime.block_on(node.runtime.env().panic_actors(actor)).unwrap();
+            wait_until("the port answers after a panic", is_healthy);
+        }
 
         let idle: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(ADDRESS).unwrap()).collect();
         assert!(is_healthy());

@@ -296,6 +296,7 @@ fn assert_services_reach_pods(bridge_netfilter: &'static str) {
         assert_eq!(network.problem(), None);
         serve(&a, 8080, "a");
         serve(&b, 8080, "b");
+        runtime.block_on(runtime.env().panic_actors("network/dns")).unwrap();
         assert_full_connectivity(&network, (&a, &b), addresses);
         assert_port_forward_works(&runtime, &network, &a);
         let net = network.clone();

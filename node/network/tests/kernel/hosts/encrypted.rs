@@ -224,6 +224,22 @@ fn traffic_works_and_no_plaintext_is_visible() {
 }
 
 #[test]
+fn packets_pass_after_the_actors_of_the_tunnel_have_panicked() {
+    if !is_root() {
+        return;
+    }
+    let router = create_router();
+    let (_, hosts) = start_encrypted_cluster(&router);
+    // One host at a time, because a restart of the dialing side would also repair the accepting side.
+    let peers = hosts.iter().map(|it| (it, "network/tunnel-peer"));
+    for (host, actor) in peers.chain([(&hosts[0], "network/tunnel")]) {
+        host.runtime.block_on(host.runtime.env().panic_actors(actor)).unwrap();
+        wait_for_connectivity(&hosts);
+    }
+    tear_down(hosts);
+}
+
+#[test]
 fn restarted_host_is_rejected_until_new_key_is_known() {
     if !is_root() {
         return;
