@@ -8,6 +8,8 @@ use kactor_protocol::Timestamp;
 pub(super) const PLAIN_SUFFIX: &str = ".snapshot";
 pub(super) const ENCRYPTED_SUFFIX: &str = ".snapshot.age";
 const CLUSTER_ID_CHARS: usize = 8;
+/// The period of the default schedule.
+const HALF_DAY_SECONDS: u64 = 12 * 3600;
 
 /// The scheduled snapshots of one host in one cluster, such as `kactor-n1-0a1b2c3d-20260101T120000Z.snapshot`.
 pub(super) struct SnapshotSeries {
@@ -52,6 +54,17 @@ impl SnapshotSeries {
         older.truncate((older.len() + 1).saturating_sub(retention));
         older
     }
+
+    /// The first snapshot of each of the last `count` half days that have one: what the default schedule would leave.
+    pub fn first_of_half_days<'a>(&self, names: &'a [String], count: usize) -> Vec<&'a str> {
+        let mut dated: Vec<(u64, &str)> = names
+            .iter()
+            .filter_map(|it| Some((self.time_of(it)?.seconds() / HALF_DAY_SECONDS, it.as_str())))
+            .collect();
+        dated.sort_unstable();
+        dated.dedup_by_key(|it| it.0);
+        dated.into_iter().rev().take(count).map(|it| it.1).collect()
+    }
 }
 
 /// The start of the cluster ID in the name of a scheduled snapshot.
@@ -92,6 +105,17 @@ mod tests {
             let expired =
                 series.expired(names.iter().map(String::as_str), &name(latest), retention);
             assert_eq!(expired, expected.into_iter().map(name).collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
+    fn frequent_snapshots_do_not_displace_those_of_the_default_schedule() {
+        let series = SnapshotSeries::new("n1", "0a1b2c3d");
+        let name = |hours: u64| series.name(Timestamp::from_seconds(hours * 3600), false);
+        let names = [50, 0, 12, 49, 23, 51].map(name);
+        for (count, expected) in [(0, vec![]), (2, vec![49, 12]), (5, vec![49, 12, 0])] {
+            let expected: Vec<String> = expected.into_iter().map(name).collect();
+            assert_eq!(series.first_of_half_days(&names, count), expected);
         }
     }
 }

@@ -221,10 +221,7 @@ impl SnapshotScheduler {
             Some(file) => file,
             None => {
                 // Prune before saving, so that lowering the retention frees space even if the disk is full.
-                let names = files.iter().map(String::as_str);
-                for name in self.series.expired(names, "", policy.retention.saturating_add(1)) {
-                    self.remove(name)?;
-                }
+                self.prune(&files, "", policy.retention.saturating_add(1), policy.half_days)?;
                 let saved = self.save(policy).await?;
                 if let Some(time) = superseded.filter(|it| *it != saved.0) {
                     self.remove(&self.name(policy, time))?;
@@ -233,11 +230,20 @@ impl SnapshotScheduler {
                 saved
             }
         };
-        let (names, name) = (files.iter().map(String::as_str), self.name(policy, saved.0));
-        for expired in self.series.expired(names, &name, policy.retention) {
-            self.remove(expired)?;
-        }
+        self.prune(&files, &self.name(policy, saved.0), policy.retention, policy.half_days)?;
         Ok(saved)
+    }
+
+    fn prune(
+        &self,
+        files: &[String],
+        latest: &str,
+        retention: usize,
+        half_days: usize,
+    ) -> anyhow::Result<()> {
+        let spared = self.series.first_of_half_days(files, half_days);
+        let expired = self.series.expired(files.iter().map(String::as_str), latest, retention);
+        expired.into_iter().filter(|it| !spared.contains(it)).try_for_each(|it| self.remove(it))
     }
 
     fn name(&self, policy: &SnapshotPolicy, saved_at: Timestamp) -> String {
@@ -310,7 +316,7 @@ impl SnapshotScheduler {
         }
         self.update_uploads(|it| it.record_verified(name, retention));
         // Write-only credentials are a sensible protection for backups, so this is not a failure.
-        if let Err(error) = self.prune_bucket(&*client, name, retention).await {
+        if let Err(error) = self.prune_bucket(&*client, name, policy).await {
             tracing::warn!(error = %error_chain(&error), "failed to delete old snapshots from S3");
         }
         Ok(None)
@@ -321,8 +327,9 @@ impl SnapshotScheduler {
         &self,
         client: &dyn SnapshotBucket,
         latest: &str,
-        retention: usize,
+        policy: &SnapshotPolicy,
     ) -> anyhow::Result<()> {
+        let retention = policy.bucket_retention();
         let objects = client.list(self.series.prefix()).await?;
         let listed: Vec<&str> = objects.iter().map(String::as_str).collect();
         let existing: BTreeSet<&str> = listed.iter().copied().chain([latest]).collect();
@@ -336,7 +343,11 @@ impl SnapshotScheduler {
             }
         }
         let expired = self.uploads.lock().expired(&self.series, &listed, (latest, retention));
+        let spared = self.series.first_of_half_days(&objects, policy.bucket_half_days);
         for name in expired {
+            if spared.contains(&name) {
+                continue;
+            }
             client.delete(name).await?;
             self.update_uploads(|record| record.retain(|it| it != name));
         }

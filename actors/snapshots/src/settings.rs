@@ -45,6 +45,18 @@ impl BackupSetting {
         matches!(self, Self::Bucket(_) | Self::VolumeSchedule(_))
     }
 
+    /// Such a value applies only to its own host, because one without the flag relies on the default.
+    fn is_below_default(&self) -> bool {
+        match self {
+            Self::SnapshotRetention(it) | Self::BucketRetention(it) => {
+                *it < DEFAULT_SNAPSHOT_RETENTION
+            }
+            Self::VolumeRetention(it) => *it < DEFAULT_VOLUME_RETENTION,
+            Self::VolumeVerification(it) => *it < DEFAULT_VERIFY_PERCENT,
+            _ => false,
+        }
+    }
+
     /// The names and values of its flags; at least one.
     pub fn flags(&self) -> Vec<(&'static str, String)> {
         match self {
@@ -86,6 +98,10 @@ pub struct SnapshotPolicy {
     /// The number of snapshots that are kept in the directory; at least 1.
     pub retention: usize,
     bucket_retention: Option<usize>,
+    /// With an inherited schedule: how many snapshots of the default one the host would keep in the directory.
+    pub(crate) half_days: usize,
+    /// The same for the bucket.
+    pub(crate) bucket_half_days: usize,
     /// If empty, snapshots are not encrypted.
     pub recipients: Vec<AgeRecipient>,
 }
@@ -101,6 +117,10 @@ pub struct VolumePolicy {
     /// Without one, backups are made only on demand.
     pub schedule: Option<SnapshotSchedule>,
     pub selection: ClaimSelection,
+    /// What the host's own schedule covers besides an inherited `selection`.
+    pub own_selection: Option<ClaimSelection>,
+    /// Whether the cluster's settings cause backups that the host's flags alone would not.
+    pub is_extended: bool,
     /// The number of backups that are kept of each PVC; at least 1.
     pub retention: usize,
     /// How much of a repository's data is read back after each backup.
@@ -113,6 +133,8 @@ impl Default for BackupSettings {
             schedule: DEFAULT_SNAPSHOT_SCHEDULE.parse().expect("the schedule is a constant"),
             retention: DEFAULT_SNAPSHOT_RETENTION.into(),
             bucket_retention: None,
+            half_days: 0,
+            bucket_half_days: 0,
             recipients: Vec::new(),
         };
         let volumes = VolumePolicy {
@@ -121,6 +143,8 @@ impl Default for BackupSettings {
                 selector: DEFAULT_SELECTOR.to_owned(),
                 classes: Vec::new(),
             },
+            own_selection: None,
+            is_extended: false,
             retention: DEFAULT_VOLUME_RETENTION.into(),
             verify_percent: DEFAULT_VERIFY_PERCENT,
         };
@@ -191,13 +215,31 @@ impl HostBackupFlags {
 
     pub(crate) fn inherits(&self, shared: &BackupSetting) -> bool {
         use BackupSetting::{BucketRetention, SnapshotRetention};
-        !self.overrides().any(|own| {
-            own.is_same_kind(shared)
-                || matches!((own, shared), (SnapshotRetention(_), BucketRetention(_)))
-        })
+        !shared.is_below_default()
+            && !self.overrides().any(|own| {
+                own.is_same_kind(shared)
+                    || matches!((own, shared), (SnapshotRetention(_), BucketRetention(_)))
+            })
     }
 
+    /// What is inherited never displaces or deselects what the host's flags alone would keep.
     pub fn resolve(&self, cluster: &SharedBackupSettings) -> anyhow::Result<BackupSettings> {
+        let own = self.merge(&SharedBackupSettings::default())?;
+        let mut settings = self.merge(cluster)?;
+        let BackupSettings { snapshots, volumes, .. } = &mut settings;
+        if snapshots.schedule != own.snapshots.schedule {
+            snapshots.half_days = own.snapshots.retention;
+            snapshots.bucket_half_days = own.snapshots.bucket_retention();
+        }
+        let VolumePolicy { schedule, selection, .. } = own.volumes;
+        volumes.is_extended = volumes.schedule != schedule || volumes.selection != selection;
+        if schedule.is_some() && volumes.selection.selector != selection.selector {
+            volumes.own_selection = Some(selection);
+        }
+        Ok(settings)
+    }
+
+    fn merge(&self, cluster: &SharedBackupSettings) -> anyhow::Result<BackupSettings> {
         let bucket = cluster.paused.iter().find_map(|setting| match setting {
             BackupSetting::Bucket(it) => {
                 Some(Bucket { is_paused: true, ..Bucket::new(it, &self.access) })
@@ -215,7 +257,10 @@ impl HostBackupFlags {
 
 #[cfg(test)]
 mod tests {
-    use super::BackupSetting::{BucketRetention, Recipients, SnapshotRetention, VolumeSchedule};
+    use super::BackupSetting::{
+        BucketRetention, Recipients, SnapshotRetention, SnapshotSchedule as Schedule,
+        VolumeRetention, VolumeSchedule, VolumeSelection, VolumeVerification,
+    };
     use super::*;
 
     fn resolve(own: Vec<BackupSetting>, cluster: &SharedBackupSettings) -> BackupSettings {
@@ -225,13 +270,13 @@ mod tests {
     #[test]
     fn own_flags_come_before_the_clusters_but_cannot_end_encryption() {
         let key = || age::x25519::Identity::generate().to_public().to_string();
-        let active = vec![BucketRetention(2), SnapshotRetention(3), Recipients(vec![key()])];
+        let active = vec![BucketRetention(6), SnapshotRetention(7), Recipients(vec![key()])];
         let cluster = SharedBackupSettings { active, paused: Vec::new() };
         for (own, expected) in [
-            (vec![], (3, 2, 1)),
+            (vec![], (7, 6, 1)),
             (vec![SnapshotRetention(30)], (30, 30, 1)),
-            (vec![BucketRetention(9), Recipients(vec![key(), key()])], (3, 9, 2)),
-            (vec![BackupSetting::NO_RECIPIENTS], (3, 2, 1)),
+            (vec![BucketRetention(9), Recipients(vec![key(), key()])], (7, 9, 2)),
+            (vec![BackupSetting::NO_RECIPIENTS], (7, 6, 1)),
         ] {
             let it = resolve(own, &cluster).snapshots;
             assert_eq!((it.retention, it.bucket_retention(), it.recipients.len()), expected);
@@ -249,6 +294,50 @@ mod tests {
             let it = resolve(own, &cluster);
             assert!(it.bucket.is_some());
             assert_eq!((it.writable_bucket().is_some(), it.volumes.schedule.is_some()), expected);
+        }
+    }
+
+    #[test]
+    fn host_keeps_and_verifies_no_less_than_without_the_cluster() {
+        let all = |n: u8| {
+            vec![
+                SnapshotRetention(n.into()),
+                BucketRetention(n.into()),
+                VolumeRetention(n.into()),
+                VolumeVerification(n),
+            ]
+        };
+        let hourly = || vec![Schedule("@hourly".to_owned())];
+        for (own, active, expected, half_days) in [
+            (vec![], all(1), (5, 5, 14, 5), (0, 0)),
+            (vec![], all(20), (20, 20, 20, 20), (0, 0)),
+            (all(1), all(20), (1, 1, 1, 1), (0, 0)),
+            (vec![BucketRetention(9)], hourly(), (5, 9, 14, 5), (5, 9)),
+            (hourly(), hourly(), (5, 5, 14, 5), (0, 0)),
+        ] {
+            let cluster = SharedBackupSettings { active, paused: Vec::new() };
+            let BackupSettings { snapshots: it, volumes, .. } = resolve(own, &cluster);
+            let found =
+                (it.retention, it.bucket_retention(), volumes.retention, volumes.verify_percent);
+            assert_eq!((found, (it.half_days, it.bucket_half_days)), (expected, half_days));
+        }
+    }
+
+    #[test]
+    fn inherited_selection_only_adds_to_what_an_own_schedule_covers() {
+        let daily = VolumeSchedule("@daily".to_owned());
+        let selection = ClaimSelection { selector: "app=db".to_owned(), classes: Vec::new() };
+        let active = vec![daily.clone(), VolumeSelection(selection.clone())];
+        let cluster = SharedBackupSettings { active: active.clone(), paused: Vec::new() };
+        for (own, expected) in [
+            (vec![], (None, true)),
+            (vec![daily], (Some(DEFAULT_SELECTOR), true)),
+            (active, (None, false)),
+        ] {
+            let it = resolve(own, &cluster).volumes;
+            assert_eq!(it.selection, selection);
+            let also = it.own_selection.as_ref().map(|it| it.selector.as_str());
+            assert_eq!((also, it.is_extended), expected);
         }
     }
 }

@@ -204,6 +204,8 @@ impl BackupBackend for VolumeBackups {
                 .schedule
                 .map(|it| -> Arc<dyn BackupSchedule> { Arc::new(CronSchedule(it)) }),
             selection: volumes.selection,
+            own_selection: volumes.own_selection,
+            is_extended: volumes.is_extended,
             retention: volumes.retention,
             verify_percent: volumes.verify_percent,
         }

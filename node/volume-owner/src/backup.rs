@@ -289,11 +289,13 @@ impl Owner {
             self.confirm_policy().await?;
             let ordered: Vec<String> =
                 self.list_volumes().await?.iter().filter_map(|it| it.order()?.backup).collect();
+            let policy = self.host.setup.backups.policy();
             let ids = retention::expired(
                 &backups,
                 newest,
                 &ordered,
-                self.host.setup.backups.policy().retention,
+                policy.retention,
+                policy.is_extended,
             );
             let has_expired = !ids.is_empty();
             if (has_expired || report.needs_pruning)

@@ -101,9 +101,17 @@ impl Owner {
     }
 
     pub async fn list_volumes(&self) -> anyhow::Result<Vec<VolumeAssignment>> {
-        let call =
-            BackupCall::ListVolumes { selection: self.host.setup.backups.policy().selection };
-        let BackupReply::Volumes(volumes) = self.call(call).await? else { bail!(WRONG_REPLY) };
+        let policy = self.host.setup.backups.policy();
+        let call = BackupCall::ListVolumes { selection: policy.selection };
+        let BackupReply::Volumes(mut volumes) = self.call(call).await? else { bail!(WRONG_REPLY) };
+        if let Some(selection) = policy.own_selection {
+            // One label selector cannot express the union of two.
+            let call = BackupCall::ListVolumes { selection };
+            let BackupReply::Volumes(own) = self.call(call).await? else { bail!(WRONG_REPLY) };
+            for volume in &mut volumes {
+                volume.is_selected |= own.iter().any(|it| it.is_selected && it.uid == volume.uid);
+            }
+        }
         Ok(volumes)
     }
 

@@ -70,6 +70,10 @@ pub struct BackupPolicy {
     pub has_store: bool,
     pub schedule: Option<Arc<dyn BackupSchedule>>,
     pub selection: ClaimSelection,
+    /// These claims are selected too.
+    pub own_selection: Option<ClaimSelection>,
+    /// Whether the cluster's settings cause backups that the host's flags alone would not.
+    pub is_extended: bool,
     pub retention: usize,
     pub verify_percent: u8,
 }

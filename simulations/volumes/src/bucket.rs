@@ -131,6 +131,8 @@ impl BackupBackend for HostPorts {
             has_store: true,
             schedule: None,
             selection: selection(),
+            own_selection: None,
+            is_extended: false,
             retention: 2,
             verify_percent: 10,
         }

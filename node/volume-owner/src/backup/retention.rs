@@ -5,12 +5,14 @@ use kactor_volume_model::backup::{Backup, Verification};
 use kactor_volume_model::tags::STORE_TAG;
 
 /// Returns the IDs to delete. A backup displaces only backups of its own store whose data it has superseded.
-/// `backups` are oldest first, and `ordered` are the IDs that restores have chosen.
+/// `backups` are oldest first, and `ordered` are the IDs that restores have chosen. `spares_0_2` is for backups
+/// that 0.2 would not have made, which must not displace those that it did make.
 pub(super) fn expired(
     backups: &[Backup],
     newest: &Backup,
     ordered: &[String],
     retention: usize,
+    spares_0_2: bool,
 ) -> Vec<String> {
     let Some(current) = newest.tagged_identity() else { return Vec::new() };
     let is_superseded = |it: &&Backup| {
@@ -28,6 +30,7 @@ pub(super) fn expired(
     let is_needed = |it: &Backup| {
         last_guaranteed.is_some_and(|last| last.id == it.id)
             || ordered.contains(&it.id)
+            || (spares_0_2 && it.tagged_identity().is_none())
             || it.identity().map(|it| it.version()) == current.generation.source
     };
     let surplus = older.into_iter().skip(retention.saturating_sub(1));
@@ -116,12 +119,14 @@ mod tests {
             ("another cluster, another volume, made by hand", "c1 v2 m3 g4", 1, ""),
             ("from before a snapshot restore", "s1 g2", 1, ""),
             ("0.2, in this store and in an unknown one", "o1 x2 g3", 1, "o1"),
+            ("inherited settings spare 0.2", "o1 g2 g3", 1, "g2"),
             ("a restore keeps its source", "g1 g2 g3 r4", 1, "g3 g1"),
             ("a takeover spares what has diverged", "g1 g2 g3 r4 t5", 1, "g1"),
             ("the lost host spares the takeover", "t3 g4", 1, ""),
         ] {
             let backups: Vec<Backup> = ids.split(' ').map(backup).collect();
-            let found = expired(&backups, backups.last().unwrap(), &["g7".to_owned()], retention);
+            let (newest, spares_0_2) = (backups.last().unwrap(), case.starts_with("inherited"));
+            let found = expired(&backups, newest, &["g7".to_owned()], retention, spares_0_2);
             assert_eq!(found.join(" "), expected, "{case}");
         }
     }
