@@ -117,18 +117,20 @@ fn hosts_follow_the_backup_flags_of_another_until_a_restore() {
             BackupSetting::SnapshotSchedule("@every 5s".to_owned()),
             BackupSetting::Recipients(vec![RECIPIENT.to_owned()]),
         ];
-        // The second start forgets the recipients.
+        // The second start withdraws the recipients.
         for n_flags in [3, 2] {
             flags.lock().insert("c2".to_owned(), given[..n_flags].to_vec());
             c2.kill().await;
             c2.restart().await;
             bucket.lock().objects.clear();
-            let has_uploaded =
-                |host: &str| bucket.lock().objects.keys().any(|it| it.contains(host));
+            let suffix = if n_flags == 3 { ".age" } else { ".snapshot" };
+            let has_uploaded = |host: &str| {
+                bucket.lock().objects.keys().any(|it| it.contains(host) && it.ends_with(suffix))
+            };
             let uploads =
                 cluster.wait_until("both upload", || has_uploaded("-c1-") && has_uploaded("-c2-"));
             uploads.await.unwrap();
-            assert!(bucket.lock().objects.keys().all(|it| it.ends_with(".age")));
+            assert!(n_flags == 2 || bucket.lock().objects.keys().all(|it| it.ends_with(suffix)));
         }
         assert!(c1.objects("", "nodes")[0].to_string().contains(SETTINGS_ANNOTATION));
 

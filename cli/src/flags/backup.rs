@@ -35,8 +35,8 @@ pub struct SnapshotScheduleArgs {
     /// Directory for scheduled snapshots. Default: scheduled-snapshots in the data directory.
     #[arg(long, alias = "etcd-snapshot-dir", value_name = "DIR", help_heading = SNAPSHOT_HEADING)]
     pub snapshot_dir: Option<PathBuf>,
-    /// Encrypt scheduled snapshots to this age public key (age1…). Can be repeated. The cluster keeps the keys until
-    /// they are replaced, or removed with `none`.
+    /// Encrypt scheduled snapshots to this age public key (age1…). Can be repeated. `none` removes the keys of hosts
+    /// that are gone, and those from before a restore.
     #[arg(long, value_name = "KEY", help_heading = SNAPSHOT_HEADING)]
     pub snapshot_age_recipient: Vec<String>,
     #[command(flatten)]

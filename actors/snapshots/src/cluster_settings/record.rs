@@ -21,9 +21,8 @@ pub struct SettingsRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SettingEntry {
     cluster: String,
-    /// Not the host's name, so that a blank machine with that name removes nothing. `None` for recipients that no host
-    /// gives any more.
-    replica: Option<ReplicaId>,
+    /// Not the host's name, so that a blank machine with that name removes nothing.
+    replica: ReplicaId,
     setting: BackupSetting,
 }
 
@@ -40,7 +39,7 @@ impl SettingsRecord {
         flags: &[BackupSetting],
         members: &[ReplicaId],
     ) -> Self {
-        let owner = |it: &SettingEntry| it.replica.filter(|_| it.cluster == cluster);
+        let owner = |it: &SettingEntry| (it.cluster == cluster).then_some(it.replica);
         let own = self.entries.iter().filter(|it| owner(it) == Some(host));
         let earlier: Vec<BackupSetting> = own.map(|it| it.setting.clone()).collect();
         self.entries.retain(|entry| match owner(entry) {
@@ -48,20 +47,14 @@ impl SettingsRecord {
             Some(it) if members.contains(&it) => true,
             _ => !flags.iter().chain(&earlier).any(|it| it.is_same_kind(&entry.setting)),
         });
-        let entry = |replica: Option<ReplicaId>, setting: &BackupSetting| SettingEntry {
+        let entry = |setting: &BackupSetting| SettingEntry {
             cluster: cluster.to_owned(),
-            replica,
+            replica: host,
             setting: setting.clone(),
         };
         let added =
             flags.iter().filter(|it| !earlier.contains(it) && **it != BackupSetting::NO_RECIPIENTS);
-        self.entries.extend(added.map(|it| entry(Some(host), it)));
-        // A forgotten flag must not end encryption.
-        let is_recipients = |it: &BackupSetting| matches!(it, BackupSetting::Recipients(_));
-        if !flags.iter().chain(self.entries.iter().map(|it| &it.setting)).any(is_recipients) {
-            self.entries
-                .extend(earlier.iter().find(|it| is_recipients(it)).map(|it| entry(None, it)));
-        }
+        self.entries.extend(added.map(entry));
         self
     }
 
@@ -107,12 +100,15 @@ mod tests {
             ("9=a 1=", "a", ""),
             ("9=a 1=b 1=", "", ""),
             ("1=a 9=a 1=", "", ""),
-            ("1=k 1= 2=", "k", ""),
+            ("1=k 2=", "k", ""),
+            ("1=k 1=", "", ""),
+            ("1=k 2=k 1=", "k", ""),
+            ("9=k 1= 2=", "k", ""),
             ("1=k 2=l 2=", "k", ""),
-            ("1=k 1= 2=l 2=", "l", ""),
+            ("old=k 1=k 1=", "", ""),
             ("1=k 2=0", "k", ""),
             ("1=k 1=0", "", ""),
-            ("1=k 1= 2=0", "", ""),
+            ("9=k 2=0", "", ""),
             ("old=ak 1=", "k", "a"),
             ("old=ak 2=a", "ak", ""),
         ] {
