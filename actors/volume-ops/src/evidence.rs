@@ -296,6 +296,44 @@ impl Evidence {
         backups
     }
 
+    /// If another restore of the cluster has made the backup `chosen`, returns the last backup of the cluster that the
+    /// PV comes from. Only the user knows whether that restore was a trial or took the cluster's place.
+    pub fn before_other_restore<'a>(
+        &self,
+        volume: &Value,
+        candidates: &'a [Candidate],
+        chosen: &Candidate,
+    ) -> Option<&'a Candidate> {
+        fn store(candidate: &Candidate) -> Option<&str> {
+            candidate.as_backup()?.tag(STORE_TAG)
+        }
+        let (current, maker) = (self.current(volume), store(chosen)?);
+        let is_known = |it: &Candidate| it.identity.as_ref().is_some_and(|it| current.outdates(it));
+        if is_known(chosen) || self.cluster.as_ref().is_some_and(|it| it.store == maker) {
+            return None;
+        }
+        // Retention may have deleted all that the PV knows.
+        let known = candidates.iter().rev().filter(|it| is_known(it));
+        let home = known.chain(candidates).find_map(store).filter(|it| *it != maker)?;
+        candidates.iter().rfind(|it| store(it) == Some(home))
+    }
+
+    /// Like [`select`], but a backup that may be a trial's needs the user's choice.
+    pub fn select_for<'a>(
+        &self,
+        volume: &Value,
+        candidates: &'a [Candidate],
+        sightings: &[Sighting],
+    ) -> Selection<'a> {
+        match select(candidates, sightings) {
+            Selection::Use(chosen) => match self.before_other_restore(volume, candidates, chosen) {
+                Some(earlier) => Selection::Diverged(vec![earlier, chosen]),
+                None => Selection::Use(chosen),
+            },
+            other => other,
+        }
+    }
+
     /// Whether this cluster made the backup. `None` if the host that listed it does not know its cluster.
     pub fn is_ours(&self, backup: &Backup) -> Option<bool> {
         let ClusterIds { uid, store } = self.cluster.as_ref()?;

@@ -180,8 +180,14 @@ pub fn warnings(evidence: &Evidence, chosen: &Candidate) -> Vec<String> {
     let Some(backup) = chosen.as_backup() else { return Vec::new() };
     let lineage = chosen.identity.as_ref().map_or("", |it| it.lineage.as_str());
     let mut warnings = Vec::new();
+    let origin = volume_named(lineage);
+    let own = evidence.own_backups(&origin);
+    if let Some(earlier) = evidence.before_other_restore(&origin, &own, chosen) {
+        warnings.push(format!(
+            "a restored cluster made this backup; if that was a trial, take {earlier}"
+        ));
+    }
     if !backup.has_guarantee() {
-        let own = evidence.own_backups(&volume_named(lineage));
         let sound = own.iter().rfind(|it| it.as_backup().is_some_and(|it| it.has_guarantee()));
         let other = sound.map(|it| format!("; {it} has one")).unwrap_or_default();
         warnings.push(format!(
@@ -284,6 +290,9 @@ pub fn restore_lost(
         bail!("{it} has data of unknown age; choose it or a backup with `kactor volume use`");
     }
     let chosen = newest(&candidates, &[seen])?.context("it has no backup and no other copy")?;
+    if let Some(earlier) = evidence.before_other_restore(volume, &candidates, &chosen) {
+        bail!("{chosen} may be from a trial; choose it or {earlier} with `kactor volume use`");
+    }
     let plan = replace(evidence, volume, chosen, host, stamp)?;
     // Pods that wait for a missing directory need no restart.
     let order = plan.order.clone().filter(|it| it.host == host_of(volume) && !has_directory);

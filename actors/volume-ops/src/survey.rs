@@ -133,7 +133,7 @@ impl Survey<'_> {
         // A move that was canceled leaves a note too, so a note only says whom to wait for.
         let decisive = sightings.iter().enumerate().filter(|(index, it)| *index == 0 || it.is_open);
         let decisive: Vec<Sighting> = decisive.map(|it| it.1.clone()).collect();
-        let mut heads = match select(&candidates, &decisive) {
+        let mut heads = match evidence.select_for(volume, &candidates, &decisive) {
             Selection::WaitFor(host) => return self.wait_for(&host),
             Selection::Use(chosen) => vec![chosen],
             Selection::Diverged(heads) => heads,
@@ -381,7 +381,7 @@ impl Survey<'_> {
 /// The backups that a survey would come to if all hosts were blank. If there are several, the user must choose.
 pub fn rebuild_choice(evidence: &Evidence, volume: &Value) -> Vec<Candidate> {
     let candidates = evidence.own_backups(volume);
-    match select(&candidates, &[evidence.lost_directory(volume)]) {
+    match evidence.select_for(volume, &candidates, &[evidence.lost_directory(volume)]) {
         Selection::Use(chosen) => vec![chosen.clone()],
         Selection::Diverged(heads) => heads.into_iter().cloned().collect(),
         Selection::WaitFor(_) | Selection::Nothing => Vec::new(),

@@ -20,6 +20,7 @@ fn backup_of_another_pvc_or_cluster_is_not_taken_unasked() {
         ("a:backup:moved a:backup:first", true, None, "1:"),
         ("a:backup:moved a:backup:rebuilt", true, None, "its copies have diverged"),
         ("a:backup:first a:live:first", true, None, "2:this backup has no guarantee"),
+        ("a:backup:first a:trial:rebuilt", false, None, "2:a restored cluster"),
         ("a:backup:first a:trash:first", false, None, "1:trash entry"),
     ] {
         let (evidence, volume) = (evidence(words), has_volume.then(|| volume("")));
@@ -50,6 +51,15 @@ fn lost_volume_gets_its_newest_copy() {
             Err(error) => error.to_string(),
         };
         assert!(found.contains(expected), "{words}: {found}");
+    }
+}
+
+#[test]
+fn lost_volume_does_not_get_what_may_be_a_trials_backup() {
+    for (generation, is_refused) in [("first", true), ("rebuilt", false)] {
+        let evidence = evidence("a:gone a:backup:first c:trial:rebuilt");
+        let plan = restore_lost(&evidence, &volume(generation), "b", STAMP);
+        assert_eq!(plan.is_err_and(|it| it.to_string().contains("trial")), is_refused);
     }
 }
 
