@@ -90,7 +90,8 @@ impl History {
         }
         let warnings = vec![format!(
             "{claim} gets the data back that the restore has replaced, and its current data goes to the trash of \
-             {host}. Its pods are deleted, also those that no controller creates again"
+             {host}. Its pods are deleted, also those that no controller creates again. If it has backups, make \
+             one afterward, or a rebuild may take the data that you reject now"
         )];
         let patch =
             json!({ "metadata": { "annotations": { RESTORE_ANNOTATION: order.to_annotation() } } });

@@ -26,6 +26,7 @@ pub fn identity(name: &str) -> Option<CopyIdentity> {
         "moved" => own.moved(Point(50), GenerationId(1)),
         "restored" => own.copied_at(Point(1)).succeed(GenerationId(3), &[&own]),
         "undone" => own.succeed(GenerationId(4), &[&identity("restored")?]),
+        "undone-moved" => identity("undone")?.moved(Point(50), GenerationId(5)),
         "rebuilt" => own.copied_at(Point(1)).succeed(GenerationId(2), &[]),
         "later" => first("us", "pvc-2"),
         "them" | "others" => first(name, name),

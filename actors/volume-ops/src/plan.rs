@@ -99,9 +99,14 @@ pub fn choose_backup(
     let advice = "choose one from `kactor volume backups` with --backup";
     if let Some(volume) = volume {
         // After a backup was restored, a later one is still the newest. After an undo, what it rejected is not.
-        let choice = Some(evidence.lost_directory(volume))
-            .filter(|it| it.identity.generation.source.is_some_and(|it| it.extent == Extent::All));
-        return newest(&evidence.own_backups(volume), choice.as_slice())?.with_context(|| {
+        let (seen, own) = (evidence.lost_directory(volume), evidence.own_backups(volume));
+        let is_undone = seen.identity.generation.source.is_some_and(|it| it.extent == Extent::All)
+            || own
+                .last()
+                .and_then(|it| it.identity.as_ref())
+                .is_some_and(|it| seen.identity.undoes(it));
+        let choice = is_undone.then_some(seen);
+        return newest(&own, choice.as_slice())?.with_context(|| {
             format!(
                 "the backups are of an earlier PVC with that name, or of another cluster; {advice}"
             )

@@ -10,6 +10,7 @@ use kactor_protocol::node_calls::ClaimName;
 use kactor_snapshots::schedule::overdue_after;
 use kactor_text::format::format_duration;
 use kactor_text::terminal::escape;
+use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::report::HostSummary;
 use kactor_volume_model::survey::{NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION};
 
@@ -135,6 +136,17 @@ impl BackupReporter {
     }
 }
 
+/// The bucket learns of an undo only through the next backup. `current` is what the PV names.
+pub(crate) fn rejected_backup(state: &VolumeState, current: &CopyIdentity) -> Option<String> {
+    let ClaimName { namespace, name } = &state.claim;
+    (state.order.is_none() && current.abandons(state.record.generation?)).then(|| {
+        format!(
+            "the newest backup of PVC {namespace}/{name} has data that you have replaced since, and a rebuild may \
+             take it; run `kactor volume backup -n {namespace} {name}`"
+        )
+    })
+}
+
 /// What the PVs and Nodes say about copies.
 #[derive(Default)]
 pub(crate) struct CopyStatus {
@@ -213,6 +225,7 @@ impl CopyStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixture::identity;
 
     #[test]
     fn flawed_backups_diverged_volumes_and_orphans_are_reported() {
@@ -318,6 +331,30 @@ mod tests {
             ] {
                 assert!(text.contains(&line), "{line}: {text}");
             }
+        }
+    }
+
+    #[test]
+    fn undo_is_reported_until_a_backup_records_it() {
+        for (current, backed_up, expected) in [
+            ("undone", "restored", true),
+            ("undone-moved", "restored", true),
+            ("undone", "undone", false),
+            ("undone", "first", false),
+            ("undone", "", false),
+            ("restored", "first", false),
+            ("moved", "first", false),
+        ] {
+            let generation = identity(backed_up).map(|it| it.generation.id);
+            let state = VolumeState {
+                volume: "pvc-1".to_owned(),
+                claim: ClaimName { namespace: "shop".to_owned(), name: "db".to_owned() },
+                host: "a".to_owned(),
+                record: BackupRecord { generation, ..BackupRecord::default() },
+                order: None,
+            };
+            let problem = rejected_backup(&state, &identity(current).unwrap());
+            assert_eq!(problem.is_some(), expected, "{current} {backed_up}");
         }
     }
 }

@@ -203,6 +203,7 @@ impl Owner {
         let report =
             captured.reports.remove(&assigned.name).context("the backup reported nothing")??;
         self.backups.stored_but_failed.borrow_mut().insert(assigned.name.clone(), started);
+        record.generation = report.backup.tagged_identity().map(|it| it.generation.id);
         let (no_guarantee, mut warnings) =
             (missing_guarantee(&report, &member.context), report.warnings.clone());
         if let Some(cause) = &no_guarantee {
@@ -245,6 +246,7 @@ impl Owner {
             no_guarantee,
             problem: report.problem,
             pause_ms,
+            generation: record.generation,
             ..BackupRecord::default()
         };
         Ok(JobResult { backup: Some(report.backup), warnings, pause_ms })

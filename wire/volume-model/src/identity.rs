@@ -155,6 +155,21 @@ impl CopyIdentity {
             && !self.generation.contents.iter().any(contains)
     }
 
+    /// Whether the user has given up all writes of that generation for this one.
+    pub fn abandons(&self, id: GenerationId) -> bool {
+        let has = |versions: &[Version]| versions.iter().any(|it| it.generation == id);
+        has(&self.generation.ancestors) && !has(&self.generation.contents)
+    }
+
+    /// Whether this goes back to a directory that `other` had replaced.
+    pub fn undoes(&self, other: &Self) -> bool {
+        let Generation { id, ancestors, contents, .. } = &other.generation;
+        let was_replaced = |it: &Version| {
+            it.extent == Extent::All && ancestors.contains(it) && !contents.contains(it)
+        };
+        self.abandons(*id) && self.generation.contents.iter().any(was_replaced)
+    }
+
     /// Whether `other` has nothing that the user wants and this copy lacks, and is not the same state.
     pub fn outdates(&self, other: &Self) -> bool {
         if self.lineage != other.lineage {

@@ -52,6 +52,9 @@ pub struct BackupRecord {
     /// How long the latest backup froze the pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_ms: Option<u64>,
+    /// That of the latest backup that was stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generation: Option<GenerationId>,
 }
 
 impl BackupRecord {

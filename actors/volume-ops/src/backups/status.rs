@@ -2,14 +2,15 @@
 
 use kactor_cache::reflector::SharedCache;
 use kactor_metrics::MetricsPage;
-use kactor_model::well_known::{RESTORE_ANNOTATION, SURVEY_ANNOTATION};
+use kactor_model::well_known::{COPY_ANNOTATION, RESTORE_ANNOTATION, SURVEY_ANNOTATION};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_runtime::env::Env;
+use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::report::{HostSummary, SUMMARY_ANNOTATION};
 use kactor_volume_model::survey::{NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION};
 
-use crate::report::{BackupReporter, CopyStatus, UNSEEN_AGE_MAX, VolumeState};
+use crate::report::{BackupReporter, CopyStatus, UNSEEN_AGE_MAX, VolumeState, rejected_backup};
 use crate::settings::BACKUP_LABEL;
 use kactor_volume_model::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 
@@ -39,6 +40,10 @@ pub fn problems(env: &Env, cache: Option<&SharedCache>) -> Vec<String> {
     let (reporter, states) = (reporter(env), volume_states(cache));
     let mut problems: Vec<String> = states.iter().filter_map(|it| reporter.problem(it)).collect();
     let Some(cache) = cache.map(|it| it.snapshot()) else { return problems };
+    problems.extend(cache.persistent_volumes().iter().filter_map(|volume| {
+        let current = CopyIdentity::parse(volume.meta.annotation(COPY_ANNOTATION))?;
+        rejected_backup(states.iter().find(|it| it.volume == volume.name())?, &current)
+    }));
     for claim in cache.persistent_volume_claims().iter() {
         let is_expected = claim.meta.labels.get(BACKUP_LABEL).is_some_and(|it| it == "true")
             && claim.is_bound()

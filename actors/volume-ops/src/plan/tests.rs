@@ -118,6 +118,7 @@ fn newest_backup_is_not_one_that_was_undone_or_made_in_a_trial() {
     for (generation, words, expected) in [
         ("restored", "a:backup:first a:backup:first", "2"),
         ("undone", "a:backup:first a:backup:first a:backup:restored", "2"),
+        ("undone-moved", "a:backup:first a:backup:first a:backup:restored", "2"),
         ("first", "a:backup:first a:trial:rebuilt", "1"),
         ("rebuilt", "a:trial:first", "1"),
     ] {
