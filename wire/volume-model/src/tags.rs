@@ -75,11 +75,25 @@ impl Backup {
 
 #[cfg(test)]
 mod tests {
+    use kactor_protocol::Timestamp;
+
     use super::*;
 
     #[test]
-    fn writes_the_first_format_of_a_group() {
-        assert_eq!(group_tag(&["a", "b", "c"], "b").as_deref(), Some("with=c;a"));
+    fn reads_and_writes_the_first_format_of_a_group() {
+        let golden = include_str!("formats/group-tag.1.txt").trim_end();
+        let backup = Backup {
+            id: String::new(),
+            time: Timestamp(0),
+            hostname: String::new(),
+            tags: vec![golden.to_owned()],
+            description: None,
+            bytes: None,
+            files: 0,
+            consistency: None,
+        };
+        assert_eq!(backup.companions(), ["c", "a"]);
+        assert_eq!(group_tag(&["a", "b", "c"], "b").as_deref(), Some(golden));
         assert_eq!(group_tag(&["a"], "a"), None);
     }
 }

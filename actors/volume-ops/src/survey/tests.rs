@@ -158,6 +158,16 @@ fn copy_that_only_its_host_vouches_for_is_reported_once_and_holds_nothing() {
 }
 
 #[test]
+fn reads_and_writes_the_first_format_of_unconfirmed_copies() {
+    let golden =
+        kactor_json::parse(include_bytes!("../formats/unconfirmed-copies.1.json")).unwrap();
+    let evidence = evidence("b:dir:moved c:dir:rebuilt");
+    let copies = Vec::from_iter(evidence.copies());
+    assert_eq!(report_unconfirmed(&volume(""), &copies).unwrap().annotations, golden);
+    assert!(report_unconfirmed(&annotate(&Value::Null, &golden), &copies).is_none());
+}
+
+#[test]
 fn rebuild_follows_the_last_choice_and_the_backups_after_it() {
     for (named, words, expected) in [
         ("undone", "a:backup:first a:backup:first a:backup:restored", "2"),
