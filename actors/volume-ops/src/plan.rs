@@ -99,9 +99,14 @@ pub fn choose_backup(
     let advice = "choose one from `kactor volume backups` with --backup";
     if let Some(volume) = volume {
         // After a backup was restored, a later one is still the newest. After an undo, what it rejected is not.
-        let choice = Some(evidence.lost_directory(volume))
-            .filter(|it| it.identity.generation.source.is_some_and(|it| it.extent == Extent::All));
-        return newest(&evidence.own_backups(volume), choice.as_slice())?.with_context(|| {
+        let (seen, own) = (evidence.lost_directory(volume), evidence.own_backups(volume));
+        let is_undone = seen.identity.generation.source.is_some_and(|it| it.extent == Extent::All)
+            || own
+                .last()
+                .and_then(|it| it.identity.as_ref())
+                .is_some_and(|it| seen.identity.undoes(it));
+        let choice = is_undone.then_some(seen);
+        return newest(&own, choice.as_slice())?.with_context(|| {
             format!(
                 "the backups are of an earlier PVC with that name, or of another cluster; {advice}"
             )
@@ -180,8 +185,14 @@ pub fn warnings(evidence: &Evidence, chosen: &Candidate) -> Vec<String> {
     let Some(backup) = chosen.as_backup() else { return Vec::new() };
     let lineage = chosen.identity.as_ref().map_or("", |it| it.lineage.as_str());
     let mut warnings = Vec::new();
+    let origin = volume_named(lineage);
+    let own = evidence.own_backups(&origin);
+    if let Some(earlier) = evidence.before_other_restore(&origin, &own, chosen) {
+        warnings.push(format!(
+            "a restored cluster made this backup; if that was a trial, take {earlier}"
+        ));
+    }
     if !backup.has_guarantee() {
-        let own = evidence.own_backups(&volume_named(lineage));
         let sound = own.iter().rfind(|it| it.as_backup().is_some_and(|it| it.has_guarantee()));
         let other = sound.map(|it| format!("; {it} has one")).unwrap_or_default();
         warnings.push(format!(
@@ -284,6 +295,9 @@ pub fn restore_lost(
         bail!("{it} has data of unknown age; choose it or a backup with `kactor volume use`");
     }
     let chosen = newest(&candidates, &[seen])?.context("it has no backup and no other copy")?;
+    if let Some(earlier) = evidence.before_other_restore(volume, &candidates, &chosen) {
+        bail!("{chosen} may be from a trial; choose it or {earlier} with `kactor volume use`");
+    }
     let plan = replace(evidence, volume, chosen, host, stamp)?;
     // Pods that wait for a missing directory need no restart.
     let order = plan.order.clone().filter(|it| it.host == host_of(volume) && !has_directory);

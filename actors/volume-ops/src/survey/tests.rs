@@ -34,7 +34,11 @@ fn survey_finds_the_newest_copy_or_waits() {
         ("a:backup:first a:backup:later", "", "fill 1 on a, newer 2"),
         ("a:backup:first a:backup:them", "", "fill 1 on a, newer none"),
         ("a:backup:first a:live:first", "", "diverged"),
-        ("a:backup:first a:trial:rebuilt", "", "fill 2 on a"),
+        ("a:backup:first a:trial:rebuilt", "", "diverged"),
+        ("a:untagged:first a:trial:rebuilt", "", "diverged"),
+        ("a:backup:restored a:trial:undone", "", "diverged"),
+        ("a:backup:first a:trial:rebuilt", "rebuilt", "fill 2 on a"),
+        ("a:trial:first a:trial:moved", "", "fill 2 on a"),
         ("a:backup:first c:trial:rebuilt a:backup:first", "", "fill 3 on a"),
         ("a:dir:first a:backup:first c:trial:rebuilt a:backup:first", "", "keep 0"),
         ("a:backup:first a:backup:first a:trial:rebuilt", "", "diverged"),
@@ -151,6 +155,16 @@ fn copy_that_only_its_host_vouches_for_is_reported_once_and_holds_nothing() {
         meta::set_annotation(&mut volume, UNCONFIRMED_ANNOTATION, hosts);
         assert!(check(&evidence, &volume, &BTreeSet::new(), STAMP).is_none(), "{words}");
     }
+}
+
+#[test]
+fn reads_and_writes_the_first_format_of_unconfirmed_copies() {
+    let golden =
+        kactor_json::parse(include_bytes!("../formats/unconfirmed-copies.1.json")).unwrap();
+    let evidence = evidence("b:dir:moved c:dir:rebuilt");
+    let copies = Vec::from_iter(evidence.copies());
+    assert_eq!(report_unconfirmed(&volume(""), &copies).unwrap().annotations, golden);
+    assert!(report_unconfirmed(&annotate(&Value::Null, &golden), &copies).is_none());
 }
 
 #[test]
