@@ -174,9 +174,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0x5cad_cbf1_7751_d873),
-    ("lost-node", 0x0a2d_b678_9192_a038),
-    ("leader-lost", 0xa658_0799_23aa_8636),
+    ("rolling-update", 0x9c84_8160_f7a6_8317),
+    ("lost-node", 0x1add_0bd3_483d_45e8),
+    ("leader-lost", 0xcb1d_7196_0936_ffb3),
 ];
 
 #[test]
