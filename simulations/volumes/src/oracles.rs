@@ -205,8 +205,11 @@ impl Truth {
     pub fn check_counted_backup(&mut self, volume: &str, started: Timestamp) {
         let backup =
             self.backups.iter().find(|it| it.volume == volume && it.listed.time >= started);
+        let is_exact = backup.is_some_and(|it| it.is_from_one_instant);
         match backup.map(|it| it.files) {
             Some(files) if files.is_whole() => self.cover("backup"),
+            // The user has restored a torn backup, and `delete_backups` checks that a whole one stays.
+            Some(files) if is_exact && self.choices.iter().any(|it| it.source.files == files) => {}
             files => self.violate(
                 Invariant::WholeData,
                 format!("a backup of {volume} counts as good: {files:?}"),
@@ -219,8 +222,9 @@ impl Truth {
         let (mut had_good, mut has_good) = (false, false);
         for it in self.backups.iter_mut().filter(|it| it.claim == claim && !it.is_deleted) {
             it.is_deleted = ids.contains(&it.listed.id);
-            had_good |= it.is_from_one_instant;
-            has_good |= it.is_from_one_instant && !it.is_deleted;
+            let is_good = it.is_from_one_instant && it.files.is_whole();
+            had_good |= is_good;
+            has_good |= is_good && !it.is_deleted;
         }
         if had_good && !has_good {
             self.violate(

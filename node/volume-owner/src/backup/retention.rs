@@ -27,8 +27,16 @@ pub(super) fn expired(
     });
     let last_guaranteed =
         [newest].into_iter().chain(older.iter().copied()).find(|it| it.has_guarantee());
+    // Data that was restored without a guarantee may be torn, and so may every later backup of it.
+    let mut fallbacks = Vec::new();
+    for (at, backup) in older.iter().enumerate().filter(|it| !it.1.has_guarantee()) {
+        if backup.identity().is_some_and(|it| current.generation.contents.contains(&it.version())) {
+            fallbacks.push(*backup);
+            fallbacks.extend(older[at..].iter().find(|it| it.has_guarantee()));
+        }
+    }
     let is_needed = |it: &Backup| {
-        last_guaranteed.is_some_and(|last| last.id == it.id)
+        last_guaranteed.iter().chain(&fallbacks).any(|kept| kept.id == it.id)
             || ordered.contains(&it.id)
             || (spares_0_2 && it.tagged_identity().is_none())
             || it.identity().map(|it| it.version()) == current.generation.source
@@ -121,6 +129,7 @@ mod tests {
             ("0.2, in this store and in an unknown one", "o1 x2 g3", 1, "o1"),
             ("inherited settings spare 0.2", "o1 g2 g3", 1, "g2"),
             ("a restore keeps its source", "g1 g2 g3 r4", 1, "g3 g1"),
+            ("and the good one before a live source", "g0 g1 l2 r4", 1, "g0"),
             ("a takeover spares what has diverged", "g1 g2 g3 r4 t5", 1, "g1"),
             ("the lost host spares the takeover", "t3 g4", 1, ""),
         ] {
