@@ -214,7 +214,8 @@ pub fn warnings(evidence: &Evidence, chosen: &Candidate) -> Vec<String> {
         let other = Candidate::local(host, copy);
         if other.outdates(chosen) {
             warnings.push(format!(
-                "{other} has newer data than this backup; `kactor volume use` takes it"
+                "{other} was in use after this backup; `kactor volume use PVC {}` takes it",
+                copy.id(host)
             ));
         }
     }

@@ -55,7 +55,7 @@ fn hosts_share_bucket_and_encryption_but_no_keys_and_a_trial_restore_uploads_not
     restart(&mut b, &[&keys]);
     assert!(save(&b)["object"].as_str().unwrap().starts_with("s3://b/kactor-host-b-"));
 
-    let file = a.dir().join("snapshot").display().to_string();
+    let file = trial.dir().join("snapshot").display().to_string();
     stdout_of(a.kactor(&["snapshot", "save", &file]));
     assert!(!String::from_utf8_lossy(&fs::read(&file).unwrap()).contains("hunter2"));
     drop((a, b));

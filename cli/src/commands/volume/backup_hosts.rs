@@ -95,6 +95,9 @@ impl BackupHosts {
         let response = self.client.post(&path, &body).await?;
         match response.code {
             404 | 405 => bail!("host {host} is gone, only simulates pods, or needs an upgrade"),
+            500 if response.message().is_empty() => {
+                bail!("host {host}: {}", escape(&String::from_utf8_lossy(&response.body)))
+            }
             _ => response.json().with_context(|| format!("the request to host {host} failed")),
         }
     }
