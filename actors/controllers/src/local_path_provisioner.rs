@@ -14,12 +14,15 @@ use kactor_cache::{
     ClusterCache, Node, Object, ObjectChange, PersistentVolume, PersistentVolumeClaim, StorageClass,
 };
 use kactor_model::components::BuiltInComponent;
+use kactor_model::volume_paths::HOLLOW_VOLUMES_DIR;
 use kactor_model::well_known::{
-    DIRECTORY_ANNOTATION, DIRECTORY_PENDING, EXPANDED_ANNOTATION, HOSTNAME_LABEL,
+    DIRECTORY_ANNOTATION, DIRECTORY_PENDING, EXPANDED_ANNOTATION, HOLD_ANNOTATION, HOSTNAME_LABEL,
+    SURVEY_ANNOTATION,
 };
 use kactor_protocol::Timestamp;
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_protocol::store::Key;
+use kactor_volume_model::survey::{HOLD_FOR_SURVEY, SurveyRecord};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, ReconcileContext};
@@ -185,6 +188,14 @@ fn provision(plan: &mut Plan, claim: &PersistentVolumeClaim, cache: &ClusterCach
     let mut body = new_volume((claim, class), key.name(), node, base_dir);
     if let Some(source) = source {
         clones::mark_as_clone(&mut body, node.name(), source);
+    }
+    // The PVC was pending in a restored snapshot. Any user can annotate it, so the record takes nothing from there.
+    if claim.meta.annotation(SURVEY_ANNOTATION) == Some(claim.meta.uid.as_str())
+        && !base_dir.starts_with(HOLLOW_VOLUMES_DIR)
+    {
+        let record = SurveyRecord { was_pending: true, ..SurveyRecord::default() };
+        body["metadata"]["annotations"][SURVEY_ANNOTATION] = record.to_annotation().into();
+        body["metadata"]["annotations"][HOLD_ANNOTATION] = HOLD_FOR_SURVEY.into();
     }
     plan.create(key, body)
         .on_success(ObjectEvent::new(
@@ -374,6 +385,23 @@ mod tests {
             terminating["metadata"]["finalizers"], remaining,
             "only the node removes the last finalizer"
         );
+    }
+
+    #[test]
+    fn holds_only_the_volume_of_a_claim_from_a_restored_snapshot() {
+        for (mark, is_held) in [("uid-pvc-c", true), ("another", false)] {
+            let annotations = PROVISIONER_ANNOTATIONS
+                .replace('}', &format!(r#","kactor.dev/survey":"{mark}"}}"#));
+            let mut fake = FakeCluster::new(&format!(
+                "{NODE}\n{CLASS}\npvc/c class=local size=1Gi mode=ReadWriteOnce {annotations}"
+            ));
+            fake.settle(&LocalPathProvisioner);
+            let volume = fake.fixture.body(&key_of("pv/pvc-uid-pvc-c")).unwrap();
+            let annotations = &volume["metadata"]["annotations"];
+            let record = SurveyRecord::parse(annotations[SURVEY_ANNOTATION].as_str());
+            assert_eq!(record.is_some_and(|it| it.was_pending), is_held);
+            assert_eq!(annotations[HOLD_ANNOTATION].is_string(), is_held);
+        }
     }
 
     #[test]

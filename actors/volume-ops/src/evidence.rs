@@ -6,13 +6,14 @@ use std::fmt;
 use kactor_json::Value;
 use kactor_model::volume_transfer::volume_path;
 use kactor_model::{json, meta};
+use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::ClusterIds;
 use kactor_text::format::format_bytes;
 use kactor_volume_model::backup::Backup;
 use kactor_volume_model::choice::{Choice, Place, Sighting, VolumeCopy, choose};
 use kactor_volume_model::commands::BackupListing;
 use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
-use kactor_volume_model::records::host_of;
+use kactor_volume_model::records::{BackupRecord, host_of};
 use kactor_volume_model::report::{CopyState, HostCopy, HostReport};
 use kactor_volume_model::survey::SurveyRecord;
 use kactor_volume_model::tags::{STORE_TAG, VOLUME_TAG};
@@ -33,6 +34,10 @@ pub struct Evidence {
     pub volumes: BTreeSet<String>,
     /// Those of one PVC's name, oldest first.
     pub backups: Vec<Backup>,
+    /// The IDs of further backups of that name, of unknown age.
+    pub unreadable: Vec<String>,
+    /// When the last verified backup of each PV started, by the PV's name.
+    pub last_successes: BTreeMap<String, Timestamp>,
     pub cluster: Option<ClusterIds>,
 }
 
@@ -121,15 +126,46 @@ impl Evidence {
         let kept = volumes.iter().filter(|it| {
             !is_released(it) || json::text(it, "spec.persistentVolumeReclaimPolicy") == "Retain"
         });
+        let last_success =
+            |it: &Value| Some((meta::name(it).to_owned(), BackupRecord::of(it)?.last_success?));
         Self {
             hosts,
+            last_successes: volumes.iter().filter_map(last_success).collect(),
             volumes: kept.map(|it| meta::name(it).to_owned()).collect(),
             ..Self::default()
         }
     }
 
     pub fn with_backups(self, listing: BackupListing) -> Self {
-        Self { backups: listing.backups, cluster: listing.cluster, ..self }
+        Self {
+            backups: listing.backups,
+            unreadable: listing.unreadable,
+            cluster: listing.cluster,
+            ..self
+        }
+    }
+
+    /// Why the newest backup of the PV with this name may not be among `backups`. The text is untrusted.
+    pub fn backup_gap(&self, volume: &str) -> Option<String> {
+        if let Some(id) = self.unreadable.first() {
+            return Some(format!(
+                "a backup that may be the newest is damaged (snapshots/{id} in the repository)"
+            ));
+        }
+        let time = *self.last_successes.get(volume)?;
+        // Retention deletes a backup only for a later one, which a later PV of the lineage may have made.
+        let is_later = |it: &Backup| {
+            it.time >= time
+                && (it.tag(VOLUME_TAG) == Some(volume)
+                    || it.identity().is_some_and(|it| it.generation.number > 0))
+        };
+        (!self.backups.iter().any(is_later))
+            .then(|| format!("the backup of {time} is missing from the repository"))
+    }
+
+    /// [`Self::backup_gap`] for the PV that has made `backup`.
+    pub fn backup_gap_after(&self, backup: &Backup) -> Option<String> {
+        self.backup_gap(backup.tag(VOLUME_TAG).unwrap_or_default())
     }
 
     pub fn report(&self, host: &str) -> Option<&HostReport> {

@@ -23,6 +23,7 @@ pub fn identity(name: &str) -> Option<CopyIdentity> {
     let own = first("us", "pvc-1");
     Some(match name {
         "first" => own,
+        "partial" => own.copied_at(Point(40)),
         "moved" => own.moved(Point(50), GenerationId(1)),
         "restored" => own.copied_at(Point(1)).succeed(GenerationId(3), &[&own]),
         "undone" => own.succeed(GenerationId(4), &[&identity("restored")?]),
@@ -57,6 +58,14 @@ pub fn evidence(words: &str) -> Evidence {
                 evidence.backups.push(backup(host, what, &identity.unwrap(), number));
                 continue;
             }
+            "damaged" => {
+                evidence.unreadable.push("9".to_owned());
+                continue;
+            }
+            "recorded" => {
+                evidence.last_successes.insert("pvc-1".to_owned(), Timestamp(2));
+                continue;
+            }
             "gone" => {
                 evidence.hosts.remove(&host);
                 continue;
@@ -83,7 +92,7 @@ pub fn evidence(words: &str) -> Evidence {
                     ("dir", "a") => CopyState::Assigned,
                     ("dir", _) => CopyState::Orphan,
                     _ => CopyState::Trash {
-                        cause: TrashCause::Deleted,
+                        cause: if what == "left" { TrashCause::Moved } else { TrashCause::Deleted },
                         deleted_at_ms: 0,
                         expires_at_ms: 0,
                     },

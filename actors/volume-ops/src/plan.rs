@@ -199,6 +199,7 @@ pub fn warnings(evidence: &Evidence, chosen: &Candidate) -> Vec<String> {
             "this backup has no guarantee, so a database in it may be unusable{other}"
         ));
     }
+    warnings.extend(evidence.backup_gap_after(backup));
     if !backup.companions().is_empty() {
         warnings.push(format!(
             "this backup was made together with PVC {}; for data of one instant, keep their pods stopped until \

@@ -23,7 +23,7 @@ use kactor_volume_model::backup::Backup;
 use kactor_volume_model::choice::Sighting;
 use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
 use kactor_volume_model::records::{BackupRecord, HOLD_REASON, RestoreOrder, claim_of, host_of};
-use kactor_volume_model::report::{CopyState, Departure, HostCopy};
+use kactor_volume_model::report::{CopyState, Departure, HostCopy, TrashCause};
 use kactor_volume_model::survey::{
     HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION,
 };
@@ -154,7 +154,14 @@ impl Survey<'_> {
         {
             return self.wait_for(host); // Its directory may have diverged from these copies.
         }
+        let gap = evidence.backup_gap(meta::name(volume)).filter(|_| self.backups_error.is_none());
         if destination == host && evidence.runs_0_2(host) && !has_successor {
+            // If it has no directory, it would restore a backup that may not be the newest copy.
+            if !heads.is_empty()
+                && (gap.is_some() || candidates.iter().any(|it| it.identity.is_none()))
+            {
+                return self.wait_for(host);
+            }
             return self.leave_to_host(heads.first().copied());
         }
         let is_intact = heads.iter().filter_map(|it| it.identity.as_ref()).any(|head| {
@@ -169,6 +176,17 @@ impl Survey<'_> {
         if let Some(error) = self.backups_error.filter(|_| !can_skip_backups) {
             return self.wait(&format!("its backups cannot be read: {error}"));
         }
+        let mut doubt = None;
+        if !is_intact && !has_directory {
+            let has_left = self.has_left_without_note(&candidates, &sightings);
+            if let Some(holder) = self.possible_holder(&candidates, has_left) {
+                return self.wait_for(holder);
+            }
+            let is_astray = has_left && candidates.iter().all(|it| it.identity.is_some());
+            doubt = gap.or_else(|| {
+                is_astray.then(|| "the volume was moved to an unknown host".to_owned())
+            });
+        }
         if !is_intact {
             heads.extend(candidates.iter().filter(|it| it.identity.is_none()));
         }
@@ -178,6 +196,15 @@ impl Survey<'_> {
         // The host that gets the volume also gets its pods and their Secrets, so its own word is not enough.
         let is_stranger =
             |host: &str| host != destination && sightings.iter().all(|it| it.host != host);
+        match (&heads[..], doubt) {
+            ([], Some(doubt)) if !evidence.unreadable.is_empty() => return self.wait(&doubt),
+            ([others @ .., last], Some(doubt)) => {
+                let mut texts: Vec<String> = others.iter().map(ToString::to_string).collect();
+                texts.push(format!("{last}, but {doubt}"));
+                return diverge(volume, record.clone(), texts);
+            }
+            _ => {}
+        }
         match heads[..] {
             [] => self.without_copy(),
             [chosen] if chosen.as_local().is_some_and(|it| is_stranger(it.0)) => {
@@ -188,7 +215,10 @@ impl Survey<'_> {
                 self.wait_for(destination)
             }
             [chosen @ Candidate { identity: Some(identity), .. }] => {
-                let is_certain = is_intact && self.backups_error.is_none() && are_hosts_known;
+                let is_certain = is_intact
+                    && self.backups_error.is_none()
+                    && evidence.unreadable.is_empty()
+                    && are_hosts_known;
                 // With a generation of its own, what is written from now on is never outdated by a copy that turns up.
                 let next = match is_certain && has_directory {
                     true => identity.clone(),
@@ -198,6 +228,31 @@ impl Survey<'_> {
             }
             _ => diverge(volume, record.clone(), heads.iter().map(ToString::to_string).collect()),
         }
+    }
+
+    /// Whether kactor 0.2 has moved the data off the PV's host. It did not note where to.
+    fn has_left_without_note(&self, candidates: &[Candidate], sightings: &[Sighting]) -> bool {
+        let is_noted = |left: &CopyIdentity| {
+            let whole = CopyIdentity { extent: Extent::All, ..left.clone() };
+            left.extent == Extent::All || sightings.iter().any(|it| it.identity.outdates(&whole))
+        };
+        candidates.iter().filter_map(Candidate::as_local).any(|(host, copy)| {
+            host == host_of(self.volume)
+                && matches!(copy.state, CopyState::Trash { cause: TrashCause::Moved, .. })
+                && !copy.identity.as_ref().is_some_and(is_noted)
+        })
+    }
+
+    /// A host that may have the directory although no identity says so, because a move of 0.2 begins no generation.
+    fn possible_holder(&self, candidates: &[Candidate], has_left: bool) -> Option<&str> {
+        let last = candidates.iter().rev().find_map(Candidate::as_backup);
+        self.evidence.hosts.keys().map(String::as_str).find(|&host| {
+            let is_maker =
+                self.evidence.runs_0_2(host) && last.is_some_and(|it| it.hostname == host);
+            (has_left || (is_maker && host != self.destination()))
+                && !self.evidence.is_known(host)
+                && !self.record.replaced_hosts.contains_key(host)
+        })
     }
 
     /// Whether pods can have written to the PV's directory, and its own host does not say that the data has left.
@@ -230,7 +285,10 @@ impl Survey<'_> {
         seen.extend(notes.map(|it| (it.identity.clone(), it.target.as_str())));
         for candidate in candidates.iter().rev() {
             if let (Some(backup), Some(identity)) = (candidate.as_backup(), &candidate.identity)
-                && seen.iter().all(|it| it.0.generation.id != identity.generation.id)
+                && seen
+                    .iter()
+                    .skip(usize::from(record.was_pending))
+                    .all(|it| it.0.generation.id != identity.generation.id)
             {
                 seen.push((
                     CopyIdentity { extent: Extent::All, ..identity.clone() },
@@ -335,10 +393,15 @@ impl Survey<'_> {
         let is_unused = self.is_cloning()
             || meta::annotation(self.volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING);
         let message = "no directory, trash entry or backup of the volume was found".to_owned();
-        self.with_notice(Verdict {
-            event: (!is_unused).then_some(("Warning", "VolumeLost", message)),
-            ..self.release()
-        })
+        let mut verdict = self.release();
+        verdict.event = (!is_unused).then_some(("Warning", "VolumeLost", message));
+        if self.record.was_pending && !self.is_cloning() {
+            // With a generation of its own, the empty volume never outdates a copy that turns up.
+            let empty = self.evidence.current(self.volume).copied_at(Point(0));
+            verdict.annotations[COPY_ANNOTATION] =
+                json!(successor(&empty, &[], self.stamp).to_annotation());
+        }
+        self.with_notice(verdict)
     }
 
     fn take(&self, chosen: &Candidate, next: CopyIdentity) -> Verdict {

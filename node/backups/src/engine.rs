@@ -10,7 +10,7 @@ pub use kactor_restic::{
     ErrorKind as EngineErrorKind, Event, Phase, Progress, PruneReport, RestoreReport,
     RestoreRequest, RestoreSize, Verification, remove_scratch,
 };
-use kactor_restic::{Operation, Outcome};
+use kactor_restic::{Operation, Outcome, StoredBackups};
 use kactor_runtime::env::Env;
 pub use kactor_snapshots::s3::FirstContact;
 use kactor_snapshots::s3::{S3Client, S3Config};
@@ -135,12 +135,15 @@ impl Repository {
     }
 
     /// Returns the backups, oldest first. A repository that does not exist has none.
-    pub async fn list(&self) -> Result<Vec<Backup>, EngineError> {
+    pub async fn list(&self) -> Result<StoredBackups, EngineError> {
         self.list_with(FirstContact::FailFast).await
     }
 
     /// Like `list`. As a step of a backup or a restore, it should wait for the bucket, as the other operations do.
-    pub async fn list_with(&self, first_contact: FirstContact) -> Result<Vec<Backup>, EngineError> {
+    pub async fn list_with(
+        &self,
+        first_contact: FirstContact,
+    ) -> Result<StoredBackups, EngineError> {
         let job = Job {
             repositories: vec![self.for_job()?],
             operation: Operation::List,
@@ -150,7 +153,9 @@ impl Repository {
         match run_job(&job, None, &mut |_| ()).await {
             Ok(Outcome::List(backups)) => Ok(backups),
             Ok(_) => Err(unexpected_outcome()),
-            Err(error) if error.kind == EngineErrorKind::NoRepository => Ok(Vec::new()),
+            Err(error) if error.kind == EngineErrorKind::NoRepository => {
+                Ok(StoredBackups::default())
+            }
             Err(error) => Err(error),
         }
     }

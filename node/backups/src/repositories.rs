@@ -8,7 +8,7 @@ use kactor_drivers::SandboxId;
 use kactor_model::names;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_volume_model::backup::{
-    Backup, BackupReport, Error, ErrorKind, RestoreReport, RestoreRequest, RestoreSize,
+    BackupReport, Error, ErrorKind, RestoreReport, RestoreRequest, RestoreSize, StoredBackups,
     Verification,
 };
 use kactor_volume_owner::ports::{
@@ -61,7 +61,7 @@ impl Repositories for ResticRepositories {
         self.of(claim).map(|it| it.location()).unwrap_or_default()
     }
 
-    async fn list(&self, claim: &ClaimName, on_outage: OnOutage) -> Result<Vec<Backup>, Error> {
+    async fn list(&self, claim: &ClaimName, on_outage: OnOutage) -> Result<StoredBackups, Error> {
         self.of(claim)?.list_with(first_contact(on_outage)).await
     }
 

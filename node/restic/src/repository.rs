@@ -141,18 +141,32 @@ pub(crate) fn read_snapshots(
     repository: &OpenRepository,
     status: &Status,
 ) -> Result<Vec<SnapshotFile>, Error> {
-    let mut snapshots = Vec::new();
+    read_all_snapshots(repository, status).map(|it| it.0)
+}
+
+/// Also returns the IDs of those that cannot be read.
+pub(crate) fn read_all_snapshots(
+    repository: &OpenRepository,
+    status: &Status,
+) -> Result<(Vec<SnapshotFile>, Vec<SnapshotId>), Error> {
+    let (mut snapshots, mut unreadable) = (Vec::new(), Vec::<SnapshotId>::new());
     for id in repository.list::<SnapshotId>().map_err(from_rustic)? {
         match repository.get_file::<SnapshotFile>(&id) {
             Ok(snapshot) => snapshots.push(SnapshotFile { id, ..snapshot }),
             Err(_) => {
                 status.check()?;
                 status.warn(&format!("ignored the backup {id}, which cannot be read"));
+                unreadable.push(id);
             }
         }
     }
     snapshots.sort_by_key(|it| (it.time.timestamp(), it.id));
-    Ok(snapshots)
+    if !unreadable.is_empty() {
+        // One that was pruned meanwhile is not damaged.
+        let left: Vec<SnapshotId> = repository.list::<SnapshotId>().map_err(from_rustic)?.collect();
+        unreadable.retain(|it| left.contains(it));
+    }
+    Ok((snapshots, unreadable))
 }
 
 /// Takes an ID or a unique prefix of one. `None` selects the newest backup.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kactor_volume_model::backup::{Event, Operation, Outcome, Progress};
+use kactor_volume_model::backup::{Event, Operation, Outcome, Progress, StoredBackups};
 
 use crate::backup::back_up;
 use crate::clock;
@@ -10,7 +10,7 @@ use crate::error::{Error, ErrorKind};
 use crate::instant::Caller;
 use crate::lock::LockMode;
 use crate::measure::measure;
-use crate::repository::read_snapshots;
+use crate::repository::read_all_snapshots;
 use crate::restore::restore;
 use crate::session::{IfMissing, RepositoryAccess, RepositorySession};
 use crate::snapshot::describe;
@@ -60,8 +60,11 @@ fn dispatch(
             back_up(repositories, statuses, group, caller).map(Outcome::Backup)
         }
         Operation::List => {
-            let snapshots = read_snapshots(&open()?.repository, status)?;
-            Ok(Outcome::List(snapshots.iter().map(describe).collect()))
+            let (snapshots, unreadable) = read_all_snapshots(&open()?.repository, status)?;
+            Ok(Outcome::List(StoredBackups {
+                backups: snapshots.iter().map(describe).collect(),
+                unreadable: unreadable.iter().map(|it| it.to_hex().as_str().to_owned()).collect(),
+            }))
         }
         Operation::Measure(id) => measure(open()?.repository, id, status).map(Outcome::Measure),
         Operation::Restore(request) => {

@@ -95,7 +95,7 @@ impl Fixture {
 
     fn list(&self) -> Vec<Backup> {
         match self.run(&Operation::List).unwrap() {
-            Outcome::List(backups) => backups,
+            Outcome::List(stored) => stored.backups,
             other => panic!("{other:?}"),
         }
     }

@@ -279,7 +279,7 @@ impl Owner {
     ) -> anyhow::Result<Option<String>> {
         let (volume, newest, jobs) = (&member.context.volume, &report.backup, &self.jobs);
         let mut on_event = |event: Event| member.jobs.iter().for_each(|it| jobs.report(it, event));
-        let backups = store.list(&volume.claim, OnOutage::Wait).await?;
+        let backups = store.list(&volume.claim, OnOutage::Wait).await?.backups;
         let percent =
             if member.verify_all { 100 } else { self.host.setup.backups.policy().verify_percent };
         let level =

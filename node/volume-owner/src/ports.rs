@@ -13,8 +13,8 @@ use kactor_json::Value;
 use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::{ClaimName, ClaimSelection, Hook};
 use kactor_volume_model::backup::{
-    Backup, BackupGroup, BackupReport, Error, Event, RestoreReport, RestoreRequest, RestoreSize,
-    Verification,
+    BackupGroup, BackupReport, Error, Event, RestoreReport, RestoreRequest, RestoreSize,
+    StoredBackups, Verification,
 };
 pub use kactor_volumes::volume_disk::{PassKind, TransferPass, VolumeDisk};
 
@@ -128,7 +128,7 @@ pub struct GroupBackup {
 pub trait Repositories: Send + Sync {
     fn location(&self, claim: &ClaimName) -> String;
     /// Oldest first. A repository that does not exist has no backups.
-    async fn list(&self, claim: &ClaimName, on_outage: OnOutage) -> Result<Vec<Backup>, Error>;
+    async fn list(&self, claim: &ClaimName, on_outage: OnOutage) -> Result<StoredBackups, Error>;
     /// Returns one result for each volume.
     async fn back_up(
         &self,

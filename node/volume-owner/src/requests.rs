@@ -179,9 +179,10 @@ impl Owner {
             }
             HostCommand::ListBackups { claim } => {
                 let store = self.open_store(StoreAccess::Read).await?;
-                let backups = store.list(&claim, OnOutage::Fail).await?;
+                let stored = store.list(&claim, OnOutage::Fail).await?;
+                let (backups, unreadable) = (stored.backups, stored.unreadable);
                 let (repository, cluster) = (store.location(&claim), self.read_cluster().await?);
-                let listing = BackupListing { claim, repository, backups, cluster };
+                let listing = BackupListing { claim, repository, backups, unreadable, cluster };
                 Ok(json!(listing))
             }
             HostCommand::CheckRestore { source, backup, volume } => {

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_volume_model::backup::{
     Backup, BackupReport, BackupRequest, CaptureFailure, Consistency, Error, ErrorKind, Event,
-    Phase, Progress, RestoreReport, RestoreRequest, RestoreSize, Verification,
+    Phase, Progress, RestoreReport, RestoreRequest, RestoreSize, StoredBackups, Verification,
 };
 use kactor_volume_owner::ports::{
     BackupBackend, BackupPolicy, EventHandler, GroupBackup, OnOutage, Repositories, StoreAccess,
@@ -164,9 +164,10 @@ impl Repositories for HostPorts {
         format!("bucket/{claim}")
     }
 
-    async fn list(&self, claim: &ClaimName, _: OnOutage) -> Result<Vec<Backup>, Error> {
+    async fn list(&self, claim: &ClaimName, _: OnOutage) -> Result<StoredBackups, Error> {
         self.use_bucket(REQUEST_MS).await?;
-        Ok(self.stored_backups(claim).into_iter().map(|it| it.listed).collect())
+        let backups = self.stored_backups(claim).into_iter().map(|it| it.listed).collect();
+        Ok(StoredBackups { backups, unreadable: Vec::new() })
     }
 
     async fn back_up(

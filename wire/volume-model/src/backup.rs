@@ -35,10 +35,18 @@ pub enum Outcome {
     Backup(Vec<Result<BackupReport, Error>>),
     Measure(RestoreSize),
     Restore(RestoreReport),
-    /// Oldest first.
-    List(Vec<Backup>),
+    List(StoredBackups),
     Forget(PruneReport),
     Verify,
+}
+
+/// What a repository holds.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct StoredBackups {
+    /// Oldest first.
+    pub backups: Vec<Backup>,
+    /// The IDs of the backups whose own file is damaged, so that not even their time is known.
+    pub unreadable: Vec<String>,
 }
 
 /// Volumes that are captured at one instant. Each has its own repository, and can fail alone.

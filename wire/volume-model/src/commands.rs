@@ -34,6 +34,9 @@ pub struct BackupListing {
     pub repository: String,
     /// Oldest first.
     pub backups: Vec<Backup>,
+    /// The IDs of further backups, of unknown age. A host of 0.2 does not report them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreadable: Vec<String>,
     /// The host's own cluster. `None` from a host of 0.2.
     #[serde(default)]
     pub cluster: Option<ClusterIds>,

@@ -29,6 +29,9 @@ pub struct SurveyRecord {
     /// A restore that was unfinished in the snapshot.
     pub unfinished: Option<RestoreOrder>,
     pub expects_backup: bool,
+    /// The claim had no PV in the snapshot, so the PV's host says nothing about where its data is.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_pending: bool,
     /// Completes "the volume ...".
     pub waiting: Option<String>,
     /// Describes the copies among which the user must choose. Only the user ends this state.

@@ -6,7 +6,9 @@ use std::time::Duration;
 use anyhow::Context;
 use kactor_api::Api;
 use kactor_data_dir::DataDir;
+use kactor_json::json;
 use kactor_model::hosts::is_kactor_host;
+use kactor_model::well_known::SURVEY_ANNOTATION;
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimSelection;
@@ -57,9 +59,24 @@ pub async fn hold_volumes(
         .filter(|it| is_selected(selection, it))
         .map(meta::uid)
         .collect();
-    let volumes = client.list(core("persistentvolumes"), LOCAL_PV_NODE_LABEL.to_owned()).await?;
     let nodes = client.list(core("nodes"), String::new()).await?;
     let has_hosts = json::list(&nodes, "items").iter().any(is_kactor_host);
+    // A pending claim may have got data after the snapshot. The mark makes the provisioner create its PV on hold.
+    for claim in json::list(&claims, "items") {
+        if has_hosts && json::text(claim, "spec.volumeName").is_empty() {
+            let resource = core("persistentvolumeclaims")
+                .in_namespace(meta::namespace(claim))
+                .named(meta::name(claim));
+            let annotations = json!({ SURVEY_ANNOTATION: meta::uid(claim) });
+            client
+                .merge_patch_at_startup(
+                    resource,
+                    json!({ "metadata": { "annotations": annotations } }),
+                )
+                .await?;
+        }
+    }
+    let volumes = client.list(core("persistentvolumes"), LOCAL_PV_NODE_LABEL.to_owned()).await?;
     for volume in json::list(&volumes, "items") {
         if survey::is_needed(volume, has_hosts) {
             let is_selected = selected.contains(json::text(volume, "spec.claimRef.uid"));

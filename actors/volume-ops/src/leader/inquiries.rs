@@ -13,7 +13,9 @@ use kactor_protocol::node_calls::ClaimName;
 use kactor_store::{MirrorEvent, MirrorWatch, StoredObject, WatchClosed, WatchItem};
 use kactor_text::format::error_chain;
 use kactor_volume_model::commands::{BackupListing, HostCommand, OPERATION};
-use kactor_volume_model::records::{RestoreOrder, claim_of, host_of};
+use kactor_volume_model::records::{
+    KEY_SECRET_NAME, KEY_SECRET_NAMESPACE, RestoreOrder, claim_of, host_of,
+};
 use kactor_volume_model::report::{COPIES_OPERATION, ReportRequest, SUMMARY_ANNOTATION};
 use kactor_volume_model::survey::{SurveyRecord, UNCONFIRMED_ANNOTATION};
 use tokio::sync::{Mutex, Notify};
@@ -130,12 +132,21 @@ impl Coordinator {
             }
             None => {}
         }
+        if record.was_pending && backups_error.is_some() {
+            // With a bucket for snapshots alone, there is no key, and the listing would fail forever.
+            let key = core("secrets").in_namespace(KEY_SECRET_NAMESPACE).named(KEY_SECRET_NAME);
+            if self.client.get(key).await.map_err(api_error)?.is_none() {
+                backups_error = None;
+            }
+        }
         let (backups_error, stamp) = (backups_error.as_deref(), Stamp::new(self.client.api.env()));
         let verdict =
             Survey { volume, record, evidence: &evidence, backups_error, waited, stamp }.decide();
         let patch = annotate(volume, &verdict.annotations);
         // A backup that began before the cluster was restored may have ended since an earlier look.
-        if RestoreOrder::of(&patch).is_some()
+        let lacks_backup = SurveyRecord::of(&patch).is_some_and(|it| it.is_diverged())
+            && evidence.backup_gap(meta::name(volume)).is_some();
+        if (RestoreOrder::of(&patch).is_some() || lacks_backup)
             && progress.listing.take_if(|it| it.1 < began).is_some()
         {
             return Ok(true);

@@ -68,6 +68,28 @@ fn survey_finds_the_newest_copy_or_waits() {
         ("a:dir:rebuilt b:silent b:backup:first", "rebuilt", "keep 2"),
         ("a:silent a:backup:first", "replaced early", "take 1 on b"),
         ("a:silent b:dir a:backup:first", "replaced", "take dir on b"),
+        ("a:backup:first a:damaged", "", "but a backup that may be the newest is damaged"),
+        ("a:damaged", "", "because a backup that may be"),
+        ("a:dir:first a:backup:first a:damaged", "", "keep 1"),
+        ("a:backup:first a:recorded", "", "is missing from the repository"),
+        ("a:backup:first a:backup:later a:recorded", "", "is missing from the repository"),
+        ("a:backup:first a:backup:first a:recorded", "", "fill 2 on a"),
+        ("a:dir:first a:recorded", "", "keep 0"),
+        ("a:old a:untagged:first a:recorded", "", "a must be upgraded"),
+        ("a:left:partial b:old", "", "b must be upgraded"),
+        ("a:left:partial b:silent", "", "b has not said"),
+        ("a:left:partial", "", "moved to an unknown host"),
+        ("a:left:partial a:dir b:old", "", "keep 1"),
+        ("b:untagged:first b:old", "", "b must be upgraded"),
+        ("a:untagged:first b:old", "", "fill 1 on a"),
+        ("a:old a:untagged:first b:dir", "", "a must be upgraded"),
+        ("", "pending early", "keep 1"),
+        ("b:silent", "pending", "keep 1"),
+        ("a:dir:first", "pending", "keep 0"),
+        ("b:backup:first", "pending", "fill 1 on a"),
+        ("b:backup:first b:silent", "pending", "b has not said"),
+        ("b:backup:first b:dir:first", "pending", "take dir on b"),
+        ("b:dir:first", "pending", "nothing else says"),
         ("a:old", "", "release"),
         ("a:old a:untagged:first", "", "fill 1 on a"),
         ("a:old b:dir:moved b:backup:moved", "", "take dir on b"),
@@ -94,6 +116,7 @@ fn survey_finds_the_newest_copy_or_waits() {
         );
         meta::set_annotation(&mut volume, SURVEY_ANNOTATION, "{}");
         let mut record = SurveyRecord::of(&patch).unwrap();
+        record.was_pending = options.contains("pending");
         // The leader would look at a released volume that stays diverged without a pause.
         record.diverged.extend((options == "Delete").then(String::new));
         let survey = Survey {
@@ -109,10 +132,21 @@ fn survey_finds_the_newest_copy_or_waits() {
         if let [chosen] = &rebuild_choice(&evidence, &volume)[..]
             && evidence.copies().next().is_none()
             && evidence.is_known("a")
+            && evidence.is_known("b")
+            && evidence.backup_gap("pvc-1").is_none()
         {
             let id = &chosen.as_backup().unwrap().id;
             assert!(found.starts_with(&format!("fill {id} ")), "the drill differs for {words}");
         }
+    }
+}
+
+#[test]
+fn restore_warns_of_a_newest_backup_that_is_damaged_or_missing() {
+    for (word, expected) in [("a:damaged", "is damaged"), ("a:recorded", "is missing")] {
+        let evidence = evidence(&format!("a:backup:first {word}"));
+        let warnings = crate::plan::warnings(&evidence, &Candidate::backup(&evidence.backups[0]));
+        assert!(warnings.concat().contains(expected), "{warnings:?}");
     }
 }
 

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use kactor_backups::engine::{BackupStore, Repository};
 use kactor_client::blocking::block_on;
 use kactor_fork::SourceCluster;
 use kactor_json::{Value, json};
 use kactor_model::{json, meta};
+use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::{ClaimName, ClaimSelection, ClusterIds};
 use kactor_protocol::store::Key;
 use kactor_replica::snapshot_file::SnapshotFileInfo;
@@ -22,7 +23,7 @@ use kactor_snapshots::settings::HostBackupFlags;
 use kactor_state::ClusterState;
 use kactor_text::format::{error_chain, format_duration};
 use kactor_text::terminal::escape;
-use kactor_volume_model::backup::{Backup, Verification};
+use kactor_volume_model::backup::{Backup, StoredBackups, Verification};
 use kactor_volume_model::records::{
     BackupRecord, KEY_SECRET_NAME, KEY_SECRET_NAMESPACE, RestoreOrder, claim_of, host_of,
 };
@@ -104,7 +105,8 @@ pub fn run(args: &SnapshotDrillArgs) -> anyhow::Result<ExitCode> {
         for claim in &claims {
             let volume =
                 volumes.iter().find(|it| json::text(it, "spec.claimRef.uid") == meta::uid(claim));
-            let Some(volume) = volume else { continue };
+            let later = if volume.is_none() { drill.later_volume(claim).await } else { None };
+            let Some(volume) = volume.or(later.as_ref()) else { continue };
             // A snapshot of 0.2 has no selection, but shows which volumes were due.
             let selected = is_selected(&selection, claim)
                 || BackupRecord::of(volume).is_some_and(|it| it.due_at.is_some());
@@ -258,6 +260,23 @@ impl Drill<'_> {
         result
     }
 
+    /// Stands for the PV that a pending claim got after the snapshot, if there may be backups of it.
+    async fn later_volume(&self, claim: &Value) -> Option<Value> {
+        let (uid, name) = (meta::uid(claim), format!("pvc-{}", meta::uid(claim)));
+        let claim_ref =
+            json!({ "namespace": meta::namespace(claim), "name": meta::name(claim), "uid": uid });
+        let volume = json!({
+            "metadata": { "name": name.as_str(), "labels": { LOCAL_PV_NODE_LABEL: "?" } },
+            "spec": { "claimRef": claim_ref },
+        });
+        let is_pending = json::text(claim, "spec.volumeName").is_empty();
+        let repository = self.repository(&claim_of(&volume)).ok().filter(|_| is_pending)?;
+        let has_none = repository.list().await.is_ok_and(|it| {
+            it.unreadable.is_empty() && !it.backups.iter().any(|it| it.is_of(&name, uid))
+        });
+        (!has_none).then_some(volume)
+    }
+
     fn repository(&self, claim: &ClaimName) -> anyhow::Result<Repository> {
         let password = self
             .key
@@ -273,7 +292,8 @@ impl Drill<'_> {
             "it is not a local volume, so kactor does not back it up"
         );
         let mut repository = self.repository(&claim_of(volume))?;
-        let evidence = Evidence { backups: repository.list().await?, ..self.evidence.clone() };
+        let StoredBackups { backups, unreadable } = repository.list().await?;
+        let evidence = Evidence { backups, unreadable, ..self.evidence.clone() };
         let newer = newer_backup(&evidence, volume);
         notes.extend(
             newer.map(|it| {
@@ -281,15 +301,19 @@ impl Drill<'_> {
             }),
         );
         let heads = rebuild_choice(&evidence, volume);
-        if heads.len() > 1 {
+        let gap = evidence.backup_gap(meta::name(volume));
+        if heads.len() > 1 || (gap.is_some() && !heads.is_empty()) {
             let names: Vec<String> = heads.iter().map(ToString::to_string).collect();
             notes.push(format!("a rebuild would wait for you to choose {}", names.join(" or ")));
+        }
+        if let Some(gap) = gap.filter(|_| !heads.is_empty() || !evidence.unreadable.is_empty()) {
+            bail!("{gap}");
         }
         let mut backups: Vec<Backup> =
             heads.iter().filter_map(Candidate::as_backup).cloned().collect();
         if let Some(unfinished) = RestoreOrder::of(volume).filter(|_| backups.is_empty()) {
             repository = self.repository(&unfinished.source)?;
-            backups = repository.list().await?;
+            backups = repository.list().await?.backups;
             backups.retain(|it| Some(&it.id) == unfinished.backup.as_ref());
         }
         for backup in &backups {
@@ -303,7 +327,7 @@ impl Drill<'_> {
             .context("it has no backup")
     }
 
-    /// Names the PVCs that were deleted before the snapshot, or got their volume after it.
+    /// Names the PVCs that were deleted before the snapshot, or created after it.
     async fn other_claims(&self, results: &[VolumeResult]) -> anyhow::Result<Vec<String>> {
         let mut warnings = Vec::new();
         let Some(store) = &self.store else { return Ok(warnings) };

@@ -153,6 +153,9 @@ pub fn list(args: &VolumeBackupsArgs) -> anyhow::Result<ExitCode> {
     for listing in &listings {
         let evidence = Evidence::new(BTreeMap::new(), &volumes).with_backups(listing.clone());
         let volume = volumes.iter().find(|it| claim_of(it) == listing.claim && !is_released(it));
+        if let Some(gap) = evidence.backup_gap(volume.map_or("", meta::name)) {
+            eprintln!("warning: {}", escape(&format!("{}: {gap}", listing.claim)));
+        }
         let own = volume.map(|it| evidence.own_backups(it)).unwrap_or_default();
         for backup in &listing.backups {
             let origin =

@@ -53,13 +53,20 @@ impl BackupHosts {
         let path = format!("{}/{}", claims_path(&name.namespace), name.name);
         let Some(claim) = self.get(&path).await? else { return Ok(None) };
         let volume = match json::text(&claim, "spec.volumeName") {
-            "" => None,
+            // A new PV is not bound while it waits for its data.
+            "" => {
+                let path = format!(
+                    "{VOLUMES_PATH}/{}",
+                    parse_volume_name(&format!("pvc-{}", meta::uid(&claim)))?
+                );
+                self.get(&path).await?
+            }
             volume => self.get(&format!("{VOLUMES_PATH}/{}", parse_volume_name(volume)?)).await?,
         };
         // Anyone can write another tenant's volume into `volumeName`. Only the PV's side proves the binding.
         let volume = volume.filter(|it| json::text(it, "spec.claimRef.uid") == meta::uid(&claim));
         let volume = volume.with_context(|| {
-            format!("PVC {name} has no volume; to restore it, delete it first or pass --to")
+            format!("PVC {name} has no volume; start a pod that uses it, or delete it first")
         })?;
         ensure!(!host_of(&volume).is_empty(), "PVC {name} is not a local volume of kactor");
         Ok(Some(volume))

@@ -176,3 +176,17 @@ fn discards_a_backup_whose_lock_was_removed() {
     assert_eq!(run_on(hooked, &fixture.backup_operation()).unwrap_err().kind, ErrorKind::Locked);
     assert!(fixture.list().is_empty());
 }
+
+#[test]
+fn listing_names_a_backup_whose_file_is_damaged() {
+    let fixture = Fixture::new();
+    let (good, bad) = (fixture.back_up().backup.id, fixture.back_up().backup.id);
+    let file = fixture.repository.join("snapshots").join(&bad);
+    std::fs::remove_file(&file).unwrap();
+    std::fs::write(&file, [0_u8; 50]).unwrap();
+    let Ok(crate::Outcome::List(stored)) = fixture.run(&Operation::List) else {
+        panic!("no listing")
+    };
+    assert_eq!(Vec::from_iter(stored.backups.into_iter().map(|it| it.id)), [good]);
+    assert_eq!(stored.unreadable, [bad]);
+}
