@@ -14,7 +14,7 @@ use kactor_runtime::env::Env;
 use kactor_volume_model::choice::Sighting;
 use kactor_volume_model::identity::{CopyIdentity, Extent, GenerationId, Point};
 use kactor_volume_model::records::{HOLD_REASON, NO_BACKUP, RestoreOrder, claim_of, host_of};
-use kactor_volume_model::report::CopyState;
+use kactor_volume_model::report::{CopyState, HostCopy, TrashCause};
 use kactor_volume_model::survey::{
     HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION,
 };
@@ -306,17 +306,74 @@ pub fn restore_lost(
     with_order(volume, plan.chosen, RestoreOrder { only_if_missing: true, ..order }).map(Some)
 }
 
-/// The annotations that end a restore, or the wait for a copy. `is_host_gone` says that the order's host has left.
-pub fn cancel(volume: &Value, is_host_gone: bool) -> anyhow::Result<Value> {
-    let Some(order) = RestoreOrder::of(volume) else {
-        let is_waiting = SurveyRecord::of(volume).is_some_and(|it| !it.is_diverged());
-        ensure!(is_waiting, "{} is not being restored", claim_of(volume));
-        return Ok(ending_survey(in_use(volume)));
-    };
-    if !is_host_gone {
-        ensure_not_swapping(volume, &order.host).context("it is too late to cancel")?;
+/// Whether [`cancel`] would let pods write to data that another copy may have outdated.
+pub fn may_be_outdated(volume: &Value) -> bool {
+    match (RestoreOrder::of(volume), SurveyRecord::of(volume)) {
+        (Some(order), None) => order.is_required,
+        (None, Some(survey)) => !survey.is_diverged(),
+        _ => false,
     }
-    Ok(without_order(volume))
+}
+
+/// The annotations that end a restore, or the wait for a copy. `is_host_gone` says that the order's host has left.
+/// If the volume [`may_be_outdated`], `evidence` needs the answer of its host.
+pub fn cancel(
+    evidence: &Evidence,
+    volume: &Value,
+    is_host_gone: bool,
+    stamp: Stamp,
+) -> anyhow::Result<Value> {
+    let mut annotations = match RestoreOrder::of(volume) {
+        Some(order) => {
+            if !is_host_gone {
+                ensure_not_swapping(volume, &order.host).context("it is too late to cancel")?;
+            }
+            without_order(volume)
+        }
+        None => {
+            ensure!(may_be_outdated(volume), "{} is not being restored", claim_of(volume));
+            ending_survey(in_use(volume))
+        }
+    };
+    if may_be_outdated(volume)
+        && let Some(kept) = mountable_copy(evidence, volume)
+    {
+        // With a generation of its own, what is written from now on is never outdated by a copy that turns up.
+        let next = successor(&kept, CopyIdentity::of(volume).as_slice(), stamp);
+        annotations[COPY_ANNOTATION] = json!(next.to_annotation());
+    }
+    Ok(annotations)
+}
+
+/// When the copy went to the trash, if the deletion of its PVC put it there.
+fn deleted_at_ms(copy: &HostCopy) -> Option<u64> {
+    match copy.state {
+        CopyState::Trash { cause: TrashCause::Deleted, deleted_at_ms, .. } => Some(deleted_at_ms),
+        _ => None,
+    }
+}
+
+/// The directory or trash entry that the mount gate would give to a pod. A host that cannot tell is taken to have
+/// what the PV names, and its gate refuses anything else.
+fn mountable_copy(evidence: &Evidence, volume: &Value) -> Option<CopyIdentity> {
+    let (host, current) = (host_of(volume), evidence.current(volume));
+    let deleted = evidence
+        .report(host)
+        .into_iter()
+        .flat_map(|it| &it.copies)
+        .filter(|it| it.volume == meta::name(volume) && deleted_at_ms(it).is_some())
+        .max_by_key(|it| deleted_at_ms(it));
+    let Some(copy) = evidence.directory(volume).or(deleted) else {
+        return (!evidence.is_known(host) && !evidence.runs_0_2(host)).then_some(current);
+    };
+    let label = copy.identity.clone().unwrap_or(current);
+    let is_admitted = CopyIdentity::of(volume).is_none_or(|named| {
+        label.lineage == named.lineage
+            && (label.generation.id == named.generation.id
+                || (label.extent == Extent::All && label.outdates(&named))
+                || named.generation.source == Some(label.version()))
+    });
+    is_admitted.then_some(label)
 }
 
 /// The annotations that cancel a move, or `None` if that has been asked for already.

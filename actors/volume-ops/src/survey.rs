@@ -421,11 +421,18 @@ pub(crate) fn needed_trash(volume: &Value, entries: &[HostCopy]) -> Vec<String> 
     let name = meta::name(volume);
     let current = CopyIdentity::of(volume).unwrap_or_else(|| CopyIdentity::first(None, name));
     let is_undecided = SurveyRecord::of(volume).is_some() || RestoreOrder::of(volume).is_some();
+    // After a canceled survey, the host has yet to take this entry.
+    let is_source = |it: &CopyIdentity| {
+        it.extent == Extent::All && current.generation.source == Some(it.version())
+    };
     let is_wanted = |entry: &&HostCopy| {
         let related = entry.identity.as_ref().filter(|it| it.lineage == current.lineage);
         match is_undecided {
             true => entry.volume == name || related.is_some(),
-            false => entry.volume == name && related.is_some_and(|it| !current.outdates(it)),
+            false => {
+                entry.volume == name
+                    && related.is_some_and(|it| !current.outdates(it) || is_source(it))
+            }
         }
     };
     entries

@@ -19,7 +19,7 @@ use kactor_volume_model::commands::{HostCommand, OPERATION};
 use kactor_volume_model::records::{RestoreOrder, host_of};
 use kactor_volume_model::report::{COPIES_OPERATION, CopyState, REMOVE_OPERATION};
 use kactor_volume_ops::evidence::{Evidence, HostAnswer};
-use kactor_volume_ops::plan;
+use kactor_volume_ops::plan::{self, Stamp};
 
 use crate::cluster::Cluster;
 use crate::control::{CLAIMS, NAMESPACE, VOLUMES, resource};
@@ -119,7 +119,15 @@ impl Cluster {
 
     pub(crate) async fn cancel_restore(&self, claim: &str) -> anyhow::Result<()> {
         let volume = self.volume(claim)?;
-        self.annotate(&volume, &plan::cancel(&volume, false)?).await?;
+        let store_id = self.model.control().store_id.clone();
+        let evidence = if plan::may_be_outdated(&volume) {
+            self.ask_hosts().await
+        } else {
+            Evidence::default()
+        };
+        ensure!(self.model.is_current(&store_id), "the connection was lost");
+        let annotations = plan::cancel(&evidence, &volume, false, Stamp::new(&self.model.env))?;
+        self.annotate(&volume, &annotations).await?;
         let order = RestoreOrder::of(&volume);
         if order.as_ref().is_none_or(|it| it.is_required || it.only_if_missing) {
             // The user has ended the search for the newest copy.

@@ -169,3 +169,43 @@ fn canceling_releases_the_hold_only_before_the_switch() {
     assert_eq!(switched.get(HOLD_ANNOTATION), None);
     assert!(cancel(TransferPhase::Published).is_err());
 }
+
+#[test]
+fn canceled_search_begins_a_generation_with_what_pods_would_get() {
+    let plain = RestoreOrder::new(&volume(""), "b", STAMP.now);
+    let required = RestoreOrder { is_required: true, ..plain.clone() };
+    for (named, order, words, source) in [
+        ("", None, "a:dir:first", "first"),
+        ("", None, "a:trash:rebuilt", "rebuilt"),
+        ("first", None, "a:dir:restored a:trash:first", "restored"),
+        ("first", None, "a:silent", "first"),
+        ("first", Some(&required), "a:dir b:dir:moved", "first"),
+        ("first", Some(&plain), "a:dir:first", ""),
+        ("moved", None, "a:dir:first", ""),
+        ("first", None, "a:old", ""),
+        ("first", None, "b:trash:first", ""),
+    ] {
+        let mut volume = volume(named);
+        let (key, text) = match order {
+            Some(order) => (RESTORE_ANNOTATION, order.to_annotation()),
+            None => (SURVEY_ANNOTATION, "{}".to_owned()),
+        };
+        meta::set_annotation(&mut volume, key, &text);
+        let annotations = cancel(&evidence(words), &volume, false, STAMP).unwrap();
+        let next = CopyIdentity::of(&annotate(&volume, &annotations));
+        let found = next.as_ref().and_then(|it| it.generation.source);
+        assert_eq!(found, identity(source).map(|it| it.version()), "{named}: {words}");
+        let moved = identity("moved").unwrap();
+        assert!(next.is_none_or(|it| !moved.outdates(&it) && !it.outdates(&moved)), "{words}");
+    }
+}
+
+#[test]
+fn trash_entry_that_a_canceled_search_keeps_does_not_expire() {
+    let (evidence, mut volume) = (evidence("a:trash:first"), volume(""));
+    meta::set_annotation(&mut volume, SURVEY_ANNOTATION, "{}");
+    let annotations = cancel(&evidence, &volume, false, STAMP).unwrap();
+    json::set(&mut volume, "metadata.annotations", annotations);
+    let entries = &evidence.report("a").unwrap().copies;
+    assert_eq!(crate::survey::needed_trash(&volume, entries), ["trash"]);
+}

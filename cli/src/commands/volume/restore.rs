@@ -17,7 +17,7 @@ use kactor_volume_ops::evidence::{Evidence, is_ready};
 use kactor_volume_ops::plan::{self, Stamp};
 
 use super::backup_hosts::BackupHosts;
-use super::holdings::Holdings;
+use super::holdings::{Holdings, ask};
 use super::orders::{OrderedVolume, Orders, WRITE_TRIES_MAX};
 use crate::flags::volume_backup::VolumeRestoreArgs;
 use crate::prompt::is_interactive;
@@ -166,7 +166,13 @@ async fn cancel(orders: &Orders<'_>, claim: &ClaimName) -> anyhow::Result<ExitCo
             RestoreOrder::of(&volume).map_or_else(|| host_of(&volume).to_owned(), |it| it.host);
         // A host that has left the cluster will never finish.
         let is_host_gone = hosts.get(&format!("/api/v1/nodes/{host}")).await?.is_none();
-        if orders.annotate(&volume, &plan::cancel(&volume, is_host_gone)?).await? {
+        let mut evidence = Evidence::default();
+        if plan::may_be_outdated(&volume) {
+            let answer = ask(&hosts.client, host_of(&volume), ReportRequest::default()).await;
+            evidence.hosts.insert(host_of(&volume).to_owned(), answer);
+        }
+        let annotations = plan::cancel(&evidence, &volume, is_host_gone, Stamp::new(&hosts.env))?;
+        if orders.annotate(&volume, &annotations).await? {
             // A host that is down removes its copy when it starts.
             let _ = hosts.send(&host, HostCommand::StartRestores).await;
             eprintln!(

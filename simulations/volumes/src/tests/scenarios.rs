@@ -144,6 +144,19 @@ fn takeover_that_the_snapshot_lacks_needs_a_choice_even_after_a_deletion() {
 }
 
 #[test]
+fn rows_after_a_canceled_survey_are_not_outdated_by_the_copy_that_it_waited_for() {
+    check(None, async |it: &Cluster| {
+        let row = it.last_row();
+        it.play(&[Delete(DB), Restore(DB, NEWEST, "b"), Move(DB, "c")]).await;
+        it.overlap(&[PowerOff("c"), RestoreSnapshot(None)], 0).await;
+        it.overlap(&[CancelRestore(DB)], LONG_MS).await;
+        it.assert_runs(DB, "b", row);
+        it.overlap(&[RestoreSnapshot(None), Repair("c")], LONG_MS).await;
+        assert!(it.survey().unwrap().is_diverged());
+    });
+}
+
+#[test]
 fn snapshot_restore_prefers_the_trash_to_a_backup() {
     check(Some(Bug::TrashIsIgnored), async |it: &Cluster| {
         let row = it.last_row();
@@ -248,6 +261,18 @@ fn live_backups_are_reported_and_spare_the_last_good_one() {
         assert!(BackupRecord::of(&it.volume(DB).unwrap()).unwrap().flaw().is_some());
         let deleted: Vec<bool> = it.model.truth().backups.iter().map(|it| it.is_deleted).collect();
         assert_eq!(deleted, [false, true, false, false]);
+    });
+}
+
+#[test]
+fn backups_of_a_restored_live_backup_spare_the_last_good_one() {
+    check(None, async |it: &Cluster| {
+        it.overlap(&[Begin(Fault::FailingFreezes), BackUp(DB), Write(DB)], 0).await;
+        assert!(!it.model.truth().backups[1].is_from_one_instant);
+        it.play(&[End(Fault::FailingFreezes), Restore(DB, Some(1), "b")]).await;
+        it.play(&[BackUp(DB); 3]).await;
+        let deleted: Vec<bool> = it.model.truth().backups.iter().map(|it| it.is_deleted).collect();
+        assert_eq!(deleted, [false, false, true, false, false]);
     });
 }
 
