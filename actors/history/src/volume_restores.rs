@@ -65,7 +65,7 @@ impl History {
         if is_busy {
             return Err(Status::bad_request(format!(
                 "the volume of {claim} is being restored or moved; repeat the undo afterward, or stop a restore with \
-                 `kactor volume restore --cancel`"
+                 `kactor volume restore PVC --cancel`"
             )));
         }
         let generation = GenerationId::from_random(env.random_u64());

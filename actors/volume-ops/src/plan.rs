@@ -11,6 +11,7 @@ use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_runtime::env::Env;
+use kactor_volume_model::backup::Backup;
 use kactor_volume_model::choice::Sighting;
 use kactor_volume_model::identity::{CopyIdentity, Extent, GenerationId, Point};
 use kactor_volume_model::records::{HOLD_REASON, NO_BACKUP, RestoreOrder, claim_of, host_of};
@@ -108,11 +109,20 @@ pub fn choose_backup(
         let choice = is_undone.then_some(seen);
         return newest(&own, choice.as_slice())?.with_context(|| {
             format!(
-                "the backups are of an earlier PVC with that name, or of another cluster; {advice}"
+                "the backups are of another PVC with that name, or of another cluster; {advice}"
             )
         });
     }
-    let ours = backups.iter().rfind(|it| evidence.is_ours(it) != Some(false));
+    // An undo can bring back an earlier PVC, so the last one to be deleted need not have the last backup.
+    let last_use_ms = |backup: &Backup| {
+        let lineage = backup.identity().map(|it| it.lineage);
+        let copies = evidence.copies().filter(|it| Some(lineage_of(it.1)) == lineage.as_deref());
+        copies.filter_map(|it| deleted_at_ms(it.1)).fold(backup.time.0, u64::max)
+    };
+    let ours = backups
+        .iter()
+        .filter(|it| evidence.is_ours(it) != Some(false))
+        .max_by_key(|it| last_use_ms(it));
     let lineage = ours.unwrap_or(last).identity().map(|it| it.lineage);
     let lineage = lineage.context("another program made the newest backup; read it with restic")?;
     let cluster = last.identity().and_then(|it| it.cluster);
@@ -127,6 +137,20 @@ pub fn choose_backup(
         "the backups are of several other clusters; {advice}"
     );
     newest(&evidence.own_backups(&volume_named(&lineage)), &[])?.context(advice)
+}
+
+fn lineage_of(copy: &HostCopy) -> &str {
+    copy.identity.as_ref().map_or(copy.volume.as_str(), |it| it.lineage.as_str())
+}
+
+/// This cluster's last backup of another PVC that had the same name as the one of `chosen`.
+pub fn backup_of_other_claim(evidence: &Evidence, chosen: &Candidate) -> Option<Candidate> {
+    let lineage = &chosen.identity.as_ref()?.lineage;
+    let other = evidence.backups.iter().rfind(|it| {
+        evidence.is_ours(it) != Some(false)
+            && it.identity().is_some_and(|it| it.lineage != *lineage)
+    });
+    other.map(Candidate::backup)
 }
 
 /// Whether the backup is provably another cluster's, although this one has had a PVC of that name with other data.
@@ -244,7 +268,7 @@ pub fn replace(
         ensure_free(volume, host_of(volume))?;
         ensure!(
             pending.is_none(),
-            "the volume is being restored; run `kactor volume restore --cancel` first"
+            "the volume is being restored; run `kactor volume restore PVC --cancel` first"
         );
         let next = successor(chosen.identity.as_ref().unwrap_or(&current), &replaced, stamp);
         return Ok(VolumePlan {

@@ -3,6 +3,7 @@
 use kactor_protocol::node::LOCAL_PV_ROOT_ANNOTATION;
 
 use super::*;
+use crate::evidence::HostAnswer;
 use crate::fixture::{STAMP, describe, evidence, identity, volume};
 
 #[test]
@@ -14,7 +15,7 @@ fn backup_of_another_pvc_or_cluster_is_not_taken_unasked() {
         ("a:backup:them a:backup:others", false, None, "the backups are of several"),
         ("a:backup:first a:backup:later", false, None, "2:"),
         ("a:backup:first a:backup:later", true, None, "1:"),
-        ("a:backup:later", true, None, "the backups are of an earlier"),
+        ("a:backup:later", true, None, "the backups are of another PVC"),
         ("a:backup:later", true, Some("1"), "1:"),
         ("a:backup:first a:backup:later", true, Some(""), "2 backups"),
         ("a:backup:moved a:backup:first", true, None, "1:"),
@@ -208,4 +209,18 @@ fn trash_entry_that_a_canceled_search_keeps_does_not_expire() {
     json::set(&mut volume, "metadata.annotations", annotations);
     let entries = &evidence.report("a").unwrap().copies;
     assert_eq!(crate::survey::needed_trash(&volume, entries), ["trash"]);
+}
+
+#[test]
+fn deleted_claim_gets_the_backup_of_the_pvc_that_was_in_use_last() {
+    for (deleted_at_ms, expected) in [(1, ["2", "1"]), (3, ["1", "2"])] {
+        let mut evidence = evidence("a:backup:first a:backup:later a:trash:first");
+        let mut report = evidence.report("a").unwrap().clone();
+        report.copies[0].state =
+            CopyState::Trash { cause: TrashCause::Deleted, deleted_at_ms, expires_at_ms: 9 };
+        evidence.hosts.insert("a".to_owned(), HostAnswer::Report(report));
+        let chosen = choose_backup(&evidence, None, None).unwrap();
+        let other = backup_of_other_claim(&evidence, &chosen).unwrap();
+        assert_eq!([chosen, other].map(|it| it.as_backup().unwrap().id.clone()), expected);
+    }
 }

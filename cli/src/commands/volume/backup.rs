@@ -160,7 +160,7 @@ pub fn list(args: &VolumeBackupsArgs) -> anyhow::Result<ExitCode> {
                     _ if own.iter().any(|it| it.as_backup() == Some(backup)) => {
                         "this PVC".to_owned()
                     }
-                    (Some(true), _) => "earlier PVC".to_owned(),
+                    (Some(true), _) => "other PVC".to_owned(),
                     (Some(false), Some(cluster)) => format!("other cluster {}", short_id(&cluster)),
                     _ => "unknown".to_owned(),
                 };

@@ -59,7 +59,7 @@ impl BackupHosts {
         // Anyone can write another tenant's volume into `volumeName`. Only the PV's side proves the binding.
         let volume = volume.filter(|it| json::text(it, "spec.claimRef.uid") == meta::uid(&claim));
         let volume = volume.with_context(|| {
-            format!("PVC {name} has no volume; to restore it, delete it first or pass --to")
+            format!("PVC {name} has no volume; to give it the data of a copy, delete it first")
         })?;
         ensure!(!host_of(&volume).is_empty(), "PVC {name} is not a local volume of kactor");
         Ok(Some(volume))

@@ -9,6 +9,7 @@ use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING};
 use kactor_model::{json, meta};
 use kactor_protocol::node_calls::ClaimName;
 use kactor_text::format::error_chain;
+use kactor_text::terminal::escape;
 use kactor_volume_model::commands::HostCommand;
 use kactor_volume_model::records::{BackupRecord, RestoreOrder, claim_of, host_of};
 use kactor_volume_model::report::ReportRequest;
@@ -74,6 +75,13 @@ async fn order_claim(
     let chosen = chosen.with_context(|| format!("cannot restore {source}"))?;
     if let Some(volume) = replaced {
         return orders.replace(&evidence, volume, chosen, host).await;
+    }
+    if owner.is_none()
+        && args.backup.is_none()
+        && let Some(other) = plan::backup_of_other_claim(&evidence, &chosen)
+    {
+        let other = other.to_string();
+        eprintln!("warning: another PVC of this name has {}; --backup takes it", escape(&other));
     }
     let is_foreign =
         owner.is_none() && chosen.as_backup().is_some_and(|it| evidence.is_ours(it) == Some(false));
