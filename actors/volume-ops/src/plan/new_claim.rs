@@ -10,10 +10,12 @@ use kactor_model::well_known::{
 };
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_protocol::node_calls::ClaimName;
+use kactor_volume_model::backup::Backup;
 use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::records::{ClaimDescription, HOLD_REASON, RestoreOrder};
+use kactor_volume_model::report::CopyState;
 
-use super::{Stamp, identities, order_for, successor, volume_named};
+use super::{Stamp, identities, lineage_of, order_for, successor, volume_named};
 use crate::evidence::{Candidate, CopySource, Evidence};
 
 const DEFAULT_CLASS: &str = "local";
@@ -22,11 +24,15 @@ const DEFAULT_CLASS: &str = "local";
 #[derive(Debug, Clone)]
 pub struct NewClaim {
     pub description: ClaimDescription,
+    /// No backup records the class and the labels, so `description` has defaults.
+    pub is_guessed: bool,
     pub order: RestoreOrder,
     name: ClaimName,
     volume_name: String,
     node: Value,
     dir: String,
+    /// `None` for a backup.
+    state: Option<CopyState>,
 }
 
 impl NewClaim {
@@ -66,13 +72,16 @@ impl NewClaim {
             ..order_for(&Value::Null, chosen, host, stamp)
         };
         assert_eq!(order.host, host, "a directory is used on its own host");
+        let stored = stored_description(evidence, chosen);
         Ok(Self {
-            description: describe(chosen)?,
+            is_guessed: stored.is_none(),
+            description: describe(chosen, stored)?,
             order,
             name: name.clone(),
             volume_name: volume_name.to_owned(),
             node: node.clone(),
             dir: dir.to_owned(),
+            state: chosen.as_local().map(|it| it.1.state),
         })
     }
 
@@ -92,9 +101,18 @@ impl NewClaim {
         })
     }
 
+    /// `of_class` is the policy of the StorageClass, if that exists. An orphan whose policy is unknown is retained.
+    pub fn reclaim_policy<'a>(&self, of_class: Option<&'a str>) -> &'a str {
+        match self.state {
+            Some(CopyState::Retained) => "Retain",
+            Some(CopyState::Orphan) if self.is_guessed || of_class.is_none() => "Retain",
+            _ => of_class.unwrap_or("Delete"),
+        }
+    }
+
     /// `policy` is the reclaim policy.
     pub fn volume(&self, claim_uid: &str, policy: &str) -> Value {
-        let Self { name, volume_name, order, node, dir, description } = self;
+        let Self { name, volume_name, order, node, dir, description, .. } = self;
         let ClaimDescription { storage_class, size, access_modes, .. } = description;
         json!({
             "apiVersion": "v1",
@@ -130,24 +148,40 @@ impl NewClaim {
     }
 }
 
-/// A directory has no description, and restic drops that of 0.2 when it copies a backup.
-fn describe(chosen: &Candidate) -> anyhow::Result<ClaimDescription> {
+/// A directory has no description, and restic drops that of 0.2 when it copies a backup. The newest backup of the
+/// same data then supplies it.
+fn stored_description(evidence: &Evidence, chosen: &Candidate) -> Option<ClaimDescription> {
+    let lineage = match chosen.as_local() {
+        Some((_, copy)) => Some(lineage_of(copy)),
+        None => chosen.identity.as_ref().map(|it| it.lineage.as_str()),
+    };
+    let is_related =
+        |it: &&Backup| it.identity().is_some_and(|it| Some(it.lineage.as_str()) == lineage);
+    let related = evidence.backups.iter().rev().filter(is_related);
+    let mut backups = chosen.as_backup().into_iter().chain(related);
+    backups.find_map(|it| serde_json::from_str(it.description.as_deref()?).ok())
+}
+
+fn describe(
+    chosen: &Candidate,
+    stored: Option<ClaimDescription>,
+) -> anyhow::Result<ClaimDescription> {
     let (capacity, used) = match &chosen.source {
         CopySource::Local { copy, .. } => (copy.capacity_bytes, copy.used_bytes),
-        CopySource::Backup(backup) => {
-            if let Some(stored) =
-                backup.description.as_deref().and_then(|it| serde_json::from_str(it).ok())
-            {
-                return Ok(stored);
-            }
-            backup.identity().context("another program made this backup; read it with restic")?;
-            (None, backup.bytes)
-        }
+        CopySource::Backup(backup) => (None, backup.bytes),
     };
-    let size = match capacity.filter(|it| *it > 0) {
-        Some(bytes) => format!("{}Mi", bytes.div_ceil(1 << 20)),
-        None => format!("{}Gi", used.unwrap_or(0).saturating_mul(2).div_ceil(1 << 30).max(1)),
-    };
+    // The volume may have grown since its last backup.
+    let size = capacity.filter(|it| *it > 0).map(|it| format!("{}Mi", it.div_ceil(1 << 20)));
+    if let Some(mut stored) = stored {
+        stored.size = size.unwrap_or(stored.size);
+        return Ok(stored);
+    }
+    if let Some(backup) = chosen.as_backup() {
+        backup.identity().context("another program made this backup; read it with restic")?;
+    }
+    let size = size.unwrap_or_else(|| {
+        format!("{}Gi", used.unwrap_or(0).saturating_mul(2).div_ceil(1 << 30).max(1))
+    });
     let (storage_class, access_modes) =
         (DEFAULT_CLASS.to_owned(), vec!["ReadWriteOnce".to_owned()]);
     Ok(ClaimDescription { storage_class, size, access_modes, ..ClaimDescription::default() })

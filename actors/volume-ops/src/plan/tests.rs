@@ -224,3 +224,25 @@ fn deleted_claim_gets_the_backup_of_the_pvc_that_was_in_use_last() {
         assert_eq!([chosen, other].map(|it| it.as_backup().unwrap().id.clone()), expected);
     }
 }
+
+#[test]
+fn claim_for_a_directory_gets_class_and_labels_from_a_backup_of_the_same_data() {
+    let node =
+        json!({ "metadata": { "name": "b", "annotations": { LOCAL_PV_ROOT_ANNOTATION: "/v" } } });
+    let stored = json!({ "storageClass": "fast", "size": "5Gi", "labels": { "app": "db" } });
+    for (words, expected) in [
+        ("b:dir:moved a:backup:first", ("fast", 1, "Delete")),
+        ("b:trash a:untagged:first", ("fast", 1, "Delete")),
+        ("b:dir:first a:backup:later", ("local", 0, "Retain")),
+        ("b:trash:first a:backup:later", ("local", 0, "Delete")),
+    ] {
+        let (mut evidence, name) = (evidence(words), claim_of(&volume("")));
+        evidence.backups[0].description = Some(stored.to_string());
+        let chosen = Candidate::local("b", evidence.copies().next().unwrap().1);
+        let new =
+            NewClaim::new(&evidence, (&name, &chosen), (&name, "pvc-9"), &node, STAMP).unwrap();
+        let (class, labels) = (new.description.storage_class.as_str(), &new.description.labels);
+        assert_eq!((class, labels.len(), new.reclaim_policy(Some("Delete"))), expected, "{words}");
+        assert_eq!(new.is_guessed, labels.is_empty(), "{words}");
+    }
+}

@@ -12,7 +12,6 @@ use kactor_text::format::{error_chain, format_duration};
 use kactor_text::terminal::escape;
 use kactor_volume_model::commands::HostCommand;
 use kactor_volume_model::records::{RestoreOrder, claim_of, host_of, uses_claim};
-use kactor_volume_model::report::CopyState;
 use kactor_volume_ops::evidence::{Candidate, Evidence, HostAnswer};
 use kactor_volume_ops::plan::{self, NewClaim, Stamp, VolumePlan};
 
@@ -200,23 +199,23 @@ impl Orders<'_> {
         )?;
         self.check(evidence, &new.order, None).await?;
         let (class, size) = (&new.description.storage_class, &new.description.size);
+        let found =
+            self.hosts.get(&format!("/apis/storage.k8s.io/v1/storageclasses/{class}")).await?;
+        let policy =
+            new.reclaim_policy(found.as_ref().and_then(|it| json::opt_text(it, "reclaimPolicy")));
         eprintln!(
             "{}",
             escape(&format!(
-                "{name} is created ({size}, class {class}) with {chosen}, the data of {source}"
+                "{name} is created ({size}, class {class}, policy {policy}) with {chosen}, the data of {source}"
             ))
         );
+        if new.is_guessed {
+            eprintln!(
+                "warning: its former class and labels are unknown; label it again, or scheduled backups may skip it"
+            );
+        }
         warn(evidence, chosen);
         self.confirm()?;
-        let class =
-            self.hosts.get(&format!("/apis/storage.k8s.io/v1/storageclasses/{class}")).await?;
-        let policy = match chosen.as_local() {
-            Some((_, copy)) if copy.state == CopyState::Retained => "Retain",
-            _ => class
-                .as_ref()
-                .and_then(|it| json::opt_text(it, "reclaimPolicy"))
-                .unwrap_or("Delete"),
-        };
         let claims = claims_path(&name.namespace);
         let claim = client.post(&claims, &new.claim()).await?.json();
         let claim = claim.with_context(|| format!("failed to create PVC {name}"))?;

@@ -30,9 +30,12 @@ pub fn run(args: &VolumeUseArgs) -> anyhow::Result<ExitCode> {
             .map(|it| SurveyRecord::of(it).unwrap_or_default().destination(host_of(it)).to_owned());
         let wanted = home.as_deref().filter(|it| evidence.report(it).is_some());
         let mut node = hosts.choose_node(wanted, volume.as_ref()).await?;
-        // The choice also outdates the backups of the other copies.
+        let local =
+            evidence.copies().find(|(host, it)| volume.is_none() && it.id(host) == args.copy);
+        let source = local.and_then(|it| it.1.claim.clone()).unwrap_or_else(|| claim.clone());
+        // The choice also outdates the backups of the other copies, and they describe a PVC that is gone.
         if evidence.report(meta::name(&node)).is_none_or(|it| it.has_backup_store) {
-            match hosts.list(meta::name(&node), &claim).await {
+            match hosts.list(meta::name(&node), &source).await {
                 Ok(listing) => evidence = evidence.with_backups(listing),
                 Err(error) => {
                     eprintln!("warning: failed to list the backups: {}", error_chain(&error))
@@ -49,10 +52,7 @@ pub fn run(args: &VolumeUseArgs) -> anyhow::Result<ExitCode> {
         }
         let ordered = match &volume {
             Some(volume) => orders.replace(&evidence, volume, chosen, meta::name(&node)).await?,
-            None => {
-                let source = chosen.as_local().and_then(|it| it.1.claim.as_ref()).unwrap_or(&claim);
-                orders.create(&evidence, (source, &chosen), &claim, &node).await?
-            }
+            None => orders.create(&evidence, (&source, &chosen), &claim, &node).await?,
         };
         orders.follow(&[ordered], args.connect.output).await
     })
