@@ -1,6 +1,7 @@
 //! The responses of `/kactor/v1/history`. A field is never renamed or removed, and missing fields take their defaults.
 
 use kactor_json::Value;
+use kactor_protocol::node_calls::ClaimName;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -131,6 +132,18 @@ pub struct UndoStep {
     pub warnings: Vec<String>,
     /// Why the step failed, or will fail.
     pub error: Option<String>,
+    /// Set once the step has told a host to replace a volume's data. The host does that afterward.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<OrderedRestore>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct OrderedRestore {
+    pub claim: ClaimName,
+    pub volume: String,
+    pub host: String,
+    /// The ID under which the host reports the progress.
+    pub job: String,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

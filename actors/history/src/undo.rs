@@ -156,6 +156,8 @@ impl UndoWriter<'_> {
                 if is_crd(key) {
                     new_crds.insert(key.name().to_owned());
                 }
+            } else {
+                step.restore = write.ordered_restore();
             }
             plan.response.applied = true;
         }

@@ -296,13 +296,16 @@ impl History {
         let matches = |it: &ChangeRecord| it.key == *key && it.revision >= target.visible_from;
         let mut found = self.reader().search(MatchLimit::Newest(MATCHES_MAX), &matches).await;
         let entries = Vec::from(std::mem::take(&mut found.entries));
-        if let Some(claim) =
-            current.as_ref().filter(|_| claims::is_claim(key) && target.revision.is_none())
+        // The request that confirms the plan names the restore's revision, which is one of the PV.
+        let is_wanted = |restore: Revision| match target.revision {
+            Some(revision) => revision == restore,
+            None => entries.iter().all(|it| {
+                it.change.revision < restore || is_by_system(&Author::decode(&it.change.author))
+            }),
+        };
+        if let Some(claim) = current.as_ref().filter(|_| claims::is_claim(key))
             && let Some(restore) = self.last_restore(request, claim).await?
-            && entries.iter().all(|it| {
-                it.change.revision < restore.change.revision
-                    || is_by_system(&Author::decode(&it.change.author))
-            })
+            && is_wanted(restore.change.revision)
         {
             plan.response.change = describe(&restore.change);
             plan.response.coverage = coverage(&found, restore.change.time, None);

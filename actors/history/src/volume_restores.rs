@@ -16,9 +16,19 @@ use crate::frame::{ChangeKind, ChangeRecord};
 use crate::history::History;
 use crate::queries::{MATCHES_MAX, is_by_system};
 use crate::render::without_unrecorded_fields;
-use crate::response::{HistoryOperation, UndoStep};
+use crate::response::{HistoryOperation, OrderedRestore, UndoStep};
 use crate::segments::{MatchLimit, SegmentEntry};
-use crate::undo_plan::{UndoPlan, UndoRequest, WriteBody};
+use crate::undo_plan::{PlannedWrite, UndoPlan, UndoRequest, WriteBody};
+
+impl PlannedWrite {
+    pub(crate) fn ordered_restore(&self) -> Option<OrderedRestore> {
+        let WriteBody::Patch { patch, seen, .. } = &self.body else { return None };
+        let is_volume = self.key.as_str().starts_with("//persistentvolumes/");
+        let order = RestoreOrder::of(patch).filter(|_| is_volume)?;
+        let (volume, job) = (self.key.name().to_owned(), order.job(self.key.name()));
+        Some(OrderedRestore { claim: claim_of(seen), volume, host: order.host, job })
+    }
+}
 
 impl History {
     /// Whether the change has put an order on a PV.

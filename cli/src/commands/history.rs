@@ -14,8 +14,10 @@ use kactor_history::response::{
 };
 use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
+use kactor_text::format::error_chain;
 use kactor_text::terminal::{escape, escape_lines};
 
+use super::volume::orders::follow_undo;
 use crate::flags::OutputFormat;
 use crate::flags::history::{HistoryCommand, ObjectFormat, UndoArgs};
 use crate::{print, prompt};
@@ -317,6 +319,9 @@ fn undo(args: &UndoArgs) -> anyhow::Result<ExitCode> {
         parameters.extend([(name, value), ("plan", response.plan.clone())]);
         let plan = response;
         (response, json) = send(&parameters)?;
+        if !wait_for_restores(args, &mut response) {
+            json = kactor_json::to_value(&response)?;
+        }
         if !is_json {
             print_result(&plan, &response);
         }
@@ -325,6 +330,20 @@ fn undo(args: &UndoArgs) -> anyhow::Result<ExitCode> {
         print::json(&json);
     }
     Ok(if has_failed(&response) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// Until a host has swapped the data, pods write to the copy that the undo rejects. Returns whether all succeeded.
+fn wait_for_restores(args: &UndoArgs, response: &mut UndoResponse) -> bool {
+    let mut has_succeeded = true;
+    for step in &mut response.steps {
+        if let Some(restore) = &step.restore
+            && let Err(error) = follow_undo(&args.connect, restore)
+        {
+            step.error = Some(error_chain(&error));
+            has_succeeded = false;
+        }
+    }
+    has_succeeded
 }
 
 fn print_plan(plan: &UndoResponse) {
@@ -360,7 +379,18 @@ fn print_result(plan: &UndoResponse, result: &UndoResponse) {
         for warning in step.warnings.iter().filter(|it| !planned.warnings.contains(it)) {
             warn(&format!("{}: {warning}", step.object));
         }
-        if let Some(error) = &step.error {
+        if let Some(restore) = &step.restore {
+            match &step.error {
+                Some(error) => eprintln!("error: {}", escape(error)),
+                None => {
+                    print_text(&format!(
+                        "{}: its data is back on {}\n",
+                        restore.claim, restore.host
+                    ));
+                    n_written += 1;
+                }
+            }
+        } else if let Some(error) = &step.error {
             eprintln!(
                 "error: failed to undo the change of {}: {}",
                 escape(&step.object),

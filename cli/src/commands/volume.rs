@@ -9,7 +9,7 @@ mod backup_hosts;
 pub(super) mod holdings;
 mod list;
 pub(super) mod move_claim;
-mod orders;
+pub(super) mod orders;
 mod purge;
 mod restore;
 mod use_copy;

@@ -15,8 +15,11 @@ fn replaced_data_comes_back_by_undo_and_outlasts_a_second_restore() {
     site.append("db", "wednesday");
     site.restore(&first);
     site.assert_rows("db", "monday");
-    site.ok("undo --yes");
-    site.wait_exec("db", "cat /v/rows", |it| it.contains("wednesday"));
+    // Each undo reverses the one before, and would be refused if that had not ended.
+    for command in ["undo --yes", "undo pvc/db --yes", "undo --yes"] {
+        assert!(site.ok(command).contains("default/db: its data is back on host-1"));
+    }
+    site.assert_rows("db", "monday tuesday wednesday");
 
     site.restore(&first);
     site.restore(&second);

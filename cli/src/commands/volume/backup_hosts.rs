@@ -1,8 +1,9 @@
 //! What the commands for backups share: finding a PVC's volume and a host to ask, and following a host's job.
 
+use std::fmt;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use kactor_client::ApiClient;
 use kactor_client::admin_api::parse;
 use kactor_json::Value;
@@ -27,6 +28,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) fn claims_path(namespace: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims")
+}
+
+/// The context of an error after which a job may still succeed, or have succeeded.
+#[derive(Debug)]
+struct UnknownResult;
+
+impl fmt::Display for UnknownResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the result is unknown")
+    }
+}
+
+fn explain_restore_error(claim: &ClaimName, error: anyhow::Error) -> anyhow::Error {
+    let text = match error.is::<UnknownResult>() {
+        true => format!(
+            "the restore of {claim} may go on without this command; see `kactor volume list`"
+        ),
+        false => format!("failed to restore {claim}"),
+    };
+    error.context(text)
 }
 
 pub(super) struct BackupHosts {
@@ -106,6 +127,22 @@ impl BackupHosts {
         parse(&self.send(host, HostCommand::ListBackups { claim: claim.clone() }).await?)
     }
 
+    /// Tells the host that an order is stored.
+    pub async fn start_restore(&self, claim: &ClaimName, host: &str) -> anyhow::Result<()> {
+        let sent = self.send(host, HostCommand::StartRestores).await.context(UnknownResult);
+        sent.map(drop).map_err(|it| explain_restore_error(claim, it))
+    }
+
+    /// The error names the claim, and says whether the restore has failed or may go on.
+    pub async fn follow_restore(
+        &self,
+        claim: &ClaimName,
+        job: (&str, &str),
+        volume: &str,
+    ) -> anyhow::Result<JobResult> {
+        self.follow(claim, job, Some(volume)).await.map_err(|it| explain_restore_error(claim, it))
+    }
+
     /// Shows a job's progress until it ends. `ordered` is the PV of a restore, which the host may not have started yet.
     pub async fn follow(
         &self,
@@ -117,18 +154,21 @@ impl BackupHosts {
         loop {
             // Read first: a host starts the job before it removes the order.
             let volume = match ordered {
-                Some(name) => self.get(&format!("{VOLUMES_PATH}/{name}")).await?,
+                Some(name) => {
+                    self.get(&format!("{VOLUMES_PATH}/{name}")).await.context(UnknownResult)?
+                }
                 None => None,
             };
             let order = volume.as_ref().and_then(RestoreOrder::of);
             let is_ordered = order.zip(ordered).is_some_and(|(it, name)| it.job(name) == job);
             let status = self.send(host, HostCommand::ReadJob { job: job.to_owned() }).await;
-            let status = status.context("failed to read the progress; see `kactor status`")?;
+            let status = status.context(UnknownResult)?;
             let text = match parse::<Option<JobStatus>>(&status)? {
                 None if is_ordered => format!("waiting for {host}"),
-                None => bail!(
-                    "the result is unknown, because {host} has restarted or the work was canceled"
-                ),
+                None => {
+                    let cause = anyhow!("{host} has restarted, or the work was canceled");
+                    return Err(cause.context(UnknownResult));
+                }
                 Some(JobStatus::Waiting(what)) => format!("waiting for {what}"),
                 Some(JobStatus::Running(it)) if it.total_bytes == 0 => format_bytes(it.done_bytes),
                 Some(JobStatus::Running(it)) => {
@@ -153,4 +193,21 @@ impl BackupHosts {
 fn parse_volume_name(name: &str) -> anyhow::Result<&str> {
     ensure!(kactor_model::names::dns1123_subdomain(name).is_empty(), "invalid volume {name:?}");
     Ok(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_contact_is_not_called_a_failed_restore() {
+        let claim = ClaimName { namespace: "shop".to_owned(), name: "db".to_owned() };
+        for (error, expected) in [
+            (anyhow!("refused").context(UnknownResult), "the restore of shop/db may go on"),
+            (anyhow!("damaged"), "failed to restore shop/db"),
+        ] {
+            let text = explain_restore_error(&claim, error).to_string();
+            assert!(text.starts_with(expected), "{text}");
+        }
+    }
 }

@@ -5,6 +5,8 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
+use kactor_client::blocking::block_on;
+use kactor_history::response::OrderedRestore;
 use kactor_json::Value;
 use kactor_model::{json, meta};
 use kactor_protocol::node_calls::ClaimName;
@@ -17,7 +19,7 @@ use kactor_volume_ops::plan::{self, NewClaim, Stamp, VolumePlan};
 
 use super::backup::{BackupRow, describe, print_json};
 use super::backup_hosts::{BackupHosts, VOLUMES_PATH, claims_path};
-use crate::flags::OutputFormat;
+use crate::flags::{ConnectArgs, OutputFormat};
 use crate::prompt::confirm;
 
 /// How often a write is tried while a host's writes to the PV come first.
@@ -65,6 +67,16 @@ fn warn(evidence: &Evidence, chosen: &Candidate) {
     for warning in plan::warnings(evidence, chosen) {
         eprintln!("warning: {}", escape(&warning));
     }
+}
+
+/// Waits until the host has carried out the order of an undo.
+pub fn follow_undo(connect: &ConnectArgs, restore: &OrderedRestore) -> anyhow::Result<()> {
+    let OrderedRestore { claim, volume, host, job } = restore;
+    block_on(async {
+        let hosts = BackupHosts::connect(connect)?;
+        hosts.start_restore(claim, host).await?;
+        hosts.follow_restore(claim, (host.as_str(), job.as_str()), volume).await.map(drop)
+    })
 }
 
 impl Orders<'_> {
@@ -158,7 +170,7 @@ impl Orders<'_> {
             };
             if self.annotate(&current, &plan.annotations).await? {
                 if let Some(order) = &plan.order {
-                    self.hosts.send(&order.host, HostCommand::StartRestores).await?;
+                    self.hosts.start_restore(&claim_of(volume), &order.host).await?;
                 }
                 return Ok((current, plan.order));
             }
@@ -225,7 +237,7 @@ impl Orders<'_> {
             client.delete(&format!("{claims}/{}", name.name)).await?;
         }
         let volume = volume.json().with_context(|| format!("failed to create the PV of {name}"))?;
-        self.hosts.send(&new.order.host, HostCommand::StartRestores).await?;
+        self.hosts.start_restore(name, &new.order.host).await?;
         Ok((volume, Some(new.order)))
     }
 
@@ -241,7 +253,7 @@ impl Orders<'_> {
             let result = match order {
                 Some(order) => self
                     .hosts
-                    .follow(&claim, (host, &order.job(name)), Some(name))
+                    .follow_restore(&claim, (host, &order.job(name)), name)
                     .await
                     .map(|it| it.backup),
                 None => Ok(None),
@@ -255,7 +267,7 @@ impl Orders<'_> {
                     rows.extend(backup.map(|it| BackupRow::new(&claim, &it)));
                 }
                 Err(error) => {
-                    eprintln!("kactor: failed to restore {claim}: {}", error_chain(&error));
+                    eprintln!("kactor: {}", error_chain(&error));
                     code = ExitCode::FAILURE;
                 }
             }
