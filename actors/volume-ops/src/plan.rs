@@ -489,9 +489,13 @@ pub(crate) fn keep_directory(volume: &Value, identity: &CopyIdentity) -> Value {
 fn with_order(
     volume: &Value,
     chosen: Option<Candidate>,
-    order: RestoreOrder,
+    mut order: RestoreOrder,
 ) -> anyhow::Result<VolumePlan> {
     ensure_free(volume, &order.host)?;
+    // The directory is still outdated if this order fails. On a third host, a required one would not wait for pods.
+    order.is_required |= RestoreOrder::of(volume).is_some_and(|it| {
+        it.is_required && (order.host == it.host || order.host == host_of(volume))
+    });
     let mut annotations = in_use(volume);
     annotations[RESTORE_ANNOTATION] = json!(order.to_annotation());
     if SurveyRecord::of(volume).is_some() {

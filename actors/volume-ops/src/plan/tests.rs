@@ -246,3 +246,15 @@ fn claim_for_a_directory_gets_class_and_labels_from_a_backup_of_the_same_data() 
         assert_eq!(new.is_guessed, labels.is_empty(), "{words}");
     }
 }
+
+#[test]
+fn order_that_supersedes_a_required_one_is_required() {
+    for is_required in [false, true] {
+        let (evidence, mut volume) = (evidence("a:dir:first a:backup:first"), volume("first"));
+        let pending = RestoreOrder { is_required, ..RestoreOrder::new(&volume, "b", STAMP.now) };
+        meta::set_annotation(&mut volume, RESTORE_ANNOTATION, &pending.to_annotation());
+        let chosen = find_copy(&evidence, Some(&volume), "1").unwrap();
+        let plan = replace(&evidence, &volume, chosen, "a", STAMP).unwrap();
+        assert_eq!(plan.order.unwrap().is_required, is_required);
+    }
+}
