@@ -11,10 +11,11 @@ use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_runtime::env::Env;
+use kactor_volume_model::backup::Backup;
 use kactor_volume_model::choice::Sighting;
 use kactor_volume_model::identity::{CopyIdentity, Extent, GenerationId, Point};
 use kactor_volume_model::records::{HOLD_REASON, NO_BACKUP, RestoreOrder, claim_of, host_of};
-use kactor_volume_model::report::CopyState;
+use kactor_volume_model::report::{CopyState, HostCopy, TrashCause};
 use kactor_volume_model::survey::{
     HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION,
 };
@@ -108,11 +109,20 @@ pub fn choose_backup(
         let choice = is_undone.then_some(seen);
         return newest(&own, choice.as_slice())?.with_context(|| {
             format!(
-                "the backups are of an earlier PVC with that name, or of another cluster; {advice}"
+                "the backups are of another PVC with that name, or of another cluster; {advice}"
             )
         });
     }
-    let ours = backups.iter().rfind(|it| evidence.is_ours(it) != Some(false));
+    // An undo can bring back an earlier PVC, so the last one to be deleted need not have the last backup.
+    let last_use_ms = |backup: &Backup| {
+        let lineage = backup.identity().map(|it| it.lineage);
+        let copies = evidence.copies().filter(|it| Some(lineage_of(it.1)) == lineage.as_deref());
+        copies.filter_map(|it| deleted_at_ms(it.1)).fold(backup.time.0, u64::max)
+    };
+    let ours = backups
+        .iter()
+        .filter(|it| evidence.is_ours(it) != Some(false))
+        .max_by_key(|it| last_use_ms(it));
     let lineage = ours.unwrap_or(last).identity().map(|it| it.lineage);
     let lineage = lineage.context("another program made the newest backup; read it with restic")?;
     let cluster = last.identity().and_then(|it| it.cluster);
@@ -127,6 +137,20 @@ pub fn choose_backup(
         "the backups are of several other clusters; {advice}"
     );
     newest(&evidence.own_backups(&volume_named(&lineage)), &[])?.context(advice)
+}
+
+fn lineage_of(copy: &HostCopy) -> &str {
+    copy.identity.as_ref().map_or(copy.volume.as_str(), |it| it.lineage.as_str())
+}
+
+/// This cluster's last backup of another PVC that had the same name as the one of `chosen`.
+pub fn backup_of_other_claim(evidence: &Evidence, chosen: &Candidate) -> Option<Candidate> {
+    let lineage = &chosen.identity.as_ref()?.lineage;
+    let other = evidence.backups.iter().rfind(|it| {
+        evidence.is_ours(it) != Some(false)
+            && it.identity().is_some_and(|it| it.lineage != *lineage)
+    });
+    other.map(Candidate::backup)
 }
 
 /// Whether the backup is provably another cluster's, although this one has had a PVC of that name with other data.
@@ -245,7 +269,7 @@ pub fn replace(
         ensure_free(volume, host_of(volume))?;
         ensure!(
             pending.is_none(),
-            "the volume is being restored; run `kactor volume restore --cancel` first"
+            "the volume is being restored; run `kactor volume restore PVC --cancel` first"
         );
         let next = successor(chosen.identity.as_ref().unwrap_or(&current), &replaced, stamp);
         return Ok(VolumePlan {
@@ -307,17 +331,74 @@ pub fn restore_lost(
     with_order(volume, plan.chosen, RestoreOrder { only_if_missing: true, ..order }).map(Some)
 }
 
-/// The annotations that end a restore, or the wait for a copy. `is_host_gone` says that the order's host has left.
-pub fn cancel(volume: &Value, is_host_gone: bool) -> anyhow::Result<Value> {
-    let Some(order) = RestoreOrder::of(volume) else {
-        let is_waiting = SurveyRecord::of(volume).is_some_and(|it| !it.is_diverged());
-        ensure!(is_waiting, "{} is not being restored", claim_of(volume));
-        return Ok(ending_survey(in_use(volume)));
-    };
-    if !is_host_gone {
-        ensure_not_swapping(volume, &order.host).context("it is too late to cancel")?;
+/// Whether [`cancel`] would let pods write to data that another copy may have outdated.
+pub fn may_be_outdated(volume: &Value) -> bool {
+    match (RestoreOrder::of(volume), SurveyRecord::of(volume)) {
+        (Some(order), None) => order.is_required,
+        (None, Some(survey)) => !survey.is_diverged(),
+        _ => false,
     }
-    Ok(without_order(volume))
+}
+
+/// The annotations that end a restore, or the wait for a copy. `is_host_gone` says that the order's host has left.
+/// If the volume [`may_be_outdated`], `evidence` needs the answer of its host.
+pub fn cancel(
+    evidence: &Evidence,
+    volume: &Value,
+    is_host_gone: bool,
+    stamp: Stamp,
+) -> anyhow::Result<Value> {
+    let mut annotations = match RestoreOrder::of(volume) {
+        Some(order) => {
+            if !is_host_gone {
+                ensure_not_swapping(volume, &order.host).context("it is too late to cancel")?;
+            }
+            without_order(volume)
+        }
+        None => {
+            ensure!(may_be_outdated(volume), "{} is not being restored", claim_of(volume));
+            ending_survey(in_use(volume))
+        }
+    };
+    if may_be_outdated(volume)
+        && let Some(kept) = mountable_copy(evidence, volume)
+    {
+        // With a generation of its own, what is written from now on is never outdated by a copy that turns up.
+        let next = successor(&kept, CopyIdentity::of(volume).as_slice(), stamp);
+        annotations[COPY_ANNOTATION] = json!(next.to_annotation());
+    }
+    Ok(annotations)
+}
+
+/// When the copy went to the trash, if the deletion of its PVC put it there.
+fn deleted_at_ms(copy: &HostCopy) -> Option<u64> {
+    match copy.state {
+        CopyState::Trash { cause: TrashCause::Deleted, deleted_at_ms, .. } => Some(deleted_at_ms),
+        _ => None,
+    }
+}
+
+/// The directory or trash entry that the mount gate would give to a pod. A host that cannot tell is taken to have
+/// what the PV names, and its gate refuses anything else.
+fn mountable_copy(evidence: &Evidence, volume: &Value) -> Option<CopyIdentity> {
+    let (host, current) = (host_of(volume), evidence.current(volume));
+    let deleted = evidence
+        .report(host)
+        .into_iter()
+        .flat_map(|it| &it.copies)
+        .filter(|it| it.volume == meta::name(volume) && deleted_at_ms(it).is_some())
+        .max_by_key(|it| deleted_at_ms(it));
+    let Some(copy) = evidence.directory(volume).or(deleted) else {
+        return (!evidence.is_known(host) && !evidence.runs_0_2(host)).then_some(current);
+    };
+    let label = copy.identity.clone().unwrap_or(current);
+    let is_admitted = CopyIdentity::of(volume).is_none_or(|named| {
+        label.lineage == named.lineage
+            && (label.generation.id == named.generation.id
+                || (label.extent == Extent::All && label.outdates(&named))
+                || named.generation.source == Some(label.version()))
+    });
+    is_admitted.then_some(label)
 }
 
 /// The annotations that cancel a move, or `None` if that has been asked for already.
@@ -409,9 +490,13 @@ pub(crate) fn keep_directory(volume: &Value, identity: &CopyIdentity) -> Value {
 fn with_order(
     volume: &Value,
     chosen: Option<Candidate>,
-    order: RestoreOrder,
+    mut order: RestoreOrder,
 ) -> anyhow::Result<VolumePlan> {
     ensure_free(volume, &order.host)?;
+    // The directory is still outdated if this order fails. On a third host, a required one would not wait for pods.
+    order.is_required |= RestoreOrder::of(volume).is_some_and(|it| {
+        it.is_required && (order.host == it.host || order.host == host_of(volume))
+    });
     let mut annotations = in_use(volume);
     annotations[RESTORE_ANNOTATION] = json!(order.to_annotation());
     if SurveyRecord::of(volume).is_some() {

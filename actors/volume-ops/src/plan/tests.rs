@@ -3,6 +3,7 @@
 use kactor_protocol::node::LOCAL_PV_ROOT_ANNOTATION;
 
 use super::*;
+use crate::evidence::HostAnswer;
 use crate::fixture::{STAMP, describe, evidence, identity, volume};
 
 #[test]
@@ -14,7 +15,7 @@ fn backup_of_another_pvc_or_cluster_is_not_taken_unasked() {
         ("a:backup:them a:backup:others", false, None, "the backups are of several"),
         ("a:backup:first a:backup:later", false, None, "2:"),
         ("a:backup:first a:backup:later", true, None, "1:"),
-        ("a:backup:later", true, None, "the backups are of an earlier"),
+        ("a:backup:later", true, None, "the backups are of another PVC"),
         ("a:backup:later", true, Some("1"), "1:"),
         ("a:backup:first a:backup:later", true, Some(""), "2 backups"),
         ("a:backup:moved a:backup:first", true, None, "1:"),
@@ -168,4 +169,92 @@ fn canceling_releases_the_hold_only_before_the_switch() {
     let switched = cancel(TransferPhase::Switched).unwrap().unwrap();
     assert_eq!(switched.get(HOLD_ANNOTATION), None);
     assert!(cancel(TransferPhase::Published).is_err());
+}
+
+#[test]
+fn canceled_search_begins_a_generation_with_what_pods_would_get() {
+    let plain = RestoreOrder::new(&volume(""), "b", STAMP.now);
+    let required = RestoreOrder { is_required: true, ..plain.clone() };
+    for (named, order, words, source) in [
+        ("", None, "a:dir:first", "first"),
+        ("", None, "a:trash:rebuilt", "rebuilt"),
+        ("first", None, "a:dir:restored a:trash:first", "restored"),
+        ("first", None, "a:silent", "first"),
+        ("first", Some(&required), "a:dir b:dir:moved", "first"),
+        ("first", Some(&plain), "a:dir:first", ""),
+        ("moved", None, "a:dir:first", ""),
+        ("first", None, "a:old", ""),
+        ("first", None, "b:trash:first", ""),
+    ] {
+        let mut volume = volume(named);
+        let (key, text) = match order {
+            Some(order) => (RESTORE_ANNOTATION, order.to_annotation()),
+            None => (SURVEY_ANNOTATION, "{}".to_owned()),
+        };
+        meta::set_annotation(&mut volume, key, &text);
+        let annotations = cancel(&evidence(words), &volume, false, STAMP).unwrap();
+        let next = CopyIdentity::of(&annotate(&volume, &annotations));
+        let found = next.as_ref().and_then(|it| it.generation.source);
+        assert_eq!(found, identity(source).map(|it| it.version()), "{named}: {words}");
+        let moved = identity("moved").unwrap();
+        assert!(next.is_none_or(|it| !moved.outdates(&it) && !it.outdates(&moved)), "{words}");
+    }
+}
+
+#[test]
+fn trash_entry_that_a_canceled_search_keeps_does_not_expire() {
+    let (evidence, mut volume) = (evidence("a:trash:first"), volume(""));
+    meta::set_annotation(&mut volume, SURVEY_ANNOTATION, "{}");
+    let annotations = cancel(&evidence, &volume, false, STAMP).unwrap();
+    json::set(&mut volume, "metadata.annotations", annotations);
+    let entries = &evidence.report("a").unwrap().copies;
+    assert_eq!(crate::survey::needed_trash(&volume, entries), ["trash"]);
+}
+
+#[test]
+fn deleted_claim_gets_the_backup_of_the_pvc_that_was_in_use_last() {
+    for (deleted_at_ms, expected) in [(1, ["2", "1"]), (3, ["1", "2"])] {
+        let mut evidence = evidence("a:backup:first a:backup:later a:trash:first");
+        let mut report = evidence.report("a").unwrap().clone();
+        report.copies[0].state =
+            CopyState::Trash { cause: TrashCause::Deleted, deleted_at_ms, expires_at_ms: 9 };
+        evidence.hosts.insert("a".to_owned(), HostAnswer::Report(report));
+        let chosen = choose_backup(&evidence, None, None).unwrap();
+        let other = backup_of_other_claim(&evidence, &chosen).unwrap();
+        assert_eq!([chosen, other].map(|it| it.as_backup().unwrap().id.clone()), expected);
+    }
+}
+
+#[test]
+fn claim_for_a_directory_gets_class_and_labels_from_a_backup_of_the_same_data() {
+    let node =
+        json!({ "metadata": { "name": "b", "annotations": { LOCAL_PV_ROOT_ANNOTATION: "/v" } } });
+    let stored = json!({ "storageClass": "fast", "size": "5Gi", "labels": { "app": "db" } });
+    for (words, expected) in [
+        ("b:dir:moved a:backup:first", ("fast", 1, "Delete")),
+        ("b:trash a:untagged:first", ("fast", 1, "Delete")),
+        ("b:dir:first a:backup:later", ("local", 0, "Retain")),
+        ("b:trash:first a:backup:later", ("local", 0, "Delete")),
+    ] {
+        let (mut evidence, name) = (evidence(words), claim_of(&volume("")));
+        evidence.backups[0].description = Some(stored.to_string());
+        let chosen = Candidate::local("b", evidence.copies().next().unwrap().1);
+        let new =
+            NewClaim::new(&evidence, (&name, &chosen), (&name, "pvc-9"), &node, STAMP).unwrap();
+        let (class, labels) = (new.description.storage_class.as_str(), &new.description.labels);
+        assert_eq!((class, labels.len(), new.reclaim_policy(Some("Delete"))), expected, "{words}");
+        assert_eq!(new.is_guessed, labels.is_empty(), "{words}");
+    }
+}
+
+#[test]
+fn order_that_supersedes_a_required_one_is_required() {
+    for is_required in [false, true] {
+        let (evidence, mut volume) = (evidence("a:dir:first a:backup:first"), volume("first"));
+        let pending = RestoreOrder { is_required, ..RestoreOrder::new(&volume, "b", STAMP.now) };
+        meta::set_annotation(&mut volume, RESTORE_ANNOTATION, &pending.to_annotation());
+        let chosen = find_copy(&evidence, Some(&volume), "1").unwrap();
+        let plan = replace(&evidence, &volume, chosen, "a", STAMP).unwrap();
+        assert_eq!(plan.order.unwrap().is_required, is_required);
+    }
 }
