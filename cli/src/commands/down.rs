@@ -186,7 +186,7 @@ fn purge(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
     }
     kactor_host::node::offline::remove(dir, None)?;
     kactor_dataplane::purge(dir)?;
-    components::purge(dir)?;
+    components::purge(dir, keep_data)?;
     if nix::unistd::geteuid().is_root() {
         println!("removed pods, their networks, rules and mounts");
     }

@@ -398,6 +398,14 @@ pub fn unmount_inside(dir: &Path) -> io::Result<()> {
     unmount(dir, |point, dir| point != dir)
 }
 
+/// Like `unmount_inside` for a data directory, but also keeps the disks at `kubelet/volumes` and at each local volume.
+pub fn unmount_except_volumes(dir: &Path) -> io::Result<()> {
+    unmount(dir, |point, dir| {
+        let volumes = crate::local_dir::volumes_dir(&dir.join("kubelet"));
+        point != dir && !point.ancestors().take(2).any(|it| it == volumes.as_path())
+    })
+}
+
 fn unmount(dir: &Path, should_unmount: fn(&Path, &Path) -> bool) -> io::Result<()> {
     // mountinfo has canonical paths.
     let dir = match dir.canonicalize() {
@@ -578,13 +586,16 @@ mod tests {
         }
         let root = tempfile::tempdir().unwrap();
         let (disk, volume) = (root.path().join("disk"), root.path().join("disk/volume"));
-        for path in [disk.as_path(), volume.as_path()] {
-            fs::create_dir(path).unwrap();
+        let local = disk.join("kubelet/volumes/pvc-1");
+        for path in [disk.as_path(), volume.as_path(), local.as_path()] {
+            fs::create_dir_all(path).unwrap();
             let (tmpfs, options) = (Some("tmpfs"), None::<&str>);
             mount(tmpfs, path, tmpfs, MsFlags::empty(), options).unwrap();
         }
+        unmount_except_volumes(&disk).unwrap();
+        assert!(is_memory_fs_mounted(&local).unwrap() && !is_memory_fs_mounted(&volume).unwrap());
         unmount_inside(&disk).unwrap();
-        assert!(is_memory_fs_mounted(&disk).unwrap() && !is_memory_fs_mounted(&volume).unwrap());
+        assert!(is_memory_fs_mounted(&disk).unwrap() && !is_memory_fs_mounted(&local).unwrap());
         unmount_below(&disk).unwrap();
         assert!(!is_memory_fs_mounted(&disk).unwrap());
     }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use kactor_agent::host_volumes::{
-    HostVolumes, remove_kubelet_bind_mounts, unmount_csi_volumes, unmount_inside,
+    HostVolumes, remove_kubelet_bind_mounts, unmount_csi_volumes, unmount_except_volumes,
+    unmount_inside,
 };
 use kactor_agent::start::NodeBackends;
 use kactor_backups::freezer::thaw_leftovers;
@@ -246,7 +247,7 @@ fn run_dir(node_id: &str) -> PathBuf {
 }
 
 /// Removes everything that the kactor process of this data directory created on the host.
-pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
+pub fn purge(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
     let node_id = data_dir_id(dir);
     if nix::unistd::geteuid().is_root() {
         thaw_leftovers(dir); // Under cgroup v1, a frozen process cannot be killed.
@@ -290,7 +291,8 @@ pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
         }
         host_logs::unmount_logs(dir)?;
         // Unmount volumes that outlived their pods, so that their content is not deleted with the data directory.
-        unmount_inside(dir.root()).with_context(|| {
+        let unmount = if keep_data { unmount_except_volumes } else { unmount_inside };
+        unmount(dir.root()).with_context(|| {
             format!("failed to unmount file systems under {}", dir.root().display())
         })?;
     }

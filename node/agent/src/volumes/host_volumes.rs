@@ -46,7 +46,7 @@ const TERMINATION_LOG: &str = "termination-log";
 const CSI_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Unmounts volumes under a directory that is about to be removed.
-pub use kactor_volumes::host::{unmount_below, unmount_inside};
+pub use kactor_volumes::host::{unmount_below, unmount_except_volumes, unmount_inside};
 
 pub use kactor_volumes::kubelet_mounts::{bind, is_same_dir, unbind};
 
