@@ -10,7 +10,7 @@ use rustic_core::{CheckOptions, DataId, FileType, Id, ReadBackend};
 use crate::backend::{Backend, path_of};
 use crate::cipher::Cipher;
 use crate::clock;
-use crate::error::{Error, ErrorKind, from_rustic};
+use crate::error::{Error, ErrorKind, condense, from_rustic};
 use crate::lock::LockMode;
 use crate::pack::PackedBlob;
 use crate::repository::{IndexedRepository, for_each_node, read_snapshots, select};
@@ -75,7 +75,8 @@ fn check_repository(session: &RepositorySession, options: CheckOptions) -> Resul
     }
     // rustic does not export the type of the level.
     let errors = results.0.iter().filter(|it| format!("{:?}", it.0) == "Error");
-    let lines: Vec<String> = errors.take(FINDINGS_MAX).map(|it| it.1.to_string()).collect();
+    let lines: Vec<String> =
+        errors.take(FINDINGS_MAX).map(|it| condense(&it.1.to_string())).collect();
     Err(damaged(&lines.join("; ")))
 }
 
