@@ -50,17 +50,18 @@ impl BackupReporter {
 
     pub fn problem(&self, state: &VolumeState) -> Option<String> {
         let VolumeState { volume, claim, host, record, order } = state;
-        if let Some(RestoreOrder { host, error, .. }) = order {
+        if let Some(RestoreOrder { host, error, local, .. }) = order {
+            let ClaimName { namespace, name } = claim;
+            let needs = if local.is_some() { "" } else { " and can read the backups" };
             return Some(match error {
                 Some(error) => format!(
                     "failed to restore the volume of PVC {claim} on {host}, which tries again until you run \
-                     `kactor volume restore --cancel`: {}",
+                     `kactor volume restore -n {namespace} {name} --cancel`: {}",
                     escape(error)
                 ),
                 None => format!(
-                    "the volume of PVC {claim} is not restored yet on {host}, which needs --s3 or \
-                     --volume-backup-dir for that; if that host is gone, run `kactor volume restore --lost \
-                     --host NAME`"
+                    "the volume of PVC {claim} is not restored yet on {host}; if this lasts, check that the host \
+                     runs{needs} or, if it is gone, run `kactor volume restore --lost --host NAME`"
                 ),
             });
         }
@@ -164,6 +165,19 @@ impl CopyStatus {
         for (host, summary) in &self.hosts {
             problems
                 .extend(summary.missing_disks.iter().map(|it| format!("on {host}, {}", it.advice)));
+            let HostSummary { lost_volumes, unmounted_volumes, .. } = summary;
+            if *unmounted_volumes > 0 {
+                problems.push(format!(
+                    "{host} has volumes whose own disk is not mounted ({unmounted_volumes}); `kactor volume list` \
+                     shows them, and what to do"
+                ));
+            }
+            if *lost_volumes > 0 {
+                problems.push(format!(
+                    "{host} has volumes whose directory is missing ({lost_volumes}); `kactor volume list` shows \
+                     them, and `kactor volume use` or `kactor volume restore` brings a copy back"
+                ));
+            }
         }
         for (claim, survey) in &self.surveys {
             problems.push(format!(
@@ -174,9 +188,10 @@ impl CopyStatus {
         }
         for (ClaimName { namespace, name }, volume, id) in &self.newer_backups {
             problems.push(format!(
-                "a later PVC named {namespace}/{name} has made a newer backup, which was not restored; take it with \
-                 `kactor volume use -n {namespace} {name} {id}`, or run `kubectl annotate pv {volume} \
-                 {NEWER_BACKUP_ANNOTATION}-`"
+                "a later PVC named {namespace}/{name} has made a newer backup, which was not restored; if \
+                 `kactor volume list` shows an orphan or trash entry of that PVC, which may be newer still, use its \
+                 ID, else take the backup with `kactor volume use -n {namespace} {name} {id}`; to keep the current \
+                 data, run `kubectl annotate pv {volume} {NEWER_BACKUP_ANNOTATION}-`"
             ));
         }
         for (ClaimName { namespace, name }, volume, hosts) in &self.unconfirmed {
@@ -198,7 +213,9 @@ impl CopyStatus {
     pub fn write_metrics(&self, page: &mut MetricsPage) {
         let n_diverged = self.surveys.iter().filter(|it| it.1.is_diverged()).count();
         let n_orphans = self.hosts.iter().map(|it| it.1.orphans).fold(0, usize::saturating_add);
-        let n_disks: usize = self.hosts.iter().map(|it| it.1.missing_disks.len()).sum();
+        let disks =
+            self.hosts.iter().flat_map(|it| [it.1.missing_disks.len(), it.1.unmounted_volumes]);
+        let n_disks = disks.fold(0, usize::saturating_add);
         for (name, help, count) in [
             (
                 "kactor_volumes_diverged",
@@ -235,7 +252,15 @@ mod tests {
                 claim.clone(),
                 SurveyRecord::parse(Some(r#"{"diverged":["x"]}"#)).unwrap(),
             )],
-            hosts: vec![("a".to_owned(), HostSummary { orphans: 2, ..HostSummary::default() })],
+            hosts: vec![(
+                "a".to_owned(),
+                HostSummary {
+                    orphans: 2,
+                    lost_volumes: 3,
+                    unmounted_volumes: 4,
+                    ..HostSummary::default()
+                },
+            )],
             unconfirmed: vec![(claim.clone(), "pvc-2".to_owned(), "b".to_owned())],
             ..CopyStatus::default()
         };
@@ -254,6 +279,9 @@ mod tests {
             "locks/",
             "use -n shop db ID",
             "(2)",
+            "directory is missing (3)",
+            "not mounted (4)",
+            "_disks_missing 4",
             "unconfirmed copy on b",
             "_diverged 2",
             "_waiting 0",
@@ -261,6 +289,28 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
+    }
+
+    #[test]
+    fn advice_names_the_claim_and_states_only_what_is_known() {
+        let claim = ClaimName { namespace: "shop".to_owned(), name: "db".to_owned() };
+        let reporter = BackupReporter { now: Timestamp::EPOCH, uptime: Duration::ZERO };
+        for (error, expected) in
+            [(Some("why"), "restore -n shop db --cancel`: why"), (None, "on a; if this lasts")]
+        {
+            let order = RestoreOrder::new(&kactor_json::Value::default(), "a", Timestamp(1));
+            let state = VolumeState {
+                volume: "pvc-1".to_owned(),
+                claim: claim.clone(),
+                host: "a".to_owned(),
+                record: BackupRecord::default(),
+                order: Some(RestoreOrder { error: error.map(str::to_owned), ..order }),
+            };
+            assert!(reporter.problem(&state).unwrap().contains(expected), "{expected}");
+        }
+        let newer_backups = vec![(claim, "pvc-1".to_owned(), "1234".to_owned())];
+        let problems = CopyStatus { newer_backups, ..CopyStatus::default() }.problems();
+        assert!(problems[0].contains("an orphan"), "{problems:?}");
     }
 
     #[test]

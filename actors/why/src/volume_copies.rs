@@ -45,6 +45,12 @@ pub(crate) fn explain_host(node: &Value) -> Option<Finding> {
     if let Some(disk) = summary.missing_disks.first() {
         return Some(Finding::problem(format!("On {name}, {}.", disk.advice), MOUNT_DISK));
     }
+    if summary.lost_volumes > 0 || summary.unmounted_volumes > 0 {
+        return Some(Finding::problem(
+            format!("Node {name} has volumes whose directory or disk is missing."),
+            "`kactor volume list` shows them. First check that their disks are mounted.",
+        ));
+    }
     let cause = format!(
         "Node {name} has directories of volumes that no PV refers to ({}).",
         summary.orphans

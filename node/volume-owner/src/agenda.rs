@@ -23,6 +23,8 @@ pub(crate) enum Work {
     LapsedTransfers,
     Sweep,
     Publish,
+    /// Notices that the data of a volume has gone or is back.
+    Directories,
     Events,
 }
 

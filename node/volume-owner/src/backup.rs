@@ -219,10 +219,12 @@ impl Owner {
             ));
         }
         warnings.extend(report.problem.map(|it| it.to_string()));
+        let (volume, location) = (self.assigned_volume(assigned)?, store.location(&assigned.claim));
+        // If the disk went during the backup, that may be of the bare mount point, and must displace no other.
+        self.on_volume(&volume, |_, _| Ok(())).await?;
         warnings.extend(permit.run(self.verify_and_prune(store, member, &report)).await??);
         // Last, so that a post hook that always fails does not switch retention off.
         warnings.extend(captured.hooks.clone().map_err(anyhow::Error::msg)?);
-        let (volume, location) = (self.assigned_volume(assigned)?, store.location(&assigned.claim));
         self.on_volume(&volume, move |store, it| {
             store.settle(it, |it| it.repository = Some(location))
         })

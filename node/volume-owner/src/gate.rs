@@ -175,6 +175,16 @@ impl Owner {
         if action == DirectoryAction::Create { marked } else { Ok(()) }
     }
 
+    /// Whether it is a loss if the PV has no directory, because nothing is about to bring or remove one.
+    pub fn needs_directory(&self, pv: &Value) -> bool {
+        let env = &self.host.env;
+        directory_action(pv, false, env.wall(), env.monotonic()) == DirectoryAction::ReportLoss
+            && hold_of(pv).is_none()
+            && RestoreOrder::of(pv).is_none()
+            && pv["status"]["phase"].as_str() != Some("Released")
+            && reclaim_action(pv, &self.host.setup.host) == ReclaimAction::Nothing
+    }
+
     /// Whether this host has seen a sign that this version of the PV is out of date.
     fn may_have_changed(&self, pv: &Value) -> bool {
         let (name, observed) = (meta::name(pv), self.host.observed.lock());

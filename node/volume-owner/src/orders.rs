@@ -109,7 +109,8 @@ impl Restore {
         }
         let label = Label::new(target, order.next.clone().unwrap_or_else(|| target.current()));
         if self.local_path() == Some(target.dir.as_path()) {
-            return store.set_label(target, Some(&label));
+            let own_disk = store.own_disk(&target.dir)?;
+            return store.set_label(target, Some(&Label { own_disk, ..label }));
         }
         if store.disk.exists(&target.dir)? {
             // It was not the PV's directory, so without a label nothing says that it has any of the PV's writes.

@@ -166,6 +166,9 @@ impl Owner {
             Work::LapsedTransfers => self.end_lapsed_transfers().await,
             Work::Sweep => self.sweep().await.context("failed to sweep the volume trash"),
             Work::Publish => self.publish().await.context("failed to report this host's volumes"),
+            Work::Directories => {
+                self.watch_directories().await.context("failed to check the directories of volumes")
+            }
             Work::Events => self.send_events().await.context("failed to record an Event"),
         }
     }
@@ -196,6 +199,7 @@ impl Owner {
         let volume = volume.clone();
         self.on_disk(move |store| {
             store.require_disk(volume.parent())?;
+            store.require_own_disk(&volume.dir)?;
             work(store, &volume)
         })
         .await

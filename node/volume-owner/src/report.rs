@@ -11,11 +11,12 @@ use kactor_model::volume_trash::{self, DeletedVolume, TRASH_ANNOTATION};
 use kactor_protocol::Timestamp;
 use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::report::{
-    CopyRef, CopyState, HostCopy, HostReport, MissingDisk, SUMMARY_ANNOTATION, TrashCause,
+    CopyRef, CopyState, HostCopy, HostReport, HostSummary, MissingDisk, SUMMARY_ANNOTATION,
+    TrashCause,
 };
 use kactor_volumes::local_dir::LocalVolume;
 
-use crate::agenda::WorkResult;
+use crate::agenda::{Work, WorkResult};
 use crate::owner::Owner;
 use crate::store::Store;
 use crate::store::trash::TrashRecord;
@@ -25,6 +26,8 @@ pub(crate) const PUBLISH_DELAY: Duration = Duration::from_millis(250);
 pub(crate) const MISSING_DISK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a host with a separate disk for volumes checks that it is still there.
 const DISK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a host with volumes checks that their directories are still there.
+const DIRECTORY_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(crate) fn is_named(wanted: &CopyRef, path: &Path, identity: Option<&CopyIdentity>) -> bool {
     let is_same = match (&wanted.identity, identity) {
@@ -77,10 +80,61 @@ impl Owner {
         self.on_disk(move |store| store.parents(in_use)).await
     }
 
+    /// Counts the PVs whose directory is lost, and lists those whose own disk is not mounted.
+    pub async fn find_absent(&self) -> anyhow::Result<(usize, Vec<MissingDisk>)> {
+        let dirs: Vec<(PathBuf, bool)> = {
+            let (observed, root) = (self.host.observed.lock(), &self.host.setup.root);
+            let volumes = observed.volumes.values();
+            volumes
+                .map(|it| (LocalVolume::from_pv(it).dir(root), self.needs_directory(it)))
+                .collect()
+        };
+        if dirs.is_empty() {
+            return Ok((0, Vec::new()));
+        }
+        let look = self.on_disk(move |store| {
+            let (mut n_lost, mut unmounted) = (0_usize, Vec::new());
+            for (dir, is_needed) in dirs {
+                if let Some(advice) = store.check_own_disk(&dir)? {
+                    unmounted.push(MissingDisk { dir: dir.display().to_string(), advice });
+                } else if is_needed && !store.has_dir(&dir)? {
+                    // A parent whose disk is missing has a report of its own.
+                    n_lost +=
+                        usize::from(store.check_disk(dir.parent().unwrap_or(&dir))?.is_none());
+                }
+            }
+            Ok((n_lost, unmounted))
+        });
+        look.await
+    }
+
+    /// Calls no control host while the Node's summary is right.
+    pub async fn watch_directories(&self) -> WorkResult {
+        let (n_lost, unmounted) = self.find_absent().await?;
+        let (summary, has_volumes) = {
+            let observed = self.host.observed.lock();
+            let [_, _, summary] = &observed.node;
+            (
+                HostSummary::parse(Some(summary.as_str())).unwrap_or_default(),
+                !observed.volumes.is_empty(),
+            )
+        };
+        let counts = (n_lost, unmounted.len());
+        if counts != (summary.lost_volumes, summary.unmounted_volumes) {
+            self.host.wake(Work::Publish);
+        }
+        Ok(has_volumes.then_some(if counts == (0, 0) {
+            DIRECTORY_INTERVAL
+        } else {
+            MISSING_DISK_INTERVAL
+        }))
+    }
+
     /// Without sizes.
     pub async fn report(&self) -> anyhow::Result<HostReport> {
         let is_listed = self.host.observed.lock().is_listed;
         ensure!(is_listed, "this host has not read its volumes from the control plane yet");
+        let (lost_volumes, unmounted_volumes) = self.find_absent().await?;
         let (parents, assigned) = (self.parents().await?, self.assigned_dirs());
         let mut busy = self.transfers.names();
         busy.extend(self.orders.lock().keys().cloned());
@@ -88,6 +142,8 @@ impl Owner {
         let mut report = HostReport {
             trash_retention_ms: u64::try_from(retention.as_millis()).unwrap_or(u64::MAX),
             has_backup_store: self.host.setup.backups.policy().has_store,
+            lost_volumes,
+            unmounted_volumes,
             ..HostReport::default()
         };
         let read = move |store: &Store, entries: Vec<TrashRecord>| -> anyhow::Result<HostReport> {
@@ -130,7 +186,12 @@ impl Owner {
     pub async fn find_copy(&self, wanted: &CopyRef) -> anyhow::Result<HostCopy> {
         let mut copies = self.report().await?.copies.into_iter();
         let found = copies.find(|it| is_named(wanted, Path::new(&it.path), it.identity.as_ref()));
-        found.context("this host no longer has that copy; see `kactor volume list`")
+        let found = found.context("this host no longer has that copy; see `kactor volume list`")?;
+        self.on_disk(move |store| {
+            store.require_own_disk(Path::new(&found.path))?;
+            Ok(found)
+        })
+        .await
     }
 
     pub async fn publish(&self) -> WorkResult {
@@ -144,6 +205,10 @@ impl Owner {
         if self.host.observed.lock().is_listed {
             let report = self.report().await?;
             summary = report.summary();
+            let has_volumes = !self.host.observed.lock().volumes.is_empty();
+            if has_volumes {
+                self.host.wake_after(Work::Directories, MISSING_DISK_INTERVAL);
+            }
             if !report.missing_disks.is_empty() {
                 next = Some(MISSING_DISK_INTERVAL);
             }

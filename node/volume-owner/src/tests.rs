@@ -11,7 +11,7 @@ use kactor_disk_budget::{FileSystem, Ladder, Space};
 use kactor_interfaces::{ControlPlaneClient, NoResponseError, SessionClient, VolumeReply};
 use kactor_json::{Value, json};
 use kactor_model::meta;
-use kactor_model::well_known::{COPY_ANNOTATION, HOLD_ANNOTATION};
+use kactor_model::well_known::{COPY_ANNOTATION, DIRECTORY_ANNOTATION, HOLD_ANNOTATION};
 use kactor_protocol::HostId;
 use kactor_protocol::node::{
     ApiReply, CallApi, Heartbeat, LOCAL_PV_NODE_LABEL, StartNodeWatch, StartNodeWatchReply,
@@ -22,7 +22,9 @@ use kactor_text::format::error_chain;
 use kactor_volume_model::identity::{CopyIdentity, GenerationId, Point};
 use kactor_volume_model::transfer::TransferStep::*;
 use kactor_volume_model::transfer::{Fence, TransferIdentities, TransferRequest, TransferStep};
+use kactor_volumes::host::unmount_below;
 use kactor_volumes::volume_disk::HostDisk;
+use nix::mount::{MsFlags, mount};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -287,6 +289,64 @@ fn nothing_is_created_below_the_mount_point_of_a_missing_disk() {
     assert!(!disk.exists());
     store.disk.rename_synced(&away, &disk).unwrap();
     store.require_disk(volume.parent()).unwrap();
+}
+
+#[test]
+fn lost_directory_is_reported_until_one_is_made() {
+    let it = Fixture::new();
+    let owner = it.start("a");
+    let watch = || it.runtime.block_on(owner.watch_directories()).unwrap().unwrap();
+    let count_lost = |pv: Value| {
+        owner.host.observed.lock().volumes.insert("pvc-1".to_owned(), pv);
+        it.runtime.block_on(owner.find_absent()).unwrap().unwrap().0
+    };
+    assert_eq!(watch(), None);
+    fs::create_dir_all(it.dir("a").parent().unwrap()).unwrap();
+    for (key, value, expected) in [
+        (DIRECTORY_ANNOTATION, "pending", 0),
+        (HOLD_ANNOTATION, "being moved", 0),
+        (DIRECTORY_ANNOTATION, "created", 1),
+    ] {
+        let mut pv = pv_on("a");
+        meta::set_annotation(&mut pv, key, value);
+        assert_eq!(count_lost(pv), expected, "{value}");
+    }
+    fs::create_dir(it.dir("a")).unwrap();
+    assert_eq!(count_lost(pv_on("a")), 0);
+    assert!(watch().is_some());
+}
+
+#[test]
+fn mount_point_does_not_pass_for_the_volume_on_its_disk() {
+    if !nix::unistd::geteuid().is_root() {
+        return kactor_skip::skip("mounting requires root");
+    }
+    let it = Fixture::new();
+    let (owner, dir) = (it.start("a"), it.dir("a"));
+    let label = |host: &str| it.dir(host).with_file_name(".copies").join("pvc-1.json");
+    owner.host.observed.lock().volumes.insert("pvc-1".to_owned(), pv_on("a"));
+    fs::create_dir_all(&dir).unwrap();
+    fs::write(dir.join("file"), "from before the disk").unwrap();
+    for _ in 0..2 {
+        mount(Some("tmpfs"), &dir, Some("tmpfs"), MsFlags::empty(), Some("size=1m")).unwrap();
+        let admitted = it.admit(&owner, pv_on("a"));
+        unmount_below(&dir).unwrap();
+        admitted.unwrap();
+        assert_fails(it.admit(&it.start("a"), pv_on("a")), "not mounted");
+    }
+    assert_fails(it.step(&it.start("a"), 1, Measure), "not mounted");
+    assert_eq!(it.runtime.block_on(owner.find_absent()).unwrap().unwrap().1.len(), 1);
+
+    // A copy of the data directory counts only with the disk's files.
+    fs::create_dir_all(it.dir("b")).unwrap();
+    fs::create_dir(label("b").parent().unwrap()).unwrap();
+    fs::write(label("b"), fs::read(label("a")).unwrap()).unwrap();
+    assert_fails(it.admit(&it.start("b"), pv_on("b")), "not mounted");
+    fs::write(it.dir("b").join("file"), "rows").unwrap();
+    it.admit(&it.start("b"), pv_on("b")).unwrap();
+
+    fs::remove_file(label("a")).unwrap();
+    it.admit(&owner, pv_on("a")).unwrap();
 }
 
 #[test]

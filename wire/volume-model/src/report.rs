@@ -64,6 +64,10 @@ pub struct HostReport {
     pub copies: Vec<HostCopy>,
     pub departures: Vec<Departure>,
     pub missing_disks: Vec<MissingDisk>,
+    /// How many PVs have lost their directory.
+    pub lost_volumes: usize,
+    /// The missing disks of single volumes. Their labels still say what they hold, so they are among `copies`.
+    pub unmounted_volumes: Vec<MissingDisk>,
     /// 0 if the trash is switched off.
     pub trash_retention_ms: u64,
     /// Whether the host knows of a bucket or a directory for backups, even one that it cannot read.
@@ -129,9 +133,9 @@ pub struct Departure {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingDisk {
-    /// The parent directory of volumes.
+    /// The parent directory of volumes, or the directory of one.
     pub dir: String,
-    /// The text of `DiskMarker::describe_missing`.
+    /// Says how to go on, with or without the disk.
     pub advice: String,
 }
 
@@ -142,6 +146,8 @@ pub struct HostSummary {
     /// Changes when the leader should read the report again.
     pub digest: String,
     pub orphans: usize,
+    pub lost_volumes: usize,
+    pub unmounted_volumes: usize,
     /// A digest of each trash entry that a restore has replaced.
     pub replaced: Vec<String>,
     pub missing_disks: Vec<MissingDisk>,
@@ -186,7 +192,8 @@ impl HostReport {
                 || it.identity.as_ref().is_some_and(|it| it.generation.number > 0)
         });
         let mut ids: Vec<String> = notable.map(|it| it.id("")).collect();
-        if ids.is_empty() && self.missing_disks.is_empty() {
+        let n_absent = self.missing_disks.len() + self.unmounted_volumes.len() + self.lost_volumes;
+        if ids.is_empty() && n_absent == 0 {
             return None;
         }
         ids.sort();
@@ -199,6 +206,8 @@ impl HostReport {
             replaced: replaced.map(state_digest).collect(),
             digest: hex::encode(&Sha256::digest(ids.concat())[..8]),
             orphans: self.copies.iter().filter(|it| it.state == CopyState::Orphan).count(),
+            lost_volumes: self.lost_volumes,
+            unmounted_volumes: self.unmounted_volumes.len(),
             missing_disks: self.missing_disks.clone(),
         };
         serde_json::to_string(&summary).ok()

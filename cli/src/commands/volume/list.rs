@@ -130,9 +130,8 @@ pub(super) async fn list_all(
     for host in &hosts {
         let error = match evidence.hosts.get(host) {
             Some(HostAnswer::Report(report)) => {
-                list.warnings.extend(
-                    report.missing_disks.iter().map(|it| format!("on {host}, {}", it.advice)),
-                );
+                let disks = report.missing_disks.iter().chain(&report.unmounted_volumes);
+                list.warnings.extend(disks.map(|it| format!("on {host}, {}", it.advice)));
                 continue;
             }
             Some(HostAnswer::Unsupported) => {
@@ -182,6 +181,11 @@ fn rows_of(volumes: &[Value], evidence: &Evidence) -> Vec<VolumeRow> {
         );
         let is_used = meta::annotation(volume, DIRECTORY_ANNOTATION) != Some(DIRECTORY_PENDING);
         match (evidence.directory(volume), evidence.report(&row.host)) {
+            (Some(copy), Some(report))
+                if report.unmounted_volumes.iter().any(|it| it.dir == copy.path) =>
+            {
+                row.notes.push("disk missing")
+            }
             (Some(copy), _) => row = with_copy(row, copy),
             (None, Some(report)) if !report.missing_disks.is_empty() => {
                 row.notes.push("disk missing")

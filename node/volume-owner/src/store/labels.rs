@@ -27,6 +27,15 @@ pub(crate) struct Label {
     pub last_point: Point,
     /// Where its latest backup went.
     pub repository: Option<String>,
+    pub own_disk: Option<OwnDisk>,
+}
+
+/// A disk is mounted at the directory, so the label stays when the data goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct OwnDisk {
+    /// Of the directory of labels. It differs in a copy of the parent and, unlike a device number, outlasts a reboot.
+    labels_inode: u64,
 }
 
 impl Label {
@@ -38,6 +47,7 @@ impl Label {
             is_retained: false,
             last_point: Point(0),
             repository: None,
+            own_disk: None,
         }
     }
 }
@@ -79,6 +89,45 @@ impl Store {
 
     pub fn identity(&self, dir: &Path) -> anyhow::Result<Option<CopyIdentity>> {
         Ok(self.label(dir)?.map(|it| it.identity))
+    }
+
+    fn is_own_disk_mounted(&self, dir: &Path) -> anyhow::Result<bool> {
+        Ok(self.disk.is_mount_point(&self.disk.resolve(dir)?)?)
+    }
+
+    /// What the label of a directory that exists must say now.
+    pub fn own_disk(&self, dir: &Path) -> anyhow::Result<Option<OwnDisk>> {
+        if !self.is_own_disk_mounted(dir)? {
+            return Ok(None);
+        }
+        let labels = dir.with_file_name(LABELS_DIR);
+        let _ = self.disk.create_private_dir(&labels); // Writing the label reports a failure.
+        Ok(self.disk.inode(&labels)?.map(|labels_inode| OwnDisk { labels_inode }))
+    }
+
+    /// Returns advice if the directory is only the mount point of the disk that its label describes.
+    pub fn check_own_disk(&self, dir: &Path) -> anyhow::Result<Option<String>> {
+        let Some(disk) = self.label(dir)?.and_then(|it| it.own_disk) else { return Ok(None) };
+        if self.has_dir(dir)? {
+            // A copy of the parent has the disk's files. In the original, any files are those that the disk has hidden.
+            let is_copy =
+                self.disk.inode(&dir.with_file_name(LABELS_DIR))? != Some(disk.labels_inode);
+            if self.is_own_disk_mounted(dir)? || (is_copy && !self.disk.list(dir)?.is_empty()) {
+                return Ok(None);
+            }
+        }
+        Ok(Some(format!(
+            "the disk at {} is missing; mount it or, to accept what is there now as the volume, remove {}",
+            dir.display(),
+            label_file(dir).display()
+        )))
+    }
+
+    pub fn require_own_disk(&self, dir: &Path) -> anyhow::Result<()> {
+        match self.check_own_disk(dir)? {
+            Some(advice) => Err(MountRefusal::DiskMissing { advice }.into()),
+            None => Ok(()),
+        }
     }
 
     pub fn set_label(&self, volume: &Volume, label: Option<&Label>) -> anyhow::Result<()> {
@@ -126,11 +175,14 @@ impl Store {
             }
             bail!(MountRefusal::DirectoryMissing { dir });
         }
+        // In this order, a disk that goes meanwhile is not forgotten.
+        let own_disk = self.own_disk(&volume.dir)?;
+        self.require_own_disk(&volume.dir)?;
         let old = self.label(&volume.dir)?;
         let identity = writable_identity(old.as_ref().map(|it| &it.identity), volume);
         let mut identity = identity.ok_or(MountRefusal::WrongCopy { dir })?;
         identity.cluster = volume.cluster.clone().or(identity.cluster);
-        let mut label = Label::new(volume, identity);
+        let mut label = Label { own_disk, ..Label::new(volume, identity) };
         if let Some(old) = old.clone() {
             (label.last_point, label.repository) = (old.last_point, old.repository);
             label.claim = label.claim.or(old.claim);
