@@ -151,6 +151,7 @@ impl Owner {
                 self.host.wake(Work::Publish);
             }
         }
+        self.host.wake(Work::Sweep); // An order that has ended no longer holds its volume's trash.
         Ok((!orders.is_empty()).then_some(LIST_INTERVAL))
     }
 
