@@ -81,6 +81,7 @@ fn check_backups(site: &Site, database: &Database, n_rows: u32, n_backups: u32) 
             site.wait_exec("db", "tail -n 1 /dev/shm/acknowledged", |it| number(it) > acknowledged);
         acknowledged = number(&line);
         let backup = site.back_up("db");
+        println!("the backup paused the pod for {} ms", backup["pauseMs"]);
         assert_eq!(backup["hasGuarantee"], true, "{}", site.kactor("status").combined());
         backups.push((backup, acknowledged));
     }

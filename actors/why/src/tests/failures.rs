@@ -73,7 +73,7 @@ fn names_cause_and_fix() {
             "manifest unknown",
             "name or tag",
         ),
-        (POD, creating.clone() + &pod_event("FailedMount", "the volume''s directory /v does not exist"), "/v does", "Restore"),
+        (POD, creating.clone() + &pod_event("FailedMount", "the volume''s directory /v does not exist"), "/v does", "volume use"),
         (POD, creating.clone() + &pod_event("FailedMount", "no such directory"), "no such directory", "volume"),
         (POD, creating + &pod_event("FailedCreatePodSandBox", "no free address"), "no free address", "kactor doctor"),
         (POD, failed("reason: Evicted, message: low on memory"), "Node n1 evicted Pod a: low on memory.", "requests"),
