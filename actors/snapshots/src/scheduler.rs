@@ -15,6 +15,7 @@ use kactor_metrics::{MetricType, MetricsPage};
 use kactor_protocol::Timestamp;
 use kactor_protocol::ids::Revision;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 use kactor_text::format::{error_chain, format_duration};
 use parking_lot::{Mutex, MutexGuard};
@@ -221,10 +222,7 @@ impl SnapshotScheduler {
             Some(file) => file,
             None => {
                 // Prune before saving, so that lowering the retention frees space even if the disk is full.
-                let names = files.iter().map(String::as_str);
-                for name in self.series.expired(names, "", policy.retention.saturating_add(1)) {
-                    self.remove(name)?;
-                }
+                self.prune(&files, "", policy.retention.saturating_add(1), policy.half_days)?;
                 let saved = self.save(policy).await?;
                 if let Some(time) = superseded.filter(|it| *it != saved.0) {
                     self.remove(&self.name(policy, time))?;
@@ -233,11 +231,20 @@ impl SnapshotScheduler {
                 saved
             }
         };
-        let (names, name) = (files.iter().map(String::as_str), self.name(policy, saved.0));
-        for expired in self.series.expired(names, &name, policy.retention) {
-            self.remove(expired)?;
-        }
+        self.prune(&files, &self.name(policy, saved.0), policy.retention, policy.half_days)?;
         Ok(saved)
+    }
+
+    fn prune(
+        &self,
+        files: &[String],
+        latest: &str,
+        retention: usize,
+        half_days: usize,
+    ) -> anyhow::Result<()> {
+        let spared = self.series.first_of_half_days(files, half_days);
+        let expired = self.series.expired(files.iter().map(String::as_str), latest, retention);
+        expired.into_iter().filter(|it| !spared.contains(it)).try_for_each(|it| self.remove(it))
     }
 
     fn name(&self, policy: &SnapshotPolicy, saved_at: Timestamp) -> String {
@@ -310,8 +317,8 @@ impl SnapshotScheduler {
         }
         self.update_uploads(|it| it.record_verified(name, retention));
         // Write-only credentials are a sensible protection for backups, so this is not a failure.
-        if let Err(error) = self.prune_bucket(&*client, name, retention).await {
-            tracing::warn!(error = %error_chain(&error), "failed to delete old snapshots from S3");
+        if let Err(error) = self.prune_bucket(&*client, name, policy).await {
+            report::warn("failed to delete old snapshots from S3", error_chain(&error));
         }
         Ok(None)
     }
@@ -321,8 +328,9 @@ impl SnapshotScheduler {
         &self,
         client: &dyn SnapshotBucket,
         latest: &str,
-        retention: usize,
+        policy: &SnapshotPolicy,
     ) -> anyhow::Result<()> {
+        let retention = policy.bucket_retention();
         let objects = client.list(self.series.prefix()).await?;
         let listed: Vec<&str> = objects.iter().map(String::as_str).collect();
         let existing: BTreeSet<&str> = listed.iter().copied().chain([latest]).collect();
@@ -333,10 +341,15 @@ impl SnapshotScheduler {
                 self.update_uploads(|it| it.record_verified(&name, retention));
             } else {
                 tracing::warn!(object = %name, "failed to verify an upload; retention ignores it");
+                report::error("failed to verify an upload", &name);
             }
         }
         let expired = self.uploads.lock().expired(&self.series, &listed, (latest, retention));
+        let spared = self.series.first_of_half_days(&objects, policy.bucket_half_days);
         for name in expired {
+            if spared.contains(&name) {
+                continue;
+            }
             client.delete(name).await?;
             self.update_uploads(|record| record.retain(|it| it != name));
         }
@@ -348,7 +361,7 @@ impl SnapshotScheduler {
         change(&mut self.uploads.lock());
         let uploads = self.uploads.lock().clone(); // The status must not wait for the disk.
         if let Err(error) = self.storage.record_uploads(&uploads) {
-            tracing::warn!(error = %error_chain(&error), "failed to save the record of uploads");
+            report::warn("failed to save the record of uploads", error_chain(&error));
         }
     }
 

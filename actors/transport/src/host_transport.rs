@@ -22,7 +22,7 @@ use kactor_quic::{
 use kactor_runtime::env::{self, BoxFuture, Env};
 use kactor_runtime::task::{Next, Task, TaskRef, TaskResult, TaskSpec};
 use kactor_runtime::watch;
-use kactor_runtime::{ActorSystem, Transport};
+use kactor_runtime::{ActorSystem, Transport, report};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -308,6 +308,7 @@ impl Task for DirectorySync {
             .update_book(|book| book.set_hosts(hosts.iter().map(|(host, it)| (host, &it.entry))));
         let dialed = self.addresses.borrow_and_update().clone();
         self.connections.set_peers(&dialed);
+        report::show("dialedHosts", dialed.len());
         self.connections.recheck_admission();
         Ok(Next::OnChange)
     }

@@ -11,9 +11,9 @@ use std::time::Duration;
 use kactor_json::{Value, json};
 use kactor_protocol::cluster::{FindHosts, FindHostsReply, FoundHost};
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
-use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::{ActorStartError, report};
 
 use crate::address_book::{PeerAddresses, canonical};
 use crate::host_transport::HostTransport;
@@ -75,7 +75,10 @@ impl PeerDiscoveryActor {
             transport.probe(probes).await;
             SEARCH_INTERVAL
         };
-        ctx.spawn(round.into_actor(self).map(|delay, actor, ctx| actor.run_round(ctx, delay)));
+        ctx.spawn(round.into_actor(self).map(|delay, actor, ctx| {
+            report::success();
+            actor.run_round(ctx, delay);
+        }));
     }
 
     /// Runs beside the rounds, so that a resolver that hangs delays no other clue.

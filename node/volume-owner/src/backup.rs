@@ -203,6 +203,7 @@ impl Owner {
         let report =
             captured.reports.remove(&assigned.name).context("the backup reported nothing")??;
         self.backups.stored_but_failed.borrow_mut().insert(assigned.name.clone(), started);
+        record.generation = report.backup.tagged_identity().map(|it| it.generation.id);
         let (no_guarantee, mut warnings) =
             (missing_guarantee(&report, &member.context), report.warnings.clone());
         if let Some(cause) = &no_guarantee {
@@ -218,10 +219,12 @@ impl Owner {
             ));
         }
         warnings.extend(report.problem.map(|it| it.to_string()));
+        let (volume, location) = (self.assigned_volume(assigned)?, store.location(&assigned.claim));
+        // If the disk went during the backup, that may be of the bare mount point, and must displace no other.
+        self.on_volume(&volume, |_, _| Ok(())).await?;
         warnings.extend(permit.run(self.verify_and_prune(store, member, &report)).await??);
         // Last, so that a post hook that always fails does not switch retention off.
         warnings.extend(captured.hooks.clone().map_err(anyhow::Error::msg)?);
-        let (volume, location) = (self.assigned_volume(assigned)?, store.location(&assigned.claim));
         self.on_volume(&volume, move |store, it| {
             store.settle(it, |it| it.repository = Some(location))
         })
@@ -245,6 +248,7 @@ impl Owner {
             no_guarantee,
             problem: report.problem,
             pause_ms,
+            generation: record.generation,
             ..BackupRecord::default()
         };
         Ok(JobResult { backup: Some(report.backup), warnings, pause_ms })
@@ -277,7 +281,7 @@ impl Owner {
     ) -> anyhow::Result<Option<String>> {
         let (volume, newest, jobs) = (&member.context.volume, &report.backup, &self.jobs);
         let mut on_event = |event: Event| member.jobs.iter().for_each(|it| jobs.report(it, event));
-        let backups = store.list(&volume.claim, OnOutage::Wait).await?;
+        let backups = store.list(&volume.claim, OnOutage::Wait).await?.backups;
         let percent =
             if member.verify_all { 100 } else { self.host.setup.backups.policy().verify_percent };
         let level =
@@ -289,11 +293,13 @@ impl Owner {
             self.confirm_policy().await?;
             let ordered: Vec<String> =
                 self.list_volumes().await?.iter().filter_map(|it| it.order()?.backup).collect();
+            let policy = self.host.setup.backups.policy();
             let ids = retention::expired(
                 &backups,
                 newest,
                 &ordered,
-                self.host.setup.backups.policy().retention,
+                policy.retention,
+                policy.is_extended,
             );
             let has_expired = !ids.is_empty();
             if (has_expired || report.needs_pruning)

@@ -1,8 +1,9 @@
 //! What the commands for backups share: finding a PVC's volume and a host to ask, and following a host's job.
 
+use std::fmt;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use kactor_client::ApiClient;
 use kactor_client::admin_api::parse;
 use kactor_json::Value;
@@ -29,6 +30,26 @@ pub(super) fn claims_path(namespace: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims")
 }
 
+/// The context of an error after which a job may still succeed, or have succeeded.
+#[derive(Debug)]
+struct UnknownResult;
+
+impl fmt::Display for UnknownResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the result is unknown")
+    }
+}
+
+fn explain_restore_error(claim: &ClaimName, error: anyhow::Error) -> anyhow::Error {
+    let text = match error.is::<UnknownResult>() {
+        true => format!(
+            "the restore of {claim} may go on without this command; see `kactor volume list`"
+        ),
+        false => format!("failed to restore {claim}"),
+    };
+    error.context(text)
+}
+
 pub(super) struct BackupHosts {
     pub env: Env,
     pub client: ApiClient,
@@ -53,13 +74,20 @@ impl BackupHosts {
         let path = format!("{}/{}", claims_path(&name.namespace), name.name);
         let Some(claim) = self.get(&path).await? else { return Ok(None) };
         let volume = match json::text(&claim, "spec.volumeName") {
-            "" => None,
+            // A new PV is not bound while it waits for its data.
+            "" => {
+                let path = format!(
+                    "{VOLUMES_PATH}/{}",
+                    parse_volume_name(&format!("pvc-{}", meta::uid(&claim)))?
+                );
+                self.get(&path).await?
+            }
             volume => self.get(&format!("{VOLUMES_PATH}/{}", parse_volume_name(volume)?)).await?,
         };
         // Anyone can write another tenant's volume into `volumeName`. Only the PV's side proves the binding.
         let volume = volume.filter(|it| json::text(it, "spec.claimRef.uid") == meta::uid(&claim));
         let volume = volume.with_context(|| {
-            format!("PVC {name} has no volume; to restore it, delete it first or pass --to")
+            format!("PVC {name} has no volume; start a pod that uses it, or delete it first")
         })?;
         ensure!(!host_of(&volume).is_empty(), "PVC {name} is not a local volume of kactor");
         Ok(Some(volume))
@@ -95,12 +123,31 @@ impl BackupHosts {
         let response = self.client.post(&path, &body).await?;
         match response.code {
             404 | 405 => bail!("host {host} is gone, only simulates pods, or needs an upgrade"),
+            500 if response.message().is_empty() => {
+                bail!("host {host}: {}", escape(&String::from_utf8_lossy(&response.body)))
+            }
             _ => response.json().with_context(|| format!("the request to host {host} failed")),
         }
     }
 
     pub async fn list(&self, host: &str, claim: &ClaimName) -> anyhow::Result<BackupListing> {
         parse(&self.send(host, HostCommand::ListBackups { claim: claim.clone() }).await?)
+    }
+
+    /// Tells the host that an order is stored.
+    pub async fn start_restore(&self, claim: &ClaimName, host: &str) -> anyhow::Result<()> {
+        let sent = self.send(host, HostCommand::StartRestores).await.context(UnknownResult);
+        sent.map(drop).map_err(|it| explain_restore_error(claim, it))
+    }
+
+    /// The error names the claim, and says whether the restore has failed or may go on.
+    pub async fn follow_restore(
+        &self,
+        claim: &ClaimName,
+        job: (&str, &str),
+        volume: &str,
+    ) -> anyhow::Result<JobResult> {
+        self.follow(claim, job, Some(volume)).await.map_err(|it| explain_restore_error(claim, it))
     }
 
     /// Shows a job's progress until it ends. `ordered` is the PV of a restore, which the host may not have started yet.
@@ -114,18 +161,21 @@ impl BackupHosts {
         loop {
             // Read first: a host starts the job before it removes the order.
             let volume = match ordered {
-                Some(name) => self.get(&format!("{VOLUMES_PATH}/{name}")).await?,
+                Some(name) => {
+                    self.get(&format!("{VOLUMES_PATH}/{name}")).await.context(UnknownResult)?
+                }
                 None => None,
             };
             let order = volume.as_ref().and_then(RestoreOrder::of);
             let is_ordered = order.zip(ordered).is_some_and(|(it, name)| it.job(name) == job);
             let status = self.send(host, HostCommand::ReadJob { job: job.to_owned() }).await;
-            let status = status.context("failed to read the progress; see `kactor status`")?;
+            let status = status.context(UnknownResult)?;
             let text = match parse::<Option<JobStatus>>(&status)? {
                 None if is_ordered => format!("waiting for {host}"),
-                None => bail!(
-                    "the result is unknown, because {host} has restarted or the work was canceled"
-                ),
+                None => {
+                    let cause = anyhow!("{host} has restarted, or the work was canceled");
+                    return Err(cause.context(UnknownResult));
+                }
                 Some(JobStatus::Waiting(what)) => format!("waiting for {what}"),
                 Some(JobStatus::Running(it)) if it.total_bytes == 0 => format_bytes(it.done_bytes),
                 Some(JobStatus::Running(it)) => {
@@ -150,4 +200,21 @@ impl BackupHosts {
 fn parse_volume_name(name: &str) -> anyhow::Result<&str> {
     ensure!(kactor_model::names::dns1123_subdomain(name).is_empty(), "invalid volume {name:?}");
     Ok(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_contact_is_not_called_a_failed_restore() {
+        let claim = ClaimName { namespace: "shop".to_owned(), name: "db".to_owned() };
+        for (error, expected) in [
+            (anyhow!("refused").context(UnknownResult), "the restore of shop/db may go on"),
+            (anyhow!("damaged"), "failed to restore shop/db"),
+        ] {
+            let text = explain_restore_error(&claim, error).to_string();
+            assert!(text.starts_with(expected), "{text}");
+        }
+    }
 }

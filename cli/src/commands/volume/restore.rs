@@ -9,6 +9,7 @@ use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING};
 use kactor_model::{json, meta};
 use kactor_protocol::node_calls::ClaimName;
 use kactor_text::format::error_chain;
+use kactor_text::terminal::escape;
 use kactor_volume_model::commands::HostCommand;
 use kactor_volume_model::records::{BackupRecord, RestoreOrder, claim_of, host_of};
 use kactor_volume_model::report::ReportRequest;
@@ -17,7 +18,7 @@ use kactor_volume_ops::evidence::{Evidence, is_ready};
 use kactor_volume_ops::plan::{self, Stamp};
 
 use super::backup_hosts::BackupHosts;
-use super::holdings::Holdings;
+use super::holdings::{Holdings, ask};
 use super::orders::{OrderedVolume, Orders, WRITE_TRIES_MAX};
 use crate::flags::volume_backup::VolumeRestoreArgs;
 use crate::prompt::is_interactive;
@@ -74,6 +75,13 @@ async fn order_claim(
     let chosen = chosen.with_context(|| format!("cannot restore {source}"))?;
     if let Some(volume) = replaced {
         return orders.replace(&evidence, volume, chosen, host).await;
+    }
+    if owner.is_none()
+        && args.backup.is_none()
+        && let Some(other) = plan::backup_of_other_claim(&evidence, &chosen)
+    {
+        let other = other.to_string();
+        eprintln!("warning: another PVC of this name has {}; --backup takes it", escape(&other));
     }
     let is_foreign =
         owner.is_none() && chosen.as_backup().is_some_and(|it| evidence.is_ours(it) == Some(false));
@@ -166,7 +174,13 @@ async fn cancel(orders: &Orders<'_>, claim: &ClaimName) -> anyhow::Result<ExitCo
             RestoreOrder::of(&volume).map_or_else(|| host_of(&volume).to_owned(), |it| it.host);
         // A host that has left the cluster will never finish.
         let is_host_gone = hosts.get(&format!("/api/v1/nodes/{host}")).await?.is_none();
-        if orders.annotate(&volume, &plan::cancel(&volume, is_host_gone)?).await? {
+        let mut evidence = Evidence::default();
+        if plan::may_be_outdated(&volume) {
+            let answer = ask(&hosts.client, host_of(&volume), ReportRequest::default()).await;
+            evidence.hosts.insert(host_of(&volume).to_owned(), answer);
+        }
+        let annotations = plan::cancel(&evidence, &volume, is_host_gone, Stamp::new(&hosts.env))?;
+        if orders.annotate(&volume, &annotations).await? {
             // A host that is down removes its copy when it starts.
             let _ = hosts.send(&host, HostCommand::StartRestores).await;
             eprintln!(

@@ -19,7 +19,7 @@ use kactor_protocol::ErrorChain;
 use kactor_quic::TransportRuntime;
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use kactor_tunnel::{
     Destination, Forwarder, IncomingPacketTunnel, PacketTunnel, PacketTunnelEndpoint,
     PacketTunnelError, PublicKey, Router, SecretKey,
@@ -393,6 +393,10 @@ impl TunnelPeer {
 
     /// A host both dials and accepts if two nodes publish this key, too. The one that holds it gets through.
     async fn run(&self) {
+        report::show("dials", self.should_dial());
+        // A panic leaves connections that nothing reads. The peer redials only once they are closed.
+        self.set_connection(Route::Relayed, None);
+        self.set_connection(Route::Direct, None);
         let [direct, relayed] = [Route::Direct, Route::Relayed].map(|it| self.serve_incoming(it));
         futures::future::join4(self.dial_loop(), direct, self.dial_through_relay(), relayed).await;
     }
@@ -401,7 +405,9 @@ impl TunnelPeer {
         loop {
             self.state(route).accepted.notified().await;
             let Some(connection) = self.state(route).incoming.lock().take() else { continue };
-            let _ = self.forward_incoming(route, &connection).await; // The peer will redial.
+            report::success();
+            let Err(error) = self.forward_incoming(route, &connection).await; // The peer will redial.
+            report::error("the tunnel failed", ErrorChain(&error));
         }
     }
 
@@ -444,6 +450,7 @@ impl TunnelPeer {
                         context.env.sleep(ACCEPTED_AFTER).await;
                         delay = REDIAL_DELAY_MIN;
                         self.report_problem(None);
+                        report::success();
                         std::future::pending().await
                     };
                     tokio::select! { biased;
@@ -454,6 +461,7 @@ impl TunnelPeer {
                     }
                 }
             };
+            report::error("the tunnel failed", &reason);
             self.report_problem(Some(format!(
                 "pods on node {node} are unreachable via {address}/udp: {reason}"
             )));

@@ -17,6 +17,7 @@ use kactor_model::well_known::{
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_tunnel::PublicKey;
 use parking_lot::{Mutex, MutexGuard};
@@ -258,6 +259,7 @@ impl Task for EncryptionStatusSync {
         let mut problems: BTreeSet<String> = mismatches.iter().cloned().collect();
         problems
             .extend(network.encryption_reporter.problems().values().take(PROBLEMS_MAX).cloned());
+        report::show("problems", problems.len());
         for message in schedule.take_due(&problems, network.env.monotonic()) {
             tracing::warn!(error = %message, "some pods on other nodes are unreachable from this host");
             // Records a Warning Event with this reason.
