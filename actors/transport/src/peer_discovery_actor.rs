@@ -94,7 +94,7 @@ impl PeerDiscoveryActor {
             for name in &hints.names {
                 match tokio::net::lookup_host(name.as_str()).await {
                     Ok(found) => addresses.extend(found),
-                    Err(error) => tracing::debug!(%name, %error, "failed to resolve a peer's name"),
+                    Err(error) => report::error(&format!("failed to resolve {name}"), error),
                 }
             }
             addresses.extend(&hints.addresses);

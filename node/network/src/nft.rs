@@ -69,9 +69,9 @@ pub fn replace(rules: &Ruleset) -> Result<(), NftError> {
         Ok(true) => return Ok(()),
         Ok(false) => {}
         Err(error) => {
-            tracing::warn!(
-                error = %kactor_protocol::ErrorChain(&error),
-                "failed to preserve session affinity; clients may reach different endpoints now"
+            kactor_runtime::report::warn(
+                "failed to preserve session affinity; clients may reach different endpoints now",
+                kactor_protocol::ErrorChain(&error),
             );
         }
     }

@@ -13,6 +13,7 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use kactor_protocol::ErrorChain;
+use kactor_runtime::report;
 use nix::sys::socket::{
     AddressFamily as SocketFamily, MsgFlags, SockFlag, SockProtocol, SockType, sendto, socket,
 };
@@ -71,9 +72,9 @@ pub fn sync_addresses(
 /// moved address for a moment, and its retransmissions would otherwise take it back in the neighbors' caches.
 fn keep_out_of_arp_requests(link: &str) {
     if let Err(error) = set_sysctl(&format!("/proc/sys/net/ipv4/conf/{link}/arp_announce"), "2") {
-        tracing::warn!(
-            error = %ErrorChain(&error),
-            "after an outage, this host may disturb load balancer addresses that have moved"
+        report::warn(
+            "after an outage, this host may disturb load balancer addresses that have moved",
+            ErrorChain(&error),
         );
     }
 }

@@ -92,19 +92,18 @@ impl NodeNetwork {
         let service = SocketAddr::from((self.dns_address, DNS_PORT));
         if let Err(error) = kernel::delete_matching(IpFamily::V4, &|it| it.reply_source == service)
         {
-            tracing::warn!(
-                error = %ErrorChain(&error),
-                "failed to clear stale DNS conntrack entries"
-            );
+            report::warn("failed to clear stale DNS conntrack entries", ErrorChain(&error));
         }
     }
 }
 
 fn log_unusable(nameservers: &HostNameservers) {
     for line in &nameservers.ignored {
+        report::error("ignored a line of resolv.conf", line);
         tracing::warn!(line, "cluster DNS ignores a line of the host's resolv.conf");
     }
     if nameservers.usable.is_empty() {
+        report::error("resolv.conf", "no usable nameserver");
         tracing::warn!(
             "found no usable nameserver in the host's resolv.conf; pods may not resolve names outside the cluster"
         );

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use kactor_protocol::ErrorChain;
+use kactor_runtime::report;
 
 use crate::cidr::IpFamily;
 use crate::conntrack::UdpFrontends;
@@ -36,9 +37,9 @@ impl ConntrackCleanup {
                 *self = Self::default();
             }
             Err(message) if self.last_error.as_ref() != Some(&message) => {
-                tracing::warn!(
-                    error = %message,
-                    "failed to delete stale UDP conntrack entries; clients of removed endpoints may hang"
+                report::warn(
+                    "failed to delete stale UDP conntrack entries; clients of removed endpoints may hang",
+                    &message,
                 );
                 self.last_error = Some(message);
             }

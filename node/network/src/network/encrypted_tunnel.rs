@@ -104,6 +104,7 @@ async fn run_once(config: &EncryptedTunnelConfig) -> Result<(), TunnelError> {
     }
     let forwarder = Forwarder::open(&config.device)
         .map_err(|source| TunnelError::OpenDevice { device: config.device.clone(), source })?;
+    report::show("hasOffloads", forwarder.has_offloads());
     if !forwarder.has_offloads() {
         tracing::warn!(
             "the kernel refused offloads on the TUN device; the pod tunnel will be slow"
@@ -224,6 +225,7 @@ impl EncryptedTunnel {
                 }
             });
         }
+        report::show("peers", peers.len());
     }
 
     async fn accept_loop(&self) {
@@ -393,6 +395,7 @@ impl TunnelPeer {
 
     /// A host both dials and accepts if two nodes publish this key, too. The one that holds it gets through.
     async fn run(&self) {
+        report::show("key", self.key.to_string());
         report::show("dials", self.should_dial());
         // A panic leaves connections that nothing reads. The peer redials only once they are closed.
         self.set_connection(Route::Relayed, None);
@@ -407,7 +410,7 @@ impl TunnelPeer {
             let Some(connection) = self.state(route).incoming.lock().take() else { continue };
             report::success();
             let Err(error) = self.forward_incoming(route, &connection).await; // The peer will redial.
-            report::error("the tunnel failed", ErrorChain(&error));
+            report::error("the tunnel failed", describe(&error));
         }
     }
 
@@ -422,14 +425,21 @@ impl TunnelPeer {
                 continue;
             }
             let dial = context.endpoint.dial(SocketAddr::from((*gateway, PORT)), self.key);
-            let Ok(connection) = context.with_timeout(dial).await else { continue };
+            let dialed = context.with_timeout(dial).await;
+            report::outcome(
+                "failed to dial through a relay",
+                dialed.as_ref().err().map(|it| describe(it)),
+            );
+            let Ok(connection) = dialed else { continue };
             let replaced = async {
                 while self.connection(Route::Direct).is_none() {
                     context.env.sleep(REDIAL_DELAY_MAX).await;
                 }
             };
             tokio::select! { biased;
-                _ = self.forward_incoming(Route::Relayed, &connection) => {}
+                Err(error) = self.forward_incoming(Route::Relayed, &connection) => {
+                    report::error("the relayed tunnel failed", describe(&error));
+                }
                 () = replaced => self.set_connection(Route::Relayed, None),
             }
         }
@@ -444,7 +454,7 @@ impl TunnelPeer {
             let address = SocketAddr::from((*host, PORT));
             let reason = match context.with_timeout(context.endpoint.dial(address, self.key)).await
             {
-                Err(error) => ErrorChain(&error).to_string(),
+                Err(error) => describe(&error),
                 Ok(connection) => {
                     let accepted = async {
                         context.env.sleep(ACCEPTED_AFTER).await;
@@ -455,7 +465,7 @@ impl TunnelPeer {
                     };
                     tokio::select! { biased;
                         Err(error) = self.forward_incoming(Route::Direct, &connection) => {
-                            ErrorChain(&error).to_string()
+                            describe(&error)
                         }
                         reason = accepted => reason,
                     }
@@ -477,6 +487,7 @@ impl TunnelPeer {
         connection: &PacketTunnel,
     ) -> Result<Infallible, PacketTunnelError> {
         self.set_connection(route, Some(connection.clone()));
+        report::show("lastAddress", connection.remote_address().to_string());
         let result = self.context.forwarder.forward_incoming(&*self.context, connection).await;
         // A newer connection may have replaced this one.
         if self.connection(route).as_ref() == Some(connection) {
@@ -484,4 +495,9 @@ impl TunnelPeer {
         }
         result
     }
+}
+
+/// The error can quote a peer's reason for closing, and is shown on terminals.
+fn describe(error: &(dyn std::error::Error + 'static)) -> String {
+    ErrorChain(error).to_string().replace(char::is_control, " ")
 }

@@ -261,7 +261,7 @@ impl Task for EncryptionStatusSync {
             .extend(network.encryption_reporter.problems().values().take(PROBLEMS_MAX).cloned());
         report::show("problems", problems.len());
         for message in schedule.take_due(&problems, network.env.monotonic()) {
-            tracing::warn!(error = %message, "some pods on other nodes are unreachable from this host");
+            report::warn("some pods on other nodes are unreachable from this host", &message);
             // Records a Warning Event with this reason.
             (api.warn)("PodsNotReached", &message);
             lasting_mismatches.insert(message);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 
 use super::NodeNetwork;
@@ -80,7 +81,7 @@ impl NodeNetwork {
         if self.problems.set(NetworkComponent::Sysctls, problem.clone())
             && let Some(error) = problem
         {
-            tracing::warn!(error, "failed to restore a sysctl; will retry");
+            report::warn("failed to restore a sysctl; will retry", error);
         }
     }
 
@@ -89,7 +90,7 @@ impl NodeNetwork {
         if self.problems.set(component, problem.clone())
             && let Some(problem) = problem
         {
-            tracing::warn!(problem, "the host's firewall blocks pods");
+            report::warn("the host's firewall blocks pods", problem);
         }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kactor_protocol::ErrorChain;
+use kactor_runtime::report;
 
 use super::NodeNetwork;
 use super::problems::NetworkComponent;
@@ -40,6 +41,7 @@ impl LeftoverMonitor {
         let mut found = match Leftovers::find_in_kernel(chosen) {
             Ok(found) => found,
             Err(error) => {
+                report::error("failed to look for another Kubernetes", ErrorChain(&error));
                 tracing::debug!(error = %ErrorChain(&error), "failed to look for another Kubernetes");
                 return;
             }
@@ -55,7 +57,7 @@ impl LeftoverMonitor {
         if network.problems.set(NetworkComponent::Leftovers, problem.clone())
             && let Some(problem) = problem
         {
-            tracing::warn!(problem, "another Kubernetes disturbs the pod network");
+            report::warn("another Kubernetes disturbs the pod network", problem);
         }
     }
 }

@@ -236,6 +236,7 @@ impl Announcer {
         let held = announced::assigned(&network.names)?;
         for address in desired.difference(&previous) {
             if held.iter().all(|it| it.1 != *address) {
+                report::error("not a free address in this host's subnet", address);
                 tracing::warn!(
                     %address,
                     "not announcing a load balancer address; it must be a free one in this host's subnet"

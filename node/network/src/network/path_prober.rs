@@ -8,7 +8,7 @@ use std::sync::{Arc, Once};
 
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrIn, sendmsg, setsockopt, sockopt};
 use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
 use tokio::net::UdpSocket;
@@ -122,6 +122,9 @@ impl Task for PathProber {
                 () = self.updates.next_change() => return,
                 received = socket.recv_from(&mut buffer) => received,
             };
+            if let Err(error) = &received {
+                report::error("failed to receive a probe", error);
+            }
             if let Ok((len, SocketAddr::V4(from))) = received
                 && let Some(probe) = Probe::decode(&buffer[..len])
                 && let Some(answer) =
@@ -165,13 +168,16 @@ impl PathProber {
         };
         let probe = Probe { wants_relay: probe.wants_relay && peer.relays_on_request, ..probe };
         let payload = probe.encode(packet_bytes.min(device.mtu as usize));
-        let _ = sendmsg(
+        let sent = sendmsg(
             socket.as_raw_fd(),
             &[IoSlice::new(&payload)],
             &[ControlMessage::Ipv4PacketInfo(&route)],
             MsgFlags::MSG_DONTWAIT,
             Some(&SockaddrIn::from(to)),
         );
+        if let Err(error) = sent {
+            report::error("failed to send a probe", format_args!("{}: {error}", peer.node));
+        }
     }
 
     fn publish_choices(&self) {

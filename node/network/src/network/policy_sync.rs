@@ -14,7 +14,7 @@ use kactor_protocol::ErrorChain;
 use kactor_protocol::policies as wire;
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -181,10 +181,10 @@ impl NodeNetwork {
         let previous =
             std::mem::replace(&mut *self.policy_sync.source_filter_error(), error.clone());
         if let (Some(error), None) = (error, previous) {
-            tracing::warn!(
-                error,
+            report::warn(
                 "failed to install anti-spoofing rules, so pods with NET_RAW can bypass NetworkPolicies; \
-                     check that the kernel supports nf_tables for bridges"
+                     check that the kernel supports nf_tables for bridges",
+                error,
             );
         }
         monitor.record_write(NftFamily::BRIDGE);

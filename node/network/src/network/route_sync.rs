@@ -8,7 +8,7 @@ use std::time::Duration;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
-use kactor_runtime::watch;
+use kactor_runtime::{report, watch};
 use kactor_tunnel::SecretKey;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -189,9 +189,9 @@ impl NodeNetwork {
                 conntrack::needs_unencrypted_route(it, pod_cidr, &encryption.cluster_cidrs)
             });
             if let Err(error) = cleared {
-                tracing::warn!(
-                    error = %ErrorChain(&error),
-                    "failed to delete conntrack entries from before encryption; those UDP flows may get no replies"
+                report::warn(
+                    "failed to delete conntrack entries from before encryption; those UDP flows may get no replies",
+                    ErrorChain(&error),
                 );
             }
         }
@@ -374,7 +374,7 @@ impl NodeNetwork {
         let mut current = self.routes_problem.lock();
         if problem.is_some() && *current != problem {
             let text = problem.as_deref().unwrap_or_default();
-            tracing::warn!(error = %text, "some pods on other nodes are unreachable from this host");
+            report::warn("some pods on other nodes are unreachable from this host", text);
         }
         *current = problem;
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
+use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec, Value, json};
 
 use super::NodeNetwork;
@@ -70,13 +71,14 @@ impl NodeNetwork {
             && (!is_incremental || rules != change.before || rules.serves_loopback())
             && let Err(error) = links::set_route_localnet(&self.names, rules.serves_loopback())
         {
-            tracing::warn!(
-                error = %ErrorChain(&error),
-                "failed to set route_localnet; host ports may not work on 127.0.0.1"
+            report::warn(
+                "failed to set route_localnet; host ports may not work on 127.0.0.1",
+                ErrorChain(&error),
             );
         }
         if rules.n_skipped > state.last_written.as_ref().map_or(0, |it| it.n_skipped) {
             let n_skipped = rules.n_skipped;
+            report::error("too many Service rules", format!("skipped {n_skipped} for {family}"));
             tracing::warn!(n_skipped, %family, "too many Service rules; some Services are not proxied");
         }
         state.last_written = Some(rules);
@@ -115,10 +117,7 @@ impl NodeNetwork {
 fn try_update(change: &RulesetChange) -> bool {
     let result = nft::update(change);
     if let Err(error) = &result {
-        tracing::warn!(
-            error = %ErrorChain(error),
-            "incremental nftables update failed; rewriting the table"
-        );
+        report::warn("incremental nftables update failed; rewriting the table", ErrorChain(error));
     }
     result.is_ok()
 }
