@@ -337,6 +337,10 @@ impl TunnelPeer {
         if self.config.gateways.iter().any(|it| IpAddr::V4(*it) == from) {
             return Some(Route::Relayed);
         }
+        // It would replace the connection that carries it, and then send its own packets in a loop.
+        if self.context.forwarding.lock().routes.is_remote_pod(from) {
+            return None;
+        }
         (self.config.is_behind_nat || self.config.both_dial || !self.should_dial())
             .then_some(Route::Direct)
     }
@@ -401,7 +405,8 @@ impl TunnelPeer {
         self.set_connection(Route::Relayed, None);
         self.set_connection(Route::Direct, None);
         let [direct, relayed] = [Route::Direct, Route::Relayed].map(|it| self.serve_incoming(it));
-        futures::future::join4(self.dial_loop(), direct, self.dial_through_relay(), relayed).await;
+        // The dialers come last, or they would see no connection while an accepted one replaces another.
+        futures::future::join4(direct, relayed, self.dial_loop(), self.dial_through_relay()).await;
     }
 
     async fn serve_incoming(&self, route: Route) {

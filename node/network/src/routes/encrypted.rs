@@ -225,6 +225,11 @@ impl EncryptedRoutes {
         candidate.filter(|it| it.0.contains(address)).map(|it| it.1)
     }
 
+    /// Whether packets to `address` pass the tunnel.
+    pub fn is_remote_pod(&self, address: IpAddr) -> bool {
+        self.owner(address).is_some()
+    }
+
     /// Returns the peers that can take a packet from this host, in order of preference.
     pub fn next_hops(&self, packet: &[u8]) -> &[PublicKey] {
         match packet_addresses(packet).and_then(|it| self.owner(it.1)) {
@@ -263,7 +268,7 @@ impl EncryptedRoutes {
     pub fn would_loop(&self, packet: &[u8], peer_address: IpAddr) -> bool {
         matches!(UdpPart::of(packet), Some(UdpPart::Start { source_port: PORT, .. }))
             && packet_addresses(packet).is_some_and(|it| self.is_own_gateway(it.0))
-            && self.owner(peer_address).is_some()
+            && self.is_remote_pod(peer_address)
     }
 
     /// Decides on a packet from `peer`; `None` drops it. A peer may send only from its own pods, and a relay also from
