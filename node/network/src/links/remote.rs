@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use rtnetlink::LinkVxlan;
 
-use super::route_socket::{KernelRoute, NetworkInterface, RouteMark, RouteSocket};
+use super::route_socket::{BLACKHOLE, KernelRoute, NetworkInterface, RouteMark, RouteSocket};
 use super::vxlan_neighbor::VxlanNeighbor;
 use super::{LinkError, host_sysctls, set_sysctl};
 use crate::cidr::{Cidr, IpFamily, ipv4};
@@ -141,7 +141,8 @@ fn route_mark(names: &NetworkNames) -> RouteMark {
     RouteMark { protocol: PROTOCOL, metric: names.route_metric }
 }
 
-/// With its higher metric, a standby route carries only the packets that name its interface.
+/// With its higher metric, a standby route carries only the packets that name its interface, or that have lost
+/// their own route.
 fn standby_mark(names: &NetworkNames) -> RouteMark {
     RouteMark { protocol: PROTOCOL, metric: names.route_metric + (1 << 24) }
 }
@@ -287,11 +288,16 @@ pub fn sync_encrypted(
     let mut networks = routes.networks.clone();
     if !prune {
         let existing = netlink.routes(mark)?.into_iter().filter(|it| it.0 == device);
-        networks.extend(existing.map(|it| it.1.destination));
+        let blocked =
+            netlink.routes(standby_mark(names))?.into_iter().filter(|it| it.0 == BLACKHOLE);
+        networks.extend(existing.chain(blocked).map(|it| it.1.destination));
     }
     let desired = networks.iter().map(|it| (device, endpoint.tun_route(*it))).collect();
     let mut errors = sync_routes(&mut netlink, mark, desired, true)?;
-    errors.extend(sync_routes(&mut netlink, standby_mark(names), Vec::new(), true)?);
+    // A crash removes the device and its routes, and pod packets must not take the default route then.
+    let blackholes =
+        networks.iter().map(|it| (BLACKHOLE, KernelRoute::new(*it, None, None))).collect();
+    errors.extend(sync_routes(&mut netlink, standby_mark(names), blackholes, true)?);
     netlink.remove_link(&names.tunnel)?;
     netlink.remove_link(&names.flannel_tunnel)?;
     errors.into_iter().next().map_or(Ok(Vec::from_iter(networks)), Err)

@@ -9,7 +9,7 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric,
-    RouteProtocol, RouteScope,
+    RouteProtocol, RouteScope, RouteType,
 };
 use rtnetlink::{Handle, LinkBridgePort, LinkGetRequest, LinkUnspec, RouteMessageBuilder};
 
@@ -17,6 +17,9 @@ use super::LinkError;
 use super::netlink::NetlinkConnection;
 use crate::cidr::{Cidr, IpFamily};
 use crate::names::NetworkNames;
+
+/// In place of an interface index: the route silently drops its packets.
+pub(super) const BLACKHOLE: u32 = 0;
 
 /// Converts to the netlink address family.
 pub(super) fn address_family(family: IpFamily) -> AddressFamily {
@@ -374,7 +377,7 @@ fn read_link(message: LinkMessage) -> NetworkInterface {
     interface
 }
 
-/// Builds a unicast route in the main table. Without a mark, its protocol is `static`.
+/// Builds a route in the main table. Without a mark, its protocol is `static`.
 fn route_message(index: u32, route: &KernelRoute) -> io::Result<RouteMessage> {
     let mut builder = RouteMessageBuilder::<IpAddr>::new()
         .destination_prefix(route.destination.first_address(), route.destination.prefix_len())
@@ -389,6 +392,9 @@ fn route_message(index: u32, route: &KernelRoute) -> io::Result<RouteMessage> {
     }
     if let Some(mark) = route.mark {
         builder = builder.protocol(RouteProtocol::Other(mark.protocol)).priority(mark.metric);
+    }
+    if index == BLACKHOLE {
+        builder = builder.kind(RouteType::BlackHole);
     }
     if route.on_link {
         builder = builder.onlink();
@@ -434,6 +440,9 @@ fn read_route(message: &RouteMessage, mark: RouteMark) -> Option<(u32, KernelRou
             }
             _ => {}
         }
+    }
+    if header.kind == RouteType::BlackHole {
+        index = Some(BLACKHOLE); // IPv6 names the loopback interface, and IPv4 none.
     }
     route.mark = Some(mark);
     (metric == mark.metric).then_some((index?, route))

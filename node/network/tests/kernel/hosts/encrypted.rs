@@ -281,6 +281,37 @@ fn device_does_not_persist_while_it_has_offloads() {
 }
 
 #[test]
+fn no_plaintext_leaves_without_the_device_and_the_rules() {
+    if !is_root() {
+        return;
+    }
+    let router = create_router();
+    let (_, mut hosts) = start_encrypted_cluster(&router);
+    let outside_cluster_cidr = node("10.7.0.0/24", "192.0.2.7");
+    hosts[0].network.object_changed(NodeWatchKind::Nodes, "", "d", Some(&outside_cluster_cidr));
+    wait_for_sync(&hosts[0]);
+    // A crash, and then a reload of the firewall.
+    restart_without_api(&mut hosts, 0, enable_encryption, |_| ());
+    ip(&hosts[0].namespace, &format!("link del {}", device()));
+    on_host(&hosts[0], || {
+        kactor_network::nft::remove(&format!("kactor_{NODE_ID}.encrypted")).unwrap()
+    });
+    let check = || {
+        let sniffer = Sniffer::attach(&router);
+        for to in ["10.244.1.2:9", "10.7.0.2:9"] {
+            send_plaintext(&hosts[0].pod, to.parse().unwrap());
+            assert!(!sniffer.saw_plaintext(), "to {to}");
+        }
+        send_plaintext(&hosts[0].pod, "192.0.2.254:9".parse().unwrap());
+        wait_until("other traffic leaves unencrypted", || sniffer.saw_plaintext());
+    };
+    check();
+    configure_pod_cidr(&hosts, 0); // The other nodes are not known yet.
+    check();
+    tear_down(hosts);
+}
+
+#[test]
 fn packets_pass_after_the_actors_of_the_tunnel_have_panicked() {
     if !is_root() {
         return;
@@ -334,6 +365,7 @@ fn unencrypted_host_is_isolated_and_both_sides_warn() {
     api.connect(b, &[]);
     assert_eq!(api.key("b"), Value::Null, "the node removes its key");
     hosts.iter().for_each(|it| api.send_nodes(it));
+    assert!(!on_host(b, host_state).1.contains("\n*"), "a blackhole route is left");
     let (sniffer, receivers) = (Sniffer::attach(&router), [bind_receiver(a), bind_receiver(b)]);
     send_plaintext(&a.pod, receivers[1].local_addr().unwrap());
     assert!(!sniffer.saw_plaintext());
