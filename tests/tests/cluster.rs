@@ -7,6 +7,7 @@ mod addresses;
 mod certificates;
 mod checker;
 mod failover;
+mod full_tunnel;
 mod hosts;
 mod imported_images;
 mod ingress_proxy;
