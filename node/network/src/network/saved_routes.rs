@@ -17,7 +17,7 @@ use kactor_protocol::ErrorChain;
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
-use kactor_runtime::{report, watch};
+use kactor_runtime::watch;
 use serde::{Deserialize, Serialize};
 
 use super::NodeNetwork;
@@ -111,7 +111,6 @@ impl NodeNetwork {
             return;
         }
         if let Err(error) = self.try_restore_routes(path) {
-            report::error("failed to restore the routes to other nodes", ErrorChain(&error));
             tracing::warn!(
                 path = %path.display(),
                 error = %ErrorChain(&error),
