@@ -16,7 +16,7 @@ pub(crate) const ERROR_GRACE: Duration = Duration::from_secs(60);
 /// This many panics are reported, if each comes within `PANIC_WINDOW` of the one before, until that much time passes.
 const PANICS_MIN: u32 = 3;
 const PANIC_WINDOW: Duration = Duration::from_secs(120);
-/// Errors repeat if there are this many, each within `PANIC_WINDOW` of the one before.
+/// `Persistence::WhileRepeated` needs this many errors, each within `PANIC_WINDOW` of the one before.
 const REPEATS_MIN: u32 = 3;
 /// Work that fails sooner after its start is in a crash loop.
 const STABLE_AFTER: Duration = Duration::from_secs(10);

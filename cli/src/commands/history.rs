@@ -332,7 +332,7 @@ fn undo(args: &UndoArgs) -> anyhow::Result<ExitCode> {
     Ok(if has_failed(&response) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Until a host has swapped the data, pods write to the copy that the undo rejects. Returns whether all succeeded.
+/// Returns whether all restores succeeded. An undo must wait for them, because pods use the old data until then.
 fn wait_for_restores(args: &UndoArgs, response: &mut UndoResponse) -> bool {
     let mut has_succeeded = true;
     for step in &mut response.steps {

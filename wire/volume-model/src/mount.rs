@@ -5,7 +5,7 @@ pub const WRONG_COPY_TEXT: &str = "is not the volume's current copy";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MountRefusal {
-    /// With the advice of a `MissingDisk`.
+    /// The volume's disk is not mounted. `advice` tells the user what to do.
     #[error("{text}: {advice}", text = DISK_MISSING_TEXT)]
     DiskMissing { advice: String },
     #[error(

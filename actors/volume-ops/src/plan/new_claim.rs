@@ -24,7 +24,7 @@ const DEFAULT_CLASS: &str = "local";
 #[derive(Debug, Clone)]
 pub struct NewClaim {
     pub description: ClaimDescription,
-    /// No backup records the class and the labels, so `description` has defaults.
+    /// Whether `description` has defaults, because no backup records the class and the labels.
     pub is_guessed: bool,
     pub order: RestoreOrder,
     name: ClaimName,
