@@ -113,7 +113,10 @@ impl Health {
 
     /// Returns the current errors that have not been logged, if they have lasted long enough.
     fn take_unlogged(&mut self, log_after: Duration) -> Vec<String> {
-        if self.errors.as_ref().is_some_and(|it| it.last.monotonic < it.first.monotonic + log_after)
+        if self
+            .errors
+            .as_ref()
+            .is_some_and(|it| it.last.monotonic < it.first.monotonic.saturating_add(log_after))
         {
             return Vec::new();
         }
@@ -199,12 +202,12 @@ impl ActorCell {
         self.info.stats().health.get_or_insert_default().record_panic(self.now(), message);
     }
 
-    /// Adds the results, if there are any, to the state that `kactor inspect` shows.
+    /// Adds the results to the state that `kactor inspect` shows, with the same fields before the first result.
     pub(crate) fn with_results(&self, mut state: Value) -> Value {
         let stats = self.info.stats();
-        if let Some(health) = stats.health.as_deref()
-            && (state.is_object() || state.is_null())
-        {
+        let no_results = Health::default();
+        let health = stats.health.as_deref().unwrap_or(&no_results);
+        if state.is_object() || state.is_null() {
             if state["state"].is_object() || state["state"].is_null() {
                 for (name, value) in &health.shown {
                     state["state"][*name] = value.clone();

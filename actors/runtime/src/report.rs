@@ -33,6 +33,15 @@ pub fn success() {
     });
 }
 
+/// Records the result of work that is retried, without logging it. A failure counts until the next success, so a loop
+/// must also record a success when the work is no longer needed.
+pub fn attempt(what: &str, cause: Option<impl Display>) {
+    let error = cause.map(|it| format!("{what}: {it}"));
+    with_actor(|cell| {
+        cell.record_result(error.as_slice(), Duration::MAX, Persistence::UntilSuccess);
+    });
+}
+
 /// Records and logs a failure of work that comes on demand. `kactor status` reports it only while it repeats, because
 /// an idle loop has no success that would end it.
 pub fn failure(message: impl Display) {

@@ -281,8 +281,9 @@ impl Env {
     /// For tests: makes the actor `name` and its instances `name/*` panic, and waits until each has restarted.
     ///
     /// # Panics
-    /// If there is no such actor, or one of them stops instead.
+    /// If there is no such actor, or one of them stops instead or does not restart in time.
     pub async fn panic_actors(&self, name: &str) {
+        const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
         let mut cells = self.task_supervisor.system(self).entries(name);
         cells.retain(|it| {
             let rest = &it.info.address.name.as_str()[name.len()..];
@@ -291,6 +292,7 @@ impl Env {
         assert!(!cells.is_empty(), "actor {name} is not running");
         for cell in cells {
             let n_restarts = cell.summary().restarts;
+            let deadline = self.monotonic() + RESTART_TIMEOUT;
             cell.mailbox.push_control(ControlMessage::Panic);
             loop {
                 let row = cell.summary();
@@ -299,6 +301,9 @@ impl Env {
                         break;
                     }
                     ActorStatus::Stopped => panic!("{} was not restarted", row.address),
+                    status if self.monotonic() >= deadline => {
+                        panic!("{} is still {status:?}", row.address)
+                    }
                     _ => self.sleep(Duration::from_millis(10)).await,
                 }
             }

@@ -4,6 +4,7 @@
 //! tasks run in a provisional system, whose registry the host's system takes over.
 
 use std::any::TypeId;
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
@@ -20,15 +21,31 @@ const PROVISIONAL_HOST: &str = "-";
 
 /// Refers to the newest actor system of an `Env`.
 #[derive(Clone, Default)]
-pub struct TaskSupervisor(Arc<Mutex<Weak<ActorSystemInner>>>);
+pub struct TaskSupervisor(Arc<SupervisorState>);
+
+#[derive(Default)]
+struct SupervisorState {
+    system: Mutex<Weak<ActorSystemInner>>,
+    armed_panics: Mutex<BTreeSet<String>>,
+}
 
 impl TaskSupervisor {
+    /// For tests of a task that ends at once: makes the next task with this name panic before its first activation.
+    pub fn arm_panic(&self, name: &str) {
+        self.0.armed_panics.lock().insert(name.to_owned());
+    }
+
+    /// Returns whether the panic was still armed.
+    pub fn disarm_panic(&self, name: &str) -> bool {
+        self.0.armed_panics.lock().remove(name)
+    }
+
     pub(crate) fn current(&self) -> Option<ActorSystem> {
-        self.0.lock().upgrade().map(ActorSystem)
+        self.0.system.lock().upgrade().map(ActorSystem)
     }
 
     pub(crate) fn system(&self, env: &Env) -> ActorSystem {
-        let mut current = self.0.lock();
+        let mut current = self.0.system.lock();
         current.upgrade().map(ActorSystem).unwrap_or_else(|| {
             let host = HostId::new(PROVISIONAL_HOST).expect("the name is valid");
             let (env, delivery) = (env.clone(), LocalDelivery::ByValue);
@@ -40,7 +57,7 @@ impl TaskSupervisor {
 
     /// Makes `inner` the system for new tasks, and gives it those of a provisional system.
     pub(super) fn install(&self, mut inner: ActorSystemInner) -> ActorSystem {
-        let mut current = self.0.lock();
+        let mut current = self.0.system.lock();
         if let Some(previous) = current.upgrade().filter(|it| it.host.as_str() == PROVISIONAL_HOST)
         {
             previous.registry.lock().assign_host(&inner.host);

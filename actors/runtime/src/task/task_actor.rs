@@ -13,6 +13,7 @@ use super::{Task, TaskRef, TaskResult, TaskSpec, Value, json};
 use crate::cell::ActorCell;
 use crate::env::Env;
 use crate::health::Persistence;
+use crate::mailbox::ControlMessage;
 use crate::prelude::*;
 
 /// `Task` in a form that can be a trait object.
@@ -136,6 +137,10 @@ impl Actor for TaskActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
+        let system = self.this.system();
+        if system.env().task_supervisor.disarm_panic(&self.spec.name) {
+            return self.cell.mailbox.push_control(ControlMessage::Panic);
+        }
         let (delay, n_restarts) = (self.spec.start_delay, self.cell.info.stats().restarts);
         if delay.is_zero() || n_restarts > 0 {
             self.send(Activate::Start);

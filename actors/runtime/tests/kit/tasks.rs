@@ -98,3 +98,18 @@ fn pump_keeps_its_queue_across_a_panic_and_joins_a_later_system() {
     };
     runtime.block_on(test).unwrap();
 }
+
+#[test]
+fn armed_panic_comes_before_the_first_activation() {
+    block_on(async |system| {
+        let (activations, mut next) = mpsc::channel(1);
+        let task = ScriptedTask { activations, change: Arc::default() };
+        system.env().task_supervisor.arm_panic("t");
+        system.env().start_task(SPEC, move || task.clone());
+        let active = next.recv().await.unwrap();
+        let query = InspectionQuery::Inspect { actor: actor_name("t") };
+        let InspectionReply::Inspect { report } = system.query(query).await else { panic!() };
+        assert_eq!(report.row.restarts, 1);
+        active.send(Ok(Next::Stop)).unwrap();
+    });
+}
