@@ -8,7 +8,7 @@ use kactor_protocol::{ActorName, Timestamp};
 
 use crate::cell::ActorCell;
 use crate::env::Env;
-use crate::message::{current_scope, truncate_utf8};
+use crate::message::truncate_utf8;
 use crate::system::ActorSystem;
 
 /// Errors are reported after this long without a success. An election or a restart of another host takes less.
@@ -257,17 +257,9 @@ impl Env {
         tokio::select! {
             biased;
             output = &mut work => return output,
-            () = self.sleep(STABLE_AFTER) => self.report_result(Ok(())),
+            () = self.sleep(STABLE_AFTER) => crate::report::success(),
         }
         work.await
-    }
-
-    /// Records a result of the calling actor's work. A `Task` returns its result instead.
-    pub fn report_result(&self, result: Result<(), String>) {
-        let actor = current_scope().and_then(|it| it.actor);
-        if let Some(cell) = actor.and_then(|it| self.task_supervisor.current()?.entry(&it)) {
-            cell.record_result(result.err().as_slice(), Duration::ZERO, Persistence::UntilSuccess);
-        }
     }
 }
 

@@ -42,6 +42,13 @@ pub fn attempt(what: &str, cause: Option<impl Display>) {
     });
 }
 
+/// Like `attempt`, and logs each new error.
+pub fn result(result: Result<(), String>) {
+    with_actor(|cell| {
+        cell.record_result(result.err().as_slice(), Duration::ZERO, Persistence::UntilSuccess);
+    });
+}
+
 /// Records and logs a failure of work that comes on demand. `kactor status` reports it only while it repeats, because
 /// an idle loop has no success that would end it.
 pub fn failure(message: impl Display) {

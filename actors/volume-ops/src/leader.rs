@@ -124,7 +124,7 @@ impl Task for LeaderTask {
         let Some(epoch) = leadership.current().local_epoch else { return Ok(Next::OnChange) };
         let fence = Fence { store: store_id.clone(), epoch: epoch.0 };
         let coordinator = Coordinator::new(api.clone(), hosts.clone(), Some(fence));
-        api.env().report_result(Ok(()));
+        report::success();
         let epoch_end = async {
             while leadership.changed().await?.local_epoch == Some(epoch) {}
             Some(Next::After(Duration::ZERO))
@@ -297,7 +297,7 @@ impl Coordinator {
         let result = errors.first_key_value().map_or(Ok(()), |(name, error)| {
             Err(format!("failed to move, clone or check volume {name}: {error}"))
         });
-        self.client.api.env().report_result(result);
+        report::result(result);
     }
 
     async fn attempt<T>(&self, name: &str, mut work: BoxFuture<'_, T>) -> T {

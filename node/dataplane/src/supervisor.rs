@@ -143,7 +143,7 @@ impl Supervisor {
                 error_chain(&error),
                 self.paths.log_file().display()
             );
-            self.env.report_result(Err(problem.clone()));
+            report::result(Err(problem.clone()));
             report::waits_for("the next restart");
             // A restart that succeeds at once is not worth a Node condition.
             if is_start_failure {

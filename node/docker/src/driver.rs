@@ -130,7 +130,7 @@ impl DockerDriver {
             report::waits_for("an event from dockerd");
             loop {
                 let result = watcher.env.report_success_once_stable(watcher.watch_events()).await;
-                watcher.env.report_result(result.map_err(|it| it.to_string()));
+                report::result(result.map_err(|it| it.to_string()));
                 watcher.env.sleep(RESUBSCRIBE_DELAY).await;
             }
         });

@@ -156,9 +156,9 @@ impl LogCopier {
                 // The container had exited before this attempt began, so the log is complete.
                 CopyOutcome::EndOfStream if exited == Some(true) => return,
                 CopyOutcome::EndOfStream if self.has_exited().await == Some(true) => continue,
-                CopyOutcome::EndOfStream => env.report_result(Ok(())),
+                CopyOutcome::EndOfStream => report::success(),
                 CopyOutcome::Failed(reason) if self.has_exited().await.is_some() => {
-                    env.report_result(Err(format!("failed to copy the container's log: {reason}")));
+                    report::result(Err(format!("failed to copy the container's log: {reason}")));
                 }
                 // That dockerd is down is one problem, not one for each container.
                 CopyOutcome::Failed(reason) => report::error("failed to reach dockerd", reason),
@@ -176,7 +176,7 @@ impl LogCopier {
                 Ok(Err(_)) => {} // Another kactor process is copying this log. Take over when that process exits.
                 Err(error) => {
                     let path = self.lock_path.display();
-                    self.env.report_result(Err(format!("failed to open {path}: {error}")));
+                    report::result(Err(format!("failed to open {path}: {error}")));
                     // A rotation request is dropped, so that its sender rotates the file itself.
                     if matches!(
                         self.rotations.try_recv(),

@@ -177,8 +177,8 @@ impl OwnerActor {
                 let mut agenda = host.agenda.lock();
                 agenda.finish(work, result, host.env.monotonic());
                 match agenda.first_error() {
-                    None => host.env.report_result(Ok(())),
-                    Some(error) if has_failed => host.env.report_result(Err(error)),
+                    None => kactor_runtime::report::success(),
+                    Some(error) if has_failed => kactor_runtime::report::result(Err(error)),
                     Some(_) => {}
                 }
                 host.agenda_changed.notify_one();

@@ -18,7 +18,7 @@ use kactor_protocol::work::QueueStatus;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::work::ActorWork;
-use kactor_runtime::{ActorStartError, LocalTaskSet, current_trace};
+use kactor_runtime::{ActorStartError, LocalTaskSet, current_trace, report};
 use parking_lot::Mutex;
 
 use super::certificate_requests::CertificateRequests;
@@ -134,7 +134,7 @@ impl IssuerActor {
         if let Some(run) = self.run.take() {
             ctx.cancel_future(run.driver);
         }
-        let Some(epoch) = epoch else { return self.config.system.env().report_result(Ok(())) };
+        let Some(epoch) = epoch else { return report::success() };
         let steps = LocalTaskSet::default();
         self.run = Some(IssuerRun {
             id: self.config.system.env().random_u64(),
@@ -173,7 +173,7 @@ impl IssuerActor {
         }
         let problem = run.issuer.problem();
         if problem.is_none() || problem != run.reported_problem {
-            env.report_result(problem.clone().map_or(Ok(()), Err));
+            report::result(problem.clone().map_or(Ok(()), Err));
             run.reported_problem = problem;
         }
         if let Some(delay) = plan.delay {

@@ -35,7 +35,7 @@ impl NodeNetwork {
             let problem = sockets.as_ref().err().map(|it| ErrorChain(it).to_string());
             network.problems.set(NetworkComponent::Dns, problem);
             let sockets = sockets.map_err(TaskError::context("failed to start cluster DNS"))?;
-            network.env.report_result(Ok(()));
+            report::success();
             network.dns_server.serve(&sockets).await;
             Ok(Next::Stop)
         });
