@@ -253,7 +253,7 @@ fn outage_ends_when_the_ca_refuses_the_only_name() {
             test.sleep(120).await;
             assert_eq!(test.system().failing_actors().len(), n_failing, "{kind}");
         }
-        assert!(test.inspect().await.contains("lastSuccess"));
+        assert!(test.inspect().await.contains(r#"lastSuccess\":\""#));
     });
 }
 

@@ -45,9 +45,13 @@ fn is_listed(name: &str) -> bool {
     patterns.any(|it| it.strip_suffix('*').map_or(it == name, |it| name.starts_with(it)))
 }
 
-/// Whether `kactor inspect` shows more than the actor's description.
+/// Whether `kactor inspect` shows the actor's results, and more than those and its description.
 fn explains_itself(kind: &str, state: &str) -> bool {
-    let state: serde_json::Value = serde_json::from_str(state).unwrap();
+    let mut state: serde_json::Value = serde_json::from_str(state).unwrap();
+    let fields = state.as_object_mut().unwrap();
+    if fields.remove("results").is_none() || fields.is_empty() {
+        return false;
+    }
     let shown = match kind {
         "Pump" => &state["state"],
         "Task" => &state["phase"],

@@ -4,6 +4,10 @@
 //! depend on the numbers. Repeated lines are dropped, because how often actors repeat a trace event depends on
 //! scheduling.
 
+/// These are null until an actor's first success or error.
+const RESULT_FIELDS: [&str; 3] = [r#""lastSuccess":"#, r#""lastError":"#, r#""lastErrorAt":"#];
+const COLUMNS_BEFORE_LAST_ERROR: usize = 8;
+
 /// `names` maps generated object names to their placeholders.
 pub fn normalize(text: &str, names: &[(String, String)]) -> String {
     let mut text = text.to_owned();
@@ -11,9 +15,19 @@ pub fn normalize(text: &str, names: &[(String, String)]) -> String {
         text = text.replace(name, placeholder);
     }
     let mut lines: Vec<String> = Vec::new();
+    let mut is_actor_table = false;
     for line in text.lines() {
         let indent = line.len() - line.trim_start().len();
-        let words: Vec<String> = line.split_whitespace().map(normalize_word).collect();
+        let mut words: Vec<String> = line.split_whitespace().map(normalize_word).collect();
+        if words.first().is_some_and(|it| RESULT_FIELDS.contains(&it.as_str())) {
+            words.truncate(1);
+            words.push("ANY".to_owned());
+        }
+        is_actor_table &= !line.starts_with("> ") && words.len() >= COLUMNS_BEFORE_LAST_ERROR;
+        if is_actor_table {
+            words.truncate(COLUMNS_BEFORE_LAST_ERROR);
+        }
+        is_actor_table |= line.trim_end().ends_with("LAST-ERROR");
         let line = format!("{}{}", &line[..indent], join(&words));
         if line.starts_with("> ") || line.is_empty() || !is_repeated_line(&lines, &line) {
             lines.push(line);
@@ -93,4 +107,13 @@ fn replaces_variable_parts_and_keeps_the_rest() {
     let expected =
         "> why pod/web-HASH-POD\nAT WHO\nTIME api (revision N)\n  IP SIZE; N/N DURATION HEX, HEX\n";
     assert_eq!(normalize(text, &names), expected);
+}
+
+#[test]
+fn output_is_the_same_before_and_after_the_first_result() {
+    let output = |error: &str, time: &str| {
+        let row = format!("store Store Running Raft 0/9 1 1 0 {error}");
+        normalize(&format!("ACTOR LAST-ERROR\n{row}\n\"lastSuccess\": {time},\n"), &[])
+    };
+    assert_eq!(output("", "null"), output("no leader", "\"2026-11-21T15:27:17Z\""));
 }
