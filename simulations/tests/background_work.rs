@@ -145,3 +145,20 @@ fn hosts_follow_the_backup_flags_of_another_until_a_restore() {
         assert_eq!(bucket.lock().objects, before);
     });
 }
+
+#[test]
+fn worker_without_a_session_is_failing_until_the_control_host_returns() {
+    SimWorld::run(4, |world| async move {
+        let cluster = SimCluster::start(world.clone(), &SimClusterSpec::new(1, 1)).await.unwrap();
+        let (leader, worker) =
+            (cluster.leader().unwrap(), cluster.worker_hosts()[0].system().unwrap());
+        leader.kill().await;
+        let is_failing = || worker.failing_actors().iter().any(|it| it.actor.as_str() == "uplink");
+        world.sleep(Duration::from_secs(50)).await;
+        assert!(!is_failing());
+        world.sleep(Duration::from_secs(60)).await;
+        assert!(is_failing());
+        leader.restart().await;
+        cluster.wait_until("nothing fails", || worker.failing_actors().is_empty()).await.unwrap();
+    });
+}

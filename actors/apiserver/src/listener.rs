@@ -239,7 +239,9 @@ impl Acceptor {
         let socket = match socket {
             Ok(socket) => socket,
             Err(error) => {
-                tracing::error!(%error, "failed to register the listening socket with the event loop");
+                report::result(Err(format!("failed to register the listening socket: {error}")));
+                let mut draining = self.draining.clone();
+                let _ = draining.wait_for(|it| *it != DrainState::Serving).await;
                 return;
             }
         };

@@ -137,7 +137,7 @@ impl AnnounceActor {
                 self.last_failure = Some(reason)
             }
         }
-        report::outcome("failed to announce this host", self.last_failure.as_ref());
+        report::attempt("failed to announce this host", self.last_failure.as_ref());
     }
 }
 

@@ -89,12 +89,12 @@ impl HostsActor {
         let env = self.env().clone();
         let result = async move {
             let result = write_own_record(&records, &local).await;
+            report::attempt("failed to write this host's record", result.as_ref().err());
             env.sleep(if result.is_ok() { POLL_INTERVAL } else { RETRY_DELAY }).await;
             result
         };
         ctx.spawn(result.into_actor(self).map(|result, actor, ctx| {
             actor.last_failure = result.err().map(|it| it.to_string());
-            report::outcome("failed to write this host's record", actor.last_failure.as_ref());
             actor.update_own_record(ctx);
         }));
     }

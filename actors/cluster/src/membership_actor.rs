@@ -121,7 +121,7 @@ impl MembershipActor {
             MembershipOutcome::Failed(change, error) => {
                 let error = ErrorChain(&error).to_string();
                 tracing::warn!(%change, error, "failed to change Raft membership; will retry");
-                report::error("failed to change Raft membership", &error);
+                report::attempt("failed to change Raft membership", Some(&error));
                 self.last_failure = Some(format!("{change}: {error}"));
                 RETRY_DELAY
             }

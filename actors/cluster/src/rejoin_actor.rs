@@ -123,7 +123,7 @@ impl RejoinActor {
                 }
             };
             (actor.hooks.on_failure)(failure.as_deref());
-            report::outcome("failed to rejoin", failure.as_ref());
+            report::attempt("failed to rejoin", failure.as_ref());
             actor.last_failure = failure;
             actor.poll_peers(ctx);
         }));

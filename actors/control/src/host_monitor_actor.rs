@@ -170,7 +170,7 @@ impl HostMonitorActor {
             key.and_then(|it| cache.nodes().get(&it)).is_some_and(|it| it.is_kactor_host())
         });
         if verdicts.is_empty() {
-            return;
+            return report::success();
         }
         let mut requests = Vec::new();
         for (host, is_suspected) in verdicts {
@@ -191,10 +191,11 @@ impl HostMonitorActor {
         let api = self.context.api.clone();
         let write = async move {
             let error = api.merge_patch_batch(&requests).await.into_iter().find_map(Result::err);
-            report::outcome("failed to record the suspected hosts", error.as_ref());
             if let Some(status) = error {
-                tracing::warn!(%status, "failed to record which hosts are suspected to be down; will retry");
+                report::failure(format_args!("failed to record the suspected hosts: {status}"));
                 api.env().sleep(RETRY_DELAY).await;
+            } else {
+                report::success();
             }
         };
         self.is_writing = true;

@@ -27,11 +27,12 @@ use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::quarantine::{EVENT_REASON, ObjectId};
 use kactor_runtime::work::{ActorWork, WindowMeter, clip};
-use kactor_runtime::{current_trace, with_trace};
+use kactor_runtime::{current_trace, report, with_trace};
 use parking_lot::Mutex;
 
 use crate::certificate_requests::SignFn;
 use crate::controller::{Controller, ReconcileContext};
+use crate::failing_keys::{FailingKeys, ReconcileEnd};
 use crate::plan::{EventSeverity, ObjectEvent, Observations, Plan, RequestVerb};
 use crate::plan_messages::{PlanFinished, PlannedReconcile, SendPlan};
 use crate::queue_metrics::{QueueRecorder, WorkQueueMetrics};
@@ -172,6 +173,7 @@ pub(crate) struct ControllerActor {
     in_flight_bytes: usize,
     n_reconciles: u64,
     n_panics: u64,
+    failing_keys: FailingKeys,
     n_rejected: u64,
     last_plan: String,
     last_panic: Option<String>,
@@ -201,6 +203,7 @@ impl ControllerActor {
             in_flight_bytes: 0,
             n_reconciles: 0,
             n_panics: 0,
+            failing_keys: FailingKeys::default(),
             n_rejected: 0,
             last_plan: String::new(),
             last_panic: None,
@@ -317,6 +320,7 @@ impl ControllerActor {
                 self.last_panic = Some(format!("{key}: {panic}"));
                 self.context.system.record_trace_event(key.to_string(), panic.to_string());
                 let error = panic.to_string();
+                self.report_end(&key, ReconcileEnd::Failed, Some(&error));
                 self.record_decision((&key, &Plan::new()), started_at, None, Some(&error));
                 self.finish_key(&key, started_at, ReconcileResult::Failed);
                 return;
@@ -330,6 +334,7 @@ impl ControllerActor {
             if !plan.events.is_empty() {
                 self.record_decision((&key, &plan), started_at, None, None);
             }
+            self.report_end(&key, ReconcileEnd::NoWrites, None);
             let result = self.next_reconcile(&plan, ReconcileResult::Done);
             self.finish_key(&key, started_at, result);
             return;
@@ -396,6 +401,7 @@ impl ControllerActor {
         let (key, plan, started_at) = (&reconcile.key, &reconcile.plan, reconcile.started_at);
         let mut result = ReconcileResult::Done;
         let (mut has_reads, mut first_error) = (false, None);
+        let mut server_error = None;
         for (index, outcome) in &results.outcomes {
             let request = &plan.requests[*index];
             has_reads |= outcome.verb == RequestVerb::Get;
@@ -407,6 +413,11 @@ impl ControllerActor {
                     result = ReconcileResult::Failed;
                     let error = redacted_error(&request.key, failure);
                     first_error.get_or_insert(error);
+                    match failure.code {
+                        404 | 409 => {} // The cache was behind.
+                        500.. => server_error = Some(error),
+                        _ => report::error("a write was rejected", error),
+                    }
                     let text = format!("{request} failed: {error}");
                     self.context.system.record_trace_event(key.to_string(), text);
                     if let Some(event) = &request.failure_event {
@@ -416,6 +427,13 @@ impl ControllerActor {
                 }
             }
         }
+        let end = match (server_error, first_error) {
+            (Some(_), _) => ReconcileEnd::Failed,
+            (None, Some(_)) => ReconcileEnd::Rejected,
+            (None, None) if has_reads => ReconcileEnd::NoWrites,
+            (None, None) => ReconcileEnd::Written,
+        };
+        self.report_end(key, end, server_error);
         self.record_decision((key, plan), started_at, slow_wait, first_error);
         let outcomes = results.outcomes.into_iter().map(|it| it.1).collect();
         self.observations.insert(
@@ -434,6 +452,17 @@ impl ControllerActor {
         self.finish_key(key, started_at, result);
         if !self.queue.contains(key) && self.context.cache.snapshot().meta(key).is_none() {
             self.observations.remove(key); // this plan deleted the object, so no reconcile will read the observations
+        }
+    }
+
+    fn report_end(&mut self, key: &Key, end: ReconcileEnd, error: Option<&str>) {
+        let was_failing = self.failing_keys.is_controller_failing();
+        self.failing_keys.record(key, end);
+        match (self.failing_keys.is_controller_failing(), error) {
+            (true, Some(_)) => report::attempt("failed to reconcile several objects", error),
+            (false, Some(error)) => report::error("failed to reconcile an object", error),
+            (false, None) if was_failing || end != ReconcileEnd::Rejected => report::success(),
+            (_, None) => {}
         }
     }
 
@@ -514,6 +543,8 @@ impl Handler<Tell<LeadershipChanged>> for ControllerActor {
     fn handle(&mut self, tell: Tell<LeadershipChanged>, _: &mut Context<Self>) {
         self.leader_epoch = tell.body.into_epoch();
         self.generation += 1;
+        self.failing_keys = FailingKeys::default();
+        report::success(); // Ends the failures of the work that is dropped here.
         self.queue = WorkQueue::default();
         self.metrics.set_depth(0);
         self.traces.clear();

@@ -34,6 +34,8 @@ pub mod endpoint_mirroring;
 pub mod endpoints;
 pub mod endpointslice;
 pub mod ephemeral_volume;
+#[cfg(feature = "shell")]
+mod failing_keys;
 mod finalizers;
 pub mod flow_schemas;
 pub mod garbage_collector;

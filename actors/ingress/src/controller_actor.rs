@@ -14,9 +14,9 @@ use kactor_cache::reflector::{ChangeBatch, WakeFilter};
 use kactor_cache::watches::Watches;
 use kactor_json::{Value, json};
 use kactor_protocol::{ActorName, TraceId};
-use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::{ActorStartError, report};
 
 use crate::acme::{AcmeNetwork, IssuerConfig, IssuerHandle};
 use crate::acme_requests::worker_addresses;
@@ -218,12 +218,15 @@ impl IngressActor {
                     actor.is_writing = true;
                     actor.requests.send(trace.unwrap_or(TraceId::NONE), writes);
                 }
-                None => actor.finish_reconcile(ctx),
+                None => actor.finish_reconcile(None, ctx),
             }
         }));
     }
 
-    fn finish_reconcile(&mut self, ctx: &mut Context<Self>) {
+    fn finish_reconcile(&mut self, failure: Option<String>, ctx: &mut Context<Self>) {
+        // An inactive controller does not retry, so nothing would end its failure.
+        let failure = failure.filter(|_| self.controller().is_active());
+        report::attempt("failed to update Ingresses and Gateways", failure);
         if self.controller().is_loaded() {
             self.config.problems.set(FAILURE_SOURCE, None);
         }
@@ -309,8 +312,9 @@ impl Handler<Tell<Batch<WritesFinished>>> for IngressActor {
 
     fn handle(&mut self, tell: Tell<Batch<WritesFinished>>, ctx: &mut Context<Self>) {
         for outcome in self.requests.receive(tell.body) {
+            let failure = outcome.item.failure();
             self.controller().record_outcome(outcome.item);
-            self.finish_reconcile(ctx);
+            self.finish_reconcile(failure, ctx);
         }
     }
 }

@@ -164,8 +164,8 @@ impl AcceptLoop {
         let socket = match socket {
             Ok(socket) => socket,
             Err(error) => {
-                tracing::error!(%error, "failed to register the ingress listener with the event loop");
-                return;
+                report::result(Err(format!("failed to register the listening socket: {error}")));
+                return self.wait_for(DrainState::Lingering).await;
             }
         };
         report::waits_for("a connection");

@@ -42,6 +42,18 @@ pub(crate) struct WritesFinished {
     pub status_errors: Vec<(Key, Status)>,
 }
 
+impl WritesFinished {
+    /// Why no write succeeded, unless a single object or a rejection explains it.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let errors = || self.status_errors.iter().map(|it| &it.1);
+        let n_rejected = errors().filter(|it| it.code < 500).count();
+        (self.n_succeeded == 0 && self.n_planned > n_rejected + 1).then(|| {
+            let cause = errors().find(|it| it.code >= 500);
+            cause.map_or_else(|| "each write failed or timed out".to_owned(), Status::to_string)
+        })
+    }
+}
+
 impl SendWrites {
     /// Updates `outcome` at each step, because the timeout can cancel this future.
     async fn write_all(self, trace: TraceId, outcome: &mut WritesFinished) {

@@ -164,6 +164,8 @@ struct SchedulerActor {
     finished: WindowMeter,
     n_bound: u64,
     n_conflicts: u64,
+    /// The pod of the last binding, if that failed. The failures of a single pod are not the scheduler's.
+    last_unbound: Option<Key>,
 }
 
 impl SchedulerActor {
@@ -189,6 +191,7 @@ impl SchedulerActor {
             finished: WindowMeter::default(),
             n_bound: 0,
             n_conflicts: 0,
+            last_unbound: None,
         }
     }
 
@@ -421,9 +424,18 @@ impl SchedulerActor {
         error: String,
     ) {
         match outcome {
-            BindOutcome::Bound => self.n_bound += 1,
+            BindOutcome::Bound => {
+                self.n_bound += 1;
+                self.last_unbound = None;
+                report::success();
+            }
             BindOutcome::Conflict { .. } => self.n_conflicts += 1,
             BindOutcome::Failed => {
+                let previous = self.last_unbound.replace(request.pod.clone());
+                if previous.is_some_and(|it| it != request.pod) {
+                    report::failure("failed to bind several pods; see `kactor queue scheduler`");
+                }
+                report::error("failed to bind a pod", &error);
                 self.record_attempt(&request.pod, AttemptResult::Error, started_at)
             }
         }

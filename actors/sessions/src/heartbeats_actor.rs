@@ -75,9 +75,13 @@ impl HeartbeatsActor {
         let reschedule = |ctx: &mut Context<Self>| {
             ctx.run_later(FORWARD_INTERVAL, Self::forward);
         };
-        let Some(leader) = self.leader() else { return reschedule(ctx) };
+        let Some(leader) = self.leader() else {
+            report::success();
+            return reschedule(ctx);
+        };
         let pending = self.heartbeats.take_unforwarded(NODES_PER_HEARTBEATS_MAX);
         if pending.is_empty() {
+            report::success();
             return reschedule(ctx);
         }
         let now = self.system.env().monotonic();
@@ -90,7 +94,7 @@ impl HeartbeatsActor {
             self.system.deadline(FORWARD_TIMEOUT),
         );
         ctx.spawn(request.into_actor(self).map(move |reply, actor, ctx| {
-            report::outcome("failed to forward heartbeats", reply.as_ref().err());
+            report::attempt("failed to forward heartbeats", reply.as_ref().err());
             match reply {
                 Ok(()) => actor.n_forwarded += pending.len() as u64,
                 Err(rejection) => {

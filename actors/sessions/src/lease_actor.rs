@@ -70,7 +70,13 @@ impl LeaseActor {
         }
         self.n_rounds += u64::from(n_nodes > 0);
         self.n_renewed += (n_nodes - errors.len()) as u64;
-        report::outcome("failed to renew a Lease", errors.last());
+        if let Some(error) = errors.last() {
+            report::error("failed to renew a Lease", error);
+        }
+        report::attempt(
+            "failed to renew any Lease",
+            errors.last().filter(|_| errors.len() == n_nodes),
+        );
         self.last_error = errors.into_iter().next_back().or(self.last_error.take());
     }
 }

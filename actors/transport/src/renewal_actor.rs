@@ -140,6 +140,7 @@ impl RenewalActor {
         let is_stale = self.config.kubelet.as_ref().is_some_and(|it| (it.is_stale)());
         if !is_due(self.system.env().wall(), self.validity) && self.is_saved && !is_stale {
             (self.n_failed, self.last_error) = (0, None);
+            report::success();
             return self.schedule_check(ctx);
         }
         let (system, csr) = (self.system.clone(), self.config.csr.clone());
@@ -158,7 +159,7 @@ impl RenewalActor {
                 tracing::warn!(error = %ErrorChain(error), not_after = %not_after.rfc3339(), "failed to renew this host's certificate; will retry");
             }
             actor.last_error = installed.err().map(|it| ErrorChain(&it).to_string());
-            report::outcome("failed to renew the certificate", actor.last_error.as_ref());
+            report::attempt("failed to renew the certificate", actor.last_error.as_ref());
             actor.n_failed = if actor.last_error.is_some() { actor.n_failed + 1 } else { 0 };
             actor.schedule_check(ctx);
         }));

@@ -219,7 +219,7 @@ impl AgentActor {
                 if actor.registration_error.as_ref() != Some(&reason) {
                     tracing::warn!(reason, "failed to register the node; will retry");
                 }
-                report::error("failed to register the node", &reason);
+                report::attempt("failed to register the node", Some(&reason));
                 actor.registration_error = Some(reason);
                 ctx.run_later(RETRY_DELAY, |actor, ctx| actor.register(ctx));
             }

@@ -137,7 +137,8 @@ impl ProxyInner {
         let listener = match listener {
             Ok(it) => it,
             Err(error) => {
-                return tracing::error!(%error, "failed to register the listener; the API proxy is not running on this host");
+                report::result(Err(format!("failed to register the listening socket: {error}")));
+                return std::future::pending().await; // `status` reports only a running actor.
             }
         };
         report::waits_for("a connection");

@@ -43,6 +43,9 @@ pub async fn run_maintenance_loop(store: Store, policy: CompactionPolicy) {
 async fn maintain(store: &Store, policy: &CompactionPolicy) -> Duration {
     // `local_epoch` is set only while this replica is the leader.
     let is_leader = store.leadership().current().local_epoch.is_some();
+    if !is_leader {
+        report::success();
+    }
     let has_backlog = is_leader && run_maintenance(store, policy).await == EXPIRY_BATCH_LEN_MAX;
     if has_backlog { BACKLOG_DELAY } else { time_until_next_run(store) }
 }
@@ -62,12 +65,17 @@ async fn run_maintenance(store: &Store, policy: &CompactionPolicy) -> usize {
     let deletions = expired.into_iter().map(|it| store.propose(it, deadline));
     let results = futures::future::join_all(deletions).await;
     let compact_revision = store.shared_state().read().plan_compaction(policy, now);
+    let n_deleted = results.iter().filter(|it| it.is_ok()).count();
     let expiry_error = results.iter().find_map(|it| it.as_ref().err());
-    report::outcome("failed to delete an expired object", expiry_error);
     if let Some(revision) = compact_revision
         && let Err(error) = store.submit(Command::Compact { now, revision }, deadline).await
     {
-        report::error("failed to compact the history", error);
+        report::attempt("failed to compact the history", Some(error));
+    } else {
+        report::attempt(
+            "failed to delete expired objects",
+            expiry_error.filter(|_| n_deleted == 0),
+        );
     }
-    results.iter().filter(|it| it.is_ok()).count()
+    n_deleted
 }

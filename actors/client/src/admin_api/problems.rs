@@ -100,6 +100,10 @@ impl Problems {
         self.0.iter().any(|it| it.kind == *kind)
     }
 
+    pub fn mentions(&self, text: &str) -> bool {
+        self.0.iter().any(|it| it.message.contains(text))
+    }
+
     pub fn into_vec(self) -> Vec<Problem> {
         self.0
     }

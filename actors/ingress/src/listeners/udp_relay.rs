@@ -71,17 +71,17 @@ impl UdpRelay {
             }))
         });
         let spec = TaskSpec::new("ingress/udp", EXECUTOR, "relays datagrams").instance(address);
-        env.start_pump(spec, async move || relay_until(&relay, address, &task_stopped).await);
+        env.start_pump(spec, async move || relay_until(&relay, &task_stopped).await);
         Ok(Self { stopped })
     }
 }
 
-async fn relay_until(relay: &io::Result<Arc<Relay>>, address: SocketAddr, stopped: &Notify) {
+async fn relay_until(relay: &io::Result<Arc<Relay>>, stopped: &Notify) {
     let relay = match relay {
         Ok(relay) => relay,
         Err(error) => {
-            tracing::error!(%address, %error, "failed to register a UDP listener with the event loop");
-            return;
+            report::result(Err(format!("failed to register the listening socket: {error}")));
+            return stopped.notified().await;
         }
     };
     tokio::select! {

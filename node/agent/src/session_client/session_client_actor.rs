@@ -187,7 +187,10 @@ impl SessionClientActor {
             }
         }
         self.is_unhealthy = false; // If no other host is serving, the current one is as good as any.
-        let Some((host, opened)) = granted else { return };
+        let Some((host, opened)) = granted else {
+            let cause = self.last_error.as_deref().unwrap_or("no control host is known");
+            return report::attempt("failed to open a session", Some(cause));
+        };
         report::success();
         if previous == Some((host.clone(), opened.session)) {
             return;

@@ -104,12 +104,6 @@ impl NodeNetwork {
         }
     }
 
-    fn renew_announced(&self) {
-        if let Err(error) = announced::renew(&self.names) {
-            report::warn("failed to renew load balancer addresses", ErrorChain(&error));
-        }
-    }
-
     pub(super) fn start_health_check_servers(self: &Arc<Self>) {
         let network = self.clone();
         self.env.start_task(HEALTH_PORTS, move || HealthPorts {
@@ -137,7 +131,12 @@ impl NodeNetwork {
         let mut connections: VecDeque<TaskHandle> = VecDeque::new();
         loop {
             let accepted = listener.accept().await;
-            report::outcome("failed to accept a connection", accepted.as_ref().err());
+            match &accepted {
+                Ok(_) => report::success(),
+                Err(error) => {
+                    report::failure(format_args!("failed to accept a connection: {error}"))
+                }
+            }
             let Ok((stream, _)) = accepted else {
                 // Most likely out of file descriptors. Wait for other connections to close.
                 self.env.sleep(Duration::from_millis(100)).await;
@@ -265,7 +264,8 @@ impl Task for Announcer {
         match desired {
             // Keep the addresses of an earlier run, which may still be needed.
             None if is_due => {
-                self.network.renew_announced();
+                let failed = TaskError::context("failed to renew load balancer addresses");
+                announced::renew(&self.network.names).map_err(failed)?;
                 self.resync_at = now + RESYNC_INTERVAL;
             }
             Some(desired) if is_due || self.assigned.as_ref() != Some(&desired) => {
