@@ -1,16 +1,20 @@
 //! Runs the cluster DNS server in its child process, from the moment that it has sockets and a zone.
 
-use std::io;
 use std::os::fd::OwnedFd;
-use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 
 use anyhow::Context;
 use futures::FutureExt;
 use kactor_network::dns::source_objects::{ZoneSnapshot, ZoneUpdate};
 use kactor_network::dns::standalone::{SharedDnsSockets, StandaloneDns};
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::report;
+use kactor_runtime::task::TaskSpec;
 use kactor_text::format::error_chain;
 use tokio::sync::oneshot;
+
+const PUMP: TaskSpec = TaskSpec::new("dataplane-child/dns", Executor::Node, "serves cluster DNS");
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub struct DnsChild {
     env: Env,
@@ -69,22 +73,25 @@ impl DnsChild {
         let sockets = self.sockets.as_ref().context("cluster DNS has no sockets")?.try_clone()?;
         let dns = self.dns.insert(StandaloneDns::new(&self.env, zone)?);
         let (server, address) = (dns.server().clone(), dns.listen_address());
-        let ((stop, stopped), (finish, finished)) = (oneshot::channel(), oneshot::channel());
-        let serve = async move {
-            server.serve_until(&sockets.register()?, stopped.map(drop)).await;
-            io::Result::Ok(())
-        };
-        self.env.spawn(Executor::Node, async move {
-            match AssertUnwindSafe(serve).catch_unwind().await {
-                Ok(Ok(())) => {
-                    let _ = finish.send(()); // Nothing waits for a server that was replaced.
-                    return;
+        let ((stop, stopped), (finish, finished)) =
+            (oneshot::channel::<()>(), oneshot::channel::<()>());
+        let (env, stopped, mut finish) = (self.env.clone(), stopped.shared(), Some(finish));
+        self.env.start_pump(PUMP, async move || {
+            report::waits_for("a query");
+            while stopped.clone().now_or_never().is_none() {
+                match sockets.try_clone().and_then(SharedDnsSockets::register) {
+                    Ok(sockets) => {
+                        report::success();
+                        server.serve_until(&sockets, stopped.clone().map(drop)).await;
+                        break;
+                    }
+                    Err(error) => {
+                        report::result(Err(format!("failed to register the DNS sockets: {error}")));
+                        env.sleep(RETRY_DELAY).await;
+                    }
                 }
-                Ok(Err(error)) => tracing::error!(%error, "failed to register the DNS sockets"),
-                Err(_) => tracing::error!("the DNS server panicked"),
             }
-            // Exit so that the parent restarts this process. Otherwise the sockets would stay open but unserved.
-            std::process::exit(1);
+            drop(finish.take());
         });
         self.task = Some(ServerTask { _stop: stop, finished });
         tracing::info!(%address, "cluster DNS is listening");
@@ -100,5 +107,40 @@ impl DnsChild {
                 let _ = finished.await;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+
+    use kactor_network::dns::source_objects::ZoneSettings;
+    use kactor_runtime::env::HostRuntime;
+
+    use super::*;
+
+    #[test]
+    fn server_answers_after_a_panic() {
+        const QUERY: &[u8] = b"ID\0\0\0\x01\0\0\0\0\0\0\x01a\x01b\x03svc\x04test\0\0\x01\0\x01";
+        let runtime = HostRuntime::start();
+        let sockets = SharedDnsSockets::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let client = UdpSocket::bind("127.0.0.1:0").unwrap();
+        client.connect(sockets.udp.local_addr().unwrap()).unwrap();
+        client.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
+        let mut child = DnsChild::new(runtime.env());
+        child.set_sockets(vec![sockets.udp.into(), sockets.tcp.into()]);
+        let settings = ZoneSettings {
+            domain: "test".to_owned(),
+            service_cidr: "10.96.0.0/16".to_owned(),
+            service_cidr6: None,
+        };
+        child.start(ZoneSnapshot { settings, objects: Default::default() }).unwrap();
+
+        runtime.block_on(runtime.env().panic_actors("dataplane-child/dns")).unwrap();
+        client.send(QUERY).unwrap();
+        let mut answer = [0; 512];
+        let len = client.recv(&mut answer).unwrap();
+        assert!(answer[..len].starts_with(b"ID"));
+        runtime.block_on(child.shut_down()).unwrap();
     }
 }
