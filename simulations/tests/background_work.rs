@@ -5,7 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::Method;
 use kactor_cluster::failure_reports_actor::remote_failures;
+use kactor_controllers::load_balancer::{FIELD_MANAGER, OWNER_ANNOTATION, POOL_ANNOTATION};
+use kactor_json::json;
 use kactor_protocol::ActorName;
 use kactor_protocol::inspection::{ActorReport, InspectionQuery, InspectionReply, ROWS_MAX};
 use kactor_runtime::ActorSystem;
@@ -15,7 +18,7 @@ use kactor_simulations::{SimCluster, SimClusterSpec, SimWorld};
 use kactor_snapshots::settings::BackupSetting;
 use kactor_volume_ops::settings::SETTINGS_ANNOTATION;
 
-use crate::full_cluster::{deployment, n_available};
+use crate::full_cluster::{deployment, n_available, request_leader};
 
 async fn inspect(system: &ActorSystem, actor: &ActorName) -> ActorReport {
     match system.query(InspectionQuery::Inspect { actor: actor.clone() }).await {
@@ -121,6 +124,7 @@ fn hosts_follow_the_backup_flags_of_another_until_a_restore() {
         for n_flags in [3, 2] {
             flags.lock().insert("c2".to_owned(), given[..n_flags].to_vec());
             c2.kill().await;
+            c2.host().env().task_supervisor.arm_panic("backup-settings");
             c2.restart().await;
             bucket.lock().objects.clear();
             let suffix = if n_flags == 3 { ".age" } else { ".snapshot" };
@@ -130,6 +134,7 @@ fn hosts_follow_the_backup_flags_of_another_until_a_restore() {
             let uploads =
                 cluster.wait_until("both upload", || has_uploaded("-c1-") && has_uploaded("-c2-"));
             uploads.await.unwrap();
+            assert!(!c2.host().env().task_supervisor.disarm_panic("backup-settings"));
             assert!(n_flags == 2 || bucket.lock().objects.keys().all(|it| it.ends_with(suffix)));
         }
         assert!(c1.objects("", "nodes")[0].to_string().contains(SETTINGS_ANNOTATION));
@@ -160,5 +165,74 @@ fn worker_without_a_session_is_failing_until_the_control_host_returns() {
         assert!(is_failing());
         leader.restart().await;
         cluster.wait_until("nothing fails", || worker.failing_actors().is_empty()).await.unwrap();
+    });
+}
+
+/// Restarts the only control host, whose `task` must panic and then do its work.
+async fn restart_with_panic(cluster: &SimCluster, task: &str, is_done: impl Fn() -> bool) {
+    let host = cluster.control_host("c1").unwrap();
+    cluster.world.sleep(Duration::from_secs(5)).await;
+    assert!(!is_done(), "{task} has nothing to do");
+    host.kill().await;
+    host.host().env().task_supervisor.arm_panic(task);
+    host.restart().await;
+    cluster.wait_until("the work is done", || host.is_ready() && is_done()).await.unwrap();
+    assert!(!host.host().env().task_supervisor.disarm_panic(task));
+}
+
+#[test]
+fn load_balancer_tasks_do_their_work_after_a_panic() {
+    const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
+    SimWorld::run(5, |world| async move {
+        let instruments = SimInstruments {
+            load_balancer_pool: Some("elsewhere".to_owned()),
+            ..Default::default()
+        };
+        let cluster =
+            SimCluster::start_with(world.clone(), &SimClusterSpec::new(1, 0), instruments)
+                .await
+                .unwrap();
+        let host = cluster.control_host("c1").unwrap();
+        let namespace = || host.object("", "namespaces", "", "kube-system");
+        let has_pool = || {
+            namespace()
+                .is_some_and(|it| it["metadata"]["annotations"][POOL_ANNOTATION] == "elsewhere")
+        };
+        cluster.wait_until("the pool is stored", has_pool).await.unwrap();
+        let mut cleared = namespace().unwrap();
+        cleared["metadata"]["annotations"] = json!({});
+        let path = "/api/v1/namespaces/kube-system";
+        assert_eq!(request_leader(&cluster, Method::PUT, path, Some(&cleared)).await.code, 200);
+        restart_with_panic(&cluster, "load-balancer-pool", has_pool).await;
+
+        world.sleep(Duration::from_secs(5)).await;
+        let service = json!({
+            "metadata": {"name": "web", "finalizers": [FINALIZER]},
+            "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]},
+        });
+        let path = format!("/api/v1/namespaces/default/services?fieldManager={FIELD_MANAGER}");
+        assert_eq!(request_leader(&cluster, Method::POST, &path, Some(&service)).await.code, 201);
+        // The controller releases a Service that has the record.
+        let is_recorded = || {
+            let service = host.object("", "services", "default", "web").map(|it| it.to_string());
+            service.is_some_and(|it| it.contains(OWNER_ANNOTATION) || !it.contains(FINALIZER))
+        };
+        restart_with_panic(&cluster, "load-balancer-owners", is_recorded).await;
+    });
+}
+
+#[test]
+fn event_expires_after_store_maintenance_has_panicked() {
+    SimWorld::run(6, |world| async move {
+        let spec = SimClusterSpec { consensus: Consensus::Model, ..SimClusterSpec::new(1, 0) };
+        let cluster = SimCluster::start(world.clone(), &spec).await.unwrap();
+        let leader = cluster.leader().unwrap();
+        leader.host().env().panic_actors("store-maintenance").await;
+        let event = json!({"metadata": {"name": "e"}, "involvedObject": {"namespace": "default"}});
+        let path = "/api/v1/namespaces/default/events";
+        assert_eq!(request_leader(&cluster, Method::POST, path, Some(&event)).await.code, 201);
+        assert!(leader.object("", "events", "default", "e").is_some());
+        world.sleep(Duration::from_secs(3700)).await;
+        assert!(leader.object("", "events", "default", "e").is_none());
     });
 }

@@ -84,6 +84,7 @@ fn ingress_is_served_from_creation_to_deletion() {
     let (http, https) = (ReservedPort::reserve(), ReservedPort::reserve());
     let ports = [&http, &https].map(|it| it.number.to_string());
     let mut cluster = TestCluster::new_stopped(NodeRuntime::None);
+    cluster.set_env("KACTOR_TEST_START_PANICS", "ingress-class ingress-withdrawal");
     cluster.spawn_with(&["--ingress-http-port", &ports[0], "--ingress-https-port", &ports[1]]);
     cluster.wait_ready();
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
@@ -95,6 +96,7 @@ fn ingress_is_served_from_creation_to_deletion() {
     let port = listener.local_addr().unwrap().port();
 
     kubectl.wait_for(&["get", "ingressclasses", "-o", "name"], |it| it.contains("/kactor"));
+    wait_for_logged_panic(&cluster, "ingress-class");
     assert!(runtime.block_on(fetch(http.number)).is_err(), "nothing listens before it is needed");
     kubectl.ok(&["create", "ingress", "web", "--rule=web.example.com/*=web:80"]);
     assert_eq!(kubectl.field("ingress/web", ".spec.ingressClassName"), "kactor");
@@ -164,7 +166,16 @@ fn ingress_is_served_from_creation_to_deletion() {
     cluster.spawn_with(&["--disable", "ingress"]);
     cluster.wait_ready();
     kubectl.wait_for(&["get", "ingress", "web", "-o", address], str::is_empty);
+    wait_for_logged_panic(&cluster, "ingress-withdrawal");
     drop(local_address);
+}
+
+fn wait_for_logged_panic(cluster: &TestCluster, actor: &str) {
+    wait_until(&format!("{actor} has panicked"), || {
+        let log = cluster.stderr();
+        let is_logged = log.lines().any(|it| it.contains("actor failed") && it.contains(actor));
+        is_logged.then_some(()).ok_or(log)
+    });
 }
 
 /// The Ingresses redirect instead of having a backend, so a 301 means that a request was admitted.

@@ -97,21 +97,39 @@ pub(crate) fn panic_actors(host: &TestHost, is_selected: impl Fn(&str) -> bool) 
     });
 }
 
+/// Without endpoints, only an external address gets a rule of its own.
+fn address(nth: u8) -> String {
+    format!("198.51.100.{nth}")
+}
+
+/// `network/paths` forgets its results in a panic, and probes again.
+fn wait_for_working_paths(hosts: &TestHosts) {
+    for host in hosts.all() {
+        wait_until("the path to the other host works", || {
+            let output =
+                host.kactor(&["inspect", "network/paths", "--host", host.name()]).combined();
+            output.contains(r#""state": "works""#).then_some(()).ok_or(output)
+        });
+    }
+}
+
 /// Passes a Service from the manifests through the API and the sessions to each host's kernel.
 fn add_service(hosts: &TestHosts, nth: u8) {
-    // Without endpoints, only an external address gets a rule of its own.
-    let address = |nth| format!("198.51.100.{nth}");
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": format!("s{nth}")},
         "spec": {"externalIPs": [address(nth)], "ports": [{"port": 80}]},
     });
     fs::write(hosts.all()[0].dir().join(format!("manifests/{nth}.json")), service.to_string())
         .unwrap();
+    wait_for_rules(hosts, nth);
+}
+
+fn wait_for_rules(hosts: &TestHosts, n_services: u8) {
     for host in hosts.all() {
         wait_until("the kernel has the rules of all Services", || {
             let rules = host.in_netns(|| Command::new("nft").args(["list", "ruleset"]).output());
             let rules = String::from_utf8(rules.unwrap().stdout).unwrap();
-            (1..=nth).all(|it| rules.contains(&address(it))).then_some(()).ok_or(rules)
+            (1..=n_services).all(|it| rules.contains(&address(it))).then_some(()).ok_or(rules)
         });
     }
 }
@@ -144,6 +162,8 @@ fn hosts_work_after_every_actor_has_panicked() {
         missing.map_or(Ok(()), |it| Err((*it).to_owned()))
     });
 
+    wait_for_working_paths(&hosts);
+
     // The owner of the health ports replaces them when it restarts, so they take their turn first.
     let is_health_port = |name: &str| name.starts_with("network/health-port/");
     for host in hosts.all() {
@@ -151,6 +171,13 @@ fn hosts_work_after_every_actor_has_panicked() {
         panic_actors(host, |it| !is_health_port(it));
     }
     add_service(&hosts, 2);
+    wait_for_working_paths(&hosts);
+    // `network/kernel` notices this.
+    for host in hosts.all() {
+        let flushed = host.in_netns(|| Command::new("nft").args(["flush", "ruleset"]).status());
+        assert!(flushed.unwrap().success());
+    }
+    wait_for_rules(&hosts, 2);
     hosts.all()[0].kactor(&["why", "pod/web", "-n", "after-panics"]);
     wait_until("the audit log has the request", || {
         let log = fs::read_to_string(hosts.all()[0].dir().join("audit.log")).unwrap();

@@ -85,3 +85,27 @@ fn allocate(dir: &DataDir) -> io::Result<()> {
     let length = libc::off_t::try_from(RESERVED_BYTES).map_err(io::Error::other)?;
     Ok(fallocate(&file, FallocateFlags::empty(), 0, length)?)
 }
+
+#[cfg(test)]
+mod tests {
+    use kactor_runtime::env::HostRuntime;
+
+    use super::*;
+
+    #[test]
+    fn space_is_reserved_after_a_panic() {
+        let (temp, runtime) = (tempfile::tempdir().unwrap(), HostRuntime::start());
+        let (env, dir) = (runtime.env(), DataDir::find(Some(temp.path())).unwrap());
+        env.task_supervisor.arm_panic("reserved-space");
+        reserve_when_possible(env.clone(), dir.clone());
+        let deadline = env.monotonic() + Duration::from_secs(120);
+        let reserved = async {
+            while !path(&dir).metadata().is_ok_and(|it| it.len() == RESERVED_BYTES) {
+                assert!(env.monotonic() < deadline, "no space was reserved");
+                env.sleep(Duration::from_millis(10)).await;
+            }
+        };
+        runtime.block_on(reserved).unwrap();
+        assert!(!env.task_supervisor.disarm_panic("reserved-space"));
+    }
+}

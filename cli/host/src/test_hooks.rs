@@ -22,6 +22,8 @@ pub const PANIC_VARIABLE: &str = "KACTOR_TEST_PANIC";
 
 /// A file that a test fills with names of actors, one per line. Each of them panics, and the file is removed.
 const ACTOR_PANICS_VARIABLE: &str = "KACTOR_TEST_ACTOR_PANICS";
+/// Names of tasks, separated by spaces, that panic once when they start.
+const START_PANICS_VARIABLE: &str = "KACTOR_TEST_START_PANICS";
 /// Overrides the highest feature level that this host supports, to simulate an older kactor. The feature level is a
 /// cluster-wide version that gates new behavior, like etcd's cluster version.
 const LEVEL_VARIABLE: &str = "KACTOR_TEST_LEVEL_MAX";
@@ -77,6 +79,9 @@ fn parse(text: &str) -> anyhow::Result<ReconcileHook> {
 }
 
 pub fn start_actor_panics(system: &ActorSystem) {
+    for name in std::env::var(START_PANICS_VARIABLE).unwrap_or_default().split_whitespace() {
+        system.env().task_supervisor.arm_panic(name);
+    }
     let Ok(file) = std::env::var(ACTOR_PANICS_VARIABLE) else { return };
     let spec = TaskSpec::new("test-panics", Executor::Control, "makes actors panic for a test");
     let (env, system) = (system.env(), system.clone());

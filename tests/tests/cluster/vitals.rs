@@ -4,6 +4,7 @@ use kactor_tests::harness::{TestHosts, wait_until};
 
 use crate::cluster::scenarios::{CLIENTS, verify};
 use crate::cluster::workload::Workload;
+use crate::supervision::{enable_panics, panic_actors};
 
 #[track_caller]
 fn wait_for_problem(hosts: &TestHosts, index: usize, text: &str) {
@@ -61,6 +62,7 @@ fn every_host_reports_the_leaders_frozen_disk() {
     let Some(mut hosts) = TestHosts::new(4) else { return };
     for index in 0..3 {
         hosts.host(index).attach_disk(1024);
+        enable_panics(hosts.host(index));
     }
     hosts.host(0).start();
     hosts.join(1, "any");
@@ -68,6 +70,7 @@ fn every_host_reports_the_leaders_frozen_disk() {
     hosts.wait_voters(3);
     let leader = hosts.leader();
     hosts.join(3, "worker");
+    panic_actors(&hosts.all()[leader], |it| it == "vitals");
     check_freeze_is_reported(&mut hosts, leader); // No client writes yet.
     let load = Workload::start_on(&hosts, &[0, 1, 2], CLIENTS);
     load.wait_for_writes(20);
