@@ -15,8 +15,15 @@ use kactor_snapshots::scheduler::SNAPSHOTS;
 const WITH_OWN_KIND: [&str; 7] =
     [MANIFESTS, ADMISSION_FILES, SNAPSHOTS, STORE_CHECK, FILE_MONITOR, REJOIN, "dataplane"];
 /// These fail whenever the store takes no writes.
-const STORE_WRITERS: [&str; 7] =
-    ["controller", "hosts", "ingress-controller", "leases", "membership", "scheduler", "store"];
+const STORE_WRITERS: [&str; 7] = [
+    "controller",
+    "hosts",
+    "ingress-controller",
+    "membership",
+    "node-leases",
+    "scheduler",
+    "store",
+];
 
 pub(crate) async fn report(system: &ActorSystem, problems: &mut Problems) {
     problems.push(ProblemKind::VolumeBackup, system.current_errors(STORE_CHECK));
