@@ -392,13 +392,7 @@ fn mountable_copy(evidence: &Evidence, volume: &Value) -> Option<CopyIdentity> {
         return (!evidence.is_known(host) && !evidence.runs_0_2(host)).then_some(current);
     };
     let label = copy.identity.clone().unwrap_or(current);
-    let is_admitted = CopyIdentity::of(volume).is_none_or(|named| {
-        label.lineage == named.lineage
-            && (label.generation.id == named.generation.id
-                || (label.extent == Extent::All && label.outdates(&named))
-                || named.generation.source == Some(label.version()))
-    });
-    is_admitted.then_some(label)
+    label.writable_as(CopyIdentity::of(volume).as_ref()).is_some().then_some(label)
 }
 
 /// The annotations that cancel a move, or `None` if that has been asked for already.

@@ -146,6 +146,21 @@ impl CopyIdentity {
         next
     }
 
+    /// The rule of the mount gate. Returns the identity under which pods may write to this copy, if they may. `named`
+    /// is what the PV names.
+    pub fn writable_as(&self, named: Option<&Self>) -> Option<Self> {
+        let own = Self { extent: Extent::All, ..self.clone() };
+        let Some(named) = named else { return Some(own) };
+        if self.lineage != named.lineage {
+            return None;
+        }
+        // A control host of 0.2 ends a move or a restore without changing the PV's identity.
+        if self.generation.id == named.generation.id || (*self == own && self.outdates(named)) {
+            return Some(own);
+        }
+        (named.generation.source == Some(self.version())).then(|| named.clone())
+    }
+
     /// Whether `other` has writes that the user has given up for this generation.
     pub fn rejects(&self, other: &Self) -> bool {
         let contains =

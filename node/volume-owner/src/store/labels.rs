@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{bail, ensure};
 use kactor_protocol::node_calls::ClaimName;
 use kactor_text::format::error_chain;
-use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
+use kactor_volume_model::identity::{CopyIdentity, Point};
 use kactor_volume_model::mount::MountRefusal;
 use serde::{Deserialize, Serialize};
 
@@ -52,22 +52,13 @@ impl Label {
     }
 }
 
-/// The rule of the mount gate. Returns the identity under which pods may write to a copy with this label, if they may.
+/// A directory without a label counts as what its PV names.
 pub(crate) fn writable_identity(
     label: Option<&CopyIdentity>,
     volume: &Volume,
 ) -> Option<CopyIdentity> {
     let Some(label) = label else { return Some(volume.current()) };
-    let own = CopyIdentity { extent: Extent::All, ..label.clone() };
-    let Some(named) = &volume.identity else { return Some(own) };
-    if label.lineage != named.lineage {
-        return None;
-    }
-    // A control host of 0.2 ends a move or a restore without changing the PV's identity.
-    if label.generation.id == named.generation.id || (*label == own && label.outdates(named)) {
-        return Some(own);
-    }
-    (named.generation.source == Some(label.version())).then(|| named.clone())
+    label.writable_as(volume.identity.as_ref())
 }
 
 fn label_file(dir: &Path) -> PathBuf {
