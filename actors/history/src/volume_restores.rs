@@ -1,4 +1,4 @@
-//! Undoes `kactor volume restore` and `kactor volume use`: orders the host to take the replaced data from its trash.
+//! Undoes `kactor volume restore` and `kactor volume use`: orders the host that has the replaced data to put it back.
 //!
 //! That order is a restore too, so it can be undone in turn.
 
@@ -68,7 +68,7 @@ impl History {
         let (key, env) = (&entry.change.key, self.api.env());
         let before = self.load(entry, entry.change.before)?.unwrap_or_default();
         let Some(volume) = self.current(key) else { return Ok(()) };
-        let (claim, host) = (claim_of(&volume), host_of(&volume));
+        let (claim, current_host) = (claim_of(&volume), host_of(&volume));
         let is_busy = [HOLD_ANNOTATION, RESTORE_ANNOTATION, TRANSFER_ANNOTATION]
             .iter()
             .any(|it| meta::annotation(&volume, it).is_some());
@@ -85,23 +85,40 @@ impl History {
             plan.skip(key, reason.to_owned());
             return Ok(());
         };
+        let host = order.host.as_str();
         let node = Key::new("", "nodes", "", host)
             .ok()
             .and_then(|it| self.current(&it))
             .unwrap_or_default();
+        let is_ready = json::list(&node, "status.conditions")
+            .iter()
+            .any(|it| json::text(it, "type") == "Ready" && json::text(it, "status") == "True");
+        if host != current_host && !is_ready {
+            return Err(Status::bad_request(format!(
+                "the data that {claim} had before the restore was on {host}, which is down or has left the cluster; \
+                 repeat the undo when it is back"
+            )));
+        }
         let summary =
             HostSummary::parse(meta::annotation(&node, SUMMARY_ANNOTATION)).unwrap_or_default();
         let wanted = order.local.as_ref().and_then(|it| it.identity.as_ref());
         if !wanted.is_some_and(|it| summary.has_replaced(it)) {
             return Err(Status::bad_request(format!(
-                "the data that {claim} had before the restore is not in the trash of {host}; if `kactor volume list` \
-                 shows it elsewhere, `kactor volume use` brings it back"
+                "{host} does not report the data that {claim} had before the restore; if `kactor volume list` shows \
+                 it, `kactor volume use` brings it back"
             )));
         }
+        let fate = match host == current_host {
+            true => format!("goes to the trash of {host}"),
+            false => format!(
+                "stays on {current_host} as an orphan. The volume returns to {host}; if {current_host} is \
+                 unreachable, make sure that it is off"
+            ),
+        };
         let warnings = vec![format!(
-            "{claim} gets the data back that the restore has replaced, and its current data goes to the trash of \
-             {host}. Its pods are deleted, also those that no controller creates again. If it has backups, make \
-             one afterward, or a rebuild may take the data that you reject now"
+            "{claim} gets the data back that the restore has replaced, and its current data {fate}. Its pods are \
+             deleted, also those that no controller creates again. If it has backups, make one afterward, or a \
+             rebuild may take the data that you reject now"
         )];
         let patch =
             json!({ "metadata": { "annotations": { RESTORE_ANNOTATION: order.to_annotation() } } });

@@ -13,7 +13,7 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::{BackupCall, BackupReply, VolumeAssignment};
 use kactor_text::format::error_chain;
 use kactor_volume_model::commands::{JobResult, JobStatus};
-use kactor_volume_model::identity::{Extent, Point};
+use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
 use kactor_volume_model::records::{RestoreOrder, VolumeRecords};
 use kactor_volume_model::report::TrashCause;
 
@@ -200,13 +200,11 @@ impl Owner {
             return Ok(());
         };
         let found = self.report().await?.copies.into_iter().find(|it| {
-            let wanted = if it.is_in_trash() { &local.identity } else { &order.next };
+            let is = |wanted: Option<&CopyIdentity>| {
+                it.identity.as_ref().zip(wanted).is_some_and(|(a, b)| a.is_same_state(b))
+            };
             it.volume == volume.name
-                && it
-                    .identity
-                    .as_ref()
-                    .zip(wanted.as_ref())
-                    .is_some_and(|(a, b)| a.is_same_state(b))
+                && (is(local.identity.as_ref()) || (!it.is_in_trash() && is(order.next.as_ref())))
         });
         // Without a copy, the order then fails like any other whose copy is gone.
         local.path = found.map_or_else(|| volume.dir.display().to_string(), |it| it.path);

@@ -7,6 +7,7 @@ use kactor_model::well_known::{HOLD_ANNOTATION, RESTORE_ANNOTATION, TRANSFER_ANN
 use kactor_protocol::node_calls::ClaimName;
 use kactor_volume_model::commands::HostCommand;
 use kactor_volume_model::records::{RestoreOrder, claim_of, host_of};
+use kactor_volume_model::report::HostSummary;
 use kactor_volume_ops::evidence::{Candidate, CopySource, Evidence};
 use kactor_volume_ops::plan::{self, NewClaim, Stamp, VolumePlan};
 
@@ -216,7 +217,7 @@ impl Cluster {
         self.store_plan("use", &inquiry, volume, planned).await
     }
 
-    /// It does not look for the data first, so the host also gets orders for data that is gone.
+    /// It looks for the data only on another host, so the volume's own also gets orders for data that is gone.
     pub(crate) async fn undo(&self, claim: &str) -> anyhow::Result<()> {
         let (before, source) =
             self.user.borrow().replaced.get(claim).cloned().context("it was not restored")?;
@@ -228,6 +229,14 @@ impl Cluster {
         );
         let order = RestoreOrder::back_to(&before, &volume, generation, now)
             .context("there is nothing to undo")?;
+        if order.host != host_of(&volume) {
+            let store_id = self.model.control().store_id.clone();
+            let summary = self.ask_hosts().await.report(&order.host).and_then(|it| it.summary());
+            let summary = HostSummary::parse(summary.as_deref()).unwrap_or_default();
+            let wanted = order.local.as_ref().and_then(|it| it.identity.as_ref());
+            ensure!(wanted.is_some_and(|it| summary.has_replaced(it)), "the data is out of reach");
+            ensure!(self.model.is_current(&store_id), "the connection was lost");
+        }
         self.annotate(&volume, &json!({ RESTORE_ANNOTATION: order.to_annotation() })).await?;
         let (name, own) = (meta::name(&volume).to_owned(), self.directory_of(&volume));
         self.model.truth().choose(UserChoice {

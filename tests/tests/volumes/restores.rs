@@ -121,3 +121,23 @@ fn deleted_claim_does_not_get_the_newer_backup_of_another_cluster() {
     site.start_app("db");
     site.assert_rows("db", "host-1");
 }
+
+#[test]
+fn undo_reverses_a_takeover_once_the_old_host_is_back() {
+    let Some(mut site) = Site::start(2) else { return };
+    site.create_app("db", "host-2", "monday");
+    site.back_up("db");
+    site.append("db", "unsaved");
+    site.power_off(1);
+    site.wait_node("host-2", |it| it != "True");
+    site.ok("volume restore db --host host-1 --yes");
+    site.assert_rows("db", "monday");
+    site.append("db", "later");
+    assert_fails(&site.kactor("undo pvc/db --yes"), "host-2, which is down");
+
+    site.boot(1);
+    site.wait_output("status", "no PV refers to");
+    assert!(site.ok("undo pvc/db --yes").contains("its data is back on host-2"));
+    site.assert_rows("db", "monday unsaved");
+    site.wait_copy("Orphan", "monday later");
+}

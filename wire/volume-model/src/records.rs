@@ -169,7 +169,7 @@ impl RestoreOrder {
         }
     }
 
-    /// Returns the order that takes the data which the PV had as `before` from the trash, unless it has that data.
+    /// Returns the order that gives the PV the data and the host that it had as `before`, unless it has that data.
     pub fn back_to(
         before: &Value,
         volume: &Value,
@@ -179,14 +179,15 @@ impl RestoreOrder {
         let current = CopyIdentity::of(volume)?;
         let first = || CopyIdentity::first(current.cluster.clone(), &current.lineage);
         let wanted = CopyIdentity::of(before).unwrap_or_else(first);
-        if current.is_same_state(&wanted) || current.generation.source == Some(wanted.version()) {
+        if current.is_same_state(&wanted) || current.generation.contents.contains(&wanted.version())
+        {
             return None;
         }
         Some(Self {
             backup: Some(NO_BACKUP.to_owned()),
             next: Some(wanted.succeed(id, &[&current])),
             local: Some(CopyRef { path: String::new(), identity: Some(wanted) }),
-            ..Self::new(volume, host_of(volume), now)
+            ..Self::new(volume, host_of(before), now)
         })
     }
 
@@ -258,8 +259,10 @@ impl VolumeRecords for VolumeAssignment {
 #[cfg(test)]
 mod tests {
     use kactor_json::json;
+    use kactor_model::well_known::COPY_ANNOTATION;
 
     use super::*;
+    use crate::identity::Point;
 
     #[derive(Serialize, Deserialize)]
     struct Golden {
@@ -274,6 +277,21 @@ mod tests {
         let golden: Golden = serde_json::from_str(text).unwrap();
         let written = serde_json::to_value(&golden).unwrap();
         assert_eq!(written, serde_json::from_str::<serde_json::Value>(text).unwrap());
+    }
+
+    #[test]
+    fn undo_goes_back_to_the_host_before_a_takeover_but_not_before_a_move() {
+        let on = |host: &str| json!({ "metadata": { "labels": { LOCAL_PV_NODE_LABEL: host } } });
+        let (first, id) = (CopyIdentity::first(None, "pvc-1"), GenerationId(1));
+        for (current, expected) in [
+            (first.copied_at(Point(1)).succeed(id, &[&first]), Some("a")),
+            (first.moved(Point(1), id), None),
+        ] {
+            let mut volume = on("b");
+            meta::set_annotation(&mut volume, COPY_ANNOTATION, &current.to_annotation());
+            let order = RestoreOrder::back_to(&on("a"), &volume, GenerationId(2), Timestamp(1));
+            assert_eq!(order.map(|it| it.host).as_deref(), expected);
+        }
     }
 
     #[test]

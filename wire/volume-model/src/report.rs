@@ -118,7 +118,7 @@ pub enum TrashCause {
 /// Names a copy as its host has reported it. The host refuses a path that it does not report with this identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyRef {
-    /// Empty in the order of an undo, which means the volume's trash entry with this identity.
+    /// Empty in the order of an undo, which means the volume's trash entry or orphan with this identity.
     pub path: String,
     pub identity: Option<CopyIdentity>,
 }
@@ -148,7 +148,7 @@ pub struct HostSummary {
     pub orphans: usize,
     pub lost_volumes: usize,
     pub unmounted_volumes: usize,
-    /// A digest of each trash entry that a restore has replaced.
+    /// A digest of each trash entry that a restore has replaced, and of each orphan, which a takeover leaves.
     pub replaced: Vec<String>,
     pub missing_disks: Vec<MissingDisk>,
 }
@@ -158,7 +158,7 @@ fn state_digest(identity: &CopyIdentity) -> String {
 }
 
 impl HostSummary {
-    /// Whether the host's trash has the directory of this generation, so that its replacement can be undone.
+    /// Whether the host still has the directory of this generation, so that its replacement can be undone.
     pub fn has_replaced(&self, identity: &CopyIdentity) -> bool {
         self.replaced.contains(&state_digest(identity))
     }
@@ -200,7 +200,12 @@ impl HostReport {
         let replaced = self
             .copies
             .iter()
-            .filter(|it| matches!(it.state, CopyState::Trash { cause: TrashCause::Replaced, .. }))
+            .filter(|it| {
+                matches!(
+                    it.state,
+                    CopyState::Orphan | CopyState::Trash { cause: TrashCause::Replaced, .. }
+                )
+            })
             .filter_map(|it| it.identity.as_ref().filter(|it| it.extent == Extent::All));
         let summary = HostSummary {
             replaced: replaced.map(state_digest).collect(),

@@ -3,7 +3,7 @@
 use std::fs;
 
 use kactor_json::Value;
-use kactor_volume_model::identity::{CopyIdentity, GenerationId};
+use kactor_volume_model::identity::GenerationId;
 use kactor_volume_model::report::CopyRef;
 
 use super::NextStep::{Fill, Finish, Keep, Swap};

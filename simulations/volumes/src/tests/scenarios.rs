@@ -187,6 +187,19 @@ fn takeover_back_does_not_use_the_old_directory() {
 }
 
 #[test]
+fn undo_reverses_a_takeover_and_then_itself() {
+    check(None, async |it: &Cluster| {
+        let original = it.last_row();
+        it.play(&[PowerOff("b"), Restore(DB, NEWEST, "c"), Repair("b")]).await;
+        let between = it.last_row();
+        it.play(&[Undo(DB)]).await;
+        it.assert_runs(DB, "b", original);
+        it.play(&[Undo(DB)]).await;
+        it.assert_runs(DB, "c", between);
+    });
+}
+
+#[test]
 fn second_restore_keeps_what_the_first_has_replaced() {
     check(Some(Bug::OneTrashEntryPerVolume), async |it: &Cluster| {
         let original = it.last_row();
