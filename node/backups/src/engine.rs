@@ -14,6 +14,7 @@ use kactor_restic::{Operation, Outcome, StoredBackups};
 use kactor_runtime::env::Env;
 pub use kactor_snapshots::s3::FirstContact;
 use kactor_snapshots::s3::{S3Client, S3Config};
+use kactor_volume_owner::ports::BackupSpace;
 
 pub use self::child::child_main;
 use self::job::{Job, JobLocation, JobRepository};
@@ -28,16 +29,20 @@ mod process;
 /// Backs up volumes as of one instant, each into the repository at its position, and returns the result of each. A file
 /// that cannot be read fails its volume's backup. The pods are thawed before this returns or is dropped.
 pub async fn back_up(
-    (repositories, host_level_bytes): (&[Repository], u64),
+    (repositories, space): (&[Repository], &dyn BackupSpace),
     group: BackupGroup,
     first_contact: FirstContact,
     freeze: FreezeFuture<'_>,
     on_event: EventHandler<'_>,
 ) -> Result<Vec<Result<BackupReport, EngineError>>, EngineError> {
     let repositories = repositories.iter().map(Repository::for_job).collect::<Result<_, _>>()?;
-    let job =
-        Job { repositories, operation: Operation::Backup(group), first_contact, host_level_bytes };
-    match run_job(&job, Some(freeze), on_event).await? {
+    let job = Job {
+        repositories,
+        operation: Operation::Backup(group),
+        first_contact,
+        reserves_space: true,
+    };
+    match run_job(&job, Some(freeze), Some(space), on_event).await? {
         Outcome::Backup(results) => Ok(results),
         _ => Err(unexpected_outcome()),
     }
@@ -148,9 +153,9 @@ impl Repository {
             repositories: vec![self.for_job()?],
             operation: Operation::List,
             first_contact,
-            host_level_bytes: 0,
+            reserves_space: false,
         };
-        match run_job(&job, None, &mut |_| ()).await {
+        match run_job(&job, None, None, &mut |_| ()).await {
             Ok(Outcome::List(backups)) => Ok(backups),
             Ok(_) => Err(unexpected_outcome()),
             Err(error) if error.kind == EngineErrorKind::NoRepository => {
@@ -165,13 +170,17 @@ impl Repository {
     pub async fn forget(
         &self,
         ids: Vec<String>,
-        host_level_bytes: u64,
+        space: &dyn BackupSpace,
         on_event: EventHandler<'_>,
     ) -> Result<PruneReport, EngineError> {
         let (repositories, operation) = (vec![self.for_job()?], Operation::Forget(ids));
-        let job =
-            Job { repositories, operation, first_contact: FirstContact::Wait, host_level_bytes };
-        match run_job(&job, None, on_event).await? {
+        let job = Job {
+            repositories,
+            operation,
+            first_contact: FirstContact::Wait,
+            reserves_space: true,
+        };
+        match run_job(&job, None, Some(space), on_event).await? {
             Outcome::Forget(report) => Ok(report),
             _ => Err(unexpected_outcome()),
         }
@@ -196,9 +205,9 @@ impl Repository {
             repositories: vec![self.for_job()?],
             operation,
             first_contact,
-            host_level_bytes: 0,
+            reserves_space: false,
         };
-        run_job(&job, None, on_event).await
+        run_job(&job, None, None, on_event).await
     }
 
     fn for_job(&self) -> Result<JobRepository, EngineError> {

@@ -3,7 +3,6 @@
 use anyhow::Context;
 use async_trait::async_trait;
 use futures::channel::oneshot;
-use kactor_disk_budget::Ladder;
 use kactor_drivers::SandboxId;
 use kactor_model::names;
 use kactor_protocol::node_calls::ClaimName;
@@ -12,7 +11,7 @@ use kactor_volume_model::backup::{
     Verification,
 };
 use kactor_volume_owner::ports::{
-    EventHandler, FreezeTargets, GroupBackup, OnOutage, Repositories,
+    BackupSpace, EventHandler, FreezeTargets, GroupBackup, OnOutage, Repositories,
 };
 
 use crate::engine::{self, BackupStore, FirstContact, Repository};
@@ -25,8 +24,6 @@ pub(crate) struct ResticRepositories {
     pub store: BackupStore,
     pub password: String,
     pub freezer: PodFreezer,
-    /// Of the disk of a directory that is written to.
-    pub ladder: Option<Ladder>,
 }
 
 fn first_contact(on_outage: OnOutage) -> FirstContact {
@@ -49,10 +46,6 @@ impl ResticRepositories {
         let path = format!("{REPOSITORIES_DIR}/{claim}");
         Ok(Repository { store: self.store.clone(), path, password: self.password.clone() })
     }
-
-    fn host_level_bytes(&self) -> u64 {
-        self.ladder.as_ref().map_or(0, Ladder::host_level_bytes)
-    }
 }
 
 #[async_trait]
@@ -68,6 +61,7 @@ impl Repositories for ResticRepositories {
     async fn back_up(
         &self,
         backup: GroupBackup,
+        space: &dyn BackupSpace,
         on_event: EventHandler<'_>,
     ) -> Result<Vec<Result<BackupReport, Error>>, Error> {
         let GroupBackup { claims, group, pods, on_outage } = backup;
@@ -81,7 +75,7 @@ impl Repositories for ResticRepositories {
             let sandboxes: Vec<SandboxId> = uids.into_iter().map(SandboxId).collect();
             self.freezer.freeze(&sandboxes, limit).await
         });
-        let target = (&repositories[..], self.host_level_bytes());
+        let target = (&repositories[..], space);
         engine::back_up(target, group, first_contact(on_outage), freeze, on_event).await
     }
 
@@ -98,9 +92,10 @@ impl Repositories for ResticRepositories {
         &self,
         claim: &ClaimName,
         ids: Vec<String>,
+        space: &dyn BackupSpace,
         on_event: EventHandler<'_>,
     ) -> Result<(), Error> {
-        self.of(claim)?.forget(ids, self.host_level_bytes(), on_event).await.map(drop)
+        self.of(claim)?.forget(ids, space, on_event).await.map(drop)
     }
 
     async fn measure(&self, claim: &ClaimName, backup: &str) -> Result<RestoreSize, Error> {

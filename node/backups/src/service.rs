@@ -25,9 +25,8 @@ use kactor_volume_ops::report::{BackupReporter, VolumeState};
 use kactor_volume_ops::settings::read_key;
 use kactor_volume_owner::VolumeOwner;
 use kactor_volume_owner::ports::{
-    BackupBackend, BackupPolicy, BackupSchedule, LadderFn, Repositories, StoreAccess,
+    BackupBackend, BackupPolicy, BackupSchedule, Repositories, StoreAccess,
 };
-use kactor_volumes::volume_disk::{HostDisk, VolumeDisk};
 
 use crate::config::{SettingsFeed, VolumeBackupConfig};
 use crate::engine::{BackupStore, remove_scratch};
@@ -52,7 +51,6 @@ pub struct VolumeBackups {
     settings: Arc<SettingsFeed>,
     dir: Option<Arc<BackupDir>>,
     driver: Arc<dyn Driver>,
-    ladder: LadderFn,
     data_dir: DataDir,
     control_plane: Arc<dyn SessionClient>,
 }
@@ -62,7 +60,7 @@ impl VolumeBackups {
         env: &Env,
         (host, data_dir): (&str, &DataDir),
         config: &VolumeBackupConfig,
-        (driver, ladder): (Arc<dyn Driver>, LadderFn),
+        driver: Arc<dyn Driver>,
         control_plane: Arc<dyn SessionClient>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -72,7 +70,6 @@ impl VolumeBackups {
             settings: SettingsFeed::new(config.flags.clone(), control_plane.clone()),
             dir: config.dir.as_ref().map(|it| Arc::new(BackupDir::of_volumes(it, host, data_dir))),
             driver,
-            ladder,
             data_dir: data_dir.clone(),
             control_plane,
         })
@@ -229,14 +226,8 @@ impl BackupBackend for VolumeBackups {
             Some(path) if access == StoreAccess::Read => read_key(path)?,
             _ => self.cluster_key().await?,
         };
-        let mut ladder = None;
-        if let (BackupStore::Directory(dir), StoreAccess::Write) = (&store, access) {
-            let (disk, dir) = (HostDisk { root: self.data_dir.kubelet() }, dir.clone());
-            let disk = self.env.run_on(Executor::Blocking, async move { disk.measure(&dir) }).await;
-            ladder = Some((self.ladder)(disk.context("failed to measure the disk for backups")?));
-        }
         let freezer = PodFreezer::new(&self.env, self.driver.clone(), &self.data_dir);
-        Ok(Box::new(ResticRepositories { store, password, freezer, ladder }))
+        Ok(Box::new(ResticRepositories { store, password, freezer }))
     }
 
     async fn list_claims(&self, namespace: &str) -> anyhow::Result<Vec<String>> {

@@ -19,10 +19,13 @@ use crate::capture::{Capture, CaptureInput, VolumeRoot};
 use crate::error::Error;
 use crate::instant::{Caller, GroupCapture};
 use crate::lock::{Lock, LockMode};
+use crate::node::Stamp;
+use crate::parent::ParentBackup;
 use crate::repository::read_snapshots;
 use crate::session::{IfMissing, RepositoryAccess, RepositorySession};
 use crate::snapshot::{ROOT_PATH, describe, new_snapshot};
 use crate::status::Status;
+use crate::walk::Walk;
 use crate::{archive, clock, measure, scratch};
 
 /// Interrupted backups may leave this much, and three times the volume's size. More is mostly outdated.
@@ -56,7 +59,10 @@ pub(crate) fn back_up(
         let mut members = Vec::new();
         for (request, (access, status)) in volumes {
             let member = prepare(request, access, status);
-            locks.lock().extend(member.iter().map(|it| it.lock.clone()));
+            if let Ok(member) = &member {
+                locks.lock().push(member.lock.clone());
+                access.store.expect_backup(&|| changed_bytes(&member.input));
+            }
             members.push(member);
         }
         capture_and_publish(&members, group, caller)
@@ -99,6 +105,19 @@ fn volume_bytes(dir: &Path) -> u64 {
         bytes = bytes.saturating_add(file.map_or(0, |it| it.len()));
     });
     bytes
+}
+
+/// The size of the files that the backup will read.
+fn changed_bytes(input: &CaptureInput) -> u64 {
+    let Some(tree) = input.parent else { return input.expected_bytes };
+    let mut parent = ParentBackup::new(&input.blobs, tree);
+    // The scan reports errors and warnings.
+    Walk::new(&input.root.path, Status::default())
+        .map_while(Result::ok)
+        .filter(|it| {
+            parent.visit(it.depth, &it.name, &Stamp::of(&it.stat)).is_none() && it.stat.is_file()
+        })
+        .fold(0, |sum: u64, it| sum.saturating_add(it.stat.len()))
 }
 
 fn capture_and_publish(

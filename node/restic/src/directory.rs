@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use kactor_disk_budget::{FileSystem, Ladder, Space};
 use kactor_runtime::env::durable;
+use kactor_volume_model::backup::SpaceRequest;
+use parking_lot::Mutex;
 use rustic_core::Id;
 
 use crate::store::{Store, StoredFile};
@@ -16,16 +18,20 @@ use crate::store::{Store, StoredFile};
 /// Holds files until they are complete. restic ignores it.
 const UNFINISHED_DIR: &str = "tmp";
 
+/// Reserves space on the disk of a directory, or returns the figures.
+pub type ReserveFn = fn(&Path, SpaceRequest) -> Result<(), String>;
+
 pub struct DirectoryStore {
     root: PathBuf,
-    /// `Ladder::host_level_bytes` of its disk.
-    host_level_bytes: u64,
+    reserve: Option<ReserveFn>,
+    /// Data is written one file at a time, so that no byte counts as both reserved and used.
+    turn: Mutex<()>,
 }
 
 impl DirectoryStore {
-    /// The directory is created by the first write.
-    pub fn new(root: PathBuf, host_level_bytes: u64) -> Self {
-        Self { root, host_level_bytes }
+    /// The directory is created by the first write. Without `reserve`, it only leaves the disk's margin free.
+    pub fn new(root: PathBuf, reserve: Option<ReserveFn>) -> Self {
+        Self { root, reserve, turn: Mutex::new(()) }
     }
 
     /// Writes and syncs a temporary file, and lets `publish` give it its name.
@@ -37,8 +43,9 @@ impl DirectoryStore {
     ) -> io::Result<()> {
         let (target, unfinished) = (self.root.join(path), self.root.join(UNFINISHED_DIR));
         durable::create_dir_all(&unfinished)?;
-        if path.starts_with("data/") {
-            self.check_space(parts.iter().map(|it| it.len() as u64).sum())?;
+        let turn = path.starts_with("data/").then(|| self.turn.lock());
+        if turn.is_some() {
+            self.claim_space(parts.iter().map(|it| it.len() as u64).sum())?;
         }
         durable::create_dir_all(parent(&target))?;
         let temporary = unfinished.join(format!("{}-{}", path.replace('/', "-"), Id::random()));
@@ -49,14 +56,19 @@ impl DirectoryStore {
         result
     }
 
-    fn check_space(&self, bytes: u64) -> io::Result<()> {
-        let space = rustix::fs::statvfs(&self.root)?;
-        let [capacity, free] = [space.f_blocks, space.f_bavail]
-            .map(|it| Space::from_bytes(it.saturating_mul(space.f_frsize)));
-        let holds_pods = self.host_level_bytes > 0;
-        let disk = FileSystem { capacity, free, holds_pods, ..FileSystem::default() };
-        let ladder = Ladder { disk, eviction: Space::from_bytes(self.host_level_bytes) };
-        ladder.check(Space::from_bytes(bytes), Space::ZERO).map_err(|refusal| {
+    fn claim_space(&self, bytes: u64) -> io::Result<()> {
+        let result = match self.reserve {
+            Some(reserve) => reserve(&self.root, SpaceRequest::Write(bytes)),
+            None => {
+                let space = rustix::fs::statvfs(&self.root)?;
+                let [capacity, free] = [space.f_blocks, space.f_bavail]
+                    .map(|it| Space::from_bytes(it.saturating_mul(space.f_frsize)));
+                let disk = FileSystem { capacity, free, ..FileSystem::default() };
+                let ladder = Ladder { disk, eviction: Space::ZERO };
+                ladder.check(Space::from_bytes(bytes), Space::ZERO).map_err(|it| it.to_string())
+            }
+        };
+        result.map_err(|refusal| {
             let message = format!("no space left in {}: {refusal}", self.root.display());
             io::Error::new(io::ErrorKind::StorageFull, message)
         })
@@ -133,6 +145,12 @@ impl Store for DirectoryStore {
         let path = self.root.join(path);
         // Without the sync, a power cut could bring back a backup whose data has been pruned.
         if_exists(fs::remove_file(&path))?.map_or(Ok(()), |()| durable::sync_dir(parent(&path)))
+    }
+
+    fn expect_backup(&self, changed_bytes: &dyn Fn() -> u64) {
+        if let Some(reserve) = self.reserve {
+            let _ = reserve(&self.root, SpaceRequest::Expect(changed_bytes())); // Each write asks again.
+        }
     }
 
     fn remove_unfinished(&self) -> io::Result<()> {

@@ -35,7 +35,7 @@ mod tests;
 mod verify;
 mod walk;
 
-pub use directory::DirectoryStore;
+pub use directory::{DirectoryStore, ReserveFn};
 pub use instant::Caller;
 pub use kactor_volume_model::backup::*;
 pub use run::run;

@@ -31,6 +31,9 @@ pub trait Store: Send + Sync {
     /// Removes a file durably. A missing file is not an error, unless removing it would be `PermissionDenied`.
     fn remove(&self, path: &str) -> io::Result<()>;
 
+    /// Announces a backup. `changed_bytes` walks the volume, so only a store that reserves space calls it.
+    fn expect_backup(&self, _changed_bytes: &dyn Fn() -> u64) {}
+
     /// Removes what interrupted writes have left. The caller holds the exclusive lock.
     fn remove_unfinished(&self) -> io::Result<()> {
         Ok(())

@@ -45,7 +45,7 @@ impl Fixture {
         let dir = tempfile::tempdir().unwrap();
         let (volume, repository) = (dir.path().join("data"), dir.path().join("repository"));
         fs::create_dir(&volume).unwrap();
-        let store = Arc::new(DirectoryStore::new(repository.clone(), 0));
+        let store = Arc::new(DirectoryStore::new(repository.clone(), None));
         let key = MasterKey::new();
         let mut file = KeyFile {
             hostname: None,

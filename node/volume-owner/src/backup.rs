@@ -16,6 +16,7 @@ use kactor_volume_model::backup::{BackupReport, Error, ErrorKind, Event, Progres
 use kactor_volume_model::commands::JobResult;
 use kactor_volume_model::records::{BackupRecord, VolumeRecords};
 
+use self::reservation::BackupReservation;
 use crate::agenda::{Work, WorkResult};
 use crate::control_plane::WRONG_REPLY;
 use crate::jobs::RequestedBackup;
@@ -25,6 +26,7 @@ use crate::states::Activity;
 
 mod capture;
 mod hooks;
+pub(crate) mod reservation;
 mod retention;
 mod schedule;
 
@@ -222,7 +224,7 @@ impl Owner {
         let (volume, location) = (self.assigned_volume(assigned)?, store.location(&assigned.claim));
         // If the disk went during the backup, that may be of the bare mount point, and must displace no other.
         self.on_volume(&volume, |_, _| Ok(())).await?;
-        warnings.extend(permit.run(self.verify_and_prune(store, member, &report)).await??);
+        warnings.extend(permit.run(self.verify_and_prune(permit, store, member, &report)).await??);
         // Last, so that a post hook that always fails does not switch retention off.
         warnings.extend(captured.hooks.clone().map_err(anyhow::Error::msg)?);
         self.on_volume(&volume, move |store, it| {
@@ -275,6 +277,7 @@ impl Owner {
     /// Old backups are deleted only after a new one is verified. Returns a warning if that fails.
     async fn verify_and_prune(
         &self,
+        permit: &Permit,
         store: &dyn Repositories,
         member: &Member,
         report: &BackupReport,
@@ -301,9 +304,10 @@ impl Owner {
                 policy.retention,
                 policy.is_extended,
             );
+            let space = BackupReservation::new(&self.host, permit, BTreeMap::new());
             let has_expired = !ids.is_empty();
             if (has_expired || report.needs_pruning)
-                && let Err(error) = store.forget(&volume.claim, ids, &mut on_event).await
+                && let Err(error) = store.forget(&volume.claim, ids, &space, &mut on_event).await
                 && (has_expired || error.kind != ErrorKind::DeleteDenied)
             {
                 bail!(error);

@@ -14,7 +14,7 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::{ClaimName, ClaimSelection, Hook};
 use kactor_volume_model::backup::{
     BackupGroup, BackupReport, Error, Event, RestoreReport, RestoreRequest, RestoreSize,
-    StoredBackups, Verification,
+    SpaceRequest, StoredBackups, Verification,
 };
 pub use kactor_volumes::volume_disk::{PassKind, TransferPass, VolumeDisk};
 
@@ -123,6 +123,13 @@ pub struct GroupBackup {
     pub on_outage: OnOutage,
 }
 
+/// An operation's share of the disk budget, for repositories in a directory.
+#[async_trait]
+pub trait BackupSpace: Send + Sync {
+    /// Fails with the figures.
+    async fn reserve(&self, dir: PathBuf, request: SpaceRequest) -> anyhow::Result<()>;
+}
+
 /// One repository for each claim. Dropping a call ends its work and thaws its pods.
 #[async_trait]
 pub trait Repositories: Send + Sync {
@@ -133,6 +140,7 @@ pub trait Repositories: Send + Sync {
     async fn back_up(
         &self,
         backup: GroupBackup,
+        space: &dyn BackupSpace,
         on_event: EventHandler<'_>,
     ) -> Result<Vec<Result<BackupReport, Error>>, Error>;
     async fn verify(
@@ -145,6 +153,7 @@ pub trait Repositories: Send + Sync {
         &self,
         claim: &ClaimName,
         ids: Vec<String>,
+        space: &dyn BackupSpace,
         on_event: EventHandler<'_>,
     ) -> Result<(), Error>;
     async fn measure(&self, claim: &ClaimName, backup: &str) -> Result<RestoreSize, Error>;

@@ -185,6 +185,10 @@ impl VolumeStates {
         self.ledger.check_progress(&ticket, ladder, written)
     }
 
+    pub fn reserved_by_others(&self, ticket: Ticket, ladder: &Ladder) -> Space {
+        self.ledger.reserved_by_others(&ticket, ladder)
+    }
+
     pub fn release_space(&mut self, ticket: Ticket) {
         self.ledger.release(&ticket);
         self.operations.entry(ticket).and_modify(|it| it.devices.clear());

@@ -19,6 +19,7 @@ use kactor_protocol::node::{
 use kactor_protocol::node_calls::{BackupCall, BackupReply, Hook, NodeCallError, PodHooks};
 use kactor_runtime::env::HostRuntime;
 use kactor_text::format::error_chain;
+use kactor_volume_model::backup::SpaceRequest;
 use kactor_volume_model::identity::{CopyIdentity, GenerationId, Point};
 use kactor_volume_model::transfer::TransferStep::*;
 use kactor_volume_model::transfer::{Fence, TransferIdentities, TransferRequest, TransferStep};
@@ -29,9 +30,11 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::backup::reservation::BackupReservation;
 use crate::owner::{Host, Owner};
 use crate::ports::{
-    BackupBackend, BackupPolicy, HookError, OwnerSetup, PodRuntime, Repositories, StoreAccess,
+    BackupBackend, BackupPolicy, BackupSpace, HookError, OwnerSetup, PodRuntime, Repositories,
+    StoreAccess,
 };
 use crate::states::Activity;
 use crate::store::{Store, Volume};
@@ -414,4 +417,38 @@ fn a_move_or_a_deletion_cancels_a_pre_hook_and_keeps_the_post_hook() {
         assert_fails(it.runtime.block_on(both).unwrap().0, "gave up");
         assert_eq!(owner.host.store.unfinished().unwrap().post_hooks.len(), 1);
     }
+}
+
+#[test]
+fn backup_to_a_directory_and_a_restore_never_count_on_the_same_bytes() {
+    let it = Fixture::new();
+    let (owner, dir) = (it.start("a"), it.temp.path());
+    let begin = |activity| it.runtime.block_on(owner.begin(&[], activity)).unwrap();
+    let [backup, other] = [Activity::BackingUp, Activity::Restoring].map(begin);
+    let ladder = it.runtime.block_on(owner.ladder(dir)).unwrap().unwrap();
+    let restore = |mib: u64| {
+        let size = Space::from_bytes(mib << 20);
+        let result =
+            owner.host.change_states(|it| it.reserve(other.ticket, &ladder, size, Space::ZERO));
+        result.map_err(|it| it.to_string())
+    };
+    let space = BackupReservation::new(&owner.host, &backup, [(0, 100 << 20)].into());
+    let ask = |request: SpaceRequest| {
+        let result = it.runtime.block_on(space.reserve(dir.to_owned(), request)).unwrap();
+        result.map_err(|it| error_chain(&it))
+    };
+    ask(SpaceRequest::Expect(200 << 20)).unwrap();
+    assert_fails(restore(800), "reserved 300 MiB");
+
+    // Neither its estimate nor the limit of its local copies stops a backup that fits.
+    ask(SpaceRequest::Expect(1 << 40)).unwrap();
+    ask(SpaceRequest::Write(1000 << 20)).unwrap();
+    assert_fails(restore(1), "have reserved");
+
+    ask(SpaceRequest::Write(8 << 20)).unwrap();
+    restore(400).unwrap();
+    ask(SpaceRequest::Write(500 << 20)).unwrap();
+    assert_fails(ask(SpaceRequest::Write(510 << 20)), "reserved 400 MiB");
+    drop(space);
+    restore(1000).unwrap();
 }

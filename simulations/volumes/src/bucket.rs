@@ -12,8 +12,8 @@ use kactor_volume_model::backup::{
     Phase, Progress, RestoreReport, RestoreRequest, RestoreSize, StoredBackups, Verification,
 };
 use kactor_volume_owner::ports::{
-    BackupBackend, BackupPolicy, EventHandler, GroupBackup, OnOutage, Repositories, StoreAccess,
-    VolumeDisk,
+    BackupBackend, BackupPolicy, BackupSpace, EventHandler, GroupBackup, OnOutage, Repositories,
+    StoreAccess, VolumeDisk,
 };
 
 use crate::control::selection;
@@ -173,6 +173,7 @@ impl Repositories for HostPorts {
     async fn back_up(
         &self,
         backup: GroupBackup,
+        _: &dyn BackupSpace,
         on_event: EventHandler<'_>,
     ) -> Result<Vec<Result<BackupReport, Error>>, Error> {
         assert_eq!(backup.claims.len(), 1, "a simulated pod has one claim");
@@ -195,6 +196,7 @@ impl Repositories for HostPorts {
         &self,
         claim: &ClaimName,
         ids: Vec<String>,
+        _: &dyn BackupSpace,
         _: EventHandler<'_>,
     ) -> Result<(), Error> {
         self.use_bucket(REQUEST_MS).await?;

@@ -141,3 +141,21 @@ fn undo_reverses_a_takeover_once_the_old_host_is_back() {
     site.assert_rows("db", "monday unsaved");
     site.wait_copy("Orphan", "monday later");
 }
+
+#[test]
+fn backup_to_a_nearly_full_disk_is_refused_only_for_what_it_writes() {
+    let Some(mut site) = Site::new(1, &[]) else { return };
+    site.shell("mkdir disk/backups; ln -s disk/backups backups");
+    site.flags[0] = format!("--volume-backup-dir={}/disk/backups", site.dir().display());
+    site.boot(0);
+    site.create_app("db", "host-1", "monday");
+    site.exec("db", WRITE_16_MIB);
+    site.exec("db", "dd if=/dev/zero of=/v/zeros bs=1M count=48");
+    // About 20 MiB must stay free, so the random data fits once.
+    site.leave_free(44);
+    site.back_up("db");
+    site.exec("db", "echo more >>/v/large");
+    site.back_up("db");
+    site.exec("db", WRITE_16_MIB);
+    assert_fails(&site.kactor("volume backup db"), "must stay free");
+}

@@ -32,11 +32,6 @@ pub struct Ladder {
 }
 
 impl Ladder {
-    /// The highest level of the host's own writers, for a process that measures the disk but does not know them.
-    pub fn host_level_bytes(&self) -> u64 {
-        self.host_level().bytes
-    }
-
     fn host_level(&self) -> Space {
         let FileSystem { holds_pods, holds_store, .. } = self.disk;
         let eviction = if holds_pods { self.eviction } else { Space::ZERO };

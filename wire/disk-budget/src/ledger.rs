@@ -45,7 +45,7 @@ impl<K: PartialEq> Ledger<K> {
     ) -> Result<(), SpaceRefusal> {
         let position = self.position(&operation, ladder);
         let new = Reservation { operation, device: ladder.disk.device, total, written };
-        ladder.check(new.unwritten(), self.reserved(ladder, |it| Some(it) != position))?;
+        ladder.check(new.unwritten(), self.reserved_by_others(&new.operation, ladder))?;
         match position {
             Some(position) => self.reservations[position] = new,
             None => self.reservations.push(new),
@@ -73,6 +73,12 @@ impl<K: PartialEq> Ledger<K> {
         self.reservations[position].written = written;
         let reserved = self.reserved(ladder, |it| it < position);
         ladder.check(self.reservations[position].unwritten(), reserved)
+    }
+
+    /// What the other operations have yet to write to this file system.
+    pub fn reserved_by_others(&self, operation: &K, ladder: &Ladder) -> Space {
+        let position = self.position(operation, ladder);
+        self.reserved(ladder, |it| Some(it) != position)
     }
 
     /// Ends the operation's reservations on all file systems.

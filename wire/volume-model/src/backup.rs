@@ -240,3 +240,12 @@ pub enum Phase {
     Pruning,
     Verifying,
 }
+
+/// What an operation asks of the disk of a repository in a directory, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SpaceRequest {
+    /// The size of a volume's changed files. Their new blocks may take far less, so a refusal stops nothing.
+    Expect(u64),
+    /// The next file of data. All earlier ones are on the disk.
+    Write(u64),
+}

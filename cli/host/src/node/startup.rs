@@ -203,7 +203,7 @@ fn start_volume_owner(
         env,
         (config.node_name.as_str(), &config.dir),
         &config.volume_backups,
-        (driver.clone(), ladder.clone()),
+        driver.clone(),
         session.clone(),
     );
     let setup = OwnerSetup {

@@ -1,12 +1,14 @@
 //! The child process: reads one job from standard input, and writes events and the result to standard output.
 
 use std::io::Write;
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_restic::{
-    Caller, DirectoryStore, Error, Event, Outcome, Pause, RepositoryAccess, Store,
+    Caller, DirectoryStore, Error, Event, Outcome, Pause, RepositoryAccess, ReserveFn,
+    SpaceRequest, Store,
 };
 use kactor_runtime::env::Env;
 use rustix::process::Signal;
@@ -59,9 +61,10 @@ fn limit_resources() {
 fn run_job() -> Result<Outcome, Error> {
     let job: Job = receive().map_err(|it| Error::failed("read the job", &it))?;
     let (mut repositories, mut buckets, mut env) = (Vec::new(), Vec::new(), None::<Env>);
+    let reserve = job.reserves_space.then_some(reserve_space as ReserveFn);
     for JobRepository { location, password } in job.repositories {
         let store: Arc<dyn Store> = match location {
-            JobLocation::Directory(dir) => Arc::new(DirectoryStore::new(dir, job.host_level_bytes)),
+            JobLocation::Directory(dir) => Arc::new(DirectoryStore::new(dir, reserve)),
             JobLocation::S3(location) => {
                 let env: &Env = env.get_or_insert_with(Env::host);
                 let store = location
@@ -107,6 +110,11 @@ impl Caller for HostPipes {
         send(&ChildMessage::Thaw);
         receive().unwrap_or_default()
     }
+}
+
+fn reserve_space(dir: &Path, request: SpaceRequest) -> Result<(), String> {
+    send(&ChildMessage::Reserve(dir.to_owned(), request));
+    receive::<Result<(), String>>().map_err(|it| it.to_string())?
 }
 
 fn receive<T: DeserializeOwned>() -> std::io::Result<T> {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kactor_restic::{Error, Event, Operation, Outcome};
+use kactor_restic::{Error, Event, Operation, Outcome, SpaceRequest};
 use kactor_snapshots::s3::credentials::CredentialSource;
 use kactor_snapshots::s3::{FirstContact, S3Config};
 use serde::{Deserialize, Serialize};
@@ -15,9 +15,9 @@ pub(super) struct Job {
     pub operation: Operation,
     #[serde(default)]
     pub first_contact: FirstContact,
-    /// `Ladder::host_level_bytes` of the disk of repositories in a directory.
+    /// Whether the host answers `Reserve`.
     #[serde(default)]
-    pub host_level_bytes: u64,
+    pub reserves_space: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -34,6 +34,8 @@ pub(super) enum ChildMessage {
     Freeze,
     /// The host answers with a `Pause`, or has done so when the freeze ended.
     Thaw,
+    /// The host answers with a `Result<(), String>`. No data is stored during a freeze, so the answers cannot mix.
+    Reserve(PathBuf, SpaceRequest),
     Finished(Box<Result<Outcome, Error>>),
 }
 

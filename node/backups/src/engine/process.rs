@@ -1,4 +1,4 @@
-//! Runs a job in the child process, and freezes and thaws pods when that asks for it.
+//! Runs a job in the child process, and reserves space, freezes pods and thaws them when that asks for it.
 
 use std::process::Stdio;
 
@@ -6,6 +6,7 @@ use anyhow::{Context, bail};
 use futures::future::BoxFuture;
 use kactor_restic::{Error, Event, Outcome};
 use kactor_text::format::error_chain;
+use kactor_volume_owner::ports::BackupSpace;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::ChildStdout;
 
@@ -25,9 +26,10 @@ pub type FreezeFuture<'a> = BoxFuture<'a, anyhow::Result<FrozenPods>>;
 pub(super) async fn run_job(
     job: &Job,
     freeze: Option<FreezeFuture<'_>>,
+    space: Option<&dyn BackupSpace>,
     on_event: EventHandler<'_>,
 ) -> Result<Outcome, Error> {
-    let result = run_child(job, freeze, on_event).await;
+    let result = run_child(job, freeze, space, on_event).await;
     result.unwrap_or_else(|error| Err(Error::failed("run the backup process", &error)))
 }
 
@@ -35,6 +37,7 @@ pub(super) async fn run_job(
 async fn run_child(
     job: &Job,
     mut freeze: Option<FreezeFuture<'_>>,
+    space: Option<&dyn BackupSpace>,
     on_event: EventHandler<'_>,
 ) -> anyhow::Result<Result<Outcome, Error>> {
     // This is the running binary even after an upgrade has replaced its file, so both ends have the same messages.
@@ -72,6 +75,11 @@ async fn run_child(
                     let pause = pods.thaw().await;
                     stdin.write_all(&to_line(&pause)?).await?;
                 }
+            }
+            Some(ChildMessage::Reserve(dir, request)) => {
+                let space = space.context("it asked for unexpected space")?;
+                let answer = space.reserve(dir, request).await.map_err(|it| error_chain(&it));
+                stdin.write_all(&to_line(&answer)?).await?;
             }
             Some(ChildMessage::Finished(result)) => {
                 drop(frozen);

@@ -3,14 +3,18 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, symlink};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
 
 use super::faults::{StoreCall, hooked};
 use super::{Fixture, inventory, noise, populate, report_of, run_on};
 use crate::lock::{LockFile, LockMode};
 use crate::{
-    ErrorKind, Operation, Outcome, RepositoryProblem, RestoreRequest, Store, Verification,
+    DirectoryStore, ErrorKind, Operation, Outcome, RepositoryProblem, RestoreRequest, SpaceRequest,
+    Store, Verification,
 };
 
 fn denying(fixture: &Fixture, is_denied: fn(StoreCall, &str) -> bool) -> Arc<dyn Store> {
@@ -136,4 +140,29 @@ fn credentials_that_cannot_delete_write_no_lock_but_notice_a_prune() {
     LockFile::of_this_process(LockMode::Exclusive).save(&*fixture.store, &fixture.cipher).unwrap();
     assert_eq!(run_on(store, &fixture.backup_operation()).unwrap_err().kind, ErrorKind::Locked);
     assert!(fixture.list().is_empty());
+}
+
+#[test]
+fn backup_reserves_an_estimate_and_each_pack_and_only_a_refused_pack_stops_it() {
+    static REQUESTS: Mutex<Vec<SpaceRequest>> = Mutex::new(Vec::new());
+    fn reserve(_: &Path, request: SpaceRequest) -> Result<(), String> {
+        REQUESTS.lock().push(request);
+        let (SpaceRequest::Expect(bytes) | SpaceRequest::Write(bytes)) = request;
+        if bytes < 20_000 { Ok(()) } else { Err("the figures".to_owned()) }
+    }
+    let fixture = Fixture::new();
+    let store: Arc<dyn Store> =
+        Arc::new(DirectoryStore::new(fixture.repository.clone(), Some(reserve)));
+    fixture.write("file", &vec![1; 900_000]);
+    run_on(store.clone(), &fixture.backup_operation()).unwrap();
+    let requests = std::mem::take(&mut *REQUESTS.lock());
+    assert_eq!(requests[0], SpaceRequest::Expect(900_000));
+    let packs = store.list("data").unwrap();
+    assert!(packs.iter().all(|it| requests.contains(&SpaceRequest::Write(it.bytes))));
+
+    fixture.write("file", &noise(0, 50_000));
+    let error = run_on(store.clone(), &fixture.backup_operation()).unwrap_err();
+    assert!(error.message.contains("the figures"), "{error}");
+    assert_eq!(REQUESTS.lock()[0], SpaceRequest::Expect(50_000));
+    assert_eq!(fixture.list().len(), 1);
 }

@@ -18,6 +18,7 @@ use kactor_volume_model::records::{RECORD_ANNOTATION, VolumeRecords};
 use kactor_volume_model::tags::{HOOKS_TAG, backup_tags, group_tag};
 
 use super::Member;
+use super::reservation::BackupReservation;
 use crate::agenda::WorkResult;
 use crate::owner::{Owner, Permit};
 use crate::ports::{FreezeTargets, GroupBackup, OnOutage, Repositories, StoreAccess};
@@ -111,12 +112,13 @@ impl Owner {
         if readable.is_empty() {
             return Ok(captured);
         }
-        self.reserve_scratch(permit, &mut requests).await?;
+        let scratch_bytes = self.reserve_scratch(permit, &mut requests).await?;
+        let space = BackupReservation::new(&self.host, permit, scratch_bytes);
         let pods = GroupPods::of(&Vec::from_iter(members.iter().map(|it| &it.context)));
-        let result =
-            self.store_between_hooks(permit, (&readable[..], requests), &pods, &mut captured).await;
+        let result = self
+            .store_between_hooks(permit, &space, (&readable[..], requests), &pods, &mut captured)
+            .await;
         let _ = self.clear_scratch().await; // `clear_leftovers` retries and reports it.
-        self.host.change_states(|it| it.release_space(permit.ticket));
         result.map(|()| captured)
     }
 
@@ -167,11 +169,12 @@ impl Owner {
     }
 
     /// Reduces each limit to what can be reserved. A backup without space may lose its guarantee, but still runs.
+    /// Returns the sum for each device.
     async fn reserve_scratch(
         &self,
         permit: &Permit,
         requests: &mut [BackupRequest],
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<BTreeMap<u64, u64>> {
         let (mut totals, mut n_left) = (BTreeMap::<u64, u64>::new(), requests.len() as u64);
         for request in requests {
             let ladder = self.ladder(request.source.parent().unwrap_or(&request.source)).await?;
@@ -195,7 +198,7 @@ impl Owner {
             n_left -= 1;
             request.scratch_bytes_max = bytes;
         }
-        Ok(())
+        Ok(totals)
     }
 
     /// Never ends. Snapshots and reflinks pin space that no limit covers.
@@ -235,6 +238,7 @@ impl Owner {
     async fn store_between_hooks(
         &self,
         permit: &Permit,
+        space: &BackupReservation<'_>,
         (members, mut volumes): (&[&Member], Vec<BackupRequest>),
         pods: &GroupPods,
         captured: &mut Captured,
@@ -267,7 +271,7 @@ impl Owner {
             };
             let results = tokio::select! {
                 biased;
-                results = permit.run(store.back_up(backup, &mut on_event)) => results??,
+                results = permit.run(store.back_up(backup, space, &mut on_event)) => results??,
                 never = self.watch_disks(&dirs) => match never {},
                 never = self.name_pods(question, members, pods) => match never {},
             };
