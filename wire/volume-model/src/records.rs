@@ -179,7 +179,11 @@ impl RestoreOrder {
         let current = CopyIdentity::of(volume)?;
         let first = || CopyIdentity::first(current.cluster.clone(), &current.lineage);
         let wanted = CopyIdentity::of(before).unwrap_or_else(first);
-        if current.is_same_state(&wanted) || current.generation.contents.contains(&wanted.version())
+        let has_moved = host_of(volume) != host_of(before)
+            && current.generation.contents.contains(&wanted.version());
+        if has_moved
+            || current.is_same_state(&wanted)
+            || current.generation.source == Some(wanted.version())
         {
             return None;
         }
