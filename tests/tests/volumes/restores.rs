@@ -121,3 +121,41 @@ fn deleted_claim_does_not_get_the_newer_backup_of_another_cluster() {
     site.start_app("db");
     site.assert_rows("db", "host-1");
 }
+
+#[test]
+fn undo_reverses_a_takeover_once_the_old_host_is_back() {
+    let Some(mut site) = Site::start(2) else { return };
+    site.create_app("db", "host-2", "monday");
+    site.back_up("db");
+    site.append("db", "unsaved");
+    site.power_off(1);
+    site.wait_node("host-2", |it| it != "True");
+    site.ok("volume restore db --host host-1 --yes");
+    site.assert_rows("db", "monday");
+    site.append("db", "later");
+    assert_fails(&site.kactor("undo pvc/db --yes"), "host-2, which is down");
+
+    site.boot(1);
+    site.wait_output("status", "no PV refers to");
+    assert!(site.ok("undo pvc/db --yes").contains("its data is back on host-2"));
+    site.assert_rows("db", "monday unsaved");
+    site.wait_copy("Orphan", "monday later");
+}
+
+#[test]
+fn backup_to_a_nearly_full_disk_is_refused_only_for_what_it_writes() {
+    let Some(mut site) = Site::new(1, &[]) else { return };
+    site.shell("mkdir disk/backups; ln -s disk/backups backups");
+    site.flags[0] = format!("--volume-backup-dir={}/disk/backups", site.dir().display());
+    site.boot(0);
+    site.create_app("db", "host-1", "monday");
+    site.exec("db", WRITE_16_MIB);
+    site.exec("db", "dd if=/dev/zero of=/v/zeros bs=1M count=48");
+    // About 20 MiB must stay free, so the random data fits once.
+    site.leave_free(44);
+    site.back_up("db");
+    site.exec("db", "echo more >>/v/large");
+    site.back_up("db");
+    site.exec("db", WRITE_16_MIB);
+    assert_fails(&site.kactor("volume backup db"), "must stay free");
+}
