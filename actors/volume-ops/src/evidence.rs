@@ -30,6 +30,8 @@ pub enum HostAnswer {
 #[derive(Debug, Clone, Default)]
 pub struct Evidence {
     pub hosts: BTreeMap<String, HostAnswer>,
+    /// The hosts that the user has given up with the last snapshot restore.
+    pub replaced: BTreeSet<String>,
     /// The PVs that keep their data. Their copies are never given to another PV.
     pub volumes: BTreeSet<String>,
     /// Those of one PVC's name, oldest first.
@@ -182,6 +184,15 @@ impl Evidence {
     /// Whether the host has said all that it holds.
     pub fn is_known(&self, host: &str) -> bool {
         self.report(host).is_some_and(|it| it.missing_disks.is_empty())
+    }
+
+    /// The hosts that may hide a newer copy of any volume, because a takeover needs no other host's knowledge.
+    /// One of 0.2 is left out, or a mixed cluster could not be restored.
+    pub fn missing_hosts(&self) -> impl Iterator<Item = &str> {
+        let hosts = self.hosts.keys().map(String::as_str);
+        hosts.filter(move |&it| {
+            !self.is_known(it) && !self.runs_0_2(it) && !self.replaced.contains(it)
+        })
     }
 
     /// All directories and trash entries, each with its host.

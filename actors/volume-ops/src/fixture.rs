@@ -66,6 +66,10 @@ pub fn evidence(words: &str) -> Evidence {
                 evidence.last_successes.insert("pvc-1".to_owned(), Timestamp(2));
                 continue;
             }
+            "replaced" => {
+                evidence.replaced.insert(host);
+                continue;
+            }
             "gone" => {
                 evidence.hosts.remove(&host);
                 continue;

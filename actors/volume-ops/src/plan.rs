@@ -22,6 +22,7 @@ use kactor_volume_model::survey::{
 use kactor_volume_model::tags::STORE_TAG;
 
 use crate::evidence::{Candidate, Evidence, Selection, select};
+use crate::survey::Survey;
 
 mod new_claim;
 #[cfg(test)]
@@ -45,7 +46,7 @@ impl Stamp {
 /// Gives a PV other data.
 #[derive(Debug, Clone)]
 pub struct VolumePlan {
-    /// `None` if an unfinished restore goes on.
+    /// `None` if an unfinished restore goes on, or the volume needs no copy.
     pub chosen: Option<Candidate>,
     /// `None` if the PV keeps its directory.
     pub order: Option<RestoreOrder>,
@@ -320,10 +321,21 @@ pub fn restore_lost(
     if let Some(it) = candidates.iter().find(|it| it.identity.is_none() && !has_directory) {
         bail!("{it} has data of unknown age; choose it or a backup with `kactor volume use`");
     }
-    let chosen = newest(&candidates, &[seen])?.context("it has no backup and no other copy")?;
-    if let Some(earlier) = evidence.before_other_restore(volume, &candidates, &chosen) {
+    let chosen = newest(&candidates, &[seen])?;
+    if let Some(chosen) = &chosen
+        && let Some(earlier) = evidence.before_other_restore(volume, &candidates, chosen)
+    {
         bail!("{chosen} may be from a trial; choose it or {earlier} with `kactor volume use`");
     }
+    if let Some(record) = survey.as_ref().filter(|_| RestoreOrder::of(volume).is_none()) {
+        let survey = Survey { volume, record, evidence, backups_error: None, stamp };
+        if let Some(annotations) = survey.end_wait(chosen.as_ref(), host).map(|it| it.annotations) {
+            ensure_free(volume, host)?;
+            let order = RestoreOrder::of(&annotate(volume, &annotations));
+            return Ok(Some(VolumePlan { chosen, order, annotations }));
+        }
+    }
+    let chosen = chosen.context("it has no backup and no other copy")?;
     let plan = replace(evidence, volume, chosen, host, stamp)?;
     // Pods that wait for a missing directory need no restart.
     let order = plan.order.clone().filter(|it| it.host == host_of(volume) && !has_directory);

@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::time::Duration;
 
 use kactor_json::{Value, json};
 use kactor_model::volume_paths::HOLLOW_VOLUMES_DIR;
@@ -39,8 +38,6 @@ use crate::plan::{
 #[cfg(test)]
 mod tests;
 
-/// How long a volume waits for a host that no evidence names, and one whose data is in the trash for the bucket.
-pub const PATIENCE: Duration = Duration::from_secs(30);
 const DIVERGED_NAMED_MAX: usize = 8;
 
 /// A write of the PV.
@@ -108,7 +105,6 @@ pub struct Survey<'a> {
     pub evidence: &'a Evidence,
     /// Why the evidence lacks the backups, if there may be any.
     pub backups_error: Option<&'a str>,
-    pub waited: Duration,
     pub stamp: Stamp,
 }
 
@@ -139,10 +135,7 @@ impl Survey<'_> {
             Selection::Diverged(heads) => heads,
             Selection::Nothing => Vec::new(),
         };
-        let silent = evidence.hosts.iter().find(|(host, answer)| {
-            matches!(answer, HostAnswer::Silent(_)) && !record.replaced_hosts.contains_key(*host)
-        });
-        if let Some((host, _)) = silent.filter(|_| self.waited < PATIENCE) {
+        if let Some(host) = evidence.missing_hosts().next() {
             return self.wait_for(host);
         }
         let current = evidence.current(volume);
@@ -168,12 +161,8 @@ impl Survey<'_> {
             head.extent == Extent::All && !sightings.iter().any(|it| it.identity.outdates(head))
         });
         let has_directory = heads.iter().any(|it| it.is_directory_of(volume));
-        let are_hosts_known = evidence.hosts.keys().all(|it| evidence.is_known(it));
-        let can_skip_backups = match self.waited < PATIENCE {
-            true => is_intact && has_directory && are_hosts_known,
-            false => is_intact || has_directory,
-        };
-        if let Some(error) = self.backups_error.filter(|_| !can_skip_backups) {
+        // Even an intact directory may have been taken over by a host of which only the backups are left.
+        if let Some(error) = self.backups_error {
             return self.wait(&format!("its backups cannot be read: {error}"));
         }
         let mut doubt = None;
@@ -216,9 +205,8 @@ impl Survey<'_> {
             }
             [chosen @ Candidate { identity: Some(identity), .. }] => {
                 let is_certain = is_intact
-                    && self.backups_error.is_none()
                     && evidence.unreadable.is_empty()
-                    && are_hosts_known;
+                    && evidence.hosts.keys().all(|it| evidence.is_known(it));
                 // With a generation of its own, what is written from now on is never outdated by a copy that turns up.
                 let next = match is_certain && has_directory {
                     true => identity.clone(),
@@ -227,6 +215,25 @@ impl Survey<'_> {
                 self.take(chosen, next)
             }
             _ => diverge(volume, record.clone(), heads.iter().map(ToString::to_string).collect()),
+        }
+    }
+
+    /// The user ends the wait, and `chosen` is the newest copy within reach of `host`. Returns `None` if an ordinary
+    /// restore does that, or if the volume is lost.
+    pub(crate) fn end_wait(&self, chosen: Option<&Candidate>, host: &str) -> Option<Verdict> {
+        let Self { volume, evidence, .. } = *self;
+        let is_home = host == host_of(volume);
+        if is_home && host == self.destination() && evidence.runs_0_2(host) {
+            let has_rival =
+                evidence.candidates(volume, None).iter().any(|it| it.as_local().is_some());
+            return (!has_rival).then(|| self.leave_to_host(chosen));
+        }
+        if chosen.is_some() || !evidence.is_known(host) {
+            return None;
+        }
+        match self.resumed_order() {
+            Some(order) => Some(self.order(RestoreOrder { host: host.to_owned(), ..order })),
+            None => (is_home && self.is_unused()).then(|| self.release_as_new()),
         }
     }
 
@@ -251,7 +258,7 @@ impl Survey<'_> {
                 self.evidence.runs_0_2(host) && last.is_some_and(|it| it.hostname == host);
             (has_left || (is_maker && host != self.destination()))
                 && !self.evidence.is_known(host)
-                && !self.record.replaced_hosts.contains_key(host)
+                && !self.is_replaced(host)
         })
     }
 
@@ -262,6 +269,10 @@ impl Survey<'_> {
         own.identity.as_ref().is_some_and(|own| {
             own.extent == Extent::All && !notes.any(|it| it.identity.outdates(own))
         })
+    }
+
+    fn is_replaced(&self, host: &str) -> bool {
+        self.record.replaced_hosts.contains_key(host) || self.evidence.replaced.contains(host)
     }
 
     fn destination(&self) -> &str {
@@ -312,8 +323,7 @@ impl Survey<'_> {
                 .ancestors
                 .iter()
                 .any(|it| it.generation == identity.generation.id && it.extent != Extent::All);
-            let is_open =
-                may_have_more && !was_given_up && !record.replaced_hosts.contains_key(*host);
+            let is_open = may_have_more && !was_given_up && !self.is_replaced(host);
             sightings.push(Sighting {
                 identity: identity.clone(),
                 host: (*host).to_owned(),
@@ -390,37 +400,41 @@ impl Survey<'_> {
                 "no backup of it was found; check the flags of the backups, or cancel the restore",
             );
         }
-        let is_unused = self.is_cloning()
-            || meta::annotation(self.volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING);
         let message = "no directory, trash entry or backup of the volume was found".to_owned();
+        let mut verdict =
+            if self.record.was_pending { self.release_as_new() } else { self.release() };
+        verdict.event = (!self.is_unused()).then_some(("Warning", "VolumeLost", message));
+        self.with_notice(verdict)
+    }
+
+    fn is_unused(&self) -> bool {
+        self.is_cloning()
+            || meta::annotation(self.volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING)
+    }
+
+    fn release_as_new(&self) -> Verdict {
         let mut verdict = self.release();
-        verdict.event = (!is_unused).then_some(("Warning", "VolumeLost", message));
-        if self.record.was_pending && !self.is_cloning() {
+        if !self.is_cloning() {
             // With a generation of its own, the empty volume never outdates a copy that turns up.
             let empty = self.evidence.current(self.volume).copied_at(Point(0));
             verdict.annotations[COPY_ANNOTATION] =
                 json!(successor(&empty, &[], self.stamp).to_annotation());
         }
-        self.with_notice(verdict)
+        verdict
     }
 
     fn take(&self, chosen: &Candidate, next: CopyIdentity) -> Verdict {
         let Self { volume, evidence, stamp, .. } = *self;
-        let event = self.backups_error.map(|error| {
-            let message = format!(
-                "the volume gets {chosen}, which was not compared with its backups: {error}"
-            );
-            ("Warning", "BackupsUnreadable", message)
-        });
         if chosen.is_directory_of(volume) {
-            return self.with_notice(Verdict { annotations: keep_directory(volume, &next), event });
+            return self
+                .with_notice(Verdict { annotations: keep_directory(volume, &next), event: None });
         }
         let order = order_for(volume, chosen, self.destination(), stamp);
         let only_if_missing = order.host == host_of(volume)
             && evidence.is_known(&order.host)
             && evidence.directory(volume).is_none();
         let message = format!("the volume's newest copy is {chosen}");
-        let event = event.or(Some(("Normal", "RestoringVolume", message)));
+        let event = Some(("Normal", "RestoringVolume", message));
         let order = RestoreOrder { next: Some(next), only_if_missing, ..order };
         self.with_notice(Verdict { event, ..self.order(order) })
     }

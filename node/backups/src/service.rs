@@ -240,6 +240,7 @@ impl BackupBackend for VolumeBackups {
     }
 
     async fn list_claims(&self, namespace: &str) -> anyhow::Result<Vec<String>> {
+        self.check_disk().await?;
         let path = format!("{REPOSITORIES_DIR}/{namespace}");
         self.store()?.list_directories(&self.env, &path).await
     }

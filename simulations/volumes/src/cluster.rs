@@ -16,7 +16,7 @@ use kactor_protocol::{HostId, Incarnation};
 use kactor_runtime::{ActorSystem, LocalDelivery};
 use kactor_sim_world::{SimHost, SimWorld};
 use kactor_store::{ClusterState, Command, InMemoryLog, LeadershipState};
-use kactor_volume_model::records::{RestoreOrder, host_of};
+use kactor_volume_model::records::host_of;
 use kactor_volume_ops::backups::hold_volumes;
 use kactor_volume_ops::leader::{self, HostConnector};
 use kactor_volume_owner::VolumeOwner;
@@ -57,8 +57,7 @@ pub(crate) struct UserNotes {
     pub deleted: BTreeMap<String, String>,
     /// Its PV and directory before the last restore.
     pub replaced: BTreeMap<String, (Value, Directory)>,
-    /// With `Recovery::known_periods`.
-    snapshot: Option<(ClusterState, BTreeSet<u64>)>,
+    snapshot: Option<ClusterState>,
 }
 
 pub struct Cluster {
@@ -214,18 +213,12 @@ impl Cluster {
     }
 
     pub(crate) fn save_snapshot(&self) {
-        let (objects, truth) = (self.objects(), self.model.truth());
-        let writers = truth.last_writers.values();
-        let current =
-            writers.filter(|it| objects.volumes.get(&it.volume).map(host_of) == Some(it.host));
-        let periods = current.map(|it| it.period).collect();
-        self.user.borrow_mut().snapshot = Some((self.model.control().state(), periods));
+        self.user.borrow_mut().snapshot = Some(self.model.control().state());
     }
 
     /// `heir` gets the volumes of the hosts that are unreachable.
     pub(crate) async fn restore_snapshot(&self, heir: Option<HostName>) -> anyhow::Result<()> {
-        let (state, known_periods) =
-            self.user.borrow().snapshot.clone().context("there is no snapshot")?;
+        let state = self.user.borrow().snapshot.clone().context("there is no snapshot")?;
         let log = InMemoryLog::from_state(state);
         let _ = log.append(Command::BeginRestoreEpoch { now: self.model.env.wall() });
         let control = Arc::new(Control::new(&self.model.env, log));
@@ -233,7 +226,6 @@ impl Cluster {
         let lost = HOSTS.into_iter().filter(|it| !self.model.is_reachable(it));
         let replaced: BTreeMap<String, String> =
             lost.filter_map(|it| Some((it.to_owned(), heir?.to_owned()))).collect();
-        let saved = control.objects();
         hold_volumes(&control.client.api, &replaced, &selection())
             .await
             .expect("the PVs can be held");
@@ -251,22 +243,15 @@ impl Cluster {
         }
         self.user.borrow_mut().replaced.clear();
 
-        let mut truth = self.model.truth();
-        truth.given_up_hosts.extend(replaced.into_keys());
-        for volume in saved.volumes.values() {
-            if RestoreOrder::of(volume).is_some_and(|it| it.host != host_of(volume)) {
-                truth.given_up_hosts.insert(host_of(volume).to_owned());
-            }
-        }
-        truth.recovery = Some(Recovery { known_periods, ..Recovery::default() });
-        truth.note_unseen_places();
+        let replaced_hosts =
+            replaced.into_iter().filter(|it| it.0 != it.1).map(|it| it.0).collect();
+        self.model.truth().recovery = Some(Recovery { replaced_hosts });
         Ok(())
     }
 
     /// Returns after a violation.
     pub(crate) async fn run_models(&self) {
         while self.model.truth().violation.is_none() {
-            self.model.truth().note_unseen_places();
             self.trace_changes();
             if let Err(status) = self.reconcile().await {
                 assert!(

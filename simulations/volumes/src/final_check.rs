@@ -11,7 +11,7 @@ use kactor_volume_model::survey::{SurveyRecord, UNCONFIRMED_ANNOTATION};
 
 use crate::cluster::Cluster;
 use crate::control::Objects;
-use crate::truth::{BUCKET, HOSTS, Invariant};
+use crate::truth::{HOSTS, Invariant};
 
 const CHECK_INTERVAL_MS: u64 = 10_000;
 /// Together longer than the longest backoff, which is five minutes.
@@ -43,6 +43,28 @@ impl Cluster {
         }
     }
 
+    /// One choice must end the hold of a volume that has a copy.
+    pub async fn choose_for_held_volumes(&self) {
+        let is_held = |it: &Value| SurveyRecord::of(it).is_some() && RestoreOrder::of(it).is_none();
+        let objects = self.objects();
+        for volume in objects.volumes.values().filter(|it| is_held(it)) {
+            let claim = objects.claim_of(volume).filter(|it| !meta::is_terminating(it));
+            let Some(claim) = claim.map(meta::name) else { continue };
+            self.model.truth().log(format_args!("STEP the user chooses a copy for {claim}"));
+            let mut has_chosen = self.restore_lost(claim, HOSTS[0]).await.is_ok();
+            for host in HOSTS {
+                has_chosen = has_chosen || self.use_copy(claim, host, 0).await.is_ok();
+            }
+            if has_chosen || self.restore(claim, Some(0), HOSTS[0]).await.is_ok() {
+                self.settle().await;
+                if self.volume(claim).is_ok_and(|it| is_held(&it)) {
+                    let message = format!("{claim} is still held after a choice");
+                    self.model.truth().violate(Invariant::RunsOrIsReported, message);
+                }
+            }
+        }
+    }
+
     /// Whether there is an error that `kactor status` or `kactor why` would show.
     fn is_reported(&self, objects: &Objects, volume: &Value) -> bool {
         let (truth, claim) = (self.model.truth(), objects.claim_of(volume).map_or("", meta::name));
@@ -61,7 +83,11 @@ impl Cluster {
             return order.error.is_some();
         }
         let refusal = objects.pods.get(claim).and_then(|it| truth.refusals.get(meta::uid(it)));
-        SurveyRecord::of(volume).is_some_and(|it| it.is_diverged() || it.waiting.is_some())
+        // All hosts and the bucket respond by now.
+        let is_final =
+            |cause: &str| !cause.contains("has not said") && !cause.contains("cannot be read");
+        SurveyRecord::of(volume)
+            .is_some_and(|it| it.is_diverged() || it.waiting.as_deref().is_some_and(is_final))
             || refusal.is_some_and(|it| {
                 it.contains("does not exist on this node") || it.contains(WRONG_COPY_TEXT)
             })
@@ -88,14 +114,12 @@ impl Cluster {
         if !truth.writers.values().any(|it| it.inode == dir.inode) {
             return stuck("has no running pod");
         }
-        let was_warned = self.count_events("BackupsUnreadable", meta::name(claim)) > 0;
         // This excuses only the copies of the hosts that it names, and never a pod that does not run.
         let unconfirmed = meta::annotation(volume, UNCONFIRMED_ANNOTATION).unwrap_or_default();
         let copy = truth
             .newer_copies(name, dir.files.head())
             .into_iter()
-            .filter(|it| unconfirmed.split(',').all(|host| host != it.place))
-            .find(|it| it.place != BUCKET || !was_warned)?;
+            .find(|it| unconfirmed.split(',').all(|host| host != it.place))?;
         Some((Invariant::NewestData, format!("{name} runs without {copy:?}, and nothing says so")))
     }
 

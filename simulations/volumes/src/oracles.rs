@@ -4,7 +4,7 @@
 use kactor_protocol::Timestamp;
 
 use crate::file_tree::{Directory, MIB, Row, budget_bytes, split};
-use crate::truth::{BUCKET, DataCopy, Fault, Invariant, Truth, UserChoice, Writer};
+use crate::truth::{DataCopy, Invariant, Truth, UserChoice, Writer};
 
 /// For labels and records, which are written without a reservation.
 const BUDGET_SLACK_BYTES: u64 = MIB / 2;
@@ -47,34 +47,8 @@ impl Truth {
         copies
     }
 
-    pub fn note_unseen_places(&mut self) {
-        let Some(recovery) = &mut self.recovery else { return };
-        let is_lossy = self.faults.contains(&Fault::LostMessages);
-        for (&host, machine) in &self.machines {
-            if is_lossy || !machine.is_reachable() || machine.tree.is_unmounted {
-                recovery.unseen_places.insert(host);
-            }
-        }
-        if is_lossy || self.faults.contains(&Fault::BucketOutage) {
-            recovery.unseen_places.insert(BUCKET);
-        }
-    }
-
-    /// Whether a restored cluster may go on without the writer's rows in this place.
-    fn may_overlook(&self, place: &str, writer: &Writer) -> bool {
-        let Some(recovery) = &self.recovery else { return false };
-        let has_backup = self.backups.iter().any(|it| {
-            let period = self.rows.get(&it.files.head()).map(|it| it.writer.period);
-            !it.is_deleted
-                && it.volume == writer.volume
-                && it.listed.hostname == place
-                && period == Some(writer.period)
-        });
-        let has_evidence = recovery.known_periods.contains(&writer.period)
-            || (has_backup && !recovery.unseen_places.contains(BUCKET));
-        let must_wait =
-            has_evidence && place == writer.host && !self.given_up_hosts.contains(place);
-        recovery.unseen_places.contains(place) && !must_wait
+    fn is_replaced(&self, host: &str) -> bool {
+        self.recovery.as_ref().is_some_and(|it| it.replaced_hosts.contains(host))
     }
 
     fn apply_choices(&mut self, writer: &Writer, dir: Directory) {
@@ -107,17 +81,15 @@ impl Truth {
         }
         self.apply_choices(&writer, dir);
         let rival = self.writers.values().find(|it| {
-            let is_excused = !self.machines[it.host].is_synced
-                && (it.is_given_up || self.may_overlook(it.host, it));
+            let is_excused =
+                !self.machines[it.host].is_synced && (it.is_given_up || self.is_replaced(it.host));
             it.volume == writer.volume && it.inode != dir.inode && !is_excused
         });
         if let Some(host) = rival.map(|it| it.host) {
             self.violate(Invariant::OneWriter, format!("{subject} while one runs on {host}"));
         }
         for copy in self.newer_copies(&writer.volume, dir.files.head()) {
-            if self.may_overlook(copy.place, &self.rows[&copy.head].writer) {
-                self.log(format_args!("oracle excuses {copy:?} until the faults end"));
-            } else {
+            if !self.is_replaced(copy.place) {
                 self.violate(Invariant::NewestData, format!("{subject} in spite of {copy:?}"));
             }
         }
@@ -259,21 +231,19 @@ mod tests {
             ("chosen", None),
             ("chosen synced", Some(Invariant::OneWriter)),
             ("stopped restored", Some(Invariant::NewestData)),
-            ("restored unseen", None),
-            ("stopped restored unseen known", Some(Invariant::NewestData)),
+            ("restored", Some(Invariant::OneWriter)),
+            ("restored replaced", None),
         ] {
             let mut truth = Truth::default();
             HOSTS.into_iter().for_each(|it| truth.install_blank_machine(it));
             start_on_empty_directory(&mut truth, "a");
-            let period = truth.writers["a"].period;
             for fact in facts.split_whitespace() {
                 match fact {
                     "stopped" => truth.writers.clear(),
                     "chosen" => truth.give_up("", Directory::default()),
                     "synced" => truth.machine("a").is_synced = true,
                     "restored" => truth.recovery = Some(Recovery::default()),
-                    "unseen" => truth.note_unseen_places(),
-                    _ => truth.recovery.as_mut().unwrap().known_periods.extend([period]),
+                    _ => truth.recovery.as_mut().unwrap().replaced_hosts.extend(["a".to_owned()]),
                 }
             }
             start_on_empty_directory(&mut truth, "b");

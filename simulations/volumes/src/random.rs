@@ -86,7 +86,7 @@ async fn run_thread(cluster: &Cluster) {
     model.sleep_ms(model.rng.below(START_MS_MAX)).await;
     let steps = draw_thread(cluster).into_iter().map(|step| {
         let at_ms = next_ms;
-        // Some faults outlast the time for which a restored cluster waits.
+        // Some faults last long, so that a restored cluster which stops waiting is caught.
         let long_ms = if matches!(step, RestoreSnapshot(_)) { 60_000 } else { 8000 };
         next_ms += 1 + model.rng.below(pick(&model.rng, &[1500, 5000, long_ms]));
         async move {

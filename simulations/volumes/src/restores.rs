@@ -7,6 +7,7 @@ use kactor_model::well_known::{HOLD_ANNOTATION, RESTORE_ANNOTATION, TRANSFER_ANN
 use kactor_protocol::node_calls::ClaimName;
 use kactor_volume_model::commands::HostCommand;
 use kactor_volume_model::records::{RestoreOrder, claim_of, host_of};
+use kactor_volume_model::survey::SurveyRecord;
 use kactor_volume_ops::evidence::{Candidate, CopySource, Evidence};
 use kactor_volume_ops::plan::{self, NewClaim, Stamp, VolumePlan};
 
@@ -49,9 +50,13 @@ impl Cluster {
             .unwrap_or(spare)
             .to_owned();
         let (mut visible, claim) = (self.model.truth().copies(), claim_name(claim));
-        let listing =
-            self.command(&host, HostCommand::ListBackups { claim: claim.clone() }).await?;
-        let evidence = self.ask_hosts().await.with_backups(serde_json::from_slice(&listing)?);
+        let listing = self.command(&host, HostCommand::ListBackups { claim: claim.clone() }).await;
+        let mut evidence = self.ask_hosts().await;
+        if listing.is_err() && volume.as_ref().and_then(SurveyRecord::of).is_some() {
+            visible.retain(|it| it.place != BUCKET);
+        } else {
+            evidence = evidence.with_backups(serde_json::from_slice(&listing?)?);
+        }
         ensure!(evidence.report(&host).is_some(), "{host} does not say what it holds");
         visible.retain(|it| it.place == BUCKET || evidence.is_known(it.place));
         Ok(Inquiry {
@@ -116,7 +121,9 @@ impl Cluster {
             truth.check_newest(&choice, &inquiry.visible);
             truth.choose(choice);
         }
-        if planned.order.is_none() {
+        if planned.order.is_none()
+            || (planned.chosen.is_none() && SurveyRecord::of(volume).is_some())
+        {
             truth.give_up(claim, own); // No pod restarts for this.
         } else if is_idle(&current) && own.inode > 0 {
             self.user.borrow_mut().replaced.insert(claim.to_owned(), (current, own));

@@ -46,6 +46,7 @@ pub fn run(
             let steps = Box::pin(async {
                 scenario(&cluster).await;
                 cluster.settle().await;
+                Box::pin(cluster.choose_for_held_volumes()).await;
             });
             tokio::select! {
                 biased;

@@ -107,13 +107,11 @@ pub struct UserChoice {
     pub source: Directory,
 }
 
-/// What the leader could know since the last snapshot restore.
+/// The last snapshot restore.
 #[derive(Default)]
 pub struct Recovery {
-    /// The periods that were current in the snapshot.
-    pub known_periods: BTreeSet<u64>,
-    /// The hosts, and the bucket, that could not be read at some time.
-    pub unseen_places: BTreeSet<&'static str>,
+    /// The user has chosen to go on without them.
+    pub replaced_hosts: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -143,7 +141,6 @@ pub struct Truth {
     pub backups: Vec<StoredBackup>,
     pub choices: Vec<UserChoice>,
     pub recovery: Option<Recovery>,
-    pub given_up_hosts: BTreeSet<String>,
     pub deleted_volumes: BTreeSet<String>,
     pub purged_inodes: BTreeSet<u64>,
     /// Why the gate last refused each pod, by UID.

@@ -97,12 +97,20 @@ fn diverged_copies_hold_new_pods_until_one_is_chosen() {
         site.back_up(name);
         site.append(name, "unsaved");
     }
+    site.create_app("intact", "host-1", "intact");
     site.power_off(1);
     site.wait_node("host-2", |it| it != "True");
     site.save_snapshot();
     site.power_off(0);
     site.boot_from_snapshot();
+    // The silent host may have taken over any volume.
+    let cause = "is not restored yet on host-1, because host-2 has not said";
+    site.wait_output("status", cause);
+    site.wait_output("volume list", cause);
+    let events = ["get", "events", "--field-selector=involvedObject.name=intact-0"];
+    site.kubectl().wait_for(&events, |it| it.contains(cause) && it.contains("restore --lost"));
     site.ok("volume restore --lost --host host-1 --yes");
+    site.assert_rows("intact", "intact");
     for name in ["kept", "swapped"] {
         site.assert_rows(name, name);
         site.append(name, "later");

@@ -13,6 +13,8 @@ use crate::report::Departure;
 
 /// The value of the PV's hold annotation.
 pub const HOLD_FOR_SURVEY: &str = "waiting until its newest copy is known";
+/// The survey annotation of a Node whose host the last snapshot restore has replaced. No volume waits for it.
+pub const REPLACED_NODE: &str = "replaced";
 /// On a PV: the short ID of a newer backup that a later PVC of the same name has made.
 pub const NEWER_BACKUP_ANNOTATION: &str = "kactor.dev/newer-backup";
 /// On a PV: the hosts, separated by commas, that have reported a diverged copy which nothing else confirms. It holds no
@@ -75,8 +77,8 @@ impl SurveyRecord {
     pub fn advice(&self, ClaimName { namespace, name }: &ClaimName) -> String {
         match self.is_diverged() {
             true => format!("`kactor volume use -n {namespace} {name} ID` chooses one"),
-            false => "`kactor volume list` shows its copies; if a host is gone for good, run `kactor volume restore \
-                      --lost --host NAME`"
+            false => "`kactor volume restore --lost` gives all waiting volumes the newest copy within reach; add \
+                      `--host NAME` to take over those of hosts that are gone"
                 .to_owned(),
         }
     }
@@ -96,6 +98,7 @@ mod tests {
         report: HostReport,
         summary: HostSummary,
         tags: Vec<String>,
+        node: String,
     }
 
     #[test]
@@ -109,6 +112,7 @@ mod tests {
             backup_tags(&golden.report.departures[0].identity, "s", "pvc-1", "u"),
             golden.tags
         );
+        assert_eq!(golden.node, REPLACED_NODE);
         assert_eq!(HostReport::default().summary(), None);
     }
 }

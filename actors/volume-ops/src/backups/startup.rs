@@ -12,6 +12,7 @@ use kactor_model::well_known::SURVEY_ANNOTATION;
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimSelection;
+use kactor_volume_model::survey::REPLACED_NODE;
 
 use super::{client, core};
 use crate::recovery_marker::{self, RecoveryMarker};
@@ -61,6 +62,16 @@ pub async fn hold_volumes(
         .collect();
     let nodes = client.list(core("nodes"), String::new()).await?;
     let has_hosts = json::list(&nodes, "items").iter().any(is_kactor_host);
+    // The mark also holds for PVs that are yet to be created. One from an earlier restore no longer counts.
+    for node in json::list(&nodes, "items") {
+        let name = meta::name(node);
+        let mark = replaced_hosts.get(name).is_some_and(|it| it != name).then_some(REPLACED_NODE);
+        if meta::annotation(node, SURVEY_ANNOTATION) != mark {
+            let annotations = json!({ SURVEY_ANNOTATION: mark });
+            let patch = json!({ "metadata": { "annotations": annotations } });
+            client.merge_patch_at_startup(core("nodes").named(name), patch).await?;
+        }
+    }
     // A pending claim may have got data after the snapshot. The mark makes the provisioner create its PV on hold.
     for claim in json::list(&claims, "items") {
         if has_hosts && json::text(claim, "spec.volumeName").is_empty() {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use kactor_json::{Value, json};
 use kactor_model::hosts::is_kactor_host;
+use kactor_model::well_known::SURVEY_ANNOTATION;
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimName;
@@ -17,7 +18,7 @@ use kactor_volume_model::records::{
     KEY_SECRET_NAME, KEY_SECRET_NAMESPACE, RestoreOrder, claim_of, host_of,
 };
 use kactor_volume_model::report::{COPIES_OPERATION, ReportRequest, SUMMARY_ANNOTATION};
-use kactor_volume_model::survey::{SurveyRecord, UNCONFIRMED_ANNOTATION};
+use kactor_volume_model::survey::{REPLACED_NODE, SurveyRecord, UNCONFIRMED_ANNOTATION};
 use tokio::sync::{Mutex, Notify};
 
 use super::host_client::check_response;
@@ -35,6 +36,7 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(120);
 const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(1);
 /// While a volume waits. Each listing costs its host a process.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_AFTER: Duration = Duration::from_secs(30);
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const CHECK_RETRY: Duration = Duration::from_secs(30);
@@ -86,7 +88,7 @@ impl SurveyProgress {
 
     /// Whether hosts may still be connecting, so that a backoff would only delay pods.
     pub fn is_early(&self, now: Duration) -> bool {
-        now < self.started + survey::PATIENCE
+        now < self.started + BACKOFF_AFTER
     }
 }
 
@@ -119,34 +121,27 @@ impl Coordinator {
         progress: &mut SurveyProgress,
     ) -> anyhow::Result<bool> {
         let began = self.now();
-        let waited = began.saturating_sub(progress.started);
         let mut evidence = self.shared_evidence().await?;
         let mut backups_error = None;
-        match backup_reader(&evidence, volume, record) {
-            Some(host) => match self.list_backups(host, volume, progress).await {
-                Ok(listing) => evidence = evidence.with_backups(listing),
-                Err(error) => backups_error = Some(error),
-            },
-            None if record.expects_backup => {
-                backups_error = Some("no host has --s3 or --volume-backup-dir".to_owned());
-            }
-            None => {}
-        }
-        if record.was_pending && backups_error.is_some() {
-            // With a bucket for snapshots alone, there is no key, and the listing would fail forever.
-            let key = core("secrets").in_namespace(KEY_SECRET_NAMESPACE).named(KEY_SECRET_NAME);
-            if self.client.get(key).await.map_err(api_error)?.is_none() {
-                backups_error = None;
+        let reader = backup_reader(&evidence, volume, record);
+        let listing = match reader.clone() {
+            Some(host) => self.list_backups(host, volume, progress).await,
+            None => Err("no host has --s3 or --volume-backup-dir".to_owned()),
+        };
+        match listing {
+            Ok(listing) => evidence = evidence.with_backups(listing),
+            Err(error) => {
+                backups_error =
+                    self.may_have_backups(&evidence, volume, reader).await?.then_some(error);
             }
         }
         let (backups_error, stamp) = (backups_error.as_deref(), Stamp::new(self.client.api.env()));
-        let verdict =
-            Survey { volume, record, evidence: &evidence, backups_error, waited, stamp }.decide();
+        let verdict = Survey { volume, record, evidence: &evidence, backups_error, stamp }.decide();
         let patch = annotate(volume, &verdict.annotations);
         // A backup that began before the cluster was restored may have ended since an earlier look.
         let lacks_backup = SurveyRecord::of(&patch).is_some_and(|it| it.is_diverged())
             && evidence.backup_gap(meta::name(volume)).is_some();
-        if (RestoreOrder::of(&patch).is_some() || lacks_backup)
+        if (SurveyRecord::of(&patch).is_none() || lacks_backup)
             && progress.listing.take_if(|it| it.1 < began).is_some()
         {
             return Ok(true);
@@ -163,6 +158,31 @@ impl Coordinator {
             self.record_event(volume, "Warning", "VolumeInstantsDiffer", &message).await;
         }
         Ok(next.is_none_or(|it| it.is_diverged()))
+    }
+
+    /// For a volume whose backups cannot be listed. With a bucket for snapshots alone, that lasts forever.
+    async fn may_have_backups(
+        &self,
+        evidence: &Evidence,
+        volume: &Value,
+        reader: Option<String>,
+    ) -> anyhow::Result<bool> {
+        let ClaimName { namespace, name } = claim_of(volume);
+        if name.is_empty() {
+            return Ok(false);
+        }
+        let key = core("secrets").in_namespace(KEY_SECRET_NAMESPACE).named(KEY_SECRET_NAME);
+        if evidence.last_successes.contains_key(meta::name(volume))
+            || self.client.get(key).await.map_err(api_error)?.is_some()
+        {
+            return Ok(true);
+        }
+        let Some(host) = reader else { return Ok(false) };
+        // The key may be newer than the snapshot. The names of the repositories need none.
+        let body = self.command(&host, HostCommand::ListClaims { namespace }, REPORT_TIMEOUT).await;
+        let claims = body.ok().and_then(|it| serde_json::from_slice::<Vec<ClaimName>>(&it).ok());
+        // Nothing can have taken over from an only host.
+        Ok(claims.map_or(evidence.hosts.len() > 1, |it| it.iter().any(|it| it.name == name)))
     }
 
     /// Returns a warning unless the next claim of the backup's group gets the same instant. The claims form a ring, so
@@ -277,7 +297,12 @@ impl Coordinator {
             .map(|it| meta::name(it).to_owned())
             .collect();
         let volumes = self.list("persistentvolumes", LOCAL_PV_NODE_LABEL).await?;
-        let evidence = Evidence::new(self.ask_hosts(&hosts).await, &volumes);
+        let mut evidence = Evidence::new(self.ask_hosts(&hosts).await, &volumes);
+        evidence.replaced = nodes
+            .iter()
+            .filter(|it| meta::annotation(it, SURVEY_ANNOTATION) == Some(REPLACED_NODE))
+            .map(|it| meta::name(it).to_owned())
+            .collect();
         *shared = Some((self.now(), evidence.clone()));
         Ok(evidence)
     }

@@ -23,7 +23,7 @@ fn survey_finds_the_newest_copy_or_waits() {
         ("a:dir:first", "Delete", "its claim was deleted"),
         ("a:dir:first", "Retain", "release"),
         ("", "selected", "no backup of it"),
-        ("a:dir:first a:backup:first", "early", "keep 0, newer none"),
+        ("a:dir:first a:backup:first", "", "keep 0, newer none"),
         ("a:dir", "", "keep 0"),
         ("a:dir:first b:dir", "", "keep 0"),
         ("b:dir a:backup:first", "", "diverged"),
@@ -53,21 +53,23 @@ fn survey_finds_the_newest_copy_or_waits() {
         ("a:dir:first a:sent:moved b:backup:moved", "", "take 1 on a"),
         ("a:dir:first a:sent:moved b:dir:moved", "", "take dir on b"),
         ("a:dir:first b:dir:rebuilt", "", "diverged"),
-        ("a:dir:first b:silent", "early", "b has not said"),
-        ("a:dir:first b:silent", "", "keep 1"),
-        ("a:trash:first", "unreadable early", "cannot be read"),
-        ("a:dir:first", "unreadable early", "keep 1"),
-        ("a:dir:first", "unreadable", "keep 1, newer none, BackupsUnreadable"),
-        ("a:trash:first", "unreadable", "trash on a, newer none, BackupsUnreadable"),
-        ("a:sent:moved b:dir:moved", "unreadable", "dir on b, newer none, BackupsUnreadable"),
+        ("a:dir:first b:silent", "", "b has not said"),
+        ("a:dir:first b:unmounted", "", "mount it"),
+        ("a:dir:first b:silent b:replaced", "", "keep 1"),
+        ("a:dir:first b:gone", "", "keep 0"),
+        ("a:dir:first", "unreadable", "cannot be read"),
+        ("a:trash:first", "unreadable", "cannot be read"),
+        ("a:sent:moved b:dir:moved", "unreadable", "cannot be read"),
+        ("", "pending unreadable", "cannot be read"),
         ("", "unreadable", "cannot be read"),
         ("a:unmounted a:backup:first", "", "mount it"),
         ("a:gone a:backup:first", "", "a has not said"),
-        ("a:silent b:dir:moved b:backup:moved", "", "take dir on b"),
-        ("a:silent b:dir:moved b:sent:moved", "", "nothing else says"),
-        ("a:dir:rebuilt b:silent b:backup:first", "rebuilt", "keep 2"),
-        ("a:silent a:backup:first", "replaced early", "take 1 on b"),
-        ("a:silent b:dir a:backup:first", "replaced", "take dir on b"),
+        ("a:silent b:dir:moved b:backup:moved", "", "a has not said"),
+        ("a:gone b:dir:moved b:backup:moved", "", "take dir on b"),
+        ("a:gone b:dir:moved b:sent:moved", "", "nothing else says"),
+        ("a:dir:rebuilt b:gone b:backup:first", "rebuilt", "keep 1"),
+        ("a:silent a:replaced a:backup:first", "replaced", "take 1 on b"),
+        ("a:silent a:replaced b:dir a:backup:first", "replaced", "take dir on b"),
         ("a:backup:first a:damaged", "", "but a backup that may be the newest is damaged"),
         ("a:damaged", "", "because a backup that may be"),
         ("a:dir:first a:backup:first a:damaged", "", "keep 1"),
@@ -83,8 +85,10 @@ fn survey_finds_the_newest_copy_or_waits() {
         ("b:untagged:first b:old", "", "b must be upgraded"),
         ("a:untagged:first b:old", "", "fill 1 on a"),
         ("a:old a:untagged:first b:dir", "", "a must be upgraded"),
-        ("", "pending early", "keep 1"),
-        ("b:silent", "pending", "keep 1"),
+        ("", "pending", "keep 1"),
+        ("b:silent", "pending", "b has not said"),
+        ("b:silent b:replaced", "pending", "keep 1"),
+        ("b:backup:first b:silent b:replaced", "pending", "fill 1 on a"),
         ("a:dir:first", "pending", "keep 0"),
         ("b:backup:first", "pending", "fill 1 on a"),
         ("b:backup:first b:silent", "pending", "b has not said"),
@@ -124,7 +128,6 @@ fn survey_finds_the_newest_copy_or_waits() {
             record: &record,
             evidence: &evidence,
             backups_error: options.contains("unreadable").then_some("down"),
-            waited: if options.contains("early") { Duration::ZERO } else { PATIENCE },
             stamp: STAMP,
         };
         let found = outcome(&survey.decide());
@@ -138,6 +141,29 @@ fn survey_finds_the_newest_copy_or_waits() {
             let id = &chosen.as_backup().unwrap().id;
             assert!(found.starts_with(&format!("fill {id} ")), "the drill differs for {words}");
         }
+    }
+}
+
+#[test]
+fn restore_of_lost_volumes_goes_on_without_a_silent_host() {
+    for (words, directory, expected) in [
+        ("a:dir:first", "created", "keep 1"),
+        ("a:trash:first", "created", "fill trash on a"),
+        ("a:backup:first", "pending", "fill 1 on a"),
+        ("", "pending", "keep 1"),
+        ("", "created", "no other copy"),
+        ("a:silent", "pending", "no other copy"),
+        ("a:old", "created", "release"),
+        ("a:old a:untagged:first", "created", "fill 1 on a"),
+    ] {
+        let (mut volume, evidence) = (volume(""), evidence(&format!("b:silent {words}")));
+        meta::set_annotation(&mut volume, SURVEY_ANNOTATION, "{}");
+        meta::set_annotation(&mut volume, DIRECTORY_ANNOTATION, directory);
+        let found = match crate::plan::restore_lost(&evidence, &volume, "a", STAMP) {
+            Ok(plan) => outcome(&Verdict { annotations: plan.unwrap().annotations, event: None }),
+            Err(error) => error.to_string(),
+        };
+        assert!(found.contains(expected), "{words} ({directory}): {found}");
     }
 }
 

@@ -16,8 +16,10 @@ pub(super) fn plan(
     hosts: &[(String, String)],
 ) -> anyhow::Result<Option<RecoveryMarker>> {
     let key = Key::new("", "secrets", KEY_SECRET_NAMESPACE, KEY_SECRET_NAME)?;
-    let has_volumes =
-        state.objects_at("//persistentvolumes/", None, state.revision()).next().is_some();
+    // A pending claim may have got its volume after the snapshot.
+    let has_volumes = ["//persistentvolumes/", "//persistentvolumeclaims/"]
+        .into_iter()
+        .any(|it| state.objects_at(it, None, state.revision()).next().is_some());
     if !has_volumes && state.get(&key).is_none() && hosts.is_empty() {
         return Ok(None);
     }

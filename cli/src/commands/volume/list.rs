@@ -121,6 +121,15 @@ pub(super) async fn list_all(
     let Holdings { volumes, nodes, evidence } =
         Holdings::read(client, ReportRequest { with_sizes: true }).await?;
     let mut list = VolumeList { volumes: rows_of(&volumes, &evidence), warnings: Vec::new() };
+    for volume in volumes.iter().filter(|it| RestoreOrder::of(it).is_none()) {
+        let claim = claim_of(volume);
+        if let Some(survey) = SurveyRecord::of(volume)
+            && namespace.is_none_or(|it| it == claim.namespace)
+        {
+            let (cause, advice) = (survey.cause(), survey.advice(&claim));
+            list.warnings.push(format!("the volume of PVC {claim} {cause}; {advice}"));
+        }
+    }
     let hosts_with = |annotation: &str| -> BTreeSet<String> {
         let nodes = nodes.iter().filter(|it| meta::annotation(it, annotation).is_some());
         nodes.map(|it| meta::name(it).to_owned()).collect()

@@ -115,6 +115,12 @@ impl Orders<'_> {
         plan: &VolumePlan,
     ) -> anyhow::Result<()> {
         let claim = claim_of(volume);
+        if plan.chosen.is_none() && plan.order.is_none() {
+            eprintln!(
+                "{claim} stops waiting; no copy was found, so it starts as a new volume unless its host has one"
+            );
+            return Ok(());
+        }
         let what = plan
             .chosen
             .as_ref()

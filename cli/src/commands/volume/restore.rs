@@ -140,6 +140,11 @@ async fn restore_lost(orders: &Orders<'_>, args: &VolumeRestoreArgs) -> anyhow::
         }
     }
     ensure!(!planned.is_empty() || !ordered.is_empty(), "there is no volume to restore");
+    if planned.iter().any(|it| SurveyRecord::of(it.0).is_some()) {
+        for host in evidence.missing_hosts() {
+            eprintln!("warning: going on without {host}, which may have newer data");
+        }
+    }
     if !planned.is_empty() {
         orders.confirm()?;
     }
@@ -162,7 +167,19 @@ async fn with_backups(
     if is_intact || has_none {
         return Ok(evidence.clone());
     }
-    Ok(evidence.clone().with_backups(hosts.list(host, &claim_of(volume)).await?))
+    let claim = claim_of(volume);
+    match hosts.list(host, &claim).await {
+        Ok(listing) => Ok(evidence.clone().with_backups(listing)),
+        Err(error) if SurveyRecord::of(volume).is_some() => {
+            let error = error_chain(&error);
+            eprintln!(
+                "warning: going on without the backups of {claim}, which may be newer: {}",
+                escape(&error)
+            );
+            Ok(evidence.clone())
+        }
+        Err(error) => Err(error),
+    }
 }
 
 async fn cancel(orders: &Orders<'_>, claim: &ClaimName) -> anyhow::Result<ExitCode> {

@@ -12,6 +12,8 @@ use kactor_model::volume_transfer::volume_path;
 use kactor_model::well_known::{HOLD_ANNOTATION, PROVISIONED_BY_ANNOTATION};
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
+use kactor_volume_model::records::claim_of;
+use kactor_volume_model::survey::{HOLD_FOR_SURVEY, SurveyRecord};
 use kactor_volumes::local_dir::LocalVolume;
 use kactor_volumes::source_error::VolumeSourceError;
 use kactor_volumes::volume_spec::{HostPathKind, Volume, VolumeSource};
@@ -112,7 +114,10 @@ async fn get_pvc_and_pv(
         return Err(UnusableVolumeError::PvcNotBound.into());
     }
     if let Some(reason) = kactor_model::meta::annotation(&pv, HOLD_ANNOTATION) {
-        let (name, reason) = (volume.to_owned(), reason.to_owned());
+        let detail = SurveyRecord::of(&pv)
+            .filter(|it| reason == HOLD_FOR_SURVEY && (it.waiting.is_some() || it.is_diverged()))
+            .map(|it| format!(": it {}; {}", it.cause(), it.advice(&claim_of(&pv))));
+        let (name, reason) = (volume.to_owned(), format!("{reason}{}", detail.unwrap_or_default()));
         return Err(UnusableVolumeError::PvHeld { name, reason }.into());
     }
     Ok((claim, pv))

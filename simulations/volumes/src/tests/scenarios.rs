@@ -14,7 +14,7 @@ const DB: &str = "db";
 const NEWEST: Option<usize> = None;
 /// Longer than an operation without faults, with a pod's next try at the gate.
 const STEP_MS: u64 = 15_000;
-/// Longer than a restored cluster waits for hosts, and than the usual retries.
+/// Longer than the usual retries.
 const LONG_MS: u64 = 70_000;
 
 /// Begins with a claim on the host `b` that has one backup and newer rows, and a snapshot.
@@ -102,11 +102,32 @@ fn restored_cluster_waits_for_the_target_of_a_move() {
 }
 
 #[test]
-fn copy_that_no_evidence_names_is_reported_when_its_host_returns() {
+fn intact_directory_waits_for_the_bucket_or_the_user() {
+    for step in [End(Fault::BucketOutage), RestoreLost(DB, "b")] {
+        check(None, async move |it: &Cluster| {
+            it.play(&[PowerOff("b"), RestoreLost(DB, "c"), Repair("b"), BackUp(DB)]).await;
+            it.play(&[Wipe("c"), Repair("c"), Begin(Fault::BucketOutage)]).await;
+            it.overlap(&[RestoreSnapshot(None)], 3 * LONG_MS).await;
+            assert!(it.survey().unwrap().cause().contains("backups cannot be read"));
+            assert_eq!(it.model.truth().running(DB), None);
+            it.overlap(&[step], LONG_MS).await;
+            match step {
+                End(_) => assert!(it.survey().unwrap().is_diverged()),
+                _ => it.assert_runs(DB, "b", 1),
+            }
+        });
+    }
+}
+
+#[test]
+fn host_that_no_evidence_names_is_waited_for_and_its_copy_is_reported() {
     check(None, async |it: &Cluster| {
         it.play(&[PowerOff("b"), RestoreLost(DB, "c"), Repair("b")]).await;
         let row = it.last_row();
         it.overlap(&[PowerOff("c"), RestoreSnapshot(None)], LONG_MS).await;
+        assert!(it.survey().unwrap().cause().contains("c has not said"));
+        assert_eq!(it.model.truth().running(DB), None);
+        it.overlap(&[RestoreLost(DB, "b")], LONG_MS).await;
         it.assert_runs(DB, "b", 1);
         it.overlap(&[Repair("c")], LONG_MS).await;
         assert_eq!((it.survey(), it.count_events("VolumeCopyFound", DB)), (None, 1));
