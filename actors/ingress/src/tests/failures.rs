@@ -116,6 +116,35 @@ fn each_5xx_is_reported_with_its_cause() {
 }
 
 #[test]
+fn endpoint_that_refused_a_connection_is_avoided() {
+    run(|env| async move {
+        let closed = TcpSocket::new_v4().unwrap();
+        closed.bind(loopback(0)).unwrap();
+        let ports =
+            [closed.local_addr().unwrap().port(), MockBackend::start(&env, "web").await.port];
+        let mut cluster = Cluster::default();
+        cluster.service("web", &ports);
+        cluster.ingress("web", "web.test/", "web", &[]);
+        let (proxy, started_at) = (cluster.serve(&env), env.monotonic());
+        let take_turns = async || {
+            for _ in 0..8 {
+                assert_eq!(proxy.get("web.test/", &[]).await.backend(), "web");
+            }
+        };
+        take_turns().await;
+        // A retry hides a refused connection, so the port now listens.
+        let reopened = closed.listen(8).unwrap();
+        tokio::select! { biased;
+            _ = reopened.accept() => {
+                let has_expired = (env.monotonic() - started_at).as_secs() >= 10;
+                assert!(has_expired, "the endpoint that failed got its next turn");
+            }
+            () = take_turns() => {}
+        }
+    });
+}
+
+#[test]
 fn every_configured_5xx_has_a_cause() {
     for code in 200..600_u16 {
         let error = ProxyError::with_status(code.try_into().unwrap(), FailureCause::RouteNotServed);
