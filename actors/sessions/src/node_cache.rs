@@ -16,10 +16,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kactor_json::{Value, json};
 use kactor_model::hosts::is_kactor_host;
-use kactor_model::version::GIT_VERSION;
 use kactor_model::well_known::{
     CONTROL_PLANE_LABEL, FLANNEL_ANNOTATIONS, NAT_ANNOTATION, PATH_KEY_ANNOTATION,
-    POD_KEY_ANNOTATION, POD_PATH_ANNOTATION,
+    PATH_PROBES_FEATURE, POD_KEY_ANNOTATION, POD_PATH_ANNOTATION,
 };
 use kactor_protocol::Revision;
 use kactor_protocol::ids::Uid;
@@ -420,8 +419,8 @@ fn add_path_fields(summary: &mut Value, node: &Value) {
     const VALUE_BYTES_MAX: usize = 128;
     let (meta, status) = (&node["metadata"], &node["status"]);
     // A host that was rolled back keeps its annotation, but answers no probes.
-    let version = status["nodeInfo"]["kubeletVersion"].as_str().unwrap_or_default();
-    let is_rolled_back = version != GIT_VERSION && version.contains("+kactor-0.2.");
+    let mut features = status["declaredFeatures"].as_array().into_iter().flatten();
+    let is_rolled_back = !features.any(|it| it.as_str() == Some(PATH_PROBES_FEATURE));
     if is_rolled_back || meta["annotations"].get(PATH_KEY_ANNOTATION).is_none() {
         return;
     }
@@ -520,6 +519,19 @@ mod tests {
             Some(_) => it.name.clone(),
         };
         changes.iter().map(label).collect()
+    }
+
+    #[test]
+    fn path_key_of_a_rolled_back_host_is_left_out() {
+        for (feature, expected) in [(PATH_PROBES_FEATURE, Some("k")), ("Other", None)] {
+            let node = json!({
+                "metadata": {"annotations": {PATH_KEY_ANNOTATION: "k"}},
+                "status": {"declaredFeatures": [feature]},
+            });
+            let mut summary = json!({"metadata": {}});
+            add_path_fields(&mut summary, &node);
+            assert_eq!(summary["metadata"]["annotations"][PATH_KEY_ANNOTATION].as_str(), expected);
+        }
     }
 
     #[test]

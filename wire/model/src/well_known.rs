@@ -18,6 +18,8 @@ pub const POD_CERTIFICATE_FEATURE: &str = "PodCertificateRequest";
 pub const POD_LEVEL_RESIZE_FEATURE: &str = "InPlacePodLevelResourcesVerticalScaling";
 pub const RESTART_ALL_FEATURE: &str = "RestartAllContainersOnContainerExits";
 pub const TRUST_BUNDLE_FEATURE: &str = "ClusterTrustBundleProjection";
+/// Not a feature gate. 0.2 replaces the list, so a rollback removes this entry.
+pub const PATH_PROBES_FEATURE: &str = "KactorPathProbes";
 
 // Taints of nodes.
 pub const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";

@@ -23,10 +23,11 @@ use super::node_options::{NodeOptions, NodeTaint};
 use super::stored_node::StoredNode;
 
 /// Schedulers place pods that use these features only on nodes that declare them. The API requires a sorted list.
-const DECLARED_FEATURES: [&str; 5] = [
+const DECLARED_FEATURES: [&str; 6] = [
     well_known::TRUST_BUNDLE_FEATURE,
     well_known::EXTENDED_RESOURCE_FEATURE,
     well_known::POD_LEVEL_RESIZE_FEATURE,
+    well_known::PATH_PROBES_FEATURE,
     well_known::POD_CERTIFICATE_FEATURE,
     well_known::RESTART_ALL_FEATURE,
 ];
