@@ -1,4 +1,4 @@
-//! The paths of pod traffic in `kactor links` and `kactor status`: the state of the actor `network/paths`.
+//! The paths of pod traffic in `kactor links`, `status` and `why`: the state of the actor `network/paths`.
 
 use std::time::Duration;
 

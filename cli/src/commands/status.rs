@@ -43,11 +43,10 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         if report.status.is_serving && report.status.control().is_some() {
             report.workloads = Some(check_workloads(&args.connect).await);
         }
-        if args.connect.output == OutputFormat::Text
-            && !report.status.links.connections.is_empty()
+        if !report.status.links.connections.is_empty()
             && let Ok(client) = args.connect.client()
         {
-            report.pod_paths = pod_paths::fetch(&client, None).await.and_then(|it| it.summary);
+            report.pod_paths = pod_paths::fetch(&client, None).await;
         }
         Ok(report)
     });
@@ -117,7 +116,7 @@ struct StatusReport {
     transfers: BTreeMap<String, TransferReport>,
     /// `None` on a host that does not serve the Kubernetes API.
     workloads: Option<WorkloadSummary>,
-    pod_paths: Option<String>,
+    pod_paths: Option<pod_paths::PodPaths>,
 }
 
 impl StatusReport {
@@ -167,6 +166,9 @@ impl StatusReport {
         merged["wrong"] = json!(self.status.summary);
         if let Some(it) = &self.workloads {
             merged["workloads"] = json!({ "withProblem": it.broken, "complete": it.is_complete });
+        }
+        if let Some(paths) = &self.pod_paths {
+            merged["podPaths"] = json!(paths);
         }
         if let Some(problems) = &self.status.problems {
             merged["problems"] = json!(problems);
@@ -275,7 +277,7 @@ fn render(report: &StatusReport) -> String {
         rows.extend(control.snapshots.as_ref().map(|it| ("backup", snapshot_summary(it))));
     }
     rows.extend(peer_connections::summary(&status.links).map(|it| ("links", it)));
-    rows.extend(report.pod_paths.clone().map(|it| ("paths", it)));
+    rows.extend(report.pod_paths.as_ref().and_then(|it| Some(("paths", it.summary.clone()?))));
     rows.extend(report.workloads.as_ref().and_then(|it| Some(("apps", it.describe()?))));
     rows.push(("verdict", verdict));
     let line = |(name, value): &(&str, String)| format!("{name:<8} {}\n", escape(value));

@@ -21,10 +21,12 @@ use kactor_why::{
 };
 
 use super::insight::{InspectRequest, InspectResponse, object_key, query_work, send};
+use super::pod_paths;
 use crate::flags::{InspectCommand, OutputFormat};
 use crate::print;
 
 const NAMESPACE_KEY_PREFIX: &str = "//namespaces//";
+const NODE_KEY_PREFIX: &str = "//nodes//";
 const NO_SOURCE_POD: &str =
     "--to needs a pod as the source, as in `kactor why pod/NAME --to service/NAME:80`";
 
@@ -190,10 +192,17 @@ async fn print_explanation(
         let subject = "the history of rejected writes and of the controllers' decisions";
         explanation.unreadable.push(format!("{subject}: {error:#}"));
     }
+    let paths = match key.strip_prefix(NODE_KEY_PREFIX) {
+        Some(node) => pod_paths::fetch(client, Some(node.to_owned())).await,
+        None => None,
+    };
     if output == OutputFormat::Json {
         let mut json = history.map_or_else(|_| json!({ "Why": { "notes": [] } }), |it| it.json);
         json["Why"]["now"] = current_state(client, key).await;
         json["Why"]["explanation"] = kactor_json::to_value(explanation)?;
+        if let Some(paths) = &paths {
+            json["Why"]["podPaths"] = kactor_json::to_value(paths)?;
+        }
         if !problems.is_null() {
             json["Why"]["problems"] = problems;
         }
@@ -203,6 +212,10 @@ async fn print_explanation(
     let is_unexplained = text.is_empty() && explanation.finding.verdict == HealthVerdict::Unknown;
     if text.is_empty() {
         text = render(&explanation);
+    }
+    if let Some(paths) = &paths {
+        text.push('\n');
+        text.push_str(&paths.render());
     }
     if verbose || is_unexplained {
         text.push('\n');
