@@ -41,11 +41,19 @@ pub struct PolicyPublisher {
     cache: SharedCache,
     /// `None` until the cache has synced.
     snapshot: watch::Sender<Option<Arc<PolicySnapshot>>>,
+    /// Chunks that every node gets besides its policies.
+    settings: watch::Sender<EncodedChunks>,
 }
 
 impl PolicyPublisher {
     pub fn new(cache: &SharedCache) -> Self {
         Self { cache: cache.clone(), ..Self::default() }
+    }
+
+    /// Sends a setting of the cluster's network to every node, as the chunk `name`.
+    pub fn set_setting(&self, name: &str, chunk: Bytes) {
+        self.settings
+            .send_if_modified(|it| it.insert(name.to_owned(), chunk.clone()) != Some(chunk));
     }
 
     /// Keeps the snapshot up to date for as long as the host runs.
@@ -74,6 +82,7 @@ impl PolicyPublisher {
             self.cache.wait_for_revision(current_position.revision).await;
         }
         let mut updates = self.snapshot.subscribe();
+        let mut settings = self.settings.subscribe();
         let (mut sent, mut is_bookmark_due) = (None::<EncodedChunks>, false);
         let mut last_snapshot = None::<Arc<PolicySnapshot>>;
         let may_have_0_2 = || api.store().feature_level() < kactor_store::LEVEL_0_3;
@@ -87,10 +96,11 @@ impl PolicyPublisher {
                 last_snapshot.as_ref().is_some_and(|previous| previous.is_same_for(it, &node))
             };
             if let Some(snapshot) = snapshot.filter(|it| is_bookmark_due || !is_unchanged(it)) {
-                let chunks = match is_for_0_2 {
+                let mut chunks = match is_for_0_2 {
                     true => snapshot.chunks_for_0_2(&node),
                     false => snapshot.chunks_for(&node),
                 };
+                chunks.extend(EncodedChunks::clone(&settings.borrow_and_update()));
                 if is_bookmark_due || sent.as_ref() != Some(&chunks) {
                     let revision = self.cache.snapshot().revision();
                     current_position = current_position
@@ -115,6 +125,10 @@ impl PolicyPublisher {
                     Ok(()) => false,
                     Err(_) => return,
                 },
+                () = settings.next_change() => {
+                    last_snapshot = None;
+                    false
+                }
                 () = api.env().sleep(BOOKMARK_INTERVAL) => true,
                 () = level_rose, if is_for_0_2 => false,
             };

@@ -66,7 +66,7 @@ pub(crate) fn explain(node: &Value) -> Finding {
         fallbacks.map(|it| format!(" Its pods use fallback paths to {it}.")).unwrap_or_default();
     if paths.contains("tunnel") {
         paths += " The usual cause is a worker behind NAT. To keep LoadBalancer Services away from it, give it \
-                  --nat outbound, and all hosts --pod-encryption on.";
+                  --nat outbound, and a control host --pod-encryption on.";
     }
     match condition(node, "Ready", "True") {
         Some(_) => {

@@ -29,6 +29,7 @@ pub use self::serving::AdminKubeconfigIssuer;
 mod admin_backend;
 mod component_status;
 mod diagnosis;
+mod encryption_setting;
 mod host_metrics;
 mod host_network;
 mod hosts_status;

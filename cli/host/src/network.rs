@@ -7,6 +7,7 @@ use nix::sys::socket::{self, Backlog};
 
 pub mod attached;
 pub mod chosen_parts;
+pub(crate) mod encryption_follower;
 pub mod free_port;
 pub(crate) mod ingress_addresses;
 pub mod nat;

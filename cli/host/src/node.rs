@@ -7,7 +7,7 @@ use kactor_network::network::NetworkOverrides;
 use kactor_runtime::env::Env;
 
 use crate::config::HostConfig;
-use crate::network::{chosen_parts, pod_encryption, pod_network};
+use crate::network::{chosen_parts, encryption_follower, pod_encryption, pod_network};
 
 pub mod components;
 mod host_logs;
@@ -58,6 +58,7 @@ pub(crate) async fn create_node_dependencies(
         resolv_conf: config.resolv_conf.clone(),
     });
     network.follow_resolv_conf();
+    encryption_follower::start(env, config, &network);
     dataplane.start(env, &config.dataplane(), &network);
     Ok(Some(backends))
 }

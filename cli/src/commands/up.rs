@@ -106,7 +106,8 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     if options.nat == nat::Nat::Off && preview.as_ref().is_some_and(|it| it.behind_nat) {
         print_line(
             "this host is behind NAT, so it joins as a worker, and its pods need 8473/udp of the control hosts; to \
-             keep LoadBalancer Services away from it, add --nat outbound and use --pod-encryption on everywhere",
+             keep LoadBalancer Services away from it, add --nat outbound --pod-encryption on, and give a \
+             control host the second flag",
         );
     }
     reserved_space::release_if_disk_is_full(&check_env, &dir);

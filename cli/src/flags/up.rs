@@ -158,8 +158,8 @@ pub struct UpArgs {
     /// Saved for later starts. Default: own.
     #[arg(long, value_enum, help_heading = NETWORK_HEADING)]
     pub network: Option<PodNetwork>,
-    /// Encrypt pod traffic between hosts (8473/udp). Must be the same on all hosts. Saved for later starts. Default:
-    /// off, or with --join the cluster's setting.
+    /// Encrypt pod traffic between hosts (8473/udp). On a control host, it is saved for the whole cluster. Default: the
+    /// cluster's setting, at first off.
     #[arg(long, value_enum, value_name = "on|off", help_heading = NETWORK_HEADING)]
     pub pod_encryption: Option<PodEncryption>,
     /// How other hosts reach this host through a NAT: `outbound` for a worker with no open port, or the public IPv4

@@ -3,6 +3,7 @@
 //! The file lists the cluster's pod CIDRs, so that a starting host sends no plaintext to them before it has learned
 //! about the other nodes. It holds no key: a new one is generated at each start.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -17,6 +18,8 @@ use crate::nat::Nat;
 
 /// UDP port on which hosts receive encrypted pod traffic.
 pub const PORT: u16 = 8473;
+/// The name of `ClusterEncryption` in the `Policies` watch, to which no API object can add it. 0.2 skips it.
+pub const CLUSTER_CHUNK: &str = "encryption";
 const FILE: &str = "encryption.json";
 const FILE_BYTES_MAX: u64 = 4096;
 
@@ -34,6 +37,20 @@ pub struct EncryptionSettings {
     /// The networks from which pod CIDRs are allocated.
     pub cluster_cidrs: Vec<Cidr>,
     pub nat: Nat,
+}
+
+/// The cluster's setting, of which the file is this host's copy.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterEncryption {
+    /// The control hosts that have turned it on.
+    pub required_by: BTreeSet<String>,
+}
+
+impl ClusterEncryption {
+    pub fn is_on(&self) -> bool {
+        !self.required_by.is_empty()
+    }
 }
 
 fn file_path(dir: &Path) -> PathBuf {

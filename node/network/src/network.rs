@@ -35,14 +35,14 @@ use crate::cidr::{Cidr, IpFamily};
 use crate::cni::{self, CniRunner};
 use crate::dns::zone::{ClusterDomainError, DNS_INDEX, DnsZone};
 use crate::dns::{DNS_PORT, DnsServer};
-use crate::encryption::{self, EncryptionSettings};
 use crate::ipam::{HostPortMapping, PodIpam};
 use crate::names::NetworkNames;
 use crate::nft::forwarding::FirewallRuleWriter;
 use crate::ruleset::RuleContext;
-use crate::{atomic_file, links, nft};
+use crate::{atomic_file, encryption, links, nft};
 
 pub use self::dns_delegation::ZoneFeed;
+use self::encryption_mode::EncryptionState;
 use self::encryption_status::EncryptionReporter;
 use self::error::NodeNetworkError;
 use self::load_balancer_sync::LoadBalancerSync;
@@ -58,6 +58,7 @@ mod cni_mode;
 mod conntrack_cleanup;
 mod dns_delegation;
 mod encrypted_tunnel;
+mod encryption_mode;
 mod encryption_status;
 mod error;
 mod host_firewall;
@@ -181,7 +182,7 @@ pub struct NodeNetwork {
     routes_problem: Mutex<Option<String>>,
     /// What this Node should announce to nodes that are not kactor hosts. `None` until the routes are written.
     peering_annotations: Mutex<Option<crate::peering::PeeringAnnotations>>,
-    encryption: Option<EncryptionSettings>,
+    encryption: EncryptionState,
     encryption_reporter: Arc<EncryptionReporter>,
     policy_sync: PolicySync,
     load_balancer_sync: LoadBalancerSync,
@@ -254,7 +255,7 @@ impl NodeNetwork {
             routes_applied: watch::Sender::new(0),
             routes_problem: Mutex::new(None),
             peering_annotations: Mutex::new(None),
-            encryption,
+            encryption: EncryptionState::new(encryption),
             encryption_reporter: Arc::default(),
             policy_sync: PolicySync::default(),
             load_balancer_sync: LoadBalancerSync::default(),
@@ -541,7 +542,8 @@ impl PodNetworkBackend for NodeNetwork {
     }
 
     fn not_ready_reason(&self) -> Option<String> {
-        self.cni.as_ref()?.load_config().err().map(|it| ErrorChain(&it).to_string())
+        let error = self.cni.as_ref()?.load_config().err().map(|it| ErrorChain(&it).to_string());
+        self.encryption.mode().refusal.or(error)
     }
 
     fn attached_pods(&self) -> Vec<String> {
@@ -589,6 +591,9 @@ impl NetworkWatchSink for NodeNetwork {
             self.load_balancer_sync.proxy_health.lock().observe_node(object);
         }
         let result = match watch_kind {
+            NodeWatchKind::Policies if name == encryption::CLUSTER_CHUNK => {
+                self.encryption.receive(object)
+            }
             NodeWatchKind::Policies => {
                 self.policy_sync.apply_change(name, object).map_err(|it| it.to_string())
             }

@@ -103,6 +103,47 @@ fn encryption_is_inherited_and_passes_nat() {
     wait_for_output(&hosts, &["links"], "host-2 tunnel, behind NAT");
 }
 
+fn restart(hosts: &mut TestHosts, index: usize, flags: &[&str]) {
+    hosts.host(index).kill();
+    hosts.host(index).spawn_with(flags);
+    hosts.host(index).wait_ready();
+}
+
+/// The tunnel's device starts with `ke`.
+fn wait_for_device(host: &TestHost, destination: &str, device: &str) {
+    wait_until(device, || {
+        let args = ["route", "get", destination];
+        let route = host.in_netns(|| process::run(Command::new("ip").args(args), "")).stdout;
+        if route.contains(&format!(" dev {device}")) { Ok(()) } else { Err(route) }
+    });
+}
+
+#[test]
+fn only_a_control_host_switches_the_encryption_of_running_hosts() {
+    let Some(mut hosts) = TestHosts::new(3) else { return };
+    let Some(kubectl) = start_cluster(&mut hosts, &[]) else { return };
+    let third_pod = kubectl.field("pod/host-3", ".status.podIP");
+    let wait_for_keys = |count: usize| {
+        let keys = r"jsonpath={.items[*].metadata.annotations.kactor\.dev/pod-key}";
+        kubectl
+            .wait_for(&["get", "nodes", "-o", keys], |it| it.matches("ed25519:").count() == count);
+    };
+    restart(&mut hosts, 0, &["--pod-encryption", "on"]);
+    wait_for_keys(3);
+    wait_for_device(&hosts.all()[1], &third_pod, "ke");
+    check_pods_reach_each_other(&kubectl, &HOSTS[..3]);
+
+    restart(&mut hosts, 1, &["--pod-encryption", "off"]);
+    wait_for_output(&hosts, &["status", "-o", "json"], "host-2 has --pod-encryption off");
+    wait_for_keys(2);
+    wait_for_device(&hosts.all()[1], &third_pod, "ke");
+
+    restart(&mut hosts, 0, &["--pod-encryption", "off"]);
+    wait_for_keys(0);
+    check_pods_reach_each_other(&kubectl, &HOSTS[..3]);
+    wait_for_device(&hosts.all()[1], &third_pod, "eth0");
+}
+
 #[test]
 fn ipv6_takes_the_tunnel_if_only_vxlan_is_blocked() {
     let Some(mut hosts) = TestHosts::new(2) else { return };
@@ -127,6 +168,9 @@ fn ipv6_takes_the_tunnel_if_only_vxlan_is_blocked() {
 fn losses_are_repaired_and_a_broken_pinned_path_is_reported() {
     let Some(mut hosts) = TestHosts::new(2) else { return };
     let Some(kubectl) = start_cluster(&mut hosts, &[]) else { return };
+    wait_for_output(&hosts, &["why", "node/host-2"], "host-1 direct works");
+    wait_for_output(&hosts, &["why", "node/host-2", "-o", "json"], "host-1: direct (works)");
+    wait_for_output(&hosts, &["status", "-o", "json"], "host-2: direct (works)");
     let check_repair = |what: &str| {
         kubectl.wait_for(&["get", "events", "--field-selector", "reason=NetworkRestored"], |it| {
             it.contains(what)

@@ -42,9 +42,8 @@ use kactor_store::MembershipControl;
 use kactor_streams::BoxFuture;
 
 use super::snapshot_requests::SnapshotRequests;
-use super::{join_network, kubelet_names};
+use super::{encryption_setting, join_network, kubelet_names};
 use crate::imported_settings::{IMPORTED_FIELD, ImportedSettings};
-use crate::network::pod_encryption::{self, PodEncryption};
 
 /// Maximum length of a host's explanation of why it cannot be a worker.
 const REASON_LEN_MAX: usize = 1000;
@@ -65,7 +64,6 @@ pub(super) struct JoinHandler {
     pub settings: SavedSettings,
     pub imported_settings: Option<ImportedSettings>,
     pub is_api_only: bool,
-    pub pod_encryption: Option<PodEncryption>,
     pub snapshots: SnapshotRequests,
 }
 
@@ -223,8 +221,7 @@ impl JoinHandler {
         let role = self.records.preview_join(&joining_host, id, &self.voters(), deadline).await;
         Ok(JoinPreview {
             role: role.map_err(to_status)?,
-            pod_encryption: pod_encryption::is_on(&self.env, &self.dir, self.pod_encryption)
-                || join_network::most_nodes_encrypt(&self.records),
+            pod_encryption: encryption_setting::is_on(&self.records),
             behind_nat: request.listen.port() == NO_PORT,
             pod_cidr: self.pod_cidr.clone(),
             service_cidr: self.service_cidr.clone(),

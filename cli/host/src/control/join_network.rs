@@ -1,20 +1,15 @@
-//! What a join finds out about the network: whether the new host is behind NAT, and whether it must encrypt.
+//! What a join finds out about the network: whether the new host is behind NAT.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use kactor_cluster::host::NO_PORT;
-use kactor_cluster::records::ClusterRecords;
-use kactor_model::meta;
-use kactor_model::well_known::POD_KEY_ANNOTATION;
-use kactor_protocol::store::Key;
 use kactor_runtime::env::Env;
 
 use super::host_network::connect;
 
 /// Long enough for TCP to repeat a lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
-const NODES_READ_MAX: usize = 64;
 
 /// Another source address is not enough, because a second interface or a load balancer also causes that. The host does
 /// not listen yet, but its kernel would refuse the connection. Call this only for a valid token.
@@ -34,15 +29,6 @@ fn may_be_translated(source: IpAddr, advertised: SocketAddr) -> bool {
         |it: IpAddr| matches!(it, IpAddr::V4(it) if !it.is_loopback() && !it.is_link_local());
     let (source, own) = (source.to_canonical(), advertised.ip());
     source != own && is_routed(source) && is_routed(own) && advertised.port() != NO_PORT
-}
-
-/// The control host that handles a join may have no pod network, or lack the setting itself.
-pub(super) fn most_nodes_encrypt(records: &ClusterRecords) -> bool {
-    let prefix = Key::resource_prefix("", "nodes");
-    let Ok(page) = records.store().range(&prefix, None, NODES_READ_MAX, None) else { return false };
-    let nodes = page.items.iter().map(|it| kactor_json::parse(&it.value.body).unwrap_or_default());
-    let encrypting = nodes.filter(|it| meta::annotation(it, POD_KEY_ANNOTATION).is_some());
-    encrypting.count() * 2 > page.items.len()
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ use kactor_store::MembershipControl;
 use kactor_volume_ops::backups::{BackupStartup, SettingsPublisher};
 use kactor_volume_ops::leader::{self, KubeletConnector};
 
-use super::scheduler_config;
+use super::{encryption_setting, scheduler_config};
 use crate::config::HostConfig;
 use crate::host_facts::advertised_address;
 use crate::network::ingress_addresses;
@@ -111,6 +111,11 @@ impl PostBootstrap {
         let sessions = control_plane
             .start_selected(failover, &self.config.controllers)
             .context("failed to start the controllers")?;
+        encryption_setting::start(
+            &self.config,
+            self.endpoints.records.clone(),
+            sessions.policies.clone(),
+        );
         let workers =
             self.start_ingress().transpose().context("failed to start the ingress controller")?;
         let ingress_polls = ingress_polls::handler(self.api.store().clone(), workers);

@@ -408,7 +408,6 @@ impl<'a> OpenHost<'a> {
                 settings: config.saved.clone(),
                 imported_settings,
                 is_api_only: config.controllers.omits_scheduler,
-                pod_encryption: config.pod_encryption,
                 snapshots,
             }),
             health_checks: readiness_checks(records, quorum, &services.ready),

@@ -1,7 +1,6 @@
 //! `up --pod-encryption`: whether this host encrypts pod traffic to other hosts.
 //!
-//! The setting is stored in each host's data directory, so it cannot be turned off through the API.
-//! A new host inherits it from the control host that it joins.
+//! Each host saves the cluster's setting in its data directory, so that it applies before a control host responds.
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;

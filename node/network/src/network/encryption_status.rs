@@ -165,7 +165,7 @@ impl NodeNetwork {
         key: Option<PublicKey>,
     ) -> Result<(), AnnotateNodeError> {
         let (node, key) = (&self.config.node_name, key.map(|it| it.to_string()));
-        let nat = self.encryption.as_ref().map_or(Nat::Off, |it| it.nat);
+        let nat = self.encryption.mode().settings.map_or(Nat::Off, |it| it.nat);
         // A restart must not remove the key while the other Nodes are unknown, or their hosts would reset their paths.
         let had_key = self.own_node_matches(|it| it.path_key.is_some());
         let answers_probes = self.cni.is_none() && (had_key || self.has_path_peers());
@@ -243,7 +243,9 @@ impl Task for EncryptionStatusSync {
             reported_repairs.insert(message, now);
         }
         let node = network.config.node_name.as_str();
-        let key = network.encryption.as_ref().map(|_| network.tunnel_key().public());
+        let mode = network.encryption.mode();
+        let key = (mode.settings.is_some() && mode.refusal.is_none())
+            .then(|| network.tunnel_key().public());
         let invalid_pin = network.own_node_matches(|it| it.has_invalid_pin).then(|| {
             format!(
                 "the annotation {POD_PATH_ANNOTATION} is ignored: expected direct, vxlan or tunnel"

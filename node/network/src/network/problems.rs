@@ -13,6 +13,7 @@ pub(super) enum NetworkComponent {
     DnsUnderPlugin,
     NodePorts,
     Routes,
+    EncryptionRefusal,
     Encryption,
     Paths,
     PathPin,

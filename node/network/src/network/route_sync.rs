@@ -45,6 +45,8 @@ pub(super) struct PeerState {
     tunnel_key: OnceLock<SecretKey>,
     tunnel_routes: watch::Sender<encrypted::EncryptedRoutes>,
     is_tunnel_started: AtomicBool,
+    /// Whether the last successful write was of encrypted routes.
+    is_encrypted: AtomicBool,
     /// Remembered because every write makes the firewall task read all of nftables again.
     written_rules: Mutex<Option<(PeerRules, TableFingerprint)>>,
 }
@@ -128,7 +130,7 @@ impl NodeNetwork {
     /// If encryption is off, removes the device and rules left by an earlier run that had it on, or else takes over
     /// that run's paths.
     pub(super) fn adopt_earlier_routes(&self) -> Result<(), NodeNetworkError> {
-        if self.encryption.is_none() && !self.started.load(Ordering::SeqCst) {
+        if self.encryption.mode().settings.is_none() && !self.started.load(Ordering::SeqCst) {
             if self.cni.is_some() || nft::exists(&self.names.encrypted_table)? {
                 remote::remove_encrypted(&self.names)?;
             }
@@ -144,7 +146,8 @@ impl NodeNetwork {
     /// blocking is left to `enforce_encryption`, because the pod CIDRs have not yet been checked for overlaps with the
     /// host's networks.
     pub(super) fn block_stale_unencrypted_routes(&self) {
-        let Some(encryption) = self.encryption.as_ref().filter(|_| self.cni.is_none()) else {
+        let Some(encryption) = self.encryption.mode().settings.filter(|_| self.cni.is_none())
+        else {
             return;
         };
         let block_family = |family| {
@@ -170,10 +173,9 @@ impl NodeNetwork {
     /// Sets up encryption before the node accepts pods, so that no pod packet leaves unencrypted. If this fails, the
     /// node is not ready.
     pub(super) fn enforce_encryption(&self) -> Result<(), NodeNetworkError> {
-        if self.encryption.is_some() && !self.started.load(Ordering::SeqCst) {
+        if self.encryption.mode().settings.is_some() && !self.started.load(Ordering::SeqCst) {
             // On failure, clear the IPAM state, so that no pod can be attached.
             self.sync_routes(None).inspect_err(|_| *self.ipam() = None)?;
-            self.clear_unencrypted_flows();
         }
         Ok(())
     }
@@ -181,7 +183,7 @@ impl NodeNetwork {
     /// Deletes the conntrack entries of UDP flows that started before encryption was enabled. Call it after the rules
     /// are written, so that the next packet gets a source address that the peer accepts.
     fn clear_unencrypted_flows(&self) {
-        let Some(encryption) = &self.encryption else { return };
+        let Some(encryption) = self.encryption.mode().settings else { return };
         for pod_cidr in
             self.families().iter().filter_map(|it| Some(self.rule_context(*it)?.pod_cidr))
         {
@@ -254,12 +256,21 @@ impl NodeNetwork {
             ipv6: pod_cidr6.zip(self.service_cidr6).map(<[_; 2]>::from),
             host_addresses: &host_addresses,
         };
+        let mode = self.encryption.mode();
         let mut desired = {
-            let cache = self.cache();
-            let routes = match &self.encryption {
+            let mut cache = self.cache();
+            if mode.settings.is_none() && self.peer_state.is_encrypted.load(Ordering::SeqCst) {
+                cache.path_choices.clear(); // The tunnel was the only candidate, not the best.
+            }
+            let routes = match &mode.settings {
                 None => RoutePlan::Unencrypted(Box::new(routes::plan(&local, &cache))),
                 Some(it) => {
-                    RoutePlan::Encrypted(encrypted::plan(&local, &cache, &it.cluster_cidrs))
+                    let mut routes = encrypted::plan(&local, &cache, &it.cluster_cidrs);
+                    if mode.refusal.is_some() {
+                        routes.peers.clear();
+                        routes.paths.clear();
+                    }
+                    RoutePlan::Encrypted(routes)
                 }
             };
             AppliedRoutes { routes, are_nodes_synced: cache.are_nodes_synced() }
@@ -293,6 +304,11 @@ impl NodeNetwork {
             self.set_probe_targets(endpoint.gateway, targets);
         }
         written?;
+        let was_encrypted =
+            self.peer_state.is_encrypted.swap(mode.settings.is_some(), Ordering::SeqCst);
+        if !was_encrypted {
+            self.clear_unencrypted_flows();
+        }
         if is_synced {
             let peers = desired.routes.paths().keys().copied().take(SOURCE_LOOKUPS_MAX);
             let sources = peers.filter_map(remote::source_address);
@@ -331,6 +347,9 @@ impl NodeNetwork {
         routes: &PodRoutes,
         are_nodes_synced: bool,
     ) -> Result<(), NodeNetworkError> {
+        if nft::exists(&self.names.encrypted_table)? {
+            nft::remove(&self.names.encrypted_table)?;
+        }
         if !routes.fallback.is_enabled() {
             self.update_tunnel(&routes.fallback);
         }
@@ -368,7 +387,7 @@ impl NodeNetwork {
     fn report_route_problem(&self, problem: Option<String>) {
         self.encryption_reporter.set_problem(
             ProblemSource::Routes,
-            problem.clone().filter(|_| self.encryption.is_some()),
+            problem.clone().filter(|_| self.encryption.mode().settings.is_some()),
         );
         self.encryption_reporter.wake.notify_one(); // Node keys may have changed.
         let mut current = self.routes_problem.lock();

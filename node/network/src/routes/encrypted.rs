@@ -209,7 +209,7 @@ pub fn mismatch_warnings(cache: &NetworkCache, node: &str, key: Option<PublicKey
         };
         Some(format!(
             "pods on {node} and {name} cannot reach each other: {reason}; run the same kactor version on \
-                 all hosts, with the same --pod-encryption"
+                 all hosts, and give --pod-encryption on a control host and no other value elsewhere"
         ))
     });
     messages.take(PROBLEMS_MAX).collect()
