@@ -22,8 +22,8 @@ use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ErrorChain, HostId};
 use kactor_runtime::env::Executor;
-use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
-use kactor_runtime::{report, watch};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
+use kactor_runtime::watch;
 use kactor_store::StoredObject;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,8 @@ const TASK: TaskSpec = TaskSpec::new(
     "key-proof",
     Executor::Control,
     "compares the host's keys with the cluster's, and keeps their copies",
-);
+)
+.quiet();
 /// The format of the record, stored in `storage_version`.
 const FORMAT: u16 = 1;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -109,6 +110,8 @@ pub struct KeyProof {
     /// Whether the keys were verified at an earlier start, or were created with the cluster just now.
     is_vouched_for: bool,
     problem: Mutex<Option<String>>,
+    /// Why the record was not written, until the task reports it.
+    write_error: Mutex<Option<TaskError>>,
 }
 
 /// The result of one comparison with the record.
@@ -142,6 +145,9 @@ impl Task for KeyProofTask {
             }
         }
         let is_verified = self.state == ProofState::Verified;
+        if let Some(error) = self.proof.write_error.lock().take().filter(|_| !is_verified) {
+            return Err(error.retry_after(RETRY_INTERVAL));
+        }
         Ok(Next::After(if is_verified { COPY_CHECK_INTERVAL } else { RETRY_INTERVAL }))
     }
 
@@ -167,7 +173,16 @@ impl KeyProof {
             api.set_key_trust(KeyTrust::Unverified);
         }
         let (api, records, dir, host) = (api.clone(), records.clone(), dir.clone(), host.clone());
-        Arc::new(Self { api, records, dir, host, keys, is_vouched_for, problem: Mutex::default() })
+        Arc::new(Self {
+            api,
+            records,
+            dir,
+            host,
+            keys,
+            is_vouched_for,
+            problem: Mutex::default(),
+            write_error: Mutex::default(),
+        })
     }
 
     /// Completes once the keys have been compared with what the cluster knows. Fails if they are not the cluster's.
@@ -343,10 +358,12 @@ impl KeyProof {
         let value = StoreValue { storage_version: FORMAT, flags: 0, uid, body };
         let write = Write::Put { key: record_key(), precondition, value, expires_at: None };
         let written = self.api.store().propose(Propose::single_write(write), deadline).await;
-        if let Err(error) = &written {
-            tracing::debug!(error = %ErrorChain(error), "failed to record this host's key fingerprints; will retry");
-            report::error("failed to record the key fingerprints", ErrorChain(error));
-        }
+        *self.write_error.lock() = written.as_ref().err().map(|it| {
+            TaskError::new(format_args!(
+                "failed to record the key fingerprints: {}",
+                ErrorChain(it)
+            ))
+        });
         written.is_ok()
     }
 }

@@ -15,10 +15,11 @@ use kactor_snapshots::scheduler::SNAPSHOTS;
 const WITH_OWN_KIND: [&str; 7] =
     [MANIFESTS, ADMISSION_FILES, SNAPSHOTS, STORE_CHECK, FILE_MONITOR, REJOIN, "dataplane"];
 /// These fail whenever the store takes no writes.
-const STORE_WRITERS: [&str; 7] = [
+const STORE_WRITERS: [&str; 8] = [
     "controller",
     "hosts",
     "ingress-controller",
+    "key-proof",
     "membership",
     "node-leases",
     "scheduler",

@@ -31,6 +31,17 @@ pub enum ConntrackError {
     Rejected { action: &'static str, source: io::Error },
 }
 
+impl ConntrackError {
+    /// Whether the kernel lacks ctnetlink. Netfilter answers a request to an unknown subsystem with `EINVAL`.
+    pub(crate) fn is_unsupported(&self) -> bool {
+        let (Self::Socket(source) | Self::Rejected { source, .. }) = self;
+        matches!(
+            source.raw_os_error(),
+            Some(libc::EPROTONOSUPPORT | libc::EOPNOTSUPP | libc::EINVAL)
+        )
+    }
+}
+
 /// Deletes the stale entries of these frontends (Service or host addresses with a port) and returns their number.
 pub fn delete_stale(
     family: IpFamily,

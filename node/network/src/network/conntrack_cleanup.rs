@@ -11,12 +11,14 @@ use crate::conntrack::kernel::{self, ConntrackError};
 use crate::links::{self, LinkError};
 use crate::ruleset::planner::RulesetChange;
 
+const FAILURE: &str =
+    "failed to delete stale UDP conntrack entries; clients of removed endpoints may hang";
+
 /// The UDP frontends (Service or host addresses with a port) that may have stale conntrack entries.
 #[derive(Default)]
 pub(super) struct ConntrackCleanup {
     pending: UdpFrontends,
-    /// The last logged error, so that it is logged only once.
-    last_error: Option<String>,
+    has_warned: bool,
 }
 
 impl ConntrackCleanup {
@@ -26,25 +28,23 @@ impl ConntrackCleanup {
 
     /// Deletes the entries that point to endpoints that are no longer serving. `dns_address` is excluded from the
     /// host's addresses, because node ports and host ports do not apply to it.
-    pub(super) fn clear(&mut self, family: IpFamily, dns_address: Ipv4Addr) {
+    pub(super) fn clear(&mut self, family: IpFamily, dns_address: Ipv4Addr) -> Result<(), String> {
         if self.pending.is_empty() {
-            return;
+            return Ok(());
         }
-        let result = delete_stale_entries(family, &self.pending, dns_address);
-        match result.map_err(|it| ErrorChain(&it).to_string()) {
+        match delete_stale_entries(family, &self.pending, dns_address) {
             Ok(n_deleted) => {
                 tracing::debug!(n_deleted, "deleted stale UDP conntrack entries");
                 *self = Self::default();
             }
-            Err(message) if self.last_error.as_ref() != Some(&message) => {
-                report::warn(
-                    "failed to delete stale UDP conntrack entries; clients of removed endpoints may hang",
-                    &message,
-                );
-                self.last_error = Some(message);
+            Err(CleanupError::Delete(error)) if error.is_unsupported() => {
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    report::warn(FAILURE, ErrorChain(&error));
+                }
             }
-            Err(_) => {}
+            Err(error) => return Err(format!("{FAILURE}: {}", ErrorChain(&error))),
         }
+        Ok(())
     }
 }
 

@@ -120,7 +120,7 @@ impl Task for FirewallSync {
         network.restore_sysctls();
         let read = nft::generation().map_err(TaskError::context(READ_FAILURE));
         let (mut error, generation) = (read.as_ref().err().cloned(), read.ok());
-        self.leftovers.check(network, generation != self.seen_generation).await;
+        let scan = self.leftovers.check(network, generation != self.seen_generation).await;
         if generation.is_none() {
             self.seen_generation = None;
         } else if generation != self.seen_generation {
@@ -138,7 +138,9 @@ impl Task for FirewallSync {
             }
             network.report_firewall(NetworkComponent::LegacyFirewall, &problems);
         }
-        error.map_or(Ok(Next::After(CHECK_INTERVAL)), |it| Err(it.retry_after(CHECK_INTERVAL)))
+        error
+            .or(scan.err())
+            .map_or(Ok(Next::After(CHECK_INTERVAL)), |it| Err(it.retry_after(CHECK_INTERVAL)))
     }
 
     async fn changed(&mut self) {

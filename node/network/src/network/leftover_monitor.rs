@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kactor_protocol::ErrorChain;
 use kactor_runtime::report;
+use kactor_runtime::task::TaskError;
 
 use super::NodeNetwork;
 use super::problems::NetworkComponent;
@@ -22,30 +22,31 @@ impl NodeNetwork {
 #[derive(Default)]
 pub(super) struct LeftoverMonitor {
     is_reported: bool,
+    has_failed: bool,
     /// Whether a full scan has run since nftables last changed.
     is_scanned: bool,
     full_scan_due: Duration,
 }
 
 impl LeftoverMonitor {
-    /// Scans the host at the start, after its nftables have changed, and while a problem is reported. An idle host
-    /// without leftovers is never scanned again.
-    pub(super) async fn check(&mut self, network: &NodeNetwork, have_rules_changed: bool) {
+    /// Scans the host at the start, after its nftables have changed, and while a problem is reported or the scan
+    /// fails. An idle host without leftovers is never scanned again.
+    pub(super) async fn check(
+        &mut self,
+        network: &NodeNetwork,
+        have_rules_changed: bool,
+    ) -> Result<(), TaskError> {
         let now = network.env.monotonic();
         self.is_scanned &= !have_rules_changed;
         let is_full_scan = self.is_reported || (!self.is_scanned && now >= self.full_scan_due);
-        if !is_full_scan && !have_rules_changed {
-            return;
+        if !is_full_scan && !have_rules_changed && !self.has_failed {
+            return Ok(());
         }
         let chosen = *network.chosen_parts.lock();
-        let mut found = match Leftovers::find_in_kernel(chosen) {
-            Ok(found) => found,
-            Err(error) => {
-                report::error("failed to look for another Kubernetes", ErrorChain(&error));
-                tracing::debug!(error = %ErrorChain(&error), "failed to look for another Kubernetes");
-                return;
-            }
-        };
+        let found = Leftovers::find_in_kernel(chosen);
+        self.has_failed = found.is_err();
+        let mut found =
+            found.map_err(TaskError::context("failed to look for another Kubernetes"))?;
         if is_full_scan || found.is_harmful() {
             self.is_scanned = true;
             self.full_scan_due = now + FULL_SCAN_INTERVAL;
@@ -59,5 +60,6 @@ impl LeftoverMonitor {
         {
             report::warn("another Kubernetes disturbs the pod network", problem);
         }
+        Ok(())
     }
 }

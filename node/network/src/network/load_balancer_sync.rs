@@ -115,18 +115,26 @@ impl NodeNetwork {
     async fn serve_health(self: &Arc<Self>, port: (IpFamily, u16)) {
         let mut retry_delay = RETRY_DELAY_MIN;
         report::waits_for("its port");
+        // Another proxy, such as that of a CNI plugin, may answer on the port for good.
+        let may_be_taken = port.1 == proxy_health::PORT || self.cni.is_some();
         let listener = loop {
-            match listen(port).inspect_err(|it| report::error("failed to listen", it)) {
+            let error = match listen(port) {
                 Ok(it) => break it,
-                // Another proxy may hold the port for good, so warn only once.
-                Err(error) if retry_delay == RETRY_DELAY_MIN => {
-                    tracing::warn!(port = port.1, family = %port.0, %error, "failed to listen on a health check port; will retry");
-                }
-                Err(_) => {}
+                Err(error) => error,
+            };
+            let is_expected = match error.raw_os_error() {
+                Some(libc::EADDRINUSE) => may_be_taken,
+                code => code == Some(libc::EAFNOSUPPORT),
+            };
+            if !is_expected {
+                report::failure(format_args!("failed to listen on a health check port: {error}"));
+            } else if retry_delay == RETRY_DELAY_MIN {
+                report::warn("failed to listen on a health check port; will retry", error);
             }
             self.env.sleep(retry_delay).await;
             retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
         };
+        report::success();
         report::waits_for("a connection");
         let mut connections: VecDeque<TaskHandle> = VecDeque::new();
         loop {

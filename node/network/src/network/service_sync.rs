@@ -2,8 +2,10 @@
 //! the kernel's table is not as expected. Each IP family has its own table, and a failure in one does not affect the
 //! other.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
@@ -16,12 +18,17 @@ use super::port_conflicts::PortConflicts;
 use super::problems::NetworkComponent;
 use super::table_monitor::TableMonitor;
 use crate::cidr::IpFamily;
+use crate::links::LinkError;
 use crate::ruleset::Ruleset;
 use crate::ruleset::planner::{RulePlanner, RulesetChange};
 use crate::{links, nft};
 
+/// The least backoff is short, so that a failing step after the write does not delay the next rules.
 const TASK: TaskSpec =
-    TaskSpec::new("network/services", Executor::Blocking, "writes the rules for Services");
+    TaskSpec::new("network/services", Executor::Blocking, "writes the rules for Services")
+        .with_backoff(Duration::from_millis(50), Duration::from_secs(30));
+/// How long changes wait after a failed write, because each then costs a full write.
+const REWRITE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The sync state of one IP family's rules.
 #[derive(Default)]
@@ -31,6 +38,7 @@ struct ServiceSyncState {
     last_written: Option<Ruleset>,
     /// Whether the kernel accepted all earlier changes.
     is_in_sync: bool,
+    localnet_error: Option<String>,
     conntrack: ConntrackCleanup,
     port_conflicts: PortConflicts,
 }
@@ -42,6 +50,7 @@ impl NodeNetwork {
             states: network.families().iter().map(|_| ServiceSyncState::default()).collect(),
             monitor: TableMonitor::new(&network, &network.names.table, "prerouting"),
             network: network.clone(),
+            has_write_failed: false,
         });
     }
 
@@ -68,13 +77,25 @@ impl NodeNetwork {
         }
         let rules = change.after;
         if family == IpFamily::V4
-            && (!is_incremental || rules != change.before || rules.serves_loopback())
-            && let Err(error) = links::set_route_localnet(&self.names, rules.serves_loopback())
+            && (!is_incremental
+                || rules != change.before
+                || rules.serves_loopback()
+                || state.localnet_error.is_some())
         {
-            report::warn(
-                "failed to set route_localnet; host ports may not work on 127.0.0.1",
-                ErrorChain(&error),
-            );
+            state.localnet_error =
+                match links::set_route_localnet(&self.names, rules.serves_loopback()) {
+                    Ok(()) => None,
+                    // There is no bridge. Its creation causes another sync.
+                    Err(LinkError::Sysctl { source, .. })
+                        if source.kind() == ErrorKind::NotFound =>
+                    {
+                        None
+                    }
+                    Err(error) => Some(format!(
+                        "failed to update host ports on 127.0.0.1: {}",
+                        ErrorChain(&error)
+                    )),
+                };
         }
         if rules.n_skipped > state.last_written.as_ref().map_or(0, |it| it.n_skipped) {
             let n_skipped = rules.n_skipped;
@@ -126,27 +147,32 @@ struct ServiceSync {
     network: Arc<NodeNetwork>,
     states: Vec<ServiceSyncState>,
     monitor: TableMonitor,
+    has_write_failed: bool,
 }
 
 impl Task for ServiceSync {
     async fn activate(&mut self) -> TaskResult {
-        let Self { network, states, monitor } = self;
+        let Self { network, states, monitor, has_write_failed } = self;
         let generation = network.rules_generation.load(Ordering::SeqCst);
         let Some((changes, is_complete)) = network.plan_service_rules(states) else {
             return Ok(Next::OnChange);
         };
-        let mut first_error = None;
+        let (mut first_error, mut later_errors) = (None, Vec::new());
         for (state, change) in states.iter_mut().zip(changes) {
             let family = change.after.family();
             match network.apply_rules(state, change, monitor) {
                 // Clean up conntrack after writing the rules, or the stale entries would be recreated. Also wait
                 // until all Services are synced, or the entries of endpoints that are not yet known would be
                 // deleted.
-                Ok(()) if is_complete => state.conntrack.clear(family, network.dns_address),
+                Ok(()) if is_complete => {
+                    later_errors.extend(state.conntrack.clear(family, network.dns_address).err());
+                }
                 Ok(()) => {}
                 Err(error) => first_error = first_error.or(Some(ErrorChain(&error).to_string())),
             }
         }
+        later_errors.extend(states.iter().filter_map(|it| it.localnet_error.clone()));
+        *has_write_failed = first_error.is_some();
         let conflicts = states.iter().find_map(|it| it.port_conflicts.problem());
         network.problems.set(NetworkComponent::NodePorts, conflicts);
         let left_out = states.iter().find_map(|it| it.planner.problem());
@@ -162,10 +188,17 @@ impl Task for ServiceSync {
             proxy_health.lock().record_write(network.env.wall());
         }
         network.rules_applied.send_replace(generation);
-        Ok(Next::OnChange)
+        if later_errors.is_empty() {
+            Ok(Next::OnChange)
+        } else {
+            Err(TaskError::several(later_errors))
+        }
     }
 
     async fn changed(&mut self) {
+        if self.has_write_failed {
+            self.network.env.sleep(REWRITE_PAUSE).await;
+        }
         if self.monitor.wait_for_change(&self.network, &self.network.wake_rules).await {
             self.states.iter_mut().for_each(|it| it.is_in_sync = false);
         }
