@@ -18,7 +18,9 @@
 mod batch;
 mod messages;
 mod request_actor;
+mod server_fault;
 
 pub use batch::{Batch, BatchItem, Traced, send_items};
 pub use messages::{LeadershipChanged, Resync, subscribe_actor};
 pub use request_actor::{LeaderRequest, RequestActorHandle};
+pub use server_fault::is_server_fault;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use kactor_api::Api;
 use kactor_cache::events::writer::EventWriter;
 use kactor_cache::leader::{
-    Batch, LeadershipChanged, RequestActorHandle, Resync, Traced, subscribe_actor,
+    Batch, LeadershipChanged, RequestActorHandle, Resync, Traced, is_server_fault, subscribe_actor,
 };
 use kactor_cache::reflector::{SharedCache, WakeFilter};
 use kactor_cache::watches::Watches;
@@ -32,7 +32,7 @@ use parking_lot::Mutex;
 
 use crate::certificate_requests::SignFn;
 use crate::controller::{Controller, ReconcileContext};
-use crate::failing_keys::{FailingKeys, ReconcileEnd};
+use crate::failing_keys::{FAILING_BACKOFF_MAX, FailingKeys, ReconcileEnd};
 use crate::plan::{EventSeverity, ObjectEvent, Observations, Plan, RequestVerb};
 use crate::plan_messages::{PlanFinished, PlannedReconcile, SendPlan};
 use crate::queue_metrics::{QueueRecorder, WorkQueueMetrics};
@@ -415,7 +415,9 @@ impl ControllerActor {
                     first_error.get_or_insert(error);
                     match failure.code {
                         404 | 409 => {} // The cache was behind.
-                        500.. => server_error = Some(error),
+                        code if is_server_fault(code, &failure.message) => {
+                            server_error = Some(error)
+                        }
                         _ => report::error("a write was rejected", error),
                     }
                     let text = format!("{request} failed: {error}");
@@ -458,6 +460,12 @@ impl ControllerActor {
     fn report_end(&mut self, key: &Key, end: ReconcileEnd, error: Option<&str>) {
         let was_failing = self.failing_keys.is_controller_failing();
         self.failing_keys.record(key, end);
+        if !was_failing && self.failing_keys.is_controller_failing() {
+            let due_at = self.context.system.env().monotonic() + FAILING_BACKOFF_MAX;
+            for other in self.failing_keys.keys().filter(|it| *it != key) {
+                self.queue.enqueue(other.clone(), due_at);
+            }
+        }
         match (self.failing_keys.is_controller_failing(), error) {
             (true, Some(_)) => report::attempt("failed to reconcile several objects", error),
             (false, Some(error)) => report::error("failed to reconcile an object", error),
@@ -510,6 +518,9 @@ impl ControllerActor {
             .record_finish(now.saturating_sub(started_at), result == ReconcileResult::Failed);
         self.finished.record(now, now.saturating_sub(started_at));
         self.queue.finish(key, now, result);
+        if self.failing_keys.is_controller_failing() && self.failing_keys.contains(key) {
+            self.queue.enqueue(key.clone(), now + FAILING_BACKOFF_MAX);
+        }
     }
 }
 

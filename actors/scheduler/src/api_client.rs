@@ -10,6 +10,7 @@ use kactor_api::{
 use kactor_cache::events::EventWrite;
 use kactor_cache::events::writer::EventWriteResult;
 use kactor_cache::json::text;
+use kactor_cache::leader::is_server_fault;
 use kactor_protocol::store::{Guard, Key};
 use kactor_protocol::{Deadline, LeaderEpoch, Revision, TraceId, Uid};
 use kactor_runtime::report;
@@ -85,7 +86,10 @@ impl SchedulerClient {
                 let allocation = self.api.store().get(&key).map(|it| it.modified);
                 (BindOutcome::Conflict { allocation }, status.message)
             }
-            Err(status) => (BindOutcome::Failed, status.message),
+            Err(status) if is_server_fault(status.code, &status.message) => {
+                (BindOutcome::Failed, status.message)
+            }
+            Err(status) => (BindOutcome::Rejected, status.message),
         });
         outcomes.collect()
     }

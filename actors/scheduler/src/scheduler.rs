@@ -101,6 +101,8 @@ pub struct PodAttempt {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BindOutcome {
     Bound,
+    /// The API refused this pod's binding, for example because of a webhook.
+    Rejected,
     /// Another write to the node's allocation key or to the pod came first. `allocation` is the key's current revision.
     Conflict {
         allocation: Option<Revision>,

@@ -164,7 +164,7 @@ struct SchedulerActor {
     finished: WindowMeter,
     n_bound: u64,
     n_conflicts: u64,
-    /// The pod of the last binding, if that failed. The failures of a single pod are not the scheduler's.
+    /// The pod of the last binding, if that failed. The failures of one namespace are not the scheduler's.
     last_unbound: Option<Key>,
 }
 
@@ -430,9 +430,11 @@ impl SchedulerActor {
                 report::success();
             }
             BindOutcome::Conflict { .. } => self.n_conflicts += 1,
-            BindOutcome::Failed => {
-                let previous = self.last_unbound.replace(request.pod.clone());
-                if previous.is_some_and(|it| it != request.pod) {
+            BindOutcome::Rejected | BindOutcome::Failed => {
+                if outcome == BindOutcome::Failed
+                    && let Some(previous) = self.last_unbound.replace(request.pod.clone())
+                    && previous.namespace() != request.pod.namespace()
+                {
                     report::failure("failed to bind several pods; see `kactor queue scheduler`");
                 }
                 report::error("failed to bind a pod", &error);

@@ -181,7 +181,7 @@ impl Scheduler {
             // elsewhere, for example by a binding that was in flight when a leader lost its lease and regained it in
             // the same epoch. Retry after a backoff, unless the cache already shows that binding and the pod has left
             // the queue.
-            BindOutcome::Conflict { .. } | BindOutcome::Failed => {
+            BindOutcome::Conflict { .. } | BindOutcome::Rejected | BindOutcome::Failed => {
                 if is_queued {
                     self.forget_and_requeue(key);
                 }
