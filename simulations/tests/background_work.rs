@@ -236,3 +236,23 @@ fn event_expires_after_store_maintenance_has_panicked() {
         assert!(leader.object("", "events", "default", "e").is_none());
     });
 }
+
+#[test]
+fn resolver_has_old_and_new_policies_after_a_panic() {
+    SimWorld::run(7, |world| async move {
+        let cluster = SimCluster::start(world.clone(), &SimClusterSpec::new(1, 0)).await.unwrap();
+        let system = cluster.leader().unwrap().system().unwrap();
+        let actor = ActorName::new("policy-resolver").unwrap();
+        let path = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
+        for nth in 1..=2_u64 {
+            system.env().panic_actors(actor.as_str()).await;
+            let name = format!("p{nth}");
+            let policy = json!({"metadata": {"name": name}, "spec": {"podSelector": {}}});
+            assert_eq!(request_leader(&cluster, Method::POST, path, Some(&policy)).await.code, 201);
+            world.sleep(Duration::from_secs(2)).await;
+            let state = inspect(&system, &actor).await.state.unwrap();
+            let state: serde_json::Value = serde_json::from_str(&state).unwrap();
+            assert_eq!(state["state"]["policies"].as_u64(), Some(nth));
+        }
+    });
+}

@@ -16,6 +16,9 @@ use serde_json::{Value, json};
 
 /// These leave the registry when their work is complete.
 const ONE_SHOT_TASKS: &[&str] = &["backup-settings", "ingress-class", "reserved-space"];
+/// `panic_actors` would pass over these if they did not run.
+const EXPECTED_ACTORS: &[&str] =
+    &["network/encryption-setting", "pod-encryption", "policy-events", "policy-resolver"];
 /// These run only with the flags of `optional_flags`.
 const OPTIONAL_ACTORS: &[&str] =
     &["acme", "admission-files", "audit-log", "audit-webhook", "trace-export"];
@@ -158,7 +161,8 @@ fn hosts_work_after_every_actor_has_panicked() {
     add_service(&hosts, 1);
     wait_until("the optional actors run", || {
         let running = restarts(&hosts.all()[0])?;
-        let missing = OPTIONAL_ACTORS.iter().find(|it| !running.contains_key(**it));
+        let missing =
+            OPTIONAL_ACTORS.iter().chain(EXPECTED_ACTORS).find(|it| !running.contains_key(**it));
         missing.map_or(Ok(()), |it| Err((*it).to_owned()))
     });
 

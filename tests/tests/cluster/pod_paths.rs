@@ -121,6 +121,7 @@ fn wait_for_device(host: &TestHost, destination: &str, device: &str) {
 #[test]
 fn only_a_control_host_switches_the_encryption_of_running_hosts() {
     let Some(mut hosts) = TestHosts::new(3) else { return };
+    (0..3).for_each(|it| crate::supervision::enable_panics(hosts.host(it)));
     let Some(kubectl) = start_cluster(&mut hosts, &[]) else { return };
     let third_pod = kubectl.field("pod/host-3", ".status.podIP");
     let wait_for_keys = |count: usize| {
@@ -133,6 +134,11 @@ fn only_a_control_host_switches_the_encryption_of_running_hosts() {
     wait_for_device(&hosts.all()[1], &third_pod, "ke");
     check_pods_reach_each_other(&kubectl, &HOSTS[..3]);
 
+    for (index, actor) in
+        [(0, "pod-encryption"), (2, "network/encryption-setting"), (2, "network/encryption")]
+    {
+        crate::supervision::panic_actors(&hosts.all()[index], |it| it == actor);
+    }
     restart(&mut hosts, 1, &["--pod-encryption", "off"]);
     wait_for_output(&hosts, &["status", "-o", "json"], "host-2 has --pod-encryption off");
     wait_for_keys(2);

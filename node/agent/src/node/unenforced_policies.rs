@@ -109,7 +109,26 @@ fn unreported<'a>(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use kactor_interfaces::NoResponseError;
+    use kactor_protocol::node::ApiReply;
+    use kactor_protocol::{HostId, Incarnation};
+    use kactor_runtime::LocalDelivery;
+    use kactor_runtime::env::HostRuntime;
+
     use super::*;
+
+    struct RecordingClient(mpsc::SyncSender<String>);
+
+    #[async_trait::async_trait]
+    impl ControlPlaneClient for RecordingClient {
+        async fn call(&self, call: CallApi) -> Result<ApiReply, NoResponseError> {
+            let _ = self.0.try_send(String::from_utf8_lossy(&call.body).into_owned());
+            Ok(ApiReply { code: 201, body: bytes::Bytes::new() })
+        }
+    }
 
     fn unenforced(reason: &str, names: &[&str]) -> UnenforcedPolicies {
         let name = |it: &&str| PolicyName {
@@ -122,6 +141,28 @@ mod tests {
             is_delegated: false,
             policies: names.iter().map(name).collect(),
         }
+    }
+
+    #[test]
+    fn policy_is_reported_after_a_panic() {
+        let (runtime, host) = (HostRuntime::start(), HostId::new("n").unwrap());
+        let env = runtime.env();
+        let system = ActorSystem::new(env.clone(), host, Incarnation(1), LocalDelivery::ByValue);
+        let (sender, events) = mpsc::sync_channel(8);
+        let updates = watch::Sender::<Option<UnenforcedPolicies>>::default();
+        env.task_supervisor.arm_panic("policy-events");
+        start_reporter(
+            "n".to_owned(),
+            Arc::new(RecordingClient(sender)),
+            &system,
+            updates.subscribe(),
+        );
+        for name in ["a", "b"] {
+            updates.send_replace(Some(unenforced("no table", &[name])));
+            let event = events.recv_timeout(Duration::from_secs(120)).unwrap();
+            assert!(event.contains(&format!("uid-{name}")), "{event}");
+        }
+        assert!(!env.task_supervisor.disarm_panic("policy-events"));
     }
 
     #[test]
