@@ -132,7 +132,7 @@ pub(crate) async fn watch_leadership(log: Arc<RaftLog>) {
         log.shared_state.set_leadership(LeadershipState { leader, local_epoch });
         report::show("term", lease.term);
         report::show("isLeading", local_epoch.is_some());
-        report::outcome(
+        report::attempt(
             "failed to start a leader epoch",
             was_rejected.then_some("it was rejected"),
         );
