@@ -186,6 +186,8 @@ fn hosts_find_each_other_at_each_others_addresses() {
             for it in [&a, &b, &c] {
                 it.directory
                     .set(["a", "b", "c"].map(host).into_iter().zip(stale.clone()).collect());
+                // A host that is dialed first never dials that peer's old address, so only a probe finds who is there.
+                it.start_peer_discovery();
             }
             for (from, to) in [(&a, "b"), (&b, "c"), (&c, "a")] {
                 from.wait_connected(to).await;

@@ -17,8 +17,8 @@ use kactor_runtime::watch;
 use kactor_runtime::{ActorRef, ActorSystem, ChildSpec, LocalDelivery};
 use kactor_transport::{
     CertificatesActor, ConnectionsActor, HostCertificateIssuer, HostDirectory, HostEntry,
-    HostTransport, HostTransportConfig, InspectTarget, IssuedCertificate, PemCredentials,
-    RenewalActor, RenewalConfig, TransportStartError,
+    HostTransport, HostTransportConfig, InspectTarget, IssuedCertificate, PeerDiscoveryActor,
+    PeerHints, PemCredentials, RenewalActor, RenewalConfig, TransportStartError,
 };
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
@@ -201,6 +201,10 @@ impl TestHost {
 
     pub fn start_connections_actor(&self) {
         ConnectionsActor::start(&self.system, &self.transport).unwrap();
+    }
+
+    pub fn start_peer_discovery(&self) {
+        PeerDiscoveryActor::start(&self.system, &self.transport, PeerHints::default()).unwrap();
     }
 
     pub async fn inspect_hosts(
