@@ -2,6 +2,7 @@
 //!
 //! It is needed because the files in the snapshot directory do not show whether the upload to S3 succeeded.
 
+use std::io;
 use std::path::PathBuf;
 
 use kactor_cluster::host::KeyHash;
@@ -29,8 +30,18 @@ impl LastSnapshot {
     }
 
     pub(super) fn write(&self, dir: &DataDir) -> anyhow::Result<()> {
-        stored_file::write(&dir.last_snapshot_file(), self)
+        unless_full(stored_file::write(&dir.last_snapshot_file(), self))
     }
+}
+
+/// The snapshot may be complete on another disk. With the older record, a restart only makes the next one early.
+fn unless_full(result: anyhow::Result<()>) -> anyhow::Result<()> {
+    let cause = result.as_ref().err().and_then(|it| it.downcast_ref::<io::Error>());
+    if cause.is_some_and(|it| it.kind() == io::ErrorKind::StorageFull) {
+        tracing::warn!("the data disk is too full to record the last snapshot");
+        return Ok(());
+    }
+    result
 }
 
 #[cfg(test)]
@@ -54,5 +65,13 @@ mod tests {
             golden,
             &LastSnapshot { sha256, unverified, ..expected },
         );
+    }
+
+    #[test]
+    fn full_data_disk_does_not_fail_a_snapshot() {
+        let error =
+            |kind: io::ErrorKind| anyhow::Error::new(io::Error::from(kind)).context("write");
+        assert!(unless_full(Err(error(io::ErrorKind::StorageFull))).is_ok());
+        assert!(unless_full(Err(error(io::ErrorKind::PermissionDenied))).is_err());
     }
 }
