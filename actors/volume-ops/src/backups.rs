@@ -25,7 +25,7 @@ use kactor_protocol::node_calls::{
 use kactor_sessions::internal_calls::InternalCallFn;
 use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_text::format::error_chain;
-use kactor_volume_model::backup::{FREEZE_ANNOTATION, parse_freeze_limit};
+use kactor_volume_model::backup::{FREEZE_ANNOTATION, FREEZE_LIMIT_DEFAULT, parse_freeze_limit};
 use kactor_volume_model::report::HostCopy;
 
 use crate::evidence::is_ready;
@@ -106,9 +106,26 @@ fn describe(volume: &Value, is_selected: bool) -> VolumeAssignment {
     }
 }
 
-/// An invalid annotation counts as the opt-out, which the backup then reports.
+/// Its name is fixed, so that a pod has one such Event at a time.
+fn invalid_freeze_event(pod: &Value, now: &str) -> Option<Value> {
+    let error = parse_freeze_limit(meta::annotation(pod, FREEZE_ANNOTATION)).err()?;
+    let (namespace, uid) = (meta::namespace(pod), meta::uid(pod));
+    Some(json!({
+        "apiVersion": "v1", "kind": "Event", "type": "Warning", "reason": "InvalidBackupFreeze",
+        "metadata": { "name": format!("{uid}.backup-freeze"), "namespace": namespace },
+        "involvedObject": {
+            "apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": meta::name(pod), "uid": uid,
+        },
+        "message": format!("{error}; backups freeze the pod for up to {FREEZE_LIMIT_DEFAULT:?}"),
+        "source": { "component": "kactor-volume-backup" },
+        "firstTimestamp": now, "lastTimestamp": now, "count": 1,
+    }))
+}
+
+/// An invalid annotation is not the opt-out, which would give up the guarantee.
 fn describe_user(pod: &Value) -> VolumeUser {
-    let limit = parse_freeze_limit(meta::annotation(pod, FREEZE_ANNOTATION)).ok().flatten();
+    let limit = parse_freeze_limit(meta::annotation(pod, FREEZE_ANNOTATION))
+        .unwrap_or(Some(FREEZE_LIMIT_DEFAULT));
     VolumeUser {
         uid: meta::uid(pod).to_owned(),
         freeze_limit_ms: limit.and_then(|it| u64::try_from(it.as_millis()).ok()),
@@ -289,6 +306,12 @@ impl NodeCalls {
         let claim = self.claim(&volume).await?;
         let mut pods = self.pods(&volume).await?;
         pods.retain(|pod| json::text(pod, "spec.nodeName") == node);
+        let now = self.client.api.env().wall().to_string();
+        for pod in &pods {
+            let Some(event) = invalid_freeze_event(pod, &now) else { continue };
+            let events = core("events").in_namespace(meta::namespace(pod));
+            let _ = self.client.create(events, event).await; // It exists, or the next backup tries again.
+        }
         let running = pods.iter().filter(|pod| json::text(pod, "status.phase") == "Running");
         let context = BackupContext {
             volume: describe(&volume, true),
@@ -360,5 +383,21 @@ impl NodeCalls {
                 json!({ "metadata": { "labels": { LOCAL_PV_NODE_LABEL: node } }, "spec": spec });
         }
         self.patch(&volume, annotations, patch).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_freeze_limit_gets_the_default_and_a_warning() {
+        for (text, limit, warns) in
+            [("30", Some(10_000), true), ("30s", Some(30_000), false), ("false", None, false)]
+        {
+            let pod = json!({ "metadata": { "annotations": { FREEZE_ANNOTATION: text } } });
+            assert_eq!(describe_user(&pod).freeze_limit_ms, limit, "{text}");
+            assert_eq!(invalid_freeze_event(&pod, "").is_some(), warns, "{text}");
+        }
     }
 }

@@ -520,7 +520,7 @@ pub(crate) fn needed_trash(volume: &Value, entries: &[HostCopy]) -> Vec<String> 
         .collect()
 }
 
-fn diverge(volume: &Value, record: SurveyRecord, mut diverged: Vec<String>) -> Verdict {
+pub(crate) fn diverge(volume: &Value, record: SurveyRecord, mut diverged: Vec<String>) -> Verdict {
     assert!(!diverged.is_empty());
     diverged.truncate(DIVERGED_NAMED_MAX);
     let record = SurveyRecord { diverged, waiting: None, ..record };

@@ -19,7 +19,7 @@ use kactor_volume_owner::ports::BackupSpace;
 pub use self::child::child_main;
 use self::job::{Job, JobLocation, JobRepository};
 use self::process::run_job;
-pub use self::process::{COMMAND, EventHandler, FreezeFuture};
+pub use self::process::{COMMAND, EventHandler, PodRequests};
 
 mod bucket;
 mod child;
@@ -32,7 +32,7 @@ pub async fn back_up(
     (repositories, space): (&[Repository], &dyn BackupSpace),
     group: BackupGroup,
     first_contact: FirstContact,
-    freeze: FreezeFuture<'_>,
+    pods: PodRequests<'_>,
     on_event: EventHandler<'_>,
 ) -> Result<Vec<Result<BackupReport, EngineError>>, EngineError> {
     let repositories = repositories.iter().map(Repository::for_job).collect::<Result<_, _>>()?;
@@ -42,7 +42,7 @@ pub async fn back_up(
         first_contact,
         reserves_space: true,
     };
-    match run_job(&job, Some(freeze), Some(space), on_event).await? {
+    match run_job(&job, Some(pods), Some(space), on_event).await? {
         Outcome::Backup(results) => Ok(results),
         _ => Err(unexpected_outcome()),
     }

@@ -45,6 +45,18 @@ impl PodRuntime for HostPods {
         Ok(users)
     }
 
+    async fn running_containers(&self, pod_uid: &str) -> anyhow::Result<Vec<String>> {
+        let sandbox = match self.driver.sandbox(&SandboxId(pod_uid.to_owned())).await {
+            Err(DriverError::SandboxNotFound(_)) => return Ok(Vec::new()),
+            sandbox => sandbox?,
+        };
+        let running = sandbox.containers.iter().filter_map(|it| match it.state {
+            ContainerState::Running { pid, .. } => Some(format!("{}/{pid}", it.spec.id)),
+            _ => None,
+        });
+        Ok(running.collect())
+    }
+
     async fn run_hook(&self, hook: &Hook) -> Result<(), HookError> {
         run_hook(&self.env, self.driver.as_ref(), hook).await
     }

@@ -64,7 +64,7 @@ impl Repositories for ResticRepositories {
         space: &dyn BackupSpace,
         on_event: EventHandler<'_>,
     ) -> Result<Vec<Result<BackupReport, Error>>, Error> {
-        let GroupBackup { claims, group, pods, on_outage } = backup;
+        let GroupBackup { claims, group, pods, hooks, on_outage } = backup;
         let repositories: Vec<Repository> =
             claims.iter().map(|it| self.of(it)).collect::<Result<_, Error>>()?;
         let freeze = Box::pin(async move {
@@ -75,8 +75,14 @@ impl Repositories for ResticRepositories {
             let sandboxes: Vec<SandboxId> = uids.into_iter().map(SandboxId).collect();
             self.freezer.freeze(&sandboxes, limit).await
         });
+        let have_hooks_held = Box::pin(async move {
+            let (reply, answer) = oneshot::channel::<bool>();
+            drop(hooks.send(reply));
+            answer.await.unwrap_or(false)
+        });
+        let requests = engine::PodRequests { freeze, have_hooks_held };
         let target = (&repositories[..], space);
-        engine::back_up(target, group, first_contact(on_outage), freeze, on_event).await
+        engine::back_up(target, group, first_contact(on_outage), requests, on_event).await
     }
 
     async fn verify(

@@ -9,6 +9,7 @@ use kactor_runtime::env::tree;
 use kactor_volume_model::backup::{
     BackupGroup, BackupReport, BackupRequest, CaptureFailure, Consistency, Phase, RepositoryProblem,
 };
+use kactor_volume_model::tags::HOOKS_TAG;
 use rustic_core::FileType;
 use rustic_core::jiff::Timestamp;
 use rustic_core::jiff::tz::TimeZone;
@@ -44,6 +45,7 @@ struct GroupOutcome {
     consistency: Result<Consistency, CaptureFailure>,
     time: Timestamp,
     pause: Option<Duration>,
+    is_quiesced: bool,
 }
 
 pub(crate) fn back_up(
@@ -128,10 +130,13 @@ fn capture_and_publish(
     let mut captures: Vec<Capture<'_>> =
         members.iter().flatten().map(|it| Capture::new(&it.input, it.request)).collect();
     let (start, freeze_limit) = (clock::now(), group.freeze_limit);
-    let mut capture = GroupCapture { captures: &mut captures, freeze_limit, caller, pause: None };
+    let is_quiesced = group.volumes.iter().flat_map(|it| &it.tags).any(|it| it == HOOKS_TAG);
+    let mut capture =
+        GroupCapture { captures: &mut captures, freeze_limit, caller, pause: None, is_quiesced };
     let consistency = capture.run();
     let time = if consistency == Ok(Consistency::Frozen) { clock::now() } else { start };
-    let outcome = GroupOutcome { consistency, time, pause: capture.pause };
+    let outcome =
+        GroupOutcome { consistency, time, pause: capture.pause, is_quiesced: capture.is_quiesced };
     let (mut captures, mut results) = (captures.into_iter(), Vec::new());
     for member in members {
         results.push(match member {
@@ -181,12 +186,14 @@ impl<'a> GroupMember<'a> {
             Err(_) => capture.fallback(),
         };
         status.start(Phase::BackingUp, 0);
+        let mut request = self.request.clone();
+        request.tags.retain(|it| group.is_quiesced || it != HOOKS_TAG);
         let reader = &mut capture.scanner.reader;
         let mut snapshot = SnapshotFile {
             tree: blobs.upload(|put| archive::store(&listing, reader, put))?,
             time: group.time.to_zoned(TimeZone::UTC),
             parent: self.parent,
-            ..new_snapshot(self.request, consistency, &measure::totals(&listing, &root.path))
+            ..new_snapshot(&request, consistency, &measure::totals(&listing, &root.path))
         };
         // An index that lists pruned packs would damage later backups too.
         self.check_not_pruned()?;

@@ -31,6 +31,11 @@ pub trait Caller: Sync {
 
     /// Follows each successful `freeze`.
     fn thaw(&self) -> Pause;
+
+    /// Whether the pre hooks were in effect during the whole read. Called at most once, before the post hooks.
+    fn have_hooks_held(&self) -> bool {
+        false
+    }
 }
 
 pub(crate) struct GroupCapture<'a, 'b> {
@@ -38,6 +43,8 @@ pub(crate) struct GroupCapture<'a, 'b> {
     pub freeze_limit: Option<Duration>,
     pub caller: &'a dyn Caller,
     pub pause: Option<Duration>,
+    /// Whether hooks stand in for the freeze. After `run`, only if that was needed and confirmed.
+    pub is_quiesced: bool,
 }
 
 impl<'b> GroupCapture<'_, 'b> {
@@ -45,12 +52,14 @@ impl<'b> GroupCapture<'_, 'b> {
     pub fn run(&mut self) -> Result<Consistency, CaptureFailure> {
         self.sync();
         if self.take_snapshot() {
+            self.is_quiesced = false;
             self.caller.on_event(Event::Captured);
             self.members().into_iter().for_each(Capture::upload);
             return Ok(Consistency::Snapshot);
         }
         self.members().into_iter().for_each(Capture::begin);
         let result = self.converge();
+        self.is_quiesced = self.is_quiesced && result.is_err() && self.caller.have_hooks_held();
         self.caller.on_event(Event::Captured);
         result
     }

@@ -26,6 +26,7 @@ pub(crate) enum Work {
     /// Notices that the data of a volume has gone or is back.
     Directories,
     Events,
+    UnsavedRecords,
 }
 
 /// With `Some`, the work runs again after that time.

@@ -1,7 +1,7 @@
 //! Backs up this host's volumes. The claims of a pod form a group, which is captured at one instant.
 //!
 //! ```text
-//! find the group --> pre hooks --> capture, post hooks, upload --> for each volume: verify, prune, record
+//! find the group --> pre hooks --> capture, post hooks, upload --> verify all --> prune and record each
 //! ```
 
 use std::collections::BTreeMap;
@@ -10,11 +10,14 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use kactor_json::json;
 use kactor_protocol::Timestamp;
-use kactor_protocol::node_calls::{BackupCall, BackupContext, BackupReply, VolumeAssignment};
+use kactor_protocol::node_calls::{
+    BackupCall, BackupContext, BackupReply, ClaimName, VolumeAssignment,
+};
 use kactor_text::format::error_chain;
-use kactor_volume_model::backup::{BackupReport, Error, ErrorKind, Event, Progress};
+use kactor_volume_model::backup::{Backup, BackupReport, Error, ErrorKind, Event, Progress};
 use kactor_volume_model::commands::JobResult;
 use kactor_volume_model::records::{BackupRecord, VolumeRecords};
+use kactor_volume_model::tags::HOOKS_TAG;
 
 use self::reservation::BackupReservation;
 use crate::agenda::{Work, WorkResult};
@@ -43,6 +46,13 @@ struct Member {
     verify_all: bool,
 }
 
+/// A backup that was read back.
+struct Verified {
+    report: BackupReport,
+    no_guarantee: Option<String>,
+    warnings: Vec<String>,
+}
+
 /// Whether each volume of a group was backed up.
 type Outcomes = BTreeMap<String, bool>;
 
@@ -56,9 +66,16 @@ fn describe_changes(n_changed: u64, names: &[String]) -> String {
 }
 
 /// Why a backup has no guarantee, if it has none.
-fn missing_guarantee(report: &BackupReport, context: &BackupContext) -> Option<String> {
+fn missing_guarantee(
+    report: &BackupReport,
+    context: &BackupContext,
+    relied_on_hooks: bool,
+) -> Option<String> {
     (!report.backup.has_guarantee()).then(|| match (&context.users, &report.capture_failure) {
         (None, _) => "pods are not frozen while the control host runs kactor 0.2".to_owned(),
+        _ if relied_on_hooks => {
+            "a container may have started or stopped after the pre hook".to_owned()
+        }
         (_, Some(cause)) => cause.to_string(),
         (_, None) => "files changed while they were read".to_owned(),
     })
@@ -106,11 +123,12 @@ impl Owner {
 
     async fn read_context(&self, volume: &str) -> anyhow::Result<BackupContext> {
         let call = BackupCall::PrepareBackup { volume: volume.to_owned() };
-        let BackupReply::Context(context) = self.call(call).await? else { bail!(WRONG_REPLY) };
+        let BackupReply::Context(mut context) = self.call(call).await? else { bail!(WRONG_REPLY) };
         ensure!(
             context.volume.is_ready,
             "the volume is being moved or restored, or no pod has used it yet"
         );
+        self.apply_unsaved_record(&mut context.volume);
         Ok(*context)
     }
 
@@ -165,16 +183,35 @@ impl Owner {
         }
         let (started, mut outcomes) = (self.host.env.wall(), Outcomes::new());
         let mut captured = self.capture(&permit, &members).await;
+        // Retention must know which of the group's backups are good.
+        let (mut checked, mut listings) = (Vec::new(), retention::Listings::new());
         for member in &members {
-            let (name, mut record) = (&member.context.volume.name, member.context.volume.record());
+            let mut record = member.context.volume.record();
             let result = match &mut captured {
-                Ok(it) => self.complete(&permit, member, it, &mut record, started).await,
+                Ok(it) => self.check_upload(&permit, member, it, &mut record, started).await,
                 Err(error) => Err(anyhow!(error_chain(error))),
+            };
+            let result = result.map(|(verified, backups)| {
+                listings.insert(member.context.volume.claim.name.clone(), backups);
+                verified
+            });
+            checked.push((member, record, result));
+        }
+        let (mut results, mut failures) = (Vec::new(), Vec::new());
+        for (member, mut record, result) in checked {
+            let name = &member.context.volume.name;
+            let result = match result {
+                Ok(verified) => {
+                    let group = (captured.as_ref().expect("it has stored a backup"), &listings);
+                    self.complete(&permit, member, group, verified, &mut record, started).await
+                }
+                Err(error) => Err(error),
             };
             if let Err(error) = &result {
                 record.is_damaged |=
                     error.downcast_ref::<Error>().is_some_and(|it| it.kind == ErrorKind::Damaged);
                 record.error = Some(error_chain(error));
+                failures.push((member.context.volume.claim.clone(), error_chain(error)));
                 tracing::warn!(volume = name, error = record.error, "failed to back up a volume");
             }
             // Without a place for backups, only a mistaken command gets here.
@@ -185,46 +222,71 @@ impl Owner {
             if is_expected && !has_given_way {
                 self.save_record(name, record).await;
             }
-            member.jobs.iter().for_each(|it| self.jobs.finish(it, &result));
             outcomes.insert(name.clone(), result.is_ok());
+            results.push(result);
+        }
+        for (member, result) in members.iter().zip(results) {
+            let result = result.map(|it| JobResult { group_failures: failures.clone(), ..it });
+            member.jobs.iter().for_each(|it| self.jobs.finish(it, &result));
         }
         self.host.wake(Work::Leftovers);
         outcomes
     }
 
-    /// Does what follows the upload, and updates the record after a success.
-    async fn complete(
+    /// Also returns all backups of the claim.
+    async fn check_upload(
         &self,
         permit: &Permit,
         member: &Member,
         captured: &mut capture::Captured,
         record: &mut BackupRecord,
         started: Timestamp,
-    ) -> anyhow::Result<JobResult> {
+    ) -> anyhow::Result<(Verified, Vec<Backup>)> {
         let (assigned, store) = (&member.context.volume, captured.store.as_ref());
         let report =
             captured.reports.remove(&assigned.name).context("the backup reported nothing")??;
         self.backups.stored_but_failed.borrow_mut().insert(assigned.name.clone(), started);
         record.generation = report.backup.tagged_identity().map(|it| it.generation.id);
-        let (no_guarantee, mut warnings) =
-            (missing_guarantee(&report, &member.context), report.warnings.clone());
+        let (no_guarantee, mut warnings) = (
+            missing_guarantee(&report, &member.context, captured.relied_on_hooks),
+            report.warnings.clone(),
+        );
         if let Some(cause) = &no_guarantee {
             let changes = describe_changes(report.n_changed, &report.changed);
             let message = format!("the backup does not show one instant: {cause}");
             warnings.push(format!("{message}; {changes}"));
             self.warn_about_claim(assigned, "BackupWithoutGuarantee", message).await?;
         } else if let Some(cause) =
-            report.capture_failure.as_ref().filter(|_| !captured.is_quiesced)
+            report.capture_failure.as_ref().filter(|_| report.backup.tag(HOOKS_TAG).is_none())
         {
             warnings.push(format!(
                 "the backups of the pod's PVCs do not show the same instant: {cause}"
             ));
         }
         warnings.extend(report.problem.map(|it| it.to_string()));
-        let (volume, location) = (self.assigned_volume(assigned)?, store.location(&assigned.claim));
+        let volume = self.assigned_volume(assigned)?;
         // If the disk went during the backup, that may be of the bare mount point, and must displace no other.
         self.on_volume(&volume, |_, _| Ok(())).await?;
-        warnings.extend(permit.run(self.verify_and_prune(permit, store, member, &report)).await??);
+        let backups = permit.run(self.verify_backup(store, member, &report)).await??;
+        Ok((Verified { report, no_guarantee, warnings }, backups))
+    }
+
+    /// Prunes, and updates the record after a success.
+    async fn complete(
+        &self,
+        permit: &Permit,
+        member: &Member,
+        (captured, listings): (&capture::Captured, &retention::Listings),
+        verified: Verified,
+        record: &mut BackupRecord,
+        started: Timestamp,
+    ) -> anyhow::Result<JobResult> {
+        let Verified { report, no_guarantee, mut warnings } = verified;
+        let (assigned, store) = (&member.context.volume, captured.store.as_ref());
+        let (volume, location) = (self.assigned_volume(assigned)?, store.location(&assigned.claim));
+        warnings.extend(
+            permit.run(self.prune_backups(permit, store, member, &report, listings)).await?,
+        );
         // Last, so that a post hook that always fails does not switch retention off.
         warnings.extend(captured.hooks.clone().map_err(anyhow::Error::msg)?);
         self.on_volume(&volume, move |store, it| {
@@ -253,7 +315,12 @@ impl Owner {
             generation: record.generation,
             ..BackupRecord::default()
         };
-        Ok(JobResult { backup: Some(report.backup), warnings, pause_ms })
+        Ok(JobResult {
+            backup: Some(report.backup),
+            warnings,
+            pause_ms,
+            group_failures: Vec::new(),
+        })
     }
 
     async fn warn_about_claim(
@@ -274,14 +341,12 @@ impl Owner {
         queue.await
     }
 
-    /// Old backups are deleted only after a new one is verified. Returns a warning if that fails.
-    async fn verify_and_prune(
+    async fn verify_backup(
         &self,
-        permit: &Permit,
         store: &dyn Repositories,
         member: &Member,
         report: &BackupReport,
-    ) -> anyhow::Result<Option<String>> {
+    ) -> anyhow::Result<Vec<Backup>> {
         let (volume, newest, jobs) = (&member.context.volume, &report.backup, &self.jobs);
         let mut on_event = |event: Event| member.jobs.iter().for_each(|it| jobs.report(it, event));
         let backups = store.list(&volume.claim, OnOutage::Wait).await?.backups;
@@ -291,19 +356,51 @@ impl Owner {
             retention::verification(&backups, &newest.id, volume.record().last_success, percent);
         let verified = store.verify(&volume.claim, level, &mut on_event).await;
         verified.with_context(|| format!("failed to verify {}", store.location(&volume.claim)))?;
+        Ok(backups)
+    }
+
+    /// `verified` has the claims whose new backup is good, this one among them. Returns a warning after a failure.
+    async fn prune_backups(
+        &self,
+        permit: &Permit,
+        store: &dyn Repositories,
+        member: &Member,
+        report: &BackupReport,
+        verified: &retention::Listings,
+    ) -> Option<String> {
+        let (volume, newest, jobs) = (&member.context.volume, &report.backup, &self.jobs);
+        let mut on_event = |event: Event| member.jobs.iter().for_each(|it| jobs.report(it, event));
+        let backups = &verified[&volume.claim.name];
         let prune = async {
             // An order or a longer retention may have come since the backup began.
             self.confirm_policy().await?;
-            let ordered: Vec<String> =
-                self.list_volumes().await?.iter().filter_map(|it| it.order()?.backup).collect();
+            let volumes = self.list_volumes().await?;
+            let ordered: Vec<String> = volumes.iter().filter_map(|it| it.order()?.backup).collect();
             let policy = self.host.setup.backups.policy();
-            let ids = retention::expired(
-                &backups,
-                newest,
-                &ordered,
-                policy.retention,
-                policy.is_extended,
-            );
+            let mut ids =
+                retention::expired(backups, newest, &ordered, policy.retention, policy.is_extended);
+            let mut listings = verified.clone();
+            let names: Vec<&str> = backups
+                .iter()
+                .filter(|it| ids.contains(&it.id))
+                .flat_map(Backup::companions)
+                .collect();
+            for name in names {
+                if listings.contains_key(name) {
+                    continue;
+                }
+                let claim =
+                    ClaimName { namespace: volume.claim.namespace.clone(), name: name.to_owned() };
+                let mut stored = store.list(&claim, OnOutage::Fail).await?.backups;
+                let other = volumes.iter().find(|it| it.claim == claim);
+                if let Some(time) = other.and_then(|it| it.record().last_success) {
+                    // The first one since then is that success. Later ones may be damaged.
+                    stored.truncate(stored.partition_point(|it| it.time < time) + 1);
+                }
+                listings.insert(claim.name, stored);
+            }
+            let common = retention::last_common(backups, newest, &listings);
+            ids.retain(|it| !common.contains(it));
             let space = BackupReservation::new(&self.host, permit, BTreeMap::new());
             let has_expired = !ids.is_empty();
             if (has_expired || report.needs_pruning)
@@ -315,10 +412,7 @@ impl Owner {
             anyhow::Ok(())
         };
         // Credentials that cannot delete are a sensible protection for backups, so this is not a failure.
-        Ok(prune
-            .await
-            .err()
-            .map(|it| format!("failed to delete old backups: {}", error_chain(&it))))
+        prune.await.err().map(|it| format!("failed to delete old backups: {}", error_chain(&it)))
     }
 }
 

@@ -20,6 +20,7 @@ use crate::store::Volume;
 
 pub(crate) const WRONG_REPLY: &str = "the control host's reply does not match the call";
 pub(crate) const VOLUMES: &str = "persistentvolumes";
+const RECORD_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn target(resource: &str, namespace: Option<&str>, name: Option<&str>) -> ApiTarget {
@@ -112,6 +113,7 @@ impl Owner {
                 volume.is_selected |= own.iter().any(|it| it.is_selected && it.uid == volume.uid);
             }
         }
+        volumes.iter_mut().for_each(|it| self.apply_unsaved_record(it));
         Ok(volumes)
     }
 
@@ -132,9 +134,38 @@ impl Owner {
     pub async fn save_record(&self, volume: &str, record: BackupRecord) {
         let call =
             BackupCall::SaveRecord { volume: volume.to_owned(), record: json!(record).to_string() };
-        if let Err(error) = self.call(call).await {
+        let result = self.call(call).await;
+        let mut unsaved = self.backups.unsaved.borrow_mut();
+        let is_retry = unsaved.remove(volume).is_some();
+        let Err(error) = result else { return };
+        if !is_retry {
             tracing::warn!(volume, error = %error_chain(&error), "failed to save the status of a volume's backups");
         }
+        unsaved.insert(volume.to_owned(), record);
+        self.host.wake_after(Work::UnsavedRecords, RECORD_RETRY_INTERVAL);
+    }
+
+    /// The next record must build on an unsaved one, unless another host has made a backup since.
+    pub fn apply_unsaved_record(&self, volume: &mut VolumeAssignment) {
+        let unsaved = self.backups.unsaved.borrow();
+        let Some(record) = unsaved.get(&volume.name) else { return };
+        if record.last_success >= volume.record().last_success {
+            volume.record = json!(record).to_string();
+        }
+    }
+
+    pub async fn retry_records(&self) -> WorkResult {
+        let _turn = self.backups.turn.lock().await; // A backup writes the records too.
+        let mut volumes = self.list_volumes().await?;
+        let unsaved = &self.backups.unsaved;
+        volumes.retain(|it| {
+            it.host == self.host.setup.host && unsaved.borrow().contains_key(&it.name)
+        });
+        unsaved.borrow_mut().retain(|name, _| volumes.iter().any(|it| it.name == *name));
+        for volume in volumes {
+            self.save_record(&volume.name, volume.record()).await;
+        }
+        Ok(None)
     }
 
     pub async fn send_events(&self) -> WorkResult {

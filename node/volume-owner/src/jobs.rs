@@ -8,6 +8,7 @@ use kactor_protocol::Timestamp;
 use kactor_text::format::error_chain;
 use kactor_volume_model::backup::Event;
 use kactor_volume_model::commands::{JobResult, JobStatus};
+use kactor_volume_model::records::BackupRecord;
 use parking_lot::Mutex;
 
 /// How many jobs are remembered, and how many may be unfinished.
@@ -26,6 +27,8 @@ pub(crate) struct BackupQueue {
     pub requested: RefCell<Vec<RequestedBackup>>,
     /// When each volume got a backup that was stored but then failed. Retries would pile up, or displace older backups.
     pub stored_but_failed: RefCell<BTreeMap<String, Timestamp>>,
+    /// By volume, the records that the cluster has not accepted yet, for example because its disk is full.
+    pub unsaved: RefCell<BTreeMap<String, BackupRecord>>,
     /// The time from which the next round is scheduled. `None` while a backup is missing.
     pub complete_at: Cell<Option<Timestamp>>,
 }

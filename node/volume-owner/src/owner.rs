@@ -162,6 +162,7 @@ impl Owner {
             Work::ScheduledBackups => Box::pin(self.run_scheduled_backups())
                 .await
                 .context("failed to schedule backups of volumes"),
+            Work::UnsavedRecords => Box::pin(self.retry_records()).await,
             Work::Leftovers => self.clear_leftovers().await,
             Work::LapsedTransfers => self.end_lapsed_transfers().await,
             Work::Sweep => self.sweep().await.context("failed to sweep the volume trash"),

@@ -53,6 +53,8 @@ pub enum HookError {
 pub trait PodRuntime: Send + Sync {
     /// The UIDs of the pods that have the volume mounted. They may have passed the gate of an earlier process.
     async fn users(&self, volume: &str, dir: &Path) -> anyhow::Result<Vec<String>>;
+    /// A container has another ID after each restart.
+    async fn running_containers(&self, pod_uid: &str) -> anyhow::Result<Vec<String>>;
     /// Returns within the hook's timeout.
     async fn run_hook(&self, hook: &Hook) -> Result<(), HookError>;
 }
@@ -120,6 +122,8 @@ pub struct GroupBackup {
     pub group: BackupGroup,
     /// Asks for the pods right before the freeze, because they may have been replaced during the upload.
     pub pods: oneshot::Sender<oneshot::Sender<FreezeTargets>>,
+    /// Asks after the read whether the pre hooks have held. Otherwise their tag is not stored.
+    pub hooks: oneshot::Sender<oneshot::Sender<bool>>,
     pub on_outage: OnOutage,
 }
 

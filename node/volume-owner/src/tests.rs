@@ -21,6 +21,7 @@ use kactor_runtime::env::HostRuntime;
 use kactor_text::format::error_chain;
 use kactor_volume_model::backup::SpaceRequest;
 use kactor_volume_model::identity::{CopyIdentity, GenerationId, Point};
+use kactor_volume_model::records::BackupRecord;
 use kactor_volume_model::transfer::TransferStep::*;
 use kactor_volume_model::transfer::{Fence, TransferIdentities, TransferRequest, TransferStep};
 use kactor_volumes::host::unmount_below;
@@ -84,7 +85,7 @@ impl SessionClient for OneVolume {
     }
 
     async fn call_backups(&self, _: BackupCall) -> Result<BackupReply, NodeCallError> {
-        unreachable!()
+        Err(NodeCallError::Failed("the disk is full".to_owned()))
     }
 
     fn host(&self) -> Option<HostId> {
@@ -97,6 +98,10 @@ impl SessionClient for OneVolume {
 #[async_trait]
 impl PodRuntime for OneVolume {
     async fn users(&self, _: &str, _: &Path) -> anyhow::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    async fn running_containers(&self, _: &str) -> anyhow::Result<Vec<String>> {
         Ok(Vec::new())
     }
 
@@ -451,4 +456,31 @@ fn backup_to_a_directory_and_a_restore_never_count_on_the_same_bytes() {
     assert_fails(ask(SpaceRequest::Write(510 << 20)), "reserved 400 MiB");
     drop(space);
     restore(1000).unwrap();
+}
+
+#[test]
+fn record_that_the_cluster_rejects_is_kept_for_a_retry() {
+    let it = Fixture::new();
+    let owner = it.start("a");
+    let record = BackupRecord { error: Some("failed".to_owned()), ..BackupRecord::default() };
+    it.runtime.block_on(owner.save_record("pvc-1", record.clone())).unwrap();
+    assert_eq!(owner.backups.unsaved.borrow().get("pvc-1"), Some(&record));
+}
+
+#[test]
+fn full_data_disk_keeps_post_hooks_in_memory_with_a_warning() {
+    if !nix::unistd::geteuid().is_root() {
+        return kactor_skip::skip("mounting requires root");
+    }
+    let it = Fixture::new();
+    let (owner, dir) = (it.start("a"), it.temp.path());
+    let pods = [PodHooks { pre: None, post: Some(hook("db", false)) }];
+    let permit = it.runtime.block_on(owner.begin(&[], Activity::BackingUp)).unwrap();
+    mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), Some("size=64k")).unwrap();
+    let filled = fs::write(dir.join("fill"), vec![1_u8; 1 << 20]);
+    let warnings = it.runtime.block_on(owner.run_pre_hooks(&permit, "pvc-1", &pods));
+    unmount_below(dir).unwrap();
+    assert!(filled.is_err());
+    assert_eq!(warnings.unwrap().unwrap().len(), 1);
+    assert_eq!(owner.host.store.unfinished().unwrap().post_hooks.len(), 1);
 }

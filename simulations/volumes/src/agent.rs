@@ -152,6 +152,10 @@ impl PodRuntime for HostPorts {
         Ok(users.map(|it| it.0.clone()).collect())
     }
 
+    async fn running_containers(&self, _: &str) -> anyhow::Result<Vec<String>> {
+        unreachable!("simulated pods have no hooks")
+    }
+
     async fn run_hook(&self, _: &Hook) -> Result<(), HookError> {
         unreachable!("simulated pods have no hooks")
     }

@@ -228,3 +228,25 @@ fn status_names_the_permission_that_locks_need() {
     site.wait_output("status", "locks/");
     assert_eq!(bucket.lock().objects.keys().find(|it| it.contains("/locks/")), None);
 }
+
+#[test]
+fn pre_hook_is_no_guarantee_for_a_pod_that_is_replaced() {
+    let Some(site) = start_counter() else { return };
+    let hook = "pre.hook.backup.velero.io/command=true";
+    for is_replaced in [false, true] {
+        let newest = wait_until("the pod writes during a backup", || {
+            let opt_out = "kactor.dev/backup-freeze=false";
+            site.kubectl().ok(&["annotate", "--overwrite", "pod/db-0", opt_out, hook]);
+            let mut backup = StalledBackup::start(&site, "db", ENGINE)?;
+            if is_replaced {
+                site.kubectl().ok(&["delete", "pod/db-0"]);
+                site.wait_exec("db", "wget -qO- http://127.0.0.1:8080/passwd", |_| true);
+            }
+            backup.resume();
+            assert!(backup.wait());
+            let newest = site.list("volume backups db", "backups").pop().unwrap();
+            if newest["consistency"] == "live" { Ok(newest) } else { Err(newest.to_string()) }
+        });
+        assert_eq!(newest["hasGuarantee"], !is_replaced, "{newest}");
+    }
+}

@@ -60,4 +60,7 @@ pub struct JobResult {
     /// How long a backup froze the pods.
     #[serde(default)]
     pub pause_ms: Option<u64>,
+    /// The PVCs of the group whose backups failed, each with its error. Untrusted text.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub group_failures: Vec<(ClaimName, String)>,
 }

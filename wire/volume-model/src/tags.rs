@@ -7,7 +7,8 @@ use crate::identity::{CopyIdentity, Point};
 pub const STORE_TAG: &str = "cluster=";
 pub const VOLUME_TAG: &str = "volume=";
 pub const CLAIM_UID_TAG: &str = "claim-uid=";
-/// The application has opted out of the freeze, and its pre hooks succeeded. That is its own guarantee.
+/// The application has opted out of the freeze, and its pre hooks succeeded. That is its own guarantee. The engine
+/// stores this tag only if the host confirms it after the read.
 pub const HOOKS_TAG: &str = "guarantee=hooks";
 /// The identity's JSON, with semicolons for the commas that a tag cannot contain.
 const COPY_TAG: &str = "copy=";
@@ -65,6 +66,11 @@ impl Backup {
     pub fn has_guarantee(&self) -> bool {
         self.consistency.is_some_and(Consistency::is_crash_consistent)
             || self.tags.iter().any(|it| it == HOOKS_TAG)
+    }
+
+    /// Whether this and a companion's backup together show one instant.
+    pub fn is_same_instant(&self, other: &Self) -> bool {
+        self.time == other.time && self.has_guarantee() && other.has_guarantee()
     }
 
     /// The rule of 0.2: whether it was made of this very PV or PVC.

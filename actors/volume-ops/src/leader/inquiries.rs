@@ -13,6 +13,7 @@ use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_store::{MirrorEvent, MirrorWatch, StoredObject, WatchClosed, WatchItem};
 use kactor_text::format::error_chain;
+use kactor_volume_model::backup::Backup;
 use kactor_volume_model::commands::{BackupListing, HostCommand, OPERATION};
 use kactor_volume_model::records::{
     KEY_SECRET_NAME, KEY_SECRET_NAMESPACE, RestoreOrder, claim_of, host_of,
@@ -24,7 +25,7 @@ use tokio::sync::{Mutex, Notify};
 use super::host_client::check_response;
 use super::state::{api_error, core};
 use super::{Coordinator, parse_if_annotated};
-use crate::evidence::{Evidence, HostAnswer, is_released};
+use crate::evidence::{Candidate, Evidence, HostAnswer, is_released};
 use crate::plan::{Stamp, annotate};
 use crate::survey::{self, Survey, Verdict};
 
@@ -103,6 +104,36 @@ fn backup_reader(evidence: &Evidence, volume: &Value, record: &SurveyRecord) -> 
     reader.filter(|_| !claim_of(volume).name.is_empty()).map(str::to_owned)
 }
 
+/// How the backup that a volume would get fits the other claims of its group.
+enum Instants {
+    Same,
+    /// One of them has no volume, so there is nothing to choose. Holds the warning.
+    Incomplete(String),
+    /// Describes the backups among which the user must choose.
+    Different(Vec<String>),
+}
+
+/// `own` are the volume's backups, and `others` those of the PVC `name`.
+fn instant_choices(
+    newest: &Backup,
+    own: &[Candidate],
+    name: &str,
+    others: &[Backup],
+) -> Vec<String> {
+    let first = format!(
+        "{}, but PVC {name:?} of the same pod has data of another instant",
+        Candidate::backup(newest)
+    );
+    let common = own
+        .iter()
+        .filter_map(Candidate::as_backup)
+        .filter(|it| others.iter().any(|other| other.is_same_instant(it)))
+        .max_by_key(|it| it.time);
+    let common =
+        common.map(|it| format!("{} is from their last common instant", Candidate::backup(it)));
+    std::iter::once(first).chain(common).collect()
+}
+
 fn summary_of(node: &StoredObject) -> Option<String> {
     let node = parse_if_annotated(node, &[SUMMARY_ANNOTATION]).filter(is_kactor_host)?;
     meta::annotation(&node, SUMMARY_ANNOTATION).map(str::to_owned)
@@ -136,7 +167,8 @@ impl Coordinator {
             }
         }
         let (backups_error, stamp) = (backups_error.as_deref(), Stamp::new(self.client.api.env()));
-        let verdict = Survey { volume, record, evidence: &evidence, backups_error, stamp }.decide();
+        let mut verdict =
+            Survey { volume, record, evidence: &evidence, backups_error, stamp }.decide();
         let patch = annotate(volume, &verdict.annotations);
         // A backup that began before the cluster was restored may have ended since an earlier look.
         let lacks_backup = SurveyRecord::of(&patch).is_some_and(|it| it.is_diverged())
@@ -146,11 +178,17 @@ impl Coordinator {
         {
             return Ok(true);
         }
-        let warning = match RestoreOrder::of(&patch) {
-            Some(order) => self.compare_instants(&evidence, &order).await?,
-            None => None,
-        };
-        let next = SurveyRecord::of(&patch);
+        let mut warning = None;
+        if let Some(order) = RestoreOrder::of(&patch) {
+            match self.compare_instants(&evidence, volume, &order).await? {
+                Instants::Same => {}
+                Instants::Incomplete(message) => warning = Some(message),
+                Instants::Different(choices) => {
+                    verdict = survey::diverge(volume, record.clone(), choices)
+                }
+            }
+        }
+        let next = SurveyRecord::of(&annotate(volume, &verdict.annotations));
         if next.as_ref() != Some(record) {
             self.apply(volume, verdict).await?;
         }
@@ -185,30 +223,41 @@ impl Coordinator {
         Ok(claims.map_or(evidence.hosts.len() > 1, |it| it.iter().any(|it| it.name == name)))
     }
 
-    /// Returns a warning unless the next claim of the backup's group gets the same instant. The claims form a ring, so
-    /// one listing for each finds any difference.
+    /// Looks at the next claim of the backup's group. The claims form a ring, so one listing for each finds any
+    /// difference.
     async fn compare_instants(
         &self,
         evidence: &Evidence,
+        volume: &Value,
         order: &RestoreOrder,
-    ) -> anyhow::Result<Option<String>> {
+    ) -> anyhow::Result<Instants> {
         let backup = evidence.backups.iter().find(|it| order.backup.as_ref() == Some(&it.id));
-        let Some(backup) = backup else { return Ok(None) };
-        let Some(name) = backup.companions().first().copied() else { return Ok(None) };
-        let claim = ClaimName { namespace: order.source.namespace.clone(), name: name.to_owned() };
+        let Some(backup) = backup.filter(|it| !it.companions().is_empty()) else {
+            return Ok(Instants::Same);
+        };
         let volumes = self.list("persistentvolumes", LOCAL_PV_NODE_LABEL).await?;
-        let other = volumes.iter().find(|it| claim_of(it) == claim && !is_released(it));
-        let mut progress = SurveyProgress::new(self.now());
-        if let Some(other) = other
-            && let Ok(listing) = self.list_backups(order.host.clone(), other, &mut progress).await
-            && survey::shares_instant(&evidence.clone().with_backups(listing), other, backup)
-        {
-            return Ok(None);
+        let mut result = Instants::Same;
+        for name in backup.companions() {
+            let claim =
+                ClaimName { namespace: order.source.namespace.clone(), name: name.to_owned() };
+            let Some(other) = volumes.iter().find(|it| claim_of(it) == claim && !is_released(it))
+            else {
+                result = Instants::Incomplete(format!(
+                    "the volume gets its backup of {}, but PVC {name:?} of the same pod has no volume",
+                    backup.time
+                ));
+                continue;
+            };
+            let mut progress = SurveyProgress::new(self.now());
+            let listing = self.list_backups(order.host.clone(), other, &mut progress).await;
+            let theirs = evidence.clone().with_backups(listing.map_err(anyhow::Error::msg)?);
+            if !survey::shares_instant(&theirs, other, backup) {
+                let own = evidence.own_backups(volume);
+                result = Instants::Different(instant_choices(backup, &own, name, &theirs.backups));
+            }
+            break;
         }
-        Ok(Some(format!(
-            "the volume gets its backup of {}, but PVC {name:?} of the same pod may get data of another instant",
-            backup.time
-        )))
+        Ok(result)
     }
 
     /// Returns whether the host has heard it.
@@ -426,5 +475,20 @@ impl Coordinator {
             }
         }
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn choice_between_instants_names_the_last_common_one() {
+        let backups =
+            crate::fixture::evidence("a:backup:first a:backup:first a:backup:first").backups;
+        let own: Vec<Candidate> = backups.iter().map(Candidate::backup).collect();
+        let choices = instant_choices(&backups[2], &own, "wal", &backups[..2]);
+        assert_eq!(choices[1], format!("{} is from their last common instant", own[1]));
+        assert_eq!(instant_choices(&backups[2], &own, "wal", &[]).len(), 1);
     }
 }

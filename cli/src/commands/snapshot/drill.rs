@@ -54,12 +54,37 @@ struct VolumeResult {
     age_seconds: Option<u64>,
     has_guarantee: bool,
     notes: Vec<String>,
+    /// Another claim of the backup's group would get data of another instant.
+    instants_differ: bool,
+    #[serde(skip)]
+    instant: u64,
+    #[serde(skip)]
+    companions: Vec<String>,
 }
 
 impl VolumeResult {
     /// A backup without a guarantee may not bring the application back.
     fn is_missing(&self) -> bool {
-        self.selected && !(self.restorable && self.has_guarantee)
+        self.selected && (self.instants_differ || !(self.restorable && self.has_guarantee))
+    }
+}
+
+fn compare_instants(results: &mut [VolumeResult]) {
+    let find_note = |own: &VolumeResult| {
+        let other = results.iter().find(|it| {
+            it.namespace == own.namespace
+                && own.companions.contains(&it.claim)
+                && it.instant != own.instant
+        })?;
+        Some(format!(
+            "not from the same instant as {}, so a rebuild would wait for you to choose",
+            other.claim
+        ))
+    };
+    let notes: Vec<Option<String>> = results.iter().map(find_note).collect();
+    for (result, note) in results.iter_mut().zip(notes) {
+        result.instants_differ = note.is_some();
+        result.notes.extend(note);
     }
 }
 
@@ -112,6 +137,7 @@ pub fn run(args: &SnapshotDrillArgs) -> anyhow::Result<ExitCode> {
                 || BackupRecord::of(volume).is_some_and(|it| it.due_at.is_some());
             results.push(VolumeResult { selected, ..drill.check(volume).await });
         }
+        compare_instants(&mut results);
         let warnings = drill.other_claims(&results).await;
         Ok((results, warnings.unwrap_or_else(|it| vec![error_chain(&it)])))
     })?;
@@ -167,7 +193,9 @@ fn print_results(results: &[VolumeResult], warnings: &[String], n_missing: usize
         n_missing - n_unsound
     );
     if n_unsound > 0 {
-        println!("selected volumes that have only backups without a guarantee: {n_unsound}");
+        println!(
+            "selected volumes with backups of different instants or without a guarantee: {n_unsound}"
+        );
     }
 }
 
@@ -253,6 +281,8 @@ impl Drill<'_> {
                 );
                 result.time = Some(backup.time.rfc3339());
                 result.age_seconds = Some(self.env.wall().since(backup.time).as_secs());
+                result.instant = backup.time.0;
+                result.companions = backup.companions().into_iter().map(str::to_owned).collect();
                 result.backup = Some(backup.id);
             }
             Err(error) => result.notes.push(error_chain(&error)),
@@ -362,6 +392,23 @@ mod tests {
             let result =
                 VolumeResult { selected, restorable, has_guarantee, ..VolumeResult::default() };
             assert_eq!(result.is_missing(), expected, "{result:?}");
+        }
+    }
+
+    #[test]
+    fn claims_of_a_pod_need_the_same_instant() {
+        for (wal, expected) in [(2, false), (1, true)] {
+            let mut results = [("data", "wal", 2), ("wal", "data", wal)].map(|it| VolumeResult {
+                claim: it.0.to_owned(),
+                companions: vec![it.1.to_owned()],
+                instant: it.2,
+                selected: true,
+                restorable: true,
+                has_guarantee: true,
+                ..VolumeResult::default()
+            });
+            compare_instants(&mut results);
+            assert_eq!(results.map(|it| it.is_missing()), [expected; 2]);
         }
     }
 }

@@ -70,12 +70,19 @@ impl BackupRow {
             &self.time,
             &self.host,
             &self.bytes.map_or_else(|| "unknown".to_owned(), format_bytes),
-            self.consistency.unwrap_or("-"),
+            consistency_cell(self.consistency, self.has_guarantee),
             &self.generation.map_or_else(|| "-".to_owned(), |it| it.to_string()),
             self.origin.as_deref().unwrap_or("-"),
         ];
         cells.map(str::to_owned).to_vec()
     }
+}
+
+/// Only hooks give a guarantee to a backup whose files changed.
+fn consistency_cell(name: Option<&'static str>, has_guarantee: bool) -> &'static str {
+    let has_changed =
+        Consistency::ALL.iter().any(|it| Some(it.name()) == name && !it.is_crash_consistent());
+    if has_changed && has_guarantee { "hooks" } else { name.unwrap_or("-") }
 }
 
 /// The part of an ID that restic shows.
@@ -103,10 +110,13 @@ pub fn run(args: &VolumeBackupArgs) -> anyhow::Result<ExitCode> {
         // A host captures the claims of one pod at one instant if it gets their jobs together.
         let claims: Vec<ClaimName> = args.claims.iter().map(|it| hosts.claim_name(it)).collect();
         let jobs = join_all(claims.iter().map(|it| start(&hosts, it, args.verify))).await;
+        let mut unnamed_failures = BTreeMap::<String, String>::new();
         for (claim, job) in claims.iter().zip(jobs) {
             let result = async {
                 let (host, job) = job?;
                 let result = hosts.follow(claim, (&host, &job), None).await?;
+                let unnamed = result.group_failures.iter().filter(|it| !claims.contains(&it.0));
+                unnamed_failures.extend(unnamed.map(|it| (it.0.to_string(), it.1.clone())));
                 anyhow::Ok((result.backup.context("the host reported no backup")?, result.pause_ms))
             };
             match result.await {
@@ -127,6 +137,11 @@ pub fn run(args: &VolumeBackupArgs) -> anyhow::Result<ExitCode> {
                     code = ExitCode::FAILURE;
                 }
             }
+        }
+        for (claim, error) in unnamed_failures {
+            let message = format!("failed to back up {claim} of the same pod: {error}");
+            eprintln!("kactor: {}", escape(&message));
+            code = ExitCode::FAILURE;
         }
         if args.connect.output == OutputFormat::Json {
             print_json(&rows)?;
@@ -210,4 +225,18 @@ async fn read_listings(
     }
     let volumes = hosts.client.get(VOLUMES_PATH).await?.json().unwrap_or_default();
     Ok((listings, json::list(&volumes, "items").to_vec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listing_tells_the_guarantee_of_hooks_from_none() {
+        for (name, has_guarantee, expected) in
+            [("live", true, "hooks"), ("live", false, "live"), ("frozen", true, "frozen")]
+        {
+            assert_eq!(consistency_cell(Some(name), has_guarantee), expected);
+        }
+    }
 }

@@ -106,6 +106,11 @@ impl Caller for HostPipes {
         receive::<Result<(), String>>().map_err(|it| it.to_string())?
     }
 
+    fn have_hooks_held(&self) -> bool {
+        send(&ChildMessage::ConfirmHooks);
+        receive().unwrap_or_default()
+    }
+
     fn thaw(&self) -> Pause {
         send(&ChildMessage::Thaw);
         receive().unwrap_or_default()

@@ -34,6 +34,8 @@ pub(super) enum ChildMessage {
     Freeze,
     /// The host answers with a `Pause`, or has done so when the freeze ended.
     Thaw,
+    /// The host answers with a `bool`. Only a backup without a freeze asks.
+    ConfirmHooks,
     /// The host answers with a `Result<(), String>`. No data is stored during a freeze, so the answers cannot mix.
     Reserve(PathBuf, SpaceRequest),
     Finished(Box<Result<Outcome, Error>>),

@@ -20,23 +20,27 @@ const MESSAGE_BYTES_MAX: u64 = 64 << 20;
 
 /// Receives the events of an operation.
 pub type EventHandler<'a> = &'a mut (dyn FnMut(Event) + Send);
-/// It is first polled when the backup needs the freeze, so it can look for the pods that run at that time.
-pub type FreezeFuture<'a> = BoxFuture<'a, anyhow::Result<FrozenPods>>;
+
+/// Each is first polled when the backup needs it, so it sees the pods that run at that time.
+pub struct PodRequests<'a> {
+    pub freeze: BoxFuture<'a, anyhow::Result<FrozenPods>>,
+    pub have_hooks_held: BoxFuture<'a, bool>,
+}
 
 pub(super) async fn run_job(
     job: &Job,
-    freeze: Option<FreezeFuture<'_>>,
+    pods: Option<PodRequests<'_>>,
     space: Option<&dyn BackupSpace>,
     on_event: EventHandler<'_>,
 ) -> Result<Outcome, Error> {
-    let result = run_child(job, freeze, space, on_event).await;
+    let result = run_child(job, pods, space, on_event).await;
     result.unwrap_or_else(|error| Err(Error::failed("run the backup process", &error)))
 }
 
 /// The job goes through a pipe, because other users can read a process's arguments.
 async fn run_child(
     job: &Job,
-    mut freeze: Option<FreezeFuture<'_>>,
+    mut pods: Option<PodRequests<'_>>,
     space: Option<&dyn BackupSpace>,
     on_event: EventHandler<'_>,
 ) -> anyhow::Result<Result<Outcome, Error>> {
@@ -65,7 +69,7 @@ async fn run_child(
         match message {
             Some(ChildMessage::Event(event)) => on_event(event),
             Some(ChildMessage::Freeze) => {
-                let result = freeze.take().context("it asked for an unexpected freeze")?.await;
+                let result = pods.take().context("it asked for an unexpected freeze")?.freeze.await;
                 let answer = result.as_ref().map(|_| ()).map_err(error_chain);
                 frozen = result.ok();
                 stdin.write_all(&to_line(&answer)?).await?;
@@ -75,6 +79,11 @@ async fn run_child(
                     let pause = pods.thaw().await;
                     stdin.write_all(&to_line(&pause)?).await?;
                 }
+            }
+            Some(ChildMessage::ConfirmHooks) => {
+                let answer =
+                    pods.take().context("it asked about unexpected hooks")?.have_hooks_held.await;
+                stdin.write_all(&to_line(&answer)?).await?;
             }
             Some(ChildMessage::Reserve(dir, request)) => {
                 let space = space.context("it asked for unexpected space")?;

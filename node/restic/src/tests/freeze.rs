@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use kactor_volume_model::tags::HOOKS_TAG;
+
 use super::faults::hooked;
 use super::{Fixture, access_to, inventory, noise};
 use crate::cipher::hash;
@@ -31,6 +33,8 @@ struct Application<'a> {
     spool_bytes: u64,
     freeze: Result<(), String>,
     pause: Pause,
+    /// Whether its hooks hold, if it relies on any.
+    hooks: Option<bool>,
     is_frozen: Arc<AtomicBool>,
 }
 
@@ -50,6 +54,10 @@ impl Caller for Application<'_> {
         Ok(())
     }
 
+    fn have_hooks_held(&self) -> bool {
+        self.hooks.unwrap()
+    }
+
     fn thaw(&self) -> Pause {
         assert!(self.is_frozen.swap(false, Ordering::SeqCst));
         (self.write)();
@@ -65,6 +73,7 @@ impl<'a> Application<'a> {
             limit: Some(LIMIT),
             spool_bytes: u64::MAX,
             freeze: Ok(()),
+            hooks: None,
             pause: Pause { length: Duration::from_secs(1), has_held: true },
             is_frozen: Arc::default(),
         }
@@ -81,6 +90,7 @@ impl<'a> Application<'a> {
                 scratch_bytes_max: self.spool_bytes,
                 ..fixture.request()
             });
+            volumes[index].tags.extend(self.hooks.map(|_| HOOKS_TAG.to_owned()));
             let is_frozen = self.is_frozen.clone();
             repositories.push(access_to(hooked(fixture, move |_, path| {
                 assert!(path.starts_with("locks") || !is_frozen.load(Ordering::SeqCst), "{path}");
@@ -182,6 +192,11 @@ fn needs_space_only_for_changed_blocks_and_says_why_a_backup_is_live() {
         let consistency = if expected.is_some() { Consistency::Live } else { Consistency::Frozen };
         assert_eq!((report.consistency, report.capture_failure), (consistency, expected));
         assert_eq!(report.changed, ["db"]);
+    }
+    for has_held in [false, true] {
+        let application = Application { limit: None, hooks: Some(has_held), ..new() };
+        let report = application.back_up(&[&fixture]).remove(0).unwrap();
+        assert_eq!(report.backup.has_guarantee(), has_held);
     }
     let report = Application::new(&|| ()).back_up(&[&fixture]).remove(0).unwrap();
     assert_eq!((report.consistency, report.pause), (Consistency::Unchanged, None));

@@ -18,6 +18,7 @@ use kactor_volume_model::records::{RECORD_ANNOTATION, VolumeRecords};
 use kactor_volume_model::tags::{HOOKS_TAG, backup_tags, group_tag};
 
 use super::Member;
+use super::hooks::UNSAVED_WARNING;
 use super::reservation::BackupReservation;
 use crate::agenda::WorkResult;
 use crate::owner::{Owner, Permit};
@@ -39,7 +40,8 @@ pub(super) struct Captured {
     pub reports: BTreeMap<String, anyhow::Result<BackupReport>>,
     /// The warnings of all hooks, or the failure of a post hook.
     pub hooks: Result<Vec<String>, String>,
-    pub is_quiesced: bool,
+    /// Whether the pre hooks succeeded in place of a freeze. Only a backup's tag says that they held.
+    pub relied_on_hooks: bool,
 }
 
 /// The pods of a group, each once.
@@ -47,6 +49,7 @@ struct GroupPods {
     users: BTreeSet<String>,
     hooks: Vec<PodHooks>,
     freeze_limit: Option<Duration>,
+    have_all_opted_out: bool,
 }
 
 impl GroupPods {
@@ -63,14 +66,20 @@ impl GroupPods {
                 hooks.push(it.clone());
             }
         }
-        Self { users: users.iter().map(|it| it.uid.clone()).collect(), hooks, freeze_limit }
+        let have_all_opted_out = is_known && users.iter().all(|it| it.freeze_limit_ms.is_none());
+        Self {
+            users: users.iter().map(|it| it.uid.clone()).collect(),
+            hooks,
+            freeze_limit,
+            have_all_opted_out,
+        }
     }
 
     /// Whether the application has opted out of the freeze, and has a pre hook in each of its pods instead.
     fn relies_on_hooks(&self) -> bool {
         let has_hook =
             |uid: &String| self.hooks.iter().flat_map(|it| &it.pre).any(|it| it.pod_uid == *uid);
-        self.freeze_limit.is_none() && !self.users.is_empty() && self.users.iter().all(has_hook)
+        self.have_all_opted_out && !self.users.is_empty() && self.users.iter().all(has_hook)
     }
 }
 
@@ -93,7 +102,7 @@ impl Owner {
         let store = permit.run(self.open_store(StoreAccess::Write)).await??;
         self.read_cluster().await?;
         let (reports, hooks) = (BTreeMap::new(), Ok(Vec::new()));
-        let mut captured = Captured { store, reports, hooks, is_quiesced: false };
+        let mut captured = Captured { store, reports, hooks, relied_on_hooks: false };
         let (mut readable, mut requests) = (Vec::new(), Vec::new());
         let claims: Vec<&str> =
             members.iter().map(|it| it.context.volume.claim.name.as_str()).collect();
@@ -234,6 +243,29 @@ impl Owner {
         std::future::pending().await
     }
 
+    /// The running containers of all pods that use the volumes, if they are known and the hooks depend on them.
+    async fn find_writers(
+        &self,
+        members: &[&Member],
+        pods: &GroupPods,
+    ) -> Option<BTreeSet<String>> {
+        if !pods.relies_on_hooks() {
+            return None;
+        }
+        let find = async {
+            let (mut uids, mut containers) = (pods.users.clone(), BTreeSet::new());
+            for member in members {
+                let volume = self.assigned_volume(&member.context.volume).ok()?;
+                uids.extend(self.users(&volume).await.ok()?);
+            }
+            for uid in &uids {
+                containers.extend(self.host.setup.pods.running_containers(uid).await.ok()?);
+            }
+            Some(containers)
+        };
+        self.within(PODS_TIMEOUT, "the container runtime", find).await.ok().flatten()
+    }
+
     /// The post hooks run as soon as the backup no longer reads the volumes, or has failed.
     async fn store_between_hooks(
         &self,
@@ -251,8 +283,10 @@ impl Owner {
         let (reading, read_ended) = tokio::sync::oneshot::channel::<()>();
         let upload = async move {
             let mut reading = Some(reading);
+            let writers = self.find_writers(members, pods).await;
             let warnings = self.run_pre_hooks(permit, first, &pods.hooks).await?;
-            let is_quiesced = warnings.is_empty() && pods.relies_on_hooks();
+            let is_quiesced =
+                warnings.iter().all(|it| it == UNSAVED_WARNING) && pods.relies_on_hooks();
             for it in &mut volumes {
                 it.tags.extend(is_quiesced.then(|| HOOKS_TAG.to_owned()));
             }
@@ -263,16 +297,27 @@ impl Owner {
             // The schedule tries again, and a hook may have paused the application.
             let may_wait = pods.hooks.is_empty() && members.iter().any(|it| !it.jobs.is_empty());
             let (ask_for_pods, question) = oneshot::channel();
+            let (ask_about_hooks, hooks_question) = oneshot::channel::<oneshot::Sender<bool>>();
+            let confirm_hooks = async {
+                if let Ok(reply) = hooks_question.await {
+                    // A new process knows nothing of the pre hook, and one that has ended holds no lock.
+                    let current = self.find_writers(members, pods).await;
+                    let _ = reply.send(current.is_some() && current == writers); // The backup may have ended.
+                }
+                std::future::pending::<Infallible>().await
+            };
             let backup = GroupBackup {
                 claims: members.iter().map(|it| it.context.volume.claim.clone()).collect(),
                 group: BackupGroup { volumes, freeze_limit: pods.freeze_limit },
                 pods: ask_for_pods,
+                hooks: ask_about_hooks,
                 on_outage: if may_wait { OnOutage::Wait } else { OnOutage::Fail },
             };
             let results = tokio::select! {
                 biased;
                 results = permit.run(store.back_up(backup, space, &mut on_event)) => results??,
                 never = self.watch_disks(&dirs) => match never {},
+                never = confirm_hooks => match never {},
                 never = self.name_pods(question, members, pods) => match never {},
             };
             anyhow::Ok((results, warnings, is_quiesced))
@@ -291,7 +336,7 @@ impl Owner {
         }
         captured.hooks =
             post_hooks.map(|it| [warnings, it].concat()).map_err(|it| error_chain(&it));
-        captured.is_quiesced = is_quiesced;
+        captured.relied_on_hooks = is_quiesced;
         Ok(())
     }
 
@@ -341,7 +386,12 @@ mod tests {
                 PodHooks { pre: None, post: Some(hook("b", false)) },
             ];
             let users = users.split_whitespace().map(str::to_owned).collect();
-            let pods = GroupPods { users, hooks, freeze_limit };
+            let pods = GroupPods {
+                users,
+                hooks,
+                freeze_limit: None,
+                have_all_opted_out: freeze_limit.is_none(),
+            };
             assert_eq!(pods.relies_on_hooks(), expected, "{:?} {freeze_limit:?}", pods.users);
         }
     }

@@ -12,8 +12,11 @@ use kactor_text::format::error_chain;
 
 use crate::owner::{Owner, Permit};
 use crate::ports::HookError;
-use crate::store::Store;
 use crate::store::unfinished::{PendingHook, UnfinishedWork};
+use crate::store::{Store, is_disk_full};
+
+pub(super) const UNSAVED_WARNING: &str =
+    "the data disk is full, so a restart of kactor during a backup skips its post hooks";
 
 /// Returns the failures that `on-error: Continue` allows as warnings, or the first other one.
 fn judge(
@@ -47,6 +50,7 @@ impl Owner {
         let pending = |hook| PendingHook { volume: volume.to_owned(), hook };
         let post: Vec<PendingHook> =
             pods.iter().filter_map(|it| it.post.clone()).map(pending).collect();
+        let mut warnings = Vec::new();
         if !post.is_empty() {
             let add = move |work: &mut UnfinishedWork| {
                 work.post_hooks
@@ -54,10 +58,16 @@ impl Owner {
                 work.post_hooks.extend(post);
             };
             let saved = self.on_disk(move |store| store.change_unfinished(add)).await;
-            saved.context("failed to save the post-backup hooks")?;
+            match saved {
+                // They run from memory. Backups matter most now, because deleted data gets no place in the trash.
+                Err(error) if is_disk_full(&error) => warnings.push(UNSAVED_WARNING.to_owned()),
+                saved => saved.context("failed to save the post-backup hooks")?,
+            }
         }
         let pre: Vec<Hook> = pods.iter().filter_map(|it| it.pre.clone()).collect();
-        judge("pre", &pre, &permit.run(self.run_hooks(&pre)).await?)
+        let results = permit.run(self.run_hooks(&pre)).await?;
+        warnings.extend(judge("pre", &pre, &results)?);
+        Ok(warnings)
     }
 
     /// Those that could not start stay saved.

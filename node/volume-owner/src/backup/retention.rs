@@ -1,8 +1,28 @@
 //! How much of a repository a new backup verifies, and which older backups it displaces.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use kactor_protocol::Timestamp;
 use kactor_volume_model::backup::{Backup, Verification};
 use kactor_volume_model::tags::STORE_TAG;
+
+/// Backups by the name of their PVC, oldest first.
+pub(super) type Listings = BTreeMap<String, Vec<Backup>>;
+
+/// For each group that the claim was in, the ID of its part of the last instant that all members have.
+pub(super) fn last_common(backups: &[Backup], newest: &Backup, others: &Listings) -> Vec<String> {
+    let mut last = BTreeMap::new();
+    for backup in backups.iter().filter(|it| it.tag(STORE_TAG) == newest.tag(STORE_TAG)) {
+        let group = BTreeSet::from_iter(backup.companions());
+        let has_part = |name: &&str| {
+            others.get(*name).into_iter().flatten().any(|it| it.is_same_instant(backup))
+        };
+        if !group.is_empty() && group.iter().all(has_part) {
+            last.insert(group, backup.id.clone());
+        }
+    }
+    last.into_values().collect()
+}
 
 /// Returns the IDs to delete. A backup displaces only backups of its own store whose data it has superseded.
 /// `backups` are oldest first, and `ordered` are the IDs that restores have chosen. `spares_0_2` is for backups
@@ -159,6 +179,16 @@ mod tests {
                 expected,
                 "{ids}"
             );
+        }
+    }
+
+    #[test]
+    fn last_instant_of_the_whole_group_is_kept() {
+        for (wal, expected) in [("g1 g2 g3", "g3"), ("g1", "g1"), ("g1 g2 l3", "g2"), ("g4", "")] {
+            let mut own = ["g1", "g2", "g3", "g4"].map(backup);
+            own[..3].iter_mut().for_each(|it| it.tags.push("with=wal".to_owned()));
+            let others = Listings::from([("wal".to_owned(), wal.split(' ').map(backup).collect())]);
+            assert_eq!(last_common(&own, &own[3], &others).join(" "), expected, "{wal}");
         }
     }
 }

@@ -182,6 +182,10 @@ impl Owner {
         seal.await.context("failed to sync the restored data")?;
         self.enforce_budget(target.parent()).await?;
         permit.check()?;
-        Ok(JobResult { backup: Some(report.backup), warnings: report.warnings, pause_ms: None })
+        Ok(JobResult {
+            backup: Some(report.backup),
+            warnings: report.warnings,
+            ..JobResult::default()
+        })
     }
 }
