@@ -96,6 +96,7 @@ impl<'a> Kubeconfig<'a> {
             verifies_server: !endpoint.skip_tls_verify,
             timeout: REQUEST_TIMEOUT,
             accept: None,
+            session: None,
         })
     }
 }

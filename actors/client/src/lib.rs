@@ -73,6 +73,7 @@ pub struct ApiClient {
     timeout: Duration,
     /// The value of the `Accept` header.
     accept: Option<&'static str>,
+    session: Option<u64>,
 }
 
 /// What one request authenticates with.
@@ -181,6 +182,7 @@ impl ApiClient {
             plugin: None,
             timeout: REQUEST_TIMEOUT,
             accept: None,
+            session: None,
         }
     }
 
@@ -301,6 +303,12 @@ impl ApiClient {
         self
     }
 
+    /// Makes all writes one action of the history, which is undone as a whole. `id` is random.
+    pub fn with_session(mut self, id: u64) -> Self {
+        self.session = Some(id);
+        self
+    }
+
     /// Makes lists contain only the metadata of their objects.
     pub fn with_metadata_lists(mut self) -> Self {
         self.accept = Some(
@@ -389,6 +397,9 @@ impl ApiClient {
         let mut builder = http::Request::builder();
         if let Some(authorization) = &credentials.authorization {
             builder = builder.header(http::header::AUTHORIZATION, authorization);
+        }
+        if let Some(session) = self.session {
+            builder = builder.header("kubectl-session", session);
         }
         if let Some(accept) = self.accept {
             builder = builder.header(http::header::ACCEPT, accept);

@@ -22,11 +22,14 @@ use kactor_model::well_known::{
 use kactor_protocol::Timestamp;
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_protocol::store::Key;
-use kactor_volume_model::survey::{HOLD_FOR_SURVEY, SurveyRecord};
+use kactor_volume_model::survey::{
+    BACKUP_CHECK_ANNOTATION, BackupCheck, HOLD_FOR_SURVEY, RESTORED_CLUSTER, SurveyRecord,
+};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, ReconcileContext};
 use crate::disabled_components::{self, is_disabled};
+use crate::namespace::namespace_key;
 use crate::persistent_volume_binder::STORAGE_PROVISIONER;
 use crate::plan::{EventSeverity, ObjectEvent, Plan};
 use crate::{finalizers, pv_protection, trashed_volumes};
@@ -190,9 +193,13 @@ fn provision(plan: &mut Plan, claim: &PersistentVolumeClaim, cache: &ClusterCach
         clones::mark_as_clone(&mut body, node.name(), source);
     }
     // The PVC was pending in a restored snapshot. Any user can annotate it, so the record takes nothing from there.
-    if claim.meta.annotation(SURVEY_ANNOTATION) == Some(claim.meta.uid.as_str())
-        && !base_dir.starts_with(HOLLOW_VOLUMES_DIR)
-    {
+    let was_pending = claim.meta.annotation(SURVEY_ANNOTATION) == Some(claim.meta.uid.as_str());
+    let has_data = !base_dir.starts_with(HOLLOW_VOLUMES_DIR);
+    if has_data && is_restored(cache) {
+        let check = BackupCheck { is_new: !was_pending, has_failed: false };
+        body["metadata"]["annotations"][BACKUP_CHECK_ANNOTATION] = check.to_annotation().into();
+    }
+    if has_data && was_pending {
         let record = SurveyRecord { was_pending: true, ..SurveyRecord::default() };
         body["metadata"]["annotations"][SURVEY_ANNOTATION] = record.to_annotation().into();
         body["metadata"]["annotations"][HOLD_ANNOTATION] = HOLD_FOR_SURVEY.into();
@@ -210,6 +217,11 @@ fn provision(plan: &mut Plan, claim: &PersistentVolumeClaim, cache: &ClusterCach
             "ProvisioningFailed",
             failure_message,
         ));
+}
+
+fn is_restored(cache: &ClusterCache) -> bool {
+    let namespace = cache.namespaces().get(&namespace_key("kube-system"));
+    namespace.is_some_and(|it| it.meta.annotation(SURVEY_ANNOTATION) == Some(RESTORED_CLUSTER))
 }
 
 /// Returns why this PVC or class cannot be provisioned on any node.
@@ -401,6 +413,21 @@ mod tests {
             let record = SurveyRecord::parse(annotations[SURVEY_ANNOTATION].as_str());
             assert_eq!(record.is_some_and(|it| it.was_pending), is_held);
             assert_eq!(annotations[HOLD_ANNOTATION].is_string(), is_held);
+        }
+    }
+
+    #[test]
+    fn new_volume_is_compared_with_backups_only_in_a_restored_cluster() {
+        for mark in ["", r#".metadata.annotations={"kactor.dev/survey":"restored"}"#] {
+            let mut fake = FakeCluster::new(&format!(
+                "{NODE}\n{CLASS}\nns/kube-system {mark}\npvc/c class=local size=1Gi {PROVISIONER_ANNOTATIONS}"
+            ));
+            fake.settle(&LocalPathProvisioner);
+            let volume = fake.fixture.body(&key_of("pv/pvc-uid-pvc-c")).unwrap();
+            let annotations = &volume["metadata"]["annotations"];
+            let check = BackupCheck::parse(annotations[BACKUP_CHECK_ANNOTATION].as_str());
+            assert_eq!(check.map(|it| it.is_new), (!mark.is_empty()).then_some(true));
+            assert!(annotations[HOLD_ANNOTATION].is_null());
         }
     }
 

@@ -4,7 +4,9 @@ use kactor_json::{Map, Value};
 use kactor_model::well_known::BOUND_BY_CONTROLLER_ANNOTATION;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use kactor_volume_model::survey::{NEWER_BACKUP_ANNOTATION, UNCONFIRMED_ANNOTATION};
+use kactor_volume_model::survey::{
+    BACKUP_CHECK_ANNOTATION, NEWER_BACKUP_ANNOTATION, UNCONFIRMED_ANNOTATION,
+};
 
 use crate::render::{remove_annotation, without_unrecorded_fields};
 
@@ -57,6 +59,7 @@ pub(crate) fn without_volume_operations(key: &Key, mut object: Value) -> Value {
         for it in [
             COPY_ANNOTATION,
             SURVEY_ANNOTATION,
+            BACKUP_CHECK_ANNOTATION,
             NEWER_BACKUP_ANNOTATION,
             UNCONFIRMED_ANNOTATION,
             DIRECTORY_ANNOTATION,

@@ -27,6 +27,7 @@ use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_text::format::error_chain;
 use kactor_volume_model::backup::{FREEZE_ANNOTATION, parse_freeze_limit};
 use kactor_volume_model::report::HostCopy;
+use kactor_volume_model::survey::SurveyRecord;
 
 use crate::evidence::is_ready;
 use crate::hook_annotations::pod_hooks;
@@ -289,6 +290,13 @@ impl NodeCalls {
         let claim = self.claim(&volume).await?;
         let mut pods = self.pods(&volume).await?;
         pods.retain(|pod| json::text(pod, "spec.nodeName") == node);
+        // A backup of data that may be outdated would compete with the newest copy.
+        if let Some(survey) =
+            SurveyRecord::of(&volume).filter(|_| RestoreOrder::of(&volume).is_none())
+        {
+            let advice = survey.advice(&claim_of(&volume));
+            anyhow::bail!("backups pause while the volume {}; {advice}", survey.cause());
+        }
         let running = pods.iter().filter(|pod| json::text(pod, "status.phase") == "Running");
         let context = BackupContext {
             volume: describe(&volume, true),

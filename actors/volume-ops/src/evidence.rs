@@ -36,6 +36,8 @@ pub struct Evidence {
     pub volumes: BTreeSet<String>,
     /// Those of one PVC's name, oldest first.
     pub backups: Vec<Backup>,
+    /// Whether `backups` are from a listing. Otherwise nothing is known about them.
+    pub is_listed: bool,
     /// The IDs of further backups of that name, of unknown age.
     pub unreadable: Vec<String>,
     /// When the last verified backup of each PV started, by the PV's name.
@@ -141,6 +143,7 @@ impl Evidence {
     pub fn with_backups(self, listing: BackupListing) -> Self {
         Self {
             backups: listing.backups,
+            is_listed: true,
             unreadable: listing.unreadable,
             cluster: listing.cluster,
             ..self

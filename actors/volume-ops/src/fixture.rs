@@ -47,7 +47,8 @@ pub fn volume(generation: &str) -> Value {
 pub fn evidence(words: &str) -> Evidence {
     let hosts = ["a", "b"].map(|it| (it.to_owned(), HostAnswer::Report(HostReport::default())));
     let cluster = Some(ClusterIds { uid: "us".to_owned(), store: "us".to_owned() });
-    let mut evidence = Evidence { hosts: hosts.into(), cluster, ..Evidence::default() };
+    let mut evidence =
+        Evidence { hosts: hosts.into(), cluster, is_listed: true, ..Evidence::default() };
     for word in words.split_whitespace() {
         let parts: Vec<&str> = word.split(':').chain([""]).collect();
         let (host, what, identity) = (parts[0].to_owned(), parts[1], identity(parts[2]));
@@ -56,6 +57,10 @@ pub fn evidence(words: &str) -> Evidence {
             "backup" | "live" | "untagged" | "trial" => {
                 let number = evidence.backups.len() as u64 + 1;
                 evidence.backups.push(backup(host, what, &identity.unwrap(), number));
+                continue;
+            }
+            "unlisted" => {
+                evidence.is_listed = false;
                 continue;
             }
             "damaged" => {

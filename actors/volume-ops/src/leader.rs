@@ -22,7 +22,7 @@ use kactor_runtime::task::{Next, Task, TaskResult, TaskSpec};
 use kactor_store::{Leadership, MirrorEvent, MirrorWatch, StoredObject, WatchItem};
 use kactor_text::format::error_chain;
 use kactor_volume_model::records::RestoreOrder;
-use kactor_volume_model::survey::SurveyRecord;
+use kactor_volume_model::survey::{BACKUP_CHECK_ANNOTATION, BackupCheck, SurveyRecord};
 use kactor_volume_model::transfer::Fence;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -57,6 +57,7 @@ const RETRY_STEP: Duration = Duration::from_secs(1);
 /// In units of `RETRY_STEP`. A clone that is retried is copied again, so it waits longer.
 const RETRY_STEPS_MAX: u32 = 10;
 const COPY_RETRY_STEPS_MAX: u32 = 300;
+const CHECK_RETRY_STEPS_MAX: u32 = 60;
 
 struct Coordinator {
     client: InternalClient,
@@ -75,6 +76,7 @@ enum VolumeWork {
     Survey(Box<SurveyRecord>),
     Transfer(Box<VolumeTransfer>),
     Restore { host: String, attempt: u64 },
+    CheckBackups(BackupCheck),
 }
 
 impl VolumeWork {
@@ -90,6 +92,9 @@ impl VolumeWork {
             RestoreOrder::of(volume).filter(|_| !is_released(volume))
         {
             return Some(Self::Restore { host, attempt });
+        }
+        if survey.is_none() && !is_released(volume) {
+            return BackupCheck::of(volume).map(Self::CheckBackups);
         }
         survey
             .filter(|it| !it.is_diverged() || is_released(volume))
@@ -158,7 +163,7 @@ fn parse_if_annotated(stored: &StoredObject, annotations: &[&str]) -> Option<Val
 fn work_of(stored: &StoredObject) -> Option<VolumeWork> {
     VolumeWork::of(&parse_if_annotated(
         stored,
-        &[TRANSFER_ANNOTATION, SURVEY_ANNOTATION, RESTORE_ANNOTATION],
+        &[TRANSFER_ANNOTATION, SURVEY_ANNOTATION, RESTORE_ANNOTATION, BACKUP_CHECK_ANNOTATION],
     )?)
 }
 
@@ -240,6 +245,12 @@ impl Coordinator {
                         }
                         self.survey(&volume, &record, &mut progress).await
                     }
+                    Some(VolumeWork::CheckBackups(check)) => {
+                        n_steps_max = CHECK_RETRY_STEPS_MAX;
+                        // The hosts' copies must not wait for the bucket.
+                        self.inquiries.check_wanted.notify_one();
+                        self.check_backups(&volume, check).await
+                    }
                     Some(VolumeWork::Restore { host, attempt }) => {
                         if announced != Some(attempt) && self.announce_orders(&host).await {
                             announced = Some(attempt);
@@ -271,7 +282,7 @@ impl Coordinator {
                     );
                 }
             }
-            self.wait_for_change(&name, n_steps).await;
+            self.wait_for_change(&name, n_steps.min(n_steps_max)).await;
             n_steps = (n_steps * 2).min(n_steps_max);
         }
     }

@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backup_check;
 pub mod backups;
 pub mod evidence;
 #[cfg(test)]

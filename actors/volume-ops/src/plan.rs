@@ -290,7 +290,16 @@ pub fn replace(
         }
     };
     let order = RestoreOrder { next: Some(next), ..order_for(volume, &chosen, host, stamp) };
-    with_order(volume, Some(chosen), order)
+    // More of the data that the volume had anyway is no answer to the report of a newer backup.
+    let own = evidence.current(volume);
+    let notice = meta::annotation(volume, NEWER_BACKUP_ANNOTATION);
+    let is_answer = chosen.as_backup().zip(notice).is_some_and(|(it, id)| it.id.starts_with(id))
+        || chosen.identity.as_ref().is_none_or(|it| !own.outdates(it) && !own.is_same_state(it));
+    let mut plan = with_order(volume, Some(chosen), order)?;
+    if is_answer {
+        plan.annotations[NEWER_BACKUP_ANNOTATION] = Value::Null;
+    }
+    Ok(plan)
 }
 
 /// Gives a volume its newest copy, without waiting for any host. Returns `None` if it has its data on `host`.
@@ -335,7 +344,13 @@ pub fn restore_lost(
             return Ok(Some(VolumePlan { chosen, order, annotations }));
         }
     }
-    let chosen = chosen.context("it has no backup and no other copy")?;
+    let chosen = chosen.with_context(|| {
+        let cause = match evidence.is_listed && evidence.unreadable.is_empty() {
+            true => "it has no backup and no other copy within reach",
+            false => "no copy is within reach, and backups could not be read; if it has any, repeat this when they can",
+        };
+        format!("{cause}; to start empty, delete the PVC and its pods")
+    })?;
     let plan = replace(evidence, volume, chosen, host, stamp)?;
     // Pods that wait for a missing directory need no restart.
     let order = plan.order.clone().filter(|it| it.host == host_of(volume) && !has_directory);
@@ -471,8 +486,7 @@ pub(crate) fn order_for(
 
 /// From now on, a missing directory is not created empty, and a clone from before a snapshot is not made again.
 pub(crate) fn in_use(volume: &Value) -> Value {
-    let mut annotations =
-        json!({ DIRECTORY_ANNOTATION: DIRECTORY_CREATED, NEWER_BACKUP_ANNOTATION: null });
+    let mut annotations = json!({ DIRECTORY_ANNOTATION: DIRECTORY_CREATED });
     annotations[UNCONFIRMED_ANNOTATION] = Value::Null;
     if let Some(clone) = VolumeTransfer::of(volume).filter(|it| !it.is_move()) {
         annotations[TRANSFER_ANNOTATION] =

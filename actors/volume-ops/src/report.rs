@@ -12,7 +12,9 @@ use kactor_text::format::format_duration;
 use kactor_text::terminal::escape;
 use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::report::HostSummary;
-use kactor_volume_model::survey::{NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION};
+use kactor_volume_model::survey::{
+    BACKUP_CHECK_ANNOTATION, NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION,
+};
 
 use kactor_volume_model::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 
@@ -156,6 +158,10 @@ pub(crate) struct CopyStatus {
     pub newer_backups: Vec<(ClaimName, String, String)>,
     /// With the PV's name and the hosts.
     pub unconfirmed: Vec<(ClaimName, String, String)>,
+    /// Not compared with their backups. With the PV's name.
+    pub unchecked: Vec<(ClaimName, String)>,
+    /// With the host, which has no Node.
+    pub stranded: Vec<(ClaimName, String)>,
     pub hosts: Vec<(String, HostSummary)>,
 }
 
@@ -186,9 +192,23 @@ impl CopyStatus {
                 survey.advice(claim)
             ));
         }
+        for (claim, host) in &self.stranded {
+            problems.push(format!(
+                "the volume of PVC {claim} is on {host}, which has left the cluster; join that host again, or take \
+                 a backup with `kactor volume restore --lost --host NAME`; without one, delete the PVC and its pods \
+                 to start empty"
+            ));
+        }
+        for (claim, volume) in &self.unchecked {
+            problems.push(format!(
+                "backups of PVC {claim} from before the cluster's restore may have newer data, but cannot be read; \
+                 see `kactor volume backups`, or stop looking with \
+                 `kubectl annotate pv {volume} {BACKUP_CHECK_ANNOTATION}-`"
+            ));
+        }
         for (ClaimName { namespace, name }, volume, id) in &self.newer_backups {
             problems.push(format!(
-                "a later PVC named {namespace}/{name} has made a newer backup, which was not restored; if \
+                "PVC {namespace}/{name} lacks the data of a newer backup under its name, which was not restored; if \
                  `kactor volume list` shows an orphan or trash entry of that PVC, which may be newer still, use its \
                  ID, else take the backup with `kactor volume use -n {namespace} {name} {id}`; to keep the current \
                  data, run `kubectl annotate pv {volume} {NEWER_BACKUP_ANNOTATION}-`"

@@ -24,7 +24,8 @@ use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
 use kactor_volume_model::records::{BackupRecord, HOLD_REASON, RestoreOrder, claim_of, host_of};
 use kactor_volume_model::report::{CopyState, Departure, HostCopy, TrashCause};
 use kactor_volume_model::survey::{
-    HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION,
+    BACKUP_CHECK_ANNOTATION, BackupCheck, HOLD_FOR_SURVEY, NEWER_BACKUP_ANNOTATION, SurveyRecord,
+    UNCONFIRMED_ANNOTATION,
 };
 use kactor_volume_model::transfer::TransferIdentities;
 
@@ -95,6 +96,8 @@ pub fn begin(
         patch["metadata"]["annotations"][TRANSFER_ANNOTATION] = Value::Null;
     }
     meta::set_annotation(&mut patch, SURVEY_ANNOTATION, &record.to_annotation());
+    let check = BackupCheck::of(volume).unwrap_or_default();
+    meta::set_annotation(&mut patch, BACKUP_CHECK_ANNOTATION, &check.to_annotation());
     patch
 }
 
@@ -396,11 +399,13 @@ impl Survey<'_> {
             return self.order(order);
         }
         if self.record.expects_backup && !self.is_cloning() {
-            return self.wait(
-                "no backup of it was found; check the flags of the backups, or cancel the restore",
-            );
+            let cause = match self.evidence.is_listed {
+                true => "no backup of it was found",
+                false => "its backups were not listed",
+            };
+            return self.wait(&format!("{cause}; check the flags of the backups"));
         }
-        let message = "no directory, trash entry or backup of the volume was found".to_owned();
+        let message = "no copy of the volume is within reach".to_owned();
         let mut verdict =
             if self.record.was_pending { self.release_as_new() } else { self.release() };
         verdict.event = (!self.is_unused()).then_some(("Warning", "VolumeLost", message));

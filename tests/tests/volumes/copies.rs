@@ -109,7 +109,10 @@ fn diverged_copies_hold_new_pods_until_one_is_chosen() {
     site.wait_output("volume list", cause);
     let events = ["get", "events", "--field-selector=involvedObject.name=intact-0"];
     site.kubectl().wait_for(&events, |it| it.contains(cause) && it.contains("restore --lost"));
+    assert_fails(&site.kactor("volume backup intact"), cause);
+    assert_fails(&site.kactor("volume restore --lost --yes"), "skipping default/kept");
     site.ok("volume restore --lost --host host-1 --yes");
+    site.wait_output("history", "updated 2: persistentvolumes/");
     site.assert_rows("intact", "intact");
     for name in ["kept", "swapped"] {
         site.assert_rows(name, name);

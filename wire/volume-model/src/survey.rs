@@ -15,11 +15,39 @@ use crate::report::Departure;
 pub const HOLD_FOR_SURVEY: &str = "waiting until its newest copy is known";
 /// The survey annotation of a Node whose host the last snapshot restore has replaced. No volume waits for it.
 pub const REPLACED_NODE: &str = "replaced";
-/// On a PV: the short ID of a newer backup that a later PVC of the same name has made.
+/// The survey annotation of the namespace `kube-system` in a cluster that was ever restored.
+pub const RESTORED_CLUSTER: &str = "restored";
+/// On a PV: a [`BackupCheck`].
+pub const BACKUP_CHECK_ANNOTATION: &str = "kactor.dev/backup-check";
+/// On a PV: the short ID of a backup under its PVC's name that has data which the volume lacks.
 pub const NEWER_BACKUP_ANNOTATION: &str = "kactor.dev/newer-backup";
 /// On a PV: the hosts, separated by commas, that have reported a diverged copy which nothing else confirms. It holds no
 /// pod. It stays until the user acts, so that a host cannot cause one write after another.
 pub const UNCONFIRMED_ANNOTATION: &str = "kactor.dev/unconfirmed-copies";
+
+/// A volume of a restored cluster has yet to be compared with the backups. This holds no pod.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BackupCheck {
+    /// The claim was created after the restore.
+    pub is_new: bool,
+    /// The volume is in use, and its backups could not be listed.
+    pub has_failed: bool,
+}
+
+impl BackupCheck {
+    pub fn parse(annotation: Option<&str>) -> Option<Self> {
+        annotation.map(|it| serde_json::from_str(it).unwrap_or_default())
+    }
+
+    pub fn of(volume: &Value) -> Option<Self> {
+        Self::parse(meta::annotation(volume, BACKUP_CHECK_ANNOTATION))
+    }
+
+    pub fn to_annotation(self) -> String {
+        serde_json::to_string(&self).expect("a check serializes as JSON")
+    }
+}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -77,9 +105,11 @@ impl SurveyRecord {
     pub fn advice(&self, ClaimName { namespace, name }: &ClaimName) -> String {
         match self.is_diverged() {
             true => format!("`kactor volume use -n {namespace} {name} ID` chooses one"),
-            false => "`kactor volume restore --lost` gives all waiting volumes the newest copy within reach; add \
-                      `--host NAME` to take over those of hosts that are gone"
-                .to_owned(),
+            false => format!(
+                "`kactor volume restore --lost` gives all waiting volumes the newest copy within reach; add \
+                 `--host NAME` to take over those of hosts that are gone; if this one has no copy, \
+                 `kactor volume restore -n {namespace} {name} --cancel` gives it up"
+            ),
         }
     }
 }
@@ -99,6 +129,8 @@ mod tests {
         summary: HostSummary,
         tags: Vec<String>,
         node: String,
+        namespace: String,
+        check: BackupCheck,
     }
 
     #[test]
@@ -113,6 +145,7 @@ mod tests {
             golden.tags
         );
         assert_eq!(golden.node, REPLACED_NODE);
+        assert_eq!(golden.namespace, RESTORED_CLUSTER);
         assert_eq!(HostReport::default().summary(), None);
     }
 }

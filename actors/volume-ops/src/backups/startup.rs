@@ -12,7 +12,7 @@ use kactor_model::well_known::SURVEY_ANNOTATION;
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimSelection;
-use kactor_volume_model::survey::REPLACED_NODE;
+use kactor_volume_model::survey::{REPLACED_NODE, RESTORED_CLUSTER};
 
 use super::{client, core};
 use crate::recovery_marker::{self, RecoveryMarker};
@@ -71,6 +71,12 @@ pub async fn hold_volumes(
             let patch = json!({ "metadata": { "annotations": annotations } });
             client.merge_patch_at_startup(core("nodes").named(name), patch).await?;
         }
+    }
+    // A claim that the snapshot lacks may have backups. The mark makes the provisioner ask for a check of each new PV.
+    if has_hosts {
+        let annotations = json!({ SURVEY_ANNOTATION: RESTORED_CLUSTER });
+        let patch = json!({ "metadata": { "annotations": annotations } });
+        client.merge_patch_at_startup(core("namespaces").named("kube-system"), patch).await?;
     }
     // A pending claim may have got data after the snapshot. The mark makes the provisioner create its PV on hold.
     for claim in json::list(&claims, "items") {

@@ -1,14 +1,19 @@
 //! Collects the state of all volumes and their backups from the cache, for `kactor status` and `/metrics`.
 
+use kactor_cache::ClusterCache;
 use kactor_cache::reflector::SharedCache;
 use kactor_metrics::MetricsPage;
 use kactor_model::well_known::{COPY_ANNOTATION, RESTORE_ANNOTATION, SURVEY_ANNOTATION};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimName;
+use kactor_protocol::store::Key;
 use kactor_runtime::env::Env;
 use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::report::{HostSummary, SUMMARY_ANNOTATION};
-use kactor_volume_model::survey::{NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION};
+use kactor_volume_model::survey::{
+    BACKUP_CHECK_ANNOTATION, BackupCheck, NEWER_BACKUP_ANNOTATION, SurveyRecord,
+    UNCONFIRMED_ANNOTATION,
+};
 
 use crate::report::{BackupReporter, CopyStatus, UNSEEN_AGE_MAX, VolumeState, rejected_backup};
 use crate::settings::BACKUP_LABEL;
@@ -73,8 +78,11 @@ pub fn copy_problems(cache: Option<&SharedCache>) -> Vec<String> {
 }
 
 fn copy_status(cache: Option<&SharedCache>) -> CopyStatus {
+    cache.map(|it| copy_status_of(&it.snapshot())).unwrap_or_default()
+}
+
+fn copy_status_of(cache: &ClusterCache) -> CopyStatus {
     let mut status = CopyStatus::default();
-    let Some(cache) = cache.map(|it| it.snapshot()) else { return status };
     for volume in cache.persistent_volumes().iter().filter(|it| it.phase != "Released") {
         let Some(claim) = volume.claim_ref() else { continue };
         let claim = || ClaimName { namespace: claim.namespace.clone(), name: claim.name.clone() };
@@ -84,6 +92,18 @@ fn copy_status(cache: Option<&SharedCache>) -> CopyStatus {
             && survey.is_none()
         {
             status.unconfirmed.push((claim(), volume.name().to_owned(), hosts.to_owned()));
+        }
+        if survey.is_none() && !is_ordered {
+            let check = BackupCheck::parse(volume.meta.annotation(BACKUP_CHECK_ANNOTATION));
+            if check.is_some_and(|it| it.has_failed) {
+                status.unchecked.push((claim(), volume.name().to_owned()));
+            }
+            if let Some(host) = volume.meta.labels.get(LOCAL_PV_NODE_LABEL)
+                && volume.phase == "Bound"
+                && Key::new("", "nodes", "", host).is_ok_and(|it| cache.nodes().get(&it).is_none())
+            {
+                status.stranded.push((claim(), host.clone()));
+            }
         }
         status.surveys.extend(survey.filter(|_| !is_ordered).map(|it| (claim(), it)));
         let newer = volume.meta.annotation(NEWER_BACKUP_ANNOTATION);
@@ -96,4 +116,20 @@ fn copy_status(cache: Option<&SharedCache>) -> CopyStatus {
         status.hosts.extend(summary.map(|it| (node.name().to_owned(), it)));
     }
     status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volume_of_a_removed_host_is_reported() {
+        for (host, expected) in [("n1", false), ("n2", true)] {
+            let fixture = kactor_cache::fixture::parse(&format!(
+                "node/n1\npv/v label=kactor.dev/node:{host} claim=default/c@u phase=Bound"
+            ));
+            let text = copy_status_of(fixture.cache()).problems().concat();
+            assert_eq!(text.contains("has left the cluster"), expected, "{text}");
+        }
+    }
 }

@@ -18,12 +18,15 @@ use kactor_volume_model::records::{
     KEY_SECRET_NAME, KEY_SECRET_NAMESPACE, RestoreOrder, claim_of, host_of,
 };
 use kactor_volume_model::report::{COPIES_OPERATION, ReportRequest, SUMMARY_ANNOTATION};
-use kactor_volume_model::survey::{REPLACED_NODE, SurveyRecord, UNCONFIRMED_ANNOTATION};
+use kactor_volume_model::survey::{
+    BACKUP_CHECK_ANNOTATION, BackupCheck, REPLACED_NODE, SurveyRecord, UNCONFIRMED_ANNOTATION,
+};
 use tokio::sync::{Mutex, Notify};
 
 use super::host_client::check_response;
 use super::state::{api_error, core};
 use super::{Coordinator, parse_if_annotated};
+use crate::backup_check;
 use crate::evidence::{Evidence, HostAnswer, is_released};
 use crate::plan::{Stamp, annotate};
 use crate::survey::{self, Survey, Verdict};
@@ -131,12 +134,14 @@ impl Coordinator {
         match listing {
             Ok(listing) => evidence = evidence.with_backups(listing),
             Err(error) => {
-                backups_error =
-                    self.may_have_backups(&evidence, volume, reader).await?.then_some(error);
+                let answer = self.may_have_backups(&evidence, volume, reader).await?;
+                // Nothing can have taken over from an only host.
+                backups_error = answer.unwrap_or(evidence.hosts.len() > 1).then_some(error);
             }
         }
         let (backups_error, stamp) = (backups_error.as_deref(), Stamp::new(self.client.api.env()));
-        let verdict = Survey { volume, record, evidence: &evidence, backups_error, stamp }.decide();
+        let mut verdict =
+            Survey { volume, record, evidence: &evidence, backups_error, stamp }.decide();
         let patch = annotate(volume, &verdict.annotations);
         // A backup that began before the cluster was restored may have ended since an earlier look.
         let lacks_backup = SurveyRecord::of(&patch).is_some_and(|it| it.is_diverged())
@@ -151,6 +156,13 @@ impl Coordinator {
             None => None,
         };
         let next = SurveyRecord::of(&patch);
+        // A check that was open in the snapshot is about an earlier restore.
+        if next.is_none()
+            && evidence.is_listed
+            && BackupCheck::of(volume) == Some(BackupCheck::default())
+        {
+            verdict.annotations[BACKUP_CHECK_ANNOTATION] = Value::Null;
+        }
         if next.as_ref() != Some(record) {
             self.apply(volume, verdict).await?;
         }
@@ -160,29 +172,57 @@ impl Coordinator {
         Ok(next.is_none_or(|it| it.is_diverged()))
     }
 
+    /// Returns whether the check has ended.
+    pub(super) async fn check_backups(
+        &self,
+        volume: &Value,
+        check: BackupCheck,
+    ) -> anyhow::Result<bool> {
+        let mut evidence = self.shared_evidence().await?;
+        let record = SurveyRecord { expects_backup: true, ..SurveyRecord::default() };
+        let reader = backup_reader(&evidence, volume, &record);
+        let mut progress = SurveyProgress::new(self.now());
+        if let Some(host) = reader.clone()
+            && let Ok(listing) = self.list_backups(host, volume, &mut progress).await
+        {
+            evidence = evidence.with_backups(listing);
+        } else if reader.is_none() && evidence.report(host_of(volume)).is_none() {
+            return Ok(false);
+        } else if self.may_have_backups(&evidence, volume, reader).await? != Some(false) {
+            if !check.has_failed {
+                let failed = BackupCheck { has_failed: true, ..check }.to_annotation();
+                let annotations = json!({ BACKUP_CHECK_ANNOTATION: failed });
+                self.apply(volume, Verdict { annotations, event: None }).await?;
+            }
+            return Ok(false);
+        }
+        self.apply(volume, backup_check::decide(&evidence, volume, check)).await?;
+        Ok(true)
+    }
+
     /// For a volume whose backups cannot be listed. With a bucket for snapshots alone, that lasts forever.
+    /// Returns `None` if only the bucket could tell, and it is down.
     async fn may_have_backups(
         &self,
         evidence: &Evidence,
         volume: &Value,
         reader: Option<String>,
-    ) -> anyhow::Result<bool> {
+    ) -> anyhow::Result<Option<bool>> {
         let ClaimName { namespace, name } = claim_of(volume);
         if name.is_empty() {
-            return Ok(false);
+            return Ok(Some(false));
         }
         let key = core("secrets").in_namespace(KEY_SECRET_NAMESPACE).named(KEY_SECRET_NAME);
         if evidence.last_successes.contains_key(meta::name(volume))
             || self.client.get(key).await.map_err(api_error)?.is_some()
         {
-            return Ok(true);
+            return Ok(Some(true));
         }
-        let Some(host) = reader else { return Ok(false) };
+        let Some(host) = reader else { return Ok(Some(false)) };
         // The key may be newer than the snapshot. The names of the repositories need none.
         let body = self.command(&host, HostCommand::ListClaims { namespace }, REPORT_TIMEOUT).await;
         let claims = body.ok().and_then(|it| serde_json::from_slice::<Vec<ClaimName>>(&it).ok());
-        // Nothing can have taken over from an only host.
-        Ok(claims.map_or(evidence.hosts.len() > 1, |it| it.iter().any(|it| it.name == name)))
+        Ok(claims.map(|it| it.iter().any(|it| it.name == name)))
     }
 
     /// Returns a warning unless the next claim of the backup's group gets the same instant. The claims form a ring, so

@@ -46,6 +46,8 @@ fn lost_volume_gets_its_newest_copy() {
         ("a:silent b:trash:first b:backup:first", "b", "take trash on b"),
         ("a:silent b:dir a:backup:moved", "b", "unknown age"),
         ("", "a", "no backup"),
+        ("a:unlisted", "a", "could not be read"),
+        ("a:gone", "b", "delete the PVC"),
     ] {
         let found = match restore_lost(&evidence(words), &volume("moved"), host, STAMP) {
             Ok(plan) => plan.map_or_else(|| "intact".to_owned(), |it| describe(&it.order.unwrap())),
@@ -256,5 +258,17 @@ fn order_that_supersedes_a_required_one_is_required() {
         let chosen = find_copy(&evidence, Some(&volume), "1").unwrap();
         let plan = replace(&evidence, &volume, chosen, "a", STAMP).unwrap();
         assert_eq!(plan.order.unwrap().is_required, is_required);
+    }
+}
+
+#[test]
+fn report_of_a_newer_backup_ends_only_with_other_data() {
+    let (evidence, volume) = (evidence("a:backup:first a:backup:later"), volume("first"));
+    let ends = |annotations: &Value| annotations.to_string().contains(NEWER_BACKUP_ANNOTATION);
+    assert!(!ends(&in_use(&volume)));
+    for (id, expected) in [("1", false), ("2", true)] {
+        let chosen = find_copy(&evidence, Some(&volume), id).unwrap();
+        let plan = replace(&evidence, &volume, chosen, "a", STAMP).unwrap();
+        assert_eq!(ends(&plan.annotations), expected, "{id}");
     }
 }

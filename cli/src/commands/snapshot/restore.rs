@@ -187,7 +187,8 @@ async fn restore(
         Err(error) if existing_entries(dir) == existing => return Err(abandon(error)),
         Err(error) => return Err(error),
     };
-    volumes.map_or_else(|| RecoveryMarker::remove(dir), |it| it.write(dir))?;
+    // The first volume may be newer than the snapshot.
+    volumes.unwrap_or(&RecoveryMarker::default()).write(dir)?;
     move_into_place(dir, &staging_dir)?;
     reset_to_single_host(dir)?;
     adopt_cluster(dir, snapshot)?;

@@ -14,7 +14,7 @@ use kactor_volume_model::commands::HostCommand;
 use kactor_volume_model::records::{BackupRecord, RestoreOrder, claim_of, host_of};
 use kactor_volume_model::report::ReportRequest;
 use kactor_volume_model::survey::SurveyRecord;
-use kactor_volume_ops::evidence::{Evidence, is_ready};
+use kactor_volume_ops::evidence::{Evidence, HostAnswer, is_ready};
 use kactor_volume_ops::plan::{self, Stamp};
 
 use super::backup_hosts::BackupHosts;
@@ -25,7 +25,11 @@ use crate::prompt::is_interactive;
 
 pub fn run(args: &VolumeRestoreArgs) -> anyhow::Result<ExitCode> {
     block_on(async {
-        let hosts = BackupHosts::connect(&args.connect)?;
+        let mut hosts = BackupHosts::connect(&args.connect)?;
+        if args.claim.is_none() {
+            // The claims of a pod must return to their host together.
+            hosts.client = hosts.client.with_session(hosts.env.random_u64());
+        }
         let orders = Orders { hosts: &hosts, is_confirmed: args.yes };
         match args.claim.as_deref().map(|it| hosts.claim_name(it)) {
             Some(claim) if args.cancel => cancel(&orders, &claim).await,
@@ -115,10 +119,13 @@ async fn restore_lost(orders: &Orders<'_>, args: &VolumeRestoreArgs) -> anyhow::
         }
         let old_host =
             survey.as_ref().map_or(host_of(volume), |it| it.destination(host_of(volume)));
-        let Some(host) = Some(old_host).filter(|it| is_up(it)).or(args.host.as_deref()) else {
+        let is_home_up =
+            is_up(old_host) && !is_readiness_stale(&evidence, old_host, survey.is_some());
+        let Some(host) = is_home_up.then_some(old_host).or(args.host.as_deref()) else {
             eprintln!(
                 "skipping {claim}: {old_host} is down; name the host that takes over with --host"
             );
+            is_refused = true;
             continue;
         };
         let decision = with_backups(hosts, &evidence, volume, host).await.and_then(|it| {
@@ -135,7 +142,8 @@ async fn restore_lost(orders: &Orders<'_>, args: &VolumeRestoreArgs) -> anyhow::
             },
             Err(error) => {
                 eprintln!("skipping {claim}: {}", error_chain(&error));
-                is_refused |= !evidence.is_known(host) && !evidence.runs_0_2(host);
+                // A host of 0.2 cannot say that its own volume is intact.
+                is_refused |= survey.is_some() || host != old_host || !evidence.runs_0_2(host);
             }
         }
     }
@@ -153,6 +161,11 @@ async fn restore_lost(orders: &Orders<'_>, args: &VolumeRestoreArgs) -> anyhow::
     }
     let code = orders.follow(&ordered, args.connect.output).await?;
     Ok(if is_refused { ExitCode::FAILURE } else { code })
+}
+
+/// While a volume waits after a restore, its Node's Ready condition may still be the snapshot's.
+fn is_readiness_stale(evidence: &Evidence, host: &str, is_waiting: bool) -> bool {
+    is_waiting && matches!(evidence.hosts.get(host), Some(HostAnswer::Silent(_)))
 }
 
 async fn with_backups(
@@ -207,4 +220,20 @@ async fn cancel(orders: &Orders<'_>, claim: &ClaimName) -> anyhow::Result<ExitCo
         }
     }
     bail!("the volume of {claim} keeps changing; try again")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silent_host_counts_as_down_only_for_a_waiting_volume() {
+        for (code, is_waiting, expected) in
+            [(500, true, true), (500, false, false), (404, true, false)]
+        {
+            let answer = HostAnswer::of_response(code, b"");
+            let evidence = Evidence::new([("a".to_owned(), answer)].into(), &[]);
+            assert_eq!(is_readiness_stale(&evidence, "a", is_waiting), expected);
+        }
+    }
 }
