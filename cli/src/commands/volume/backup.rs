@@ -138,10 +138,10 @@ pub fn run(args: &VolumeBackupArgs) -> anyhow::Result<ExitCode> {
                 }
             }
         }
+        // The exit code is about the named claims alone.
         for (claim, error) in unnamed_failures {
             let message = format!("failed to back up {claim} of the same pod: {error}");
-            eprintln!("kactor: {}", escape(&message));
-            code = ExitCode::FAILURE;
+            eprintln!("warning: {}", escape(&message));
         }
         if args.connect.output == OutputFormat::Json {
             print_json(&rows)?;
