@@ -288,10 +288,8 @@ impl NodeNetwork {
     /// Describes the policies with which a CNI plugin blocks cluster DNS although they allow it.
     fn dns_problem_under_plugin(&self, limitation: Option<&PolicyLimitation>) -> Option<String> {
         let is_used = self.serves_dns() && self.pod_nameserver() == self.dns_address;
-        let PolicyLimitation::Delegated(plugin) = limitation.filter(|_| is_used)? else {
-            return None;
-        };
-        policies::dns::problem_under_plugin(&self.policy_sync.cache(), self.dns_address, plugin)
+        let limitation = limitation.filter(|_| is_used)?;
+        policies::dns::problem_under_plugin(&self.policy_sync.cache(), self.dns_address, limitation)
     }
 
     /// Waits briefly for the node's pod CIDR and saved leases. After a restart, the pods may be listed before the Node.

@@ -16,6 +16,7 @@ use kactor_protocol::policies::{
 
 use super::{PolicyCache, PolicyRules, plan_for_family};
 use crate::cidr::{Cidr, IpFamily};
+use crate::cni::config::PolicyLimitation;
 use crate::dns::{DNS_PORT, LISTEN_PORT};
 use crate::fair_share::list_names;
 use crate::ipam::Protocol;
@@ -93,8 +94,15 @@ pub fn plan(
 pub(crate) fn problem_under_plugin(
     cache: &PolicyCache,
     server: Ipv4Addr,
-    plugin: &str,
+    limitation: &PolicyLimitation,
 ) -> Option<String> {
+    let reason = match limitation {
+        PolicyLimitation::Delegated(plugin) => format!("the CNI plugin {plugin} enforces it"),
+        PolicyLimitation::Disabled => {
+            "--disable network-policy leaves it to another program".to_owned()
+        }
+        PolicyLimitation::Bypassed(_) | PolicyLimitation::UnfilteredBridge => return None,
+    };
     let subjects = cache.policies_by_pod()?;
     let (dns_pod, protocol) = (subjects.get(CLUSTER_DNS_UID)?, Protocol::Udp);
     let allowing = |query: DnsPolicyQuery<'_>| -> BTreeSet<String> {
@@ -113,12 +121,14 @@ pub(crate) fn problem_under_plugin(
     let names: BTreeSet<String> =
         blocked.flatten().filter(|it| intended.contains(*it)).cloned().collect();
     // Cilium matches no address of the host with an ipBlock.
-    let addition = match plugin {
-        "cilium-cni" => ", and to the entity host in a CiliumNetworkPolicy",
+    let addition = match limitation {
+        PolicyLimitation::Delegated("cilium-cni") => {
+            ", and to the entity host in a CiliumNetworkPolicy"
+        }
         _ => "",
     };
     Some(format!(
-        "the DNS rule of the NetworkPolicy {} cannot match, because the CNI plugin {plugin} enforces it and cluster \
+        "the DNS rule of the NetworkPolicy {} cannot match, because {reason} and cluster \
          DNS is not a pod; also allow egress on {LISTEN_PORT}/UDP and {LISTEN_PORT}/TCP to the ipBlock \
          {server}/32{addition}, or run CoreDNS and use --disable dns",
         list_names(names.into_iter())?
@@ -315,9 +325,11 @@ mod tests {
             (json!([]), false),
         ] {
             let cache = cache_with_policy("egress", &rules, CLUSTER_DNS_UID);
-            let problem = problem_under_plugin(&cache, [10, 96, 0, 10].into(), "calico");
-            let has_fix = problem.map(|it| it.contains("n/p") && it.contains("10253/UDP"));
-            assert_eq!(has_fix, is_reported.then_some(true), "{rules}");
+            for limitation in [PolicyLimitation::Delegated("calico"), PolicyLimitation::Disabled] {
+                let problem = problem_under_plugin(&cache, [10, 96, 0, 10].into(), &limitation);
+                let has_fix = problem.map(|it| it.contains("n/p") && it.contains("10253/UDP"));
+                assert_eq!(has_fix, is_reported.then_some(true), "{rules}: {limitation}");
+            }
         }
     }
 
