@@ -42,10 +42,18 @@ pub fn describe_disconnected(connections: &HostTransport) -> String {
     let disconnected =
         disconnected.filter_map(|it| Some(format!("{} ({})", it.host, it.last_error.as_deref()?)));
     let descriptions: Vec<String> = disconnected.take(DISCONNECTED_HOSTS_MAX).collect();
+    list_with_advice(&descriptions, status.iter().all(|it| !it.is_live))
+}
+
+fn list_with_advice(descriptions: &[String], is_alone: bool) -> String {
     if descriptions.is_empty() {
         return String::new();
     }
-    let advice = match status.iter().all(|it| !it.is_live) {
+    let advice = match is_alone {
+        // A peer's reason for refusing a handshake arrives only as text.
+        _ if descriptions.iter().any(|it| it.contains("certificate expired")) => {
+            "; compare `date` on the hosts, because a clock that is far ahead takes valid certificates for expired"
+        }
         true => {
             "; if all hosts have new addresses, stop kactor on this host and start it with `kactor up \
                  --peer HOST:PORT`, giving the new address of another host"
@@ -100,4 +108,19 @@ pub fn certificate_expiry(connections: &HostTransport, now: Timestamp) -> Certif
     }
     not_after.insert(connections.host().clone(), connections.certificate_validity().1);
     CertificateExpiry { now, lifetime: release::certificate_lifetime(), not_after }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_certificate_points_to_the_clocks() {
+        for (error, is_clock) in
+            [("invalid peer certificate: certificate expired", true), ("timed out", false)]
+        {
+            let text = list_with_advice(&[format!("n1 ({error})")], true);
+            assert_eq!((text.contains("clock"), text.contains("--peer")), (is_clock, !is_clock));
+        }
+    }
 }
