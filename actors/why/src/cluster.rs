@@ -199,14 +199,15 @@ impl<'a> Cluster<'a> {
 
     /// Most users may not read PVs, so a failure is not reported.
     pub async fn volume_if_readable(&self, name: &str) -> Option<Value> {
+        self.get_if_readable("persistentvolumes", name).await
+    }
+
+    /// Reads a cluster-scoped object of the core group, and reports no failure.
+    pub async fn get_if_readable(&self, plural: &str, name: &str) -> Option<Value> {
         if name.is_empty() {
             return None;
         }
-        self.reader
-            .get(&format!("/api/v1/persistentvolumes/{}", encode(name)))
-            .await
-            .ok()?
-            .map(mark_value)
+        self.reader.get(&format!("/api/v1/{plural}/{}", encode(name))).await.ok()?.map(mark_value)
     }
 
     /// Returns `None` if the list cannot be read.

@@ -1,5 +1,6 @@
 //! Explains a Node, and what an unavailable node means for its pods.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kactor_json::Value;
@@ -22,16 +23,17 @@ const PRESSURE_CONDITIONS: [(&str, &str); 7] = [
     ),
     ("MemoryPressure", "Free memory on the host; `kubectl top pods -A` shows what pods use."),
     ("PIDPressure", "Find the pod or program that starts too many processes on the host."),
-    (
-        "HostNetworkProblem",
-        "Run `kactor doctor` on the host; it prints the command to run. `kactor links` shows the paths to other hosts.",
-    ),
+    ("HostNetworkProblem", "Run `kactor doctor` on the host; it prints the command to run."),
     ("NetworkUnavailable", "Check the network plugin on the host."),
     ("PodRuntimeProblem", "Repair the reported problem on the host; `kactor doctor` checks it."),
     (PROTECTION_DISABLED, "Repair the reported problem on the host."),
 ];
 
 const UNINITIALIZED_TAINT: &str = "node.cloudprovider.kubernetes.io/uninitialized";
+
+const NO_PATH: &str = "no working path";
+const NO_PATH_FIX: &str = "Follow that advice; `kactor links` on the host shows its paths.";
+const BACKEND_NODES_MAX: usize = 16;
 
 const KUBELET_FIX: &str = "Check the node and the log of its kubelet (`journalctl -u kubelet`).";
 
@@ -42,6 +44,7 @@ pub(crate) fn explain(node: &Value) -> Finding {
     }
     for (condition_type, fix) in PRESSURE_CONDITIONS {
         if let Some(it) = condition(node, condition_type, "True") {
+            let fix = if message(it).contains(NO_PATH) { NO_PATH_FIX } else { fix };
             let cause = format!("Node {name} has {condition_type}: {}.", message(it));
             let fix = if is_kactor_host(node) { fix } else { KUBELET_FIX };
             return Finding::problem(cause, fix).with_link(node, condition_type);
@@ -95,6 +98,22 @@ pub(crate) fn explain_unavailable(node: &Value) -> Option<Finding> {
     );
     let cause = format!("Node {name} is unreachable{}.", since(ready));
     Some(Finding::problem(cause, fix).with_link(node, "unreachable"))
+}
+
+/// Returns `None` unless the node of one of these pods has no path to another host.
+pub(crate) async fn explain_missing_path(cluster: &Cluster<'_>, pods: &[Value]) -> Option<Finding> {
+    let names: BTreeSet<&str> = pods.iter().map(|it| json::text(it, "spec.nodeName")).collect();
+    for name in names.into_iter().take(BACKEND_NODES_MAX) {
+        let Some(node) = cluster.get_if_readable("nodes", name).await else { continue };
+        let problem = condition(&node, "HostNetworkProblem", "True").map(message);
+        if let Some(text) = problem.filter(|it| it.contains(NO_PATH)) {
+            let cause = format!("Not all hosts reach the backends on Node {name}: {text}.");
+            return Some(
+                Finding::problem(cause, NO_PATH_FIX).with_link(&node, "HostNetworkProblem"),
+            );
+        }
+    }
+    None
 }
 
 fn removal_command(node: &Value, name: &str) -> String {

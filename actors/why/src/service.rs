@@ -20,7 +20,7 @@ use crate::network_policy::advice::{
 use crate::network_policy::{self, Direction, container_ports, named_port, protocol_of};
 use crate::object::{condition, join_truncated, message, title};
 use crate::traffic_path::is_headless;
-use crate::{access_log, conditions, pod};
+use crate::{access_log, conditions, node, pod};
 
 pub mod names;
 pub(crate) mod selector;
@@ -254,6 +254,9 @@ async fn check_ports(
                 json::text(port, "targetPort")
             ));
         }
+    }
+    if let Some(finding) = node::explain_missing_path(cluster, ready).await {
+        return Err(finding.with_link(service, "has ready pods"));
     }
     let workloads: BTreeSet<String> = ready.iter().map(workload_title).collect();
     if workloads.len() > 1 {

@@ -139,3 +139,24 @@ fn invalid_destinations_are_rejected() {
         assert!(text.parse::<TrafficDestination>().is_err(), "{text}");
     }
 }
+
+#[test]
+fn backend_on_a_host_without_a_path_is_named() {
+    let mut api = FakeApi::new(
+        "
+- {kind: Service, name: web, spec: {selector: {app: web}, ports: [{port: 80}]}}
+- kind: Pod
+  name: server
+  labels: {app: web}
+  spec: {nodeName: n2, containers: [{ports: [{containerPort: 80}]}]}
+  status: {conditions: [{type: Ready, status: 'True'}]}
+- {kind: Node, name: n2, status: {conditions: [{type: HostNetworkProblem, status: 'True', message: no working path}]}}",
+    );
+    for key in ["//services/default/web", "//nodes//n2"] {
+        let finding = api.why(key).finding;
+        assert!(finding.cause.contains("Node n2"), "{}", finding.cause);
+        assert!(!finding.fix.unwrap().contains("doctor"), "{key}");
+    }
+    api.forbidden = "nodes";
+    assert!(!api.why("//services/default/web").unreadable.concat().contains("nodes is forbidden"));
+}

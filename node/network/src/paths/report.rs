@@ -1,6 +1,6 @@
 //! Describes a host's paths for `status`, `why` and `links`. No IO. The size of the text is bounded.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use kactor_tunnel::PublicKey;
@@ -27,7 +27,23 @@ pub struct PathRow {
     pub path: String,
     pub health: PathHealth,
     is_fallback: bool,
+    is_pinned: bool,
     candidates: Vec<PathKind>,
+}
+
+impl PathRow {
+    fn advice(&self) -> &'static str {
+        if self.is_pinned {
+            "the path is pinned, so remove the annotation kactor.dev/pod-path from both Nodes to try others"
+        } else if self.health == PathHealth::OnlySmallPackets {
+            "raise the MTU of the network between the hosts, or let it pass IP fragments"
+        } else if self.candidates == [PathKind::Tunnel] {
+            "open 8473/udp (tunnel) between the hosts, or from both to the control hosts"
+        } else {
+            "open 8472/udp (VXLAN) or 8473/udp (tunnel) between the hosts. A host behind NAT must reach \
+             8473/udp of the control hosts"
+        }
+    }
 }
 
 impl PathReport {
@@ -62,7 +78,14 @@ impl PathReport {
                 path += &format!(", MTU {REDUCED_MTU}");
             }
             let (node, candidates) = (peer.node.clone(), peer.options.candidates.clone());
-            PathRow { node, path, health, is_fallback: is_fallback(peer, choice), candidates }
+            PathRow {
+                node,
+                path,
+                health,
+                is_fallback: is_fallback(peer, choice),
+                is_pinned: peer.is_pinned,
+                candidates,
+            }
         });
         Self { rows: rows.collect() }
     }
@@ -81,16 +104,18 @@ impl PathReport {
         )
     }
 
+    /// `kactor why` recognizes the words "no working path".
     pub fn problem(&self, node: &str) -> Option<String> {
-        let broken = self.rows.iter().filter(|it| it.health < PathHealth::Testing).map(|it| {
+        let rows = self.rows.iter().filter(|it| it.health < PathHealth::Testing);
+        let advice: BTreeSet<_> = rows.clone().map(PathRow::advice).collect();
+        let broken = rows.map(|it| {
             let tried: Vec<_> = it.candidates.iter().map(|it| it.name()).collect();
             format!("{} (tried {}: {})", it.node, tried.join(", "), it.health.name())
         });
         Some(format!(
-            "pods on {node} have no working path to pods on {}; check that kactor runs there, and open 8472/udp \
-             (VXLAN) or 8473/udp (tunnel) between the hosts. A host behind NAT must reach 8473/udp of the \
-             control hosts",
-            list(broken)?
+            "pods on {node} have no working path to pods on {}; {}",
+            list(broken)?,
+            Vec::from_iter(advice).join("; ")
         ))
     }
 }
@@ -99,4 +124,25 @@ fn list(mut items: impl Iterator<Item = String>) -> Option<String> {
     let mut listed: Vec<String> = items.by_ref().take(NAMES_MAX).collect();
     listed.extend(items.next().map(|_| "and more".to_owned()));
     (!listed.is_empty()).then(|| listed.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_fits_the_cause() {
+        for (is_pinned, health, candidates, expected) in [
+            (true, PathHealth::Silent, vec![PathKind::Direct], "kactor.dev/pod-path"),
+            (false, PathHealth::OnlySmallPackets, PathKind::ALL.to_vec(), "MTU"),
+            (false, PathHealth::Silent, vec![PathKind::Tunnel], "8473"),
+            (false, PathHealth::Silent, PathKind::ALL.to_vec(), "8472"),
+        ] {
+            let (node, path) = ("b".to_owned(), String::new());
+            let row = PathRow { node, path, health, is_fallback: false, is_pinned, candidates };
+            let problem = PathReport { rows: vec![row] }.problem("a").unwrap();
+            assert!(problem.contains("no working path") && problem.contains(expected), "{problem}");
+            assert_eq!(problem.contains("8472"), expected == "8472", "{problem}");
+        }
+    }
 }

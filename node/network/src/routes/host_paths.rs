@@ -24,6 +24,8 @@ pub struct PathPeer {
     pub key: Option<PublicKey>,
     /// The host relays only for those that ask it to.
     pub relays_on_request: bool,
+    /// An annotation on one of the two Nodes chooses the path.
+    pub is_pinned: bool,
     /// The link that both hosts are on.
     pub link: Option<PathDevice>,
     pub options: PathOptions,
@@ -66,6 +68,7 @@ pub(super) fn describe(
             host: node.host,
             key,
             relays_on_request,
+            is_pinned: false,
             link,
             options,
         },
@@ -103,6 +106,7 @@ pub(super) fn plan(
         let Some((gateway, mut peer)) = describe(local, cache, node, candidates) else { continue };
         // `mismatch_warnings` reports a peer that encrypts.
         peer.options.is_probed &= node.public_key.is_none();
+        peer.is_pinned = own.and_then(|it| it.pinned_path).or(node.peering.pinned_path).is_some();
         add_routes(node, gateway, &peer.options, out);
         if let Some(key) = peer.key.filter(|_| node.public_key.is_none()) {
             let is_client = is_relay && peer.options.installed.is_relay_client;
