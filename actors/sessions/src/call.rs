@@ -6,6 +6,7 @@ use kactor_api::{
 };
 use kactor_protocol::TraceId;
 use kactor_protocol::node::{ApiReply, ApiTarget, ApiVerb, CallApi};
+use kactor_protocol::store::Key;
 use kactor_protocol::time::Deadline;
 
 use crate::write_limiter::WriteLimiter;
@@ -65,6 +66,12 @@ pub(crate) async fn handle(
     request: Box<Request>,
     limiter: Option<WriteLimiter>,
 ) -> ApiReply {
+    if request.operation == Operation::Get
+        && request.resource.resource == "nodes"
+        && request.resource.subresource.as_deref() == Some("heartbeat")
+    {
+        return last_heartbeat(api, request.resource.name.as_deref().unwrap_or_default());
+    }
     let awaits_attachment =
         request.operation == Operation::Get && request.resource.resource == "volumeattachments";
     let result = match limiter {
@@ -85,6 +92,17 @@ pub(crate) async fn handle(
         Err(status) if awaits_attachment && status.code == 403 => Err(Status::path_not_found()),
         result => result,
     })
+}
+
+/// Tells a host when another node's Lease was renewed, and nothing else of it. A host that gets no answer to its probes
+/// learns from this whether the peer runs. Only sessions have this subresource.
+fn last_heartbeat(api: &Api, node: &str) -> ApiReply {
+    let key = Key::new("coordination.k8s.io", "leases", "kube-node-lease", node).ok();
+    let stored = key.and_then(|it| api.store().get(&it));
+    match stored.and_then(|it| kactor_json::parse(&it.value.body).ok()) {
+        Some(lease) => ApiReply { code: 200, body: lease["spec"]["renewTime"].to_string().into() },
+        None => to_api_reply(Err(Status::path_not_found())),
+    }
 }
 
 /// Converts an API result to the reply for the node.

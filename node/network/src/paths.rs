@@ -17,6 +17,7 @@ use std::time::Duration;
 use self::pair::PairState;
 use self::probe::{Probe, ProbeSize};
 
+pub mod liveness;
 mod pair;
 pub mod probe;
 pub mod report;
@@ -179,6 +180,11 @@ impl PathSelector {
     /// When `tick` has work next; `None` if no peer is probed.
     pub fn deadline(&self) -> Option<Duration> {
         self.pairs.values().filter_map(PairState::deadline).min().map(|it| it.max(self.next_tick))
+    }
+
+    /// Returns the peers that did not answer the last round on the path in use.
+    pub fn silent_peers(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.pairs.iter().filter(|it| it.1.lost_rounds() > 0).map(|it| *it.0)
     }
 
     /// Returns all pairs in the order of their addresses.

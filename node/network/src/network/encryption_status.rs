@@ -28,6 +28,7 @@ use super::problems::NetworkComponent;
 use crate::cache::NodeNetworkInfo;
 use crate::encryption::KEY_ANNOTATION;
 use crate::nat::{NAT_ANNOTATION, Nat};
+use crate::paths::liveness::SilentPeers;
 use crate::paths::report::TunnelConnections;
 use crate::peering::NodePeering;
 use crate::routes::encrypted::mismatch_warnings;
@@ -66,6 +67,7 @@ pub(super) struct EncryptionReporter {
     /// The host's source addresses toward other hosts' pods. `None` until the routes are written.
     pub(super) route_sources: Mutex<Option<BTreeSet<IpAddr>>>,
     pub(super) connections: Mutex<TunnelConnections>,
+    pub(super) silent_peers: Mutex<SilentPeers>,
     pub(super) wake: Notify,
 }
 
@@ -159,6 +161,43 @@ impl NodeNetwork {
         (!texts.is_empty()).then(|| texts.join(","))
     }
 
+    /// Asks the control host whether the peers that answer no probes still send heartbeats.
+    async fn poll_silent_peers(&self, api: &dyn ControlPlaneClient) {
+        let peers = &self.encryption_reporter.silent_peers;
+        let due = peers.lock().take_due(self.env.monotonic());
+        for node in due {
+            let target =
+                ApiTarget { subresource: Some("heartbeat".to_owned()), ..node_target(&node) };
+            let call =
+                CallApi { verb: ApiVerb::Get, target, options: vec![], body: Default::default() };
+            match api.call(call).await {
+                Ok(reply) if reply.code == 200 => {
+                    peers.lock().record(self.env.monotonic(), &node, &reply.body)
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    report::error("failed to ask whether a silent host runs", &error);
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Leaves out failed dials to a host that may be off. That cannot be told of a host that never answers probes.
+    fn reportable_problems(&self) -> Vec<String> {
+        let (reporter, now) = (&self.encryption_reporter, self.env.monotonic());
+        let mut problems = reporter.problems().clone();
+        let cache = self.cache();
+        for (name, node) in cache.node_networks() {
+            if let Some(key) = node.peering.path_key
+                && !reporter.silent_peers.lock().is_running(now, name)
+            {
+                problems.remove(&ProblemSource::Peer(key));
+            }
+        }
+        problems.into_values().take(PROBLEMS_MAX).collect()
+    }
+
     async fn publish_key(
         &self,
         api: &NetworkNodeClient,
@@ -196,20 +235,24 @@ impl NodeNetwork {
     }
 }
 
-/// Merges `annotations` into those of the Node.
-pub(super) async fn patch_annotations(
-    api: &dyn ControlPlaneClient,
-    node: &str,
-    annotations: Value,
-) -> Result<(), AnnotateNodeError> {
-    let target = ApiTarget {
+fn node_target(node: &str) -> ApiTarget {
+    ApiTarget {
         group: String::new(),
         version: "v1".to_owned(),
         resource: "nodes".to_owned(),
         subresource: None,
         namespace: None,
         name: Some(node.to_owned()),
-    };
+    }
+}
+
+/// Merges `annotations` into those of the Node.
+pub(super) async fn patch_annotations(
+    api: &dyn ControlPlaneClient,
+    node: &str,
+    annotations: Value,
+) -> Result<(), AnnotateNodeError> {
+    let target = node_target(node);
     let body = json!({"metadata": {"annotations": annotations}}).to_string().into();
     let call = CallApi { verb: ApiVerb::MergePatch, target, options: vec![], body };
     let reply = api.call(call).await?;
@@ -257,10 +300,10 @@ impl Task for EncryptionStatusSync {
             format!("failed to update annotation {KEY_ANNOTATION} of node {node}: {reason}")
         });
         network.encryption_reporter.set_problem(ProblemSource::Key, error.clone());
+        network.poll_silent_peers(&*api.control_plane).await;
         let mismatches = mismatch_warnings(&network.cache(), node, key);
         let mut problems: BTreeSet<String> = mismatches.iter().cloned().collect();
-        problems
-            .extend(network.encryption_reporter.problems().values().take(PROBLEMS_MAX).cloned());
+        problems.extend(network.reportable_problems());
         report::show("problems", problems.len());
         for message in schedule.take_due(&problems, network.env.monotonic()) {
             report::warn("some pods on other nodes are unreachable from this host", &message);
@@ -277,9 +320,12 @@ impl Task for EncryptionStatusSync {
             return Err(TaskError::new(error));
         }
         let now = network.env.monotonic();
+        let next_poll = network.encryption_reporter.silent_peers.lock().deadline();
         Ok(schedule
             .0
             .values()
+            .copied()
+            .chain(next_poll)
             .min()
             .map_or(Next::OnChange, |it| Next::After(it.saturating_sub(now))))
     }

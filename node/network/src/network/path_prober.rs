@@ -18,7 +18,7 @@ use super::encryption_status::ProblemSource;
 use super::problems::NetworkComponent;
 use crate::paths::probe::{HEADER_BYTES, PACKET_BYTES_MAX, PORT, Probe};
 use crate::paths::report::PathReport;
-use crate::paths::{PathKind, PathSelector};
+use crate::paths::{PathHealth, PathKind, PathSelector};
 use crate::routes::host_paths::{PathDevice, PathPeers};
 
 const TASK: TaskSpec = TaskSpec::new(
@@ -191,9 +191,18 @@ impl PathProber {
 
     fn publish_report(&mut self) {
         let (network, reporter) = (&self.network, &self.network.encryption_reporter);
+        let (now, mut silent) = (network.env.monotonic(), reporter.silent_peers.lock());
+        let peers = self.selector.silent_peers().filter_map(|it| self.targets.peers.get(&it));
+        if silent.set(now, peers.map(|it| it.node.as_str())) {
+            reporter.wake.notify_one();
+        }
         let results = self.selector.results().zip(self.targets.peers.values());
-        let results = results.map(|((_, choice, health), peer)| (peer, choice, health));
+        let results = results.map(|((_, choice, health), peer)| {
+            let may_be_off = health == PathHealth::Silent && !silent.is_running(now, &peer.node);
+            (peer, choice, if may_be_off { PathHealth::Testing } else { health })
+        });
         self.report = PathReport::new(results, &reporter.connections.lock());
+        drop(silent);
         let problem = self.report.problem(&network.config.node_name);
         network.problems.set(NetworkComponent::Paths, problem.clone());
         reporter.set_problem(ProblemSource::Paths, problem);

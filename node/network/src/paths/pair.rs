@@ -193,7 +193,7 @@ impl PairState {
         self.streaks[path as usize]
     }
 
-    fn lost_rounds(&self) -> i16 {
+    pub(super) fn lost_rounds(&self) -> i16 {
         self.streak(self.path).lost.max(self.streak(self.ipv6_path).lost)
     }
 
