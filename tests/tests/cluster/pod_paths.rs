@@ -1,7 +1,9 @@
 //! Hosts that join with nothing but the printed command find a path between their pods, and keep it.
 
-use std::net::Ipv4Addr;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::process::Command;
+use std::time::Duration;
 
 use kactor_tests::harness::{
     Kubectl, TestHost, TestHosts, busybox, kubectl, process, skip, wait_until,
@@ -148,6 +150,9 @@ fn only_a_control_host_switches_the_encryption_of_running_hosts() {
     wait_for_keys(0);
     check_pods_reach_each_other(&kubectl, &HOSTS[..3]);
     wait_for_device(&hosts.all()[1], &third_pod, "eth0");
+    for host in hosts.all() {
+        assert!(!host.output().contains("UDP socket: Address already in use"), "{}", host.output());
+    }
 }
 
 #[test]
@@ -190,6 +195,11 @@ fn losses_are_repaired_and_a_broken_pinned_path_is_reported() {
     check_repair("nftables table");
     worker.in_netns(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "0")).unwrap();
     check_repair("IP forwarding");
+    for link in ["eth0".to_owned(), bridge_of(worker)] {
+        let path = format!("/proc/sys/net/ipv4/conf/{link}/forwarding");
+        worker.in_netns(|| std::fs::write(&path, "0")).unwrap();
+        check_repair(&format!("IP forwarding on {link}"));
+    }
     worker.ip(&format!("link del {}", bridge_of(worker)));
     check_repair("the bridge");
     worker.ip(&format!("link set {} down", bridge_of(worker)));
@@ -202,4 +212,37 @@ fn losses_are_repaired_and_a_broken_pinned_path_is_reported() {
     assert_eq!(kubectl.field("node/host-2", ".spec.taints"), "", "lost probes evict nothing");
     kubectl.ok(&["annotate", "node", "host-2", "kactor.dev/pod-path-"]);
     check_pods_reach_each_other(&kubectl, &HOSTS[..2]);
+}
+
+#[test]
+fn node_port_fits_a_direct_path_that_loses_large_packets() {
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    for host in hosts.all() {
+        host.ip("link set eth0 gso_max_segs 1");
+    }
+    let Some(kubectl) = start_cluster(&mut hosts, &[]) else { return };
+    kubectl.ok(&["patch", "service", "host-2", "-p", r#"{"spec":{"type":"NodePort"}}"#]);
+    let port: u16 = kubectl.field("service/host-2", ".spec.ports[0].nodePort").parse().unwrap();
+    for host in hosts.all() {
+        host.nft(
+            "table ip hole {
+                chain large { type filter hook prerouting priority -450; iifname eth0 meta length > 1400 drop; }
+            }",
+);
+    }
+    wait_for_output(&hosts, &["status"], "direct, MTU 1200");
+    let first = &hosts.all()[0];
+    let address = SocketAddr::from((first.address(), port));
+    let fetch = || -> std::io::Result<String> {
+        let (timeout, mut page) = (Duration::from_secs(2), String::new());
+        let mut stream = TcpStream::connect_timeout(&address, timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+        stream.read_to_string(&mut page)?;
+        Ok(page)
+    };
+    wait_until("the whole page arrives", || match first.in_netns(fetch) {
+        Ok(page) if page.trim_end().ends_with("host-2") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
 }

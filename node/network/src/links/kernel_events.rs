@@ -1,7 +1,9 @@
-//! Receives the kernel's notifications about links, routes, forwarding and nftables. They only say what to check again.
+//! Receives the kernel's notifications about links, routes, neighbors, forwarding and nftables.
+//! They only say what to check again.
 
 use std::collections::BTreeSet;
 use std::io;
+use std::os::fd::AsRawFd;
 
 use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use netlink_sys::{Socket, SocketAddr};
@@ -10,8 +12,8 @@ use tokio::io::unix::AsyncFd;
 
 use super::remote::PROTOCOL;
 
-/// RTNLGRP_LINK, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV6_ROUTE, RTNLGRP_IPV4_NETCONF and RTNLGRP_IPV6_NETCONF.
-const ROUTE_GROUPS: [u32; 5] = [1, 7, 11, 24, 25];
+/// RTNLGRP_LINK, _NEIGH, _IPV4_ROUTE, _IPV6_ROUTE, _IPV4_NETCONF and _IPV6_NETCONF.
+const ROUTE_GROUPS: [u32; 6] = [1, 3, 7, 11, 24, 25];
 const NFTABLES_GROUP: u32 = 7;
 const HEADER_BYTES: usize = 16;
 const NEW_NETCONF: u16 = 80;
@@ -75,10 +77,48 @@ impl KernelMonitor {
 
 fn subscribe(protocol: isize, groups: &[u32]) -> io::Result<AsyncFd<Socket>> {
     let mut socket = Socket::new(protocol)?;
+    if protocol == NETLINK_ROUTE {
+        ignore_new_neighbors(&socket)?;
+    }
     socket.bind(&SocketAddr::new(0, groups.iter().map(|it| 1_u32 << (it - 1)).sum()))?;
     socket.set_non_blocking(true)?;
     // SAFETY: a `Socket` owns its descriptor, and nothing here replaces it.
     Ok(unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?)
+}
+
+/// Makes the kernel drop the notifications that ARP and NDP cause, so that they wake nothing.
+fn ignore_new_neighbors(socket: &Socket) -> io::Result<()> {
+    const LOAD_BIG_ENDIAN_U16: u16 = 0x28;
+    const JUMP_IF_EQUAL: u16 = 0x15;
+    const KEEP_BYTES: u16 = 0x06;
+    let mut steps = [
+        (LOAD_BIG_ENDIAN_U16, 0, 4), // nlmsg_type
+        (JUMP_IF_EQUAL, 1, u32::from(libc::RTM_NEWNEIGH.to_be())),
+        (KEEP_BYTES, 0, u32::MAX),
+        (KEEP_BYTES, 0, 0),
+    ]
+    .map(|(code, jt, k)| libc::sock_filter { code, jt, jf: 0, k });
+    let program = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
+    // SAFETY: `program` and `steps` have the stated lengths and outlive the call, which copies them.
+    let result = unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_ATTACH_FILTER,
+            (&raw const program).cast(),
+            size_of_val(&program) as libc::socklen_t,
+        )
+    };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Reads the interface of an `ndmsg`. The state is of no use, because a deleted entry is no longer permanent.
+fn is_on_vxlan_device(payload: &[u8]) -> bool {
+    let Some(&[a, b, c, d]) = payload.get(4..8) else { return false };
+    let mut name = [0_u8; libc::IFNAMSIZ];
+    // SAFETY: the call writes at most `IFNAMSIZ` bytes, and none if it fails.
+    unsafe { libc::if_indextoname(u32::from_ne_bytes([a, b, c, d]), name.as_mut_ptr().cast()) };
+    matches!(name, [b'k', b'x' | b'f', ..])
 }
 
 /// Returns the type and payload of each message.
@@ -94,7 +134,7 @@ fn messages(mut datagram: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
 
 fn classify(message_type: u16, payload: &[u8], own_table: &str) -> Option<KernelChange> {
     // The fields of `rtmsg`. In nftables, the table's name follows eight bytes of headers.
-    let (&[family, _, _, _, table, protocol, _, _], name) = payload.split_first_chunk::<8>()?;
+    let (&[family, _, _, _, table, protocol, _, kind], name) = payload.split_first_chunk::<8>()?;
     match (message_type, family, table, protocol) {
         // The kernel silently drops the routes of an interface that goes down or away. It only reports the interface's
         // own routes, which DHCP clients such as dhcpcd add themselves.
@@ -104,6 +144,8 @@ fn classify(message_type: u16, payload: &[u8], own_table: &str) -> Option<Kernel
             Some(KernelChange::Routes)
         }
         (libc::RTM_NEWLINK, ..) if is_own_device_down(payload) => Some(KernelChange::Routes),
+        (libc::RTM_DELROUTE, ..) if kind == libc::RTN_BLACKHOLE => Some(KernelChange::Routes),
+        (libc::RTM_DELNEIGH, ..) if is_on_vxlan_device(payload) => Some(KernelChange::Routes),
         (NEW_NETCONF, ..) => Some(KernelChange::Sysctls),
         (NFT_NEW_TABLE..=NFT_DELETE_RULE, ..) if name.starts_with(own_table.as_bytes()) => {
             Some(KernelChange::OwnTables)
@@ -131,6 +173,7 @@ mod tests {
     use crate::links::host_sysctls::IP_FORWARD;
     use crate::links::route_socket::{KernelRoute, RouteMark, RouteSocket};
     use crate::links::tests::in_test_namespace;
+    use crate::links::vxlan_neighbor::VxlanNeighbor;
 
     /// The kernel queues a notification before it acknowledges the request.
     #[test]
@@ -156,6 +199,22 @@ mod tests {
                 assert!(read().await.is_empty());
                 netlink.remove_route(link, &route).unwrap();
                 assert!(read().await.contains(&Routes));
+                let vxlan = rtnetlink::LinkVxlan::new("kx0", 1).build();
+                netlink.create_link(vxlan, String::new()).unwrap();
+                let vxlan = netlink.require_index("kx0").unwrap();
+                read().await;
+                let (address, mac) = (Ipv4Addr::new(192, 0, 2, 2), [2, 0, 0, 0, 0, 1]);
+                let hop = VxlanNeighbor::NextHop { address: address.into(), mac };
+                for (device, entry) in
+                    [(link, hop), (vxlan, hop), (vxlan, VxlanNeighbor::Fdb { mac, address })]
+                {
+                    netlink.add_vxlan_neighbor(device, &entry).unwrap();
+                    while let Ok((datagram, _)) = monitor.0[0].get_ref().recv_from_full() {
+                        assert!(messages(&datagram).all(|it| it.0 != libc::RTM_NEWNEIGH));
+                    }
+                    netlink.remove_vxlan_neighbor(device, &entry).unwrap();
+                    assert_eq!(read().await.contains(&Routes), device == vxlan, "{entry:?}");
+                }
                 for value in ["1", "0"] {
                     std::fs::write(IP_FORWARD, value).unwrap();
                 }

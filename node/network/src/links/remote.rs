@@ -28,6 +28,18 @@ pub(super) const PROTOCOL: u8 = 107;
 /// The VXLAN port that other CNI plugins use, which firewalls configured for Kubernetes already allow.
 pub const TUNNEL_PORT: u16 = 8472;
 
+/// What the last writes left in the kernel. A loss is noticed by the write that repairs it, because a separate check
+/// would miss what is removed between the two.
+#[derive(Default)]
+pub struct RouteLedger {
+    /// By protocol and metric.
+    routes: BTreeMap<(u8, u32), Vec<KernelRoute>>,
+    /// By the device's name, with its index.
+    neighbors: BTreeMap<String, (u32, BTreeSet<VxlanNeighbor>)>,
+    /// What had to be written again. The caller reports and clears it.
+    pub losses: BTreeSet<&'static str>,
+}
+
 /// This host's tunnel endpoint.
 #[derive(Debug, Clone, Copy)]
 pub struct TunnelEndpoint {
@@ -91,12 +103,13 @@ pub fn sync(
     endpoint: &TunnelEndpoint,
     routes: &PodRoutes,
     prune: bool,
+    ledger: &mut RouteLedger,
 ) -> Result<(), LinkError> {
     let mut netlink = RouteSocket::open()?;
     let mut errors = Vec::new();
     let mut desired = Vec::new();
     // A device that only probes would use may be unavailable. They are then lost, and another path is chosen.
-    match sync_vxlan(&mut netlink, names, endpoint, routes, prune) {
+    match sync_vxlan(&mut netlink, names, endpoint, routes, prune, ledger) {
         Ok((tunneled, rejected)) => {
             desired.extend(tunneled);
             errors.extend(rejected);
@@ -131,9 +144,10 @@ pub fn sync(
             IpFamily::V6 => MTU_IPV6_MIN.into(),
         });
     }
-    errors.extend(sync_routes(&mut netlink, route_mark(names), desired, prune)?);
+    errors.extend(sync_routes(&mut netlink, route_mark(names), desired, prune, ledger)?);
     let standby = routes.standby_direct.iter().map(direct_route).collect();
-    errors.extend(sync_routes(&mut netlink, standby_mark(names), standby, prune)?);
+    errors.extend(sync_routes(&mut netlink, standby_mark(names), standby, prune, ledger)?);
+    errors.extend(sync_routes(&mut netlink, guard_mark(names), Vec::new(), prune, ledger)?);
     errors.into_iter().next().map_or(Ok(()), Err)
 }
 
@@ -145,6 +159,11 @@ fn route_mark(names: &NetworkNames) -> RouteMark {
 /// their own route.
 fn standby_mark(names: &NetworkNames) -> RouteMark {
     RouteMark { protocol: PROTOCOL, metric: names.route_metric + (1 << 24) }
+}
+
+/// Marks the blackhole routes of encryption. Programs that clean up routes spare those of the kernel's protocol.
+fn guard_mark(names: &NetworkNames) -> RouteMark {
+    RouteMark { protocol: libc::RTPROT_KERNEL, ..standby_mark(names) }
 }
 
 fn direct_route((destination, route): (&Cidr, &DirectRoute)) -> (u32, KernelRoute) {
@@ -167,6 +186,7 @@ fn sync_vxlan(
     endpoint: &TunnelEndpoint,
     routes: &PodRoutes,
     prune: bool,
+    ledger: &mut RouteLedger,
 ) -> Result<(LinkRoutes, Vec<LinkError>), LinkError> {
     if routes.tunneled.is_empty() && routes.standby_vxlan.is_empty() {
         if prune {
@@ -186,7 +206,8 @@ fn sync_vxlan(
     let in_use = routes.tunneled.iter().map(|(cidr, peer)| (peer.next_hop(cidr.family()), peer));
     let neighbors =
         in_use.chain(standby).flat_map(|(hop, it)| vxlan_entries(hop, it.mac(), it.host));
-    let errors = sync_vxlan_neighbors(netlink, device, &neighbors.collect(), prune)?;
+    let errors =
+        sync_vxlan_neighbors(netlink, vxlan.name, device, &neighbors.collect(), prune, ledger)?;
     let tunneled = routes.tunneled.iter().map(|(destination, peer)| {
         let family = destination.family();
         let route = KernelRoute::new(
@@ -230,10 +251,6 @@ pub fn source_address(destination: Ipv4Addr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-pub fn count_routes(names: &NetworkNames) -> Result<usize, LinkError> {
-    Ok(RouteSocket::open()?.routes(route_mark(names))?.len())
-}
-
 /// Reads the choices of an earlier run from its routes, by the gateway address of each host's pods.
 pub fn installed_paths(names: &NetworkNames) -> Result<BTreeMap<Ipv4Addr, PathChoice>, LinkError> {
     let routes = RouteSocket::open()?.routes(route_mark(names))?;
@@ -256,6 +273,7 @@ pub fn sync_flannel_device(
     endpoint: &TunnelEndpoint,
     routes: &PodRoutes,
     prune: bool,
+    ledger: &mut RouteLedger,
 ) -> Result<(), LinkError> {
     let mut netlink = RouteSocket::open()?;
     let name = &names.flannel_tunnel;
@@ -268,7 +286,14 @@ pub fn sync_flannel_device(
         let peers = flannel.tunneled.iter();
         let neighbors =
             peers.flat_map(|(cidr, it)| vxlan_entries(cidr.first_address(), it.mac, it.public_ip));
-        let errors = sync_vxlan_neighbors(&mut netlink, device, &neighbors.collect(), prune)?;
+        let errors = sync_vxlan_neighbors(
+            &mut netlink,
+            vxlan.name,
+            device,
+            &neighbors.collect(),
+            prune,
+            ledger,
+        )?;
         return errors.into_iter().next().map_or(Ok(()), Err);
     }
     if prune { netlink.remove_link(name) } else { Ok(()) }
@@ -281,6 +306,7 @@ pub fn sync_encrypted(
     endpoint: &TunnelEndpoint,
     routes: &encrypted::EncryptedRoutes,
     prune: bool,
+    ledger: &mut RouteLedger,
 ) -> Result<Vec<Cidr>, LinkError> {
     let mut netlink = RouteSocket::open()?;
     let device = set_up_tun(&mut netlink, names, endpoint, routes.mtu)?;
@@ -288,16 +314,16 @@ pub fn sync_encrypted(
     let mut networks = routes.networks.clone();
     if !prune {
         let existing = netlink.routes(mark)?.into_iter().filter(|it| it.0 == device);
-        let blocked =
-            netlink.routes(standby_mark(names))?.into_iter().filter(|it| it.0 == BLACKHOLE);
+        let blocked = netlink.routes(guard_mark(names))?;
         networks.extend(existing.chain(blocked).map(|it| it.1.destination));
     }
     let desired = networks.iter().map(|it| (device, endpoint.tun_route(*it))).collect();
-    let mut errors = sync_routes(&mut netlink, mark, desired, true)?;
-    // A crash removes the device and its routes, and pod packets must not take the default route then.
+    let mut errors = sync_routes(&mut netlink, mark, desired, true, ledger)?;
+    // A crash or another program removes these routes, and pod packets must not take the default route then.
     let blackholes =
         networks.iter().map(|it| (BLACKHOLE, KernelRoute::new(*it, None, None))).collect();
-    errors.extend(sync_routes(&mut netlink, standby_mark(names), blackholes, true)?);
+    errors.extend(sync_routes(&mut netlink, guard_mark(names), blackholes, true, ledger)?);
+    errors.extend(sync_routes(&mut netlink, standby_mark(names), Vec::new(), true, ledger)?);
     netlink.remove_link(&names.tunnel)?;
     netlink.remove_link(&names.flannel_tunnel)?;
     errors.into_iter().next().map_or(Ok(Vec::from_iter(networks)), Err)
@@ -310,7 +336,7 @@ pub fn remove_encrypted(names: &NetworkNames) -> Result<(), LinkError> {
 
 /// Removes this node's remaining routes. Routes on links that the node created were removed with those links.
 pub(super) fn remove_all(names: &NetworkNames, netlink: &mut RouteSocket) -> Result<(), LinkError> {
-    for mark in [route_mark(names), standby_mark(names)] {
+    for mark in [route_mark(names), standby_mark(names), guard_mark(names)] {
         for (index, route) in netlink.routes(mark)? {
             netlink.remove_route(index, &route)?;
         }
@@ -323,6 +349,7 @@ fn sync_routes(
     mark: RouteMark,
     desired: Vec<(u32, KernelRoute)>,
     prune: bool,
+    ledger: &mut RouteLedger,
 ) -> Result<Vec<LinkError>, LinkError> {
     let existing = netlink.routes(mark)?;
     let desired = desired
@@ -330,10 +357,20 @@ fn sync_routes(
         .map(|(index, route)| (index, KernelRoute { mark: Some(mark), ..route }));
     let desired: Vec<(u32, KernelRoute)> = desired.collect();
     let mut errors = Vec::new();
+    let written = ledger.routes.entry((mark.protocol, mark.metric)).or_default();
+    let earlier = std::mem::take(written);
     for (index, route) in &desired {
         if !existing.iter().any(|it| it.0 == *index && it.1 == *route) {
-            errors.extend(netlink.add_route(*index, route).err());
+            let is_gone = existing.iter().all(|it| it.1.destination != route.destination);
+            if is_gone && earlier.contains(route) {
+                ledger.losses.insert("the routes to other nodes' pods");
+            }
+            if let Err(error) = netlink.add_route(*index, route) {
+                errors.push(error);
+                continue;
+            }
         }
+        written.push(route.clone());
     }
     let destinations: BTreeSet<Cidr> = desired.iter().map(|it| it.1.destination).collect();
     for (index, route) in
@@ -418,15 +455,26 @@ fn vxlan_entries(next_hop: IpAddr, mac: [u8; 6], host: Ipv4Addr) -> [VxlanNeighb
 
 fn sync_vxlan_neighbors(
     netlink: &mut RouteSocket,
+    name: &str,
     device: u32,
     desired: &BTreeSet<VxlanNeighbor>,
     prune: bool,
+    ledger: &mut RouteLedger,
 ) -> Result<Vec<LinkError>, LinkError> {
     let existing = netlink.vxlan_neighbors(device)?;
     let mut errors = Vec::new();
+    let earlier = ledger.neighbors.remove(name).filter(|it| it.0 == device).unwrap_or_default().1;
+    let mut written = desired.clone();
     for it in desired.difference(&existing) {
-        errors.extend(netlink.add_vxlan_neighbor(device, it).err());
+        if earlier.contains(it) {
+            ledger.losses.insert("the neighbor entries of the VXLAN device");
+        }
+        if let Err(error) = netlink.add_vxlan_neighbor(device, it) {
+            errors.push(error);
+            written.remove(it);
+        }
     }
+    ledger.neighbors.insert(name.to_owned(), (device, written));
     // List the entries again, since replaced ones are already gone.
     if prune {
         for it in netlink.vxlan_neighbors(device)?.difference(desired) {
@@ -442,6 +490,25 @@ mod tests {
 
     use super::*;
     use crate::links::tests::in_test_namespace;
+
+    #[test]
+    fn write_that_restores_a_route_reports_the_loss() {
+        in_test_namespace(&[], &[], || {
+            let (names, mut netlink) = (NetworkNames::for_node("a"), RouteSocket::open().unwrap());
+            let mut ledger = RouteLedger::default();
+            let route = KernelRoute::new("10.244.1.0/24".parse().unwrap(), None, None);
+            for is_removed in [false, false, true] {
+                if is_removed {
+                    remove_all(&names, &mut netlink).unwrap();
+                }
+                let desired = vec![(BLACKHOLE, route.clone())];
+                let errors =
+                    sync_routes(&mut netlink, guard_mark(&names), desired, true, &mut ledger);
+                assert!(errors.unwrap().is_empty());
+                assert_eq!(ledger.losses.len(), usize::from(is_removed));
+            }
+        });
+    }
 
     #[test]
     fn listing_host_addresses_does_not_read_the_links_of_pods() {

@@ -330,6 +330,30 @@ impl RouteSocket {
         Ok(out)
     }
 
+    /// Returns the interfaces of the main table's IPv4 routes that are default routes or have `protocol`.
+    pub(super) fn uplinks(&mut self, protocol: u8) -> Result<Vec<u32>, LinkError> {
+        let mut filter = RouteMessage::default();
+        filter.header.address_family = AddressFamily::Inet;
+        let request = self.handle.route().get(filter);
+        let mut routes = self.dump(request.execute(), "list routes")?;
+        routes.retain(|it| {
+            it.header.table == RouteHeader::RT_TABLE_MAIN
+                && (it.header.destination_prefix_length == 0
+                    || u8::from(it.header.protocol) == protocol)
+        });
+        let mut out = Vec::new();
+        for attribute in routes.iter().flat_map(|it| &it.attributes) {
+            match attribute {
+                RouteAttribute::Oif(index) => out.push(*index),
+                RouteAttribute::MultiPath(hops) => {
+                    out.extend(hops.iter().map(|it| it.interface_index))
+                }
+                _ => {}
+            }
+        }
+        Ok(out)
+    }
+
     pub(super) fn remove_route(
         &mut self,
         index: u32,

@@ -12,9 +12,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use kactor_protocol::ErrorChain;
 use kactor_quic::TransportRuntime;
 use kactor_runtime::env::{Env, Executor, TaskHandle};
@@ -25,7 +25,7 @@ use kactor_tunnel::{
     PacketTunnelError, PublicKey, Router, SecretKey,
 };
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedMutexGuard};
 
 use super::encryption_status::{EncryptionReporter, ProblemSource};
 use crate::encryption::PORT;
@@ -70,6 +70,8 @@ enum TunnelError {
     Listen(#[source] PacketTunnelError),
     #[error("the socket on port {PORT}/udp failed")]
     SocketClosed,
+    #[error("the previous tunnel has not released port {PORT}/udp")]
+    PortHeld,
 }
 
 /// Why a connection to a peer was not established.
@@ -86,8 +88,10 @@ enum HandshakeError {
 /// One activation lasts until the tunnel fails or is no longer needed.
 pub(super) fn start(config: EncryptedTunnelConfig) {
     let (env, config) = (config.env.clone(), Arc::new(config));
+    let port = TunnelPort::default();
     env.start_task_fn(TASK, async move || {
-        let Err(error) = config.env.report_success_once_stable(run_once(&config)).await else {
+        let Err(error) = config.env.report_success_once_stable(run_once(&config, &port)).await
+        else {
             return Ok(Next::After(Duration::ZERO));
         };
         let message = format!("pods on other nodes are unreachable: {}", ErrorChain(&error));
@@ -96,12 +100,16 @@ pub(super) fn start(config: EncryptedTunnelConfig) {
     });
 }
 
-async fn run_once(config: &EncryptedTunnelConfig) -> Result<(), TunnelError> {
+async fn run_once(config: &EncryptedTunnelConfig, port: &TunnelPort) -> Result<(), TunnelError> {
     let mut routes = config.routes.clone();
     while !routes.borrow_and_update().is_enabled() {
         config.reporter.set_problem(ProblemSource::Tunnel, None);
         routes.next_change().await;
     }
+    let lease = tokio::select! { biased;
+        lease = port.take_over() => lease,
+        () = config.env.sleep(HANDSHAKE_TIMEOUT) => return Err(TunnelError::PortHeld),
+    };
     let forwarder = Forwarder::open(&config.device)
         .map_err(|source| TunnelError::OpenDevice { device: config.device.clone(), source })?;
     report::show("hasOffloads", forwarder.has_offloads());
@@ -111,7 +119,7 @@ async fn run_once(config: &EncryptedTunnelConfig) -> Result<(), TunnelError> {
         );
     }
     let device_error = |source| TunnelError::Device { device: config.device.clone(), source };
-    let endpoint = listen(config).map_err(TunnelError::Listen)?;
+    let endpoint = listen(config, lease).map_err(TunnelError::Listen)?;
     config.reporter.set_problem(ProblemSource::Tunnel, None);
     let context = Arc::new(TunnelContext {
         env: config.env.clone(),
@@ -129,18 +137,53 @@ async fn run_once(config: &EncryptedTunnelConfig) -> Result<(), TunnelError> {
     }
 }
 
-fn listen(config: &EncryptedTunnelConfig) -> Result<PacketTunnelEndpoint, PacketTunnelError> {
+fn listen(
+    config: &EncryptedTunnelConfig,
+    lease: PortLease,
+) -> Result<PacketTunnelEndpoint, PacketTunnelError> {
     let socket =
         UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).map_err(PacketTunnelError::Socket)?;
-    let runtime = kactor_quic::quinn_runtime(Arc::new(TunnelRuntime(config.env.clone())));
+    let runtime = kactor_quic::quinn_runtime(Arc::new(TunnelRuntime(config.env.clone(), lease)));
     PacketTunnelEndpoint::new(runtime, socket, config.key.clone())
 }
 
-struct TunnelRuntime(Env);
+/// QUIC's tasks keep the socket of a dropped endpoint open for seconds, while its connections drain.
+#[derive(Clone, Default)]
+struct TunnelPort {
+    holder: Arc<tokio::sync::Mutex<()>>,
+    wanted: Arc<Notify>,
+}
+
+impl TunnelPort {
+    /// Ends the tasks of the previous endpoint, and waits until it is gone.
+    async fn take_over(&self) -> PortLease {
+        self.wanted.notify_waiters();
+        PortLease { _held: self.holder.clone().lock_owned().await, wanted: self.wanted.clone() }
+    }
+}
+
+struct PortLease {
+    _held: OwnedMutexGuard<()>,
+    wanted: Arc<Notify>,
+}
+
+impl PortLease {
+    fn until_taken_over(&self, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        let wanted = self.wanted.clone();
+        // The task is polled first, so that it can still tell its peer about the close.
+        async move {
+            futures::future::select(task, std::pin::pin!(wanted.notified())).await;
+        }
+        .boxed()
+    }
+}
+
+/// Lives as long as the endpoint's socket.
+struct TunnelRuntime(Env, PortLease);
 
 impl TransportRuntime for TunnelRuntime {
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.0.spawn(Executor::Tunnel, task);
+        self.0.spawn(Executor::Tunnel, self.1.until_taken_over(task));
     }
 
     fn now(&self) -> Duration {
@@ -505,4 +548,24 @@ impl TunnelPeer {
 /// The error can quote a peer's reason for closing, and is shown on terminals.
 fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     ErrorChain(error).to_string().replace(char::is_control, " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_endpoint_ends_the_draining_one_and_waits_for_it() {
+        let port = TunnelPort::default();
+        let lease = Arc::new(port.take_over().now_or_never().unwrap());
+        let held = lease.clone();
+        let mut draining =
+            lease.until_taken_over(std::future::pending::<()>().map(move |()| drop(held)).boxed());
+        drop(lease);
+        assert!((&mut draining).now_or_never().is_none());
+        let mut next = port.take_over().boxed();
+        assert!((&mut next).now_or_never().is_none());
+        assert!(draining.now_or_never().is_some());
+        assert!(next.now_or_never().is_some());
+    }
 }

@@ -76,7 +76,10 @@ impl NodeNetwork {
         if self.is_forwarding_off() {
             self.report_repair("IP forwarding");
         }
-        let error = host_sysctls::restore(&self.names, self.families()).err();
+        let restored = host_sysctls::restore(&self.names, self.families());
+        let report_link = |link: &str| self.report_repair(&format!("IP forwarding on {link}"));
+        let error =
+            restored.and(host_sysctls::restore_link_forwarding(&self.names, report_link)).err();
         let problem = error.map(|it| ErrorChain(&it).to_string());
         if self.problems.set(NetworkComponent::Sysctls, problem.clone())
             && let Some(error) = problem

@@ -9,6 +9,7 @@ use kactor_runtime::env::Executor;
 use kactor_runtime::task::{TaskError, TaskSpec};
 
 use super::NodeNetwork;
+use crate::links::host_sysctls::links_without_forwarding;
 use crate::links::kernel_events::{KernelChange, KernelMonitor};
 
 const TASK: TaskSpec = TaskSpec::new(
@@ -46,7 +47,9 @@ impl NodeNetwork {
             KernelChange::Routes => self.routes_lost.notify_one(),
             KernelChange::OwnTables => self.tables_changed.send_replace(()),
             // Each new pod's link causes such a notification.
-            KernelChange::Sysctls if !self.is_forwarding_off() => {}
+            KernelChange::Sysctls
+                if !self.is_forwarding_off()
+                    && links_without_forwarding(&self.names).is_empty() => {}
             KernelChange::Sysctls | KernelChange::ForeignTables => self.wake_firewall.notify_one(),
         }
     }

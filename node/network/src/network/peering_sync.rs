@@ -38,7 +38,14 @@ impl NodeNetwork {
         if routes.flannel.take_if(|it| it.own_lease.backend == own_tunnel).is_some() {
             routes.problems.push(format!("flannel uses kactor's VNI {}; change it", endpoint.vni));
         }
-        if let Err(error) = remote::sync_flannel_device(&self.names, endpoint, routes, prune) {
+        let written = remote::sync_flannel_device(
+            &self.names,
+            endpoint,
+            routes,
+            prune,
+            &mut self.peer_state.ledger.lock(),
+        );
+        if let Err(error) = written {
             routes.flannel = None;
             routes.problems.push(format!(
                 "failed to join flannel's VXLAN network: {}; if this host ran flannel before, \

@@ -1,5 +1,5 @@
 //! Syncs the routes to other nodes' pods after every change, when the kernel reports a loss, and periodically for what
-//! it is not asked to report, such as neighbor entries.
+//! it is not asked to report, such as overwritten neighbor entries.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -49,6 +49,7 @@ pub(super) struct PeerState {
     is_encrypted: AtomicBool,
     /// Remembered because every write makes the firewall task read all of nftables again.
     written_rules: Mutex<Option<(PeerRules, TableFingerprint)>>,
+    pub(super) ledger: Mutex<remote::RouteLedger>,
 }
 
 /// The routes that were last written to the kernel.
@@ -112,6 +113,8 @@ impl RoutePlan {
                     pod_cidr: endpoint.pod_cidr,
                     working_hosts: working.map(|it| it.host).collect(),
                 });
+            let narrow = routes.reduced_mtu.iter().filter(|it| routes.direct.contains_key(*it));
+            rules.narrow_networks = narrow.copied().collect();
             rules.fallback_source = routes.fallback.is_enabled().then_some(endpoint.pod_cidr);
         }
         rules
@@ -224,7 +227,6 @@ impl NodeNetwork {
                 TableMonitor::new(&network, &network.names.encrypted_table, "in"),
                 TableMonitor::new(&network, &network.names.dns_table(), "prerouting"),
             ],
-            n_routes: 0,
             is_bridge_damaged: false,
             applied: None,
             resync_at: Duration::ZERO,
@@ -353,7 +355,13 @@ impl NodeNetwork {
         if !routes.fallback.is_enabled() {
             self.update_tunnel(&routes.fallback);
         }
-        let written = remote::sync(&self.names, endpoint, routes, are_nodes_synced);
+        let written = remote::sync(
+            &self.names,
+            endpoint,
+            routes,
+            are_nodes_synced,
+            &mut self.peer_state.ledger.lock(),
+        );
         self.update_tunnel(&routes.fallback);
         Ok(written?)
     }
@@ -367,7 +375,13 @@ impl NodeNetwork {
         are_nodes_synced: bool,
     ) -> Result<(), NodeNetworkError> {
         self.update_tunnel(routes);
-        let routed = remote::sync_encrypted(&self.names, endpoint, routes, are_nodes_synced);
+        let routed = remote::sync_encrypted(
+            &self.names,
+            endpoint,
+            routes,
+            are_nodes_synced,
+            &mut self.peer_state.ledger.lock(),
+        );
         let networks =
             routed.as_ref().map_or_else(|_| routes.networks.iter().copied().collect(), Vec::clone);
         for pod_cidr in &routes.local_cidrs {
@@ -403,8 +417,6 @@ struct RouteSync {
     network: Arc<NodeNetwork>,
     applied: Option<AppliedRoutes>,
     monitors: [TableMonitor; 3],
-    /// How many routes the kernel had after the last write.
-    n_routes: usize,
     /// Stays set until a repair is complete, because half of one looks intact.
     is_bridge_damaged: bool,
     /// A fixed time, because in a large cluster constant changes would postpone a timer forever.
@@ -413,12 +425,9 @@ struct RouteSync {
 }
 
 impl RouteSync {
-    /// Reports what is gone, and restores what `sync_routes` does not write.
+    /// Reports and restores what `sync_routes` does not write.
     fn check_for_losses(&mut self) -> Result<(), links::LinkError> {
         let network = &self.network;
-        if self.n_routes > 0 && remote::count_routes(&network.names)? < self.n_routes {
-            network.report_repair("the routes to other nodes' pods");
-        }
         let Some(ipam) = network.ipam().clone() else { return Ok(()) };
         self.is_bridge_damaged |= !network.is_bridge_intact(&ipam)?;
         if self.is_bridge_damaged {
@@ -442,8 +451,9 @@ impl Task for RouteSync {
         }
         let generation = network.routes_and_policies_generation.load(Ordering::SeqCst);
         let synced = network.sync_routes(applied.as_ref());
+        let losses = std::mem::take(&mut network.peer_state.ledger.lock().losses);
+        losses.into_iter().for_each(|it| network.report_repair(it));
         if synced.is_err() || synced.as_ref().ok() != applied.as_ref() {
-            self.n_routes = remote::count_routes(&network.names).unwrap_or(0);
             for family in network.families() {
                 self.monitors.iter_mut().for_each(|it| it.record_write(*family));
             }

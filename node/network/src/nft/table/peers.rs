@@ -9,8 +9,9 @@ use std::net::Ipv4Addr;
 
 use super::encrypted::masquerade_foreign_sources;
 use super::{
-    CompareOp, ElementValue, MetaKey, NftBatch, NftVerdict, PacketField, REG1, RuleBuilder,
-    SetType, TableWriter, create_table, delete_table, mark_connection, match_address,
+    CompareOp, ConntrackKey, ElementValue, MASQUERADE_MARK, MetaKey, NftBatch, NftVerdict,
+    PacketField, REG1, RuleBuilder, SetType, TableWriter, create_table, delete_table,
+    mark_connection, match_address,
 };
 use crate::cidr::Cidr;
 use crate::encryption;
@@ -29,6 +30,8 @@ pub struct PeerRules {
     pub probe_address: Option<Ipv4Addr>,
     /// This node's pod CIDR, if the encrypted tunnel is open as a fallback.
     pub fallback_source: Option<Cidr>,
+    /// The pod CIDRs whose direct routes have a reduced MTU.
+    pub narrow_networks: Vec<Cidr>,
 }
 
 /// VXLAN is not authenticated, and any silence of a peer opens it. So `vxlan_hosts` may send only probes, and nothing
@@ -60,6 +63,9 @@ pub fn replace(names: &NetworkNames, rules: &PeerRules) -> Result<(), NftError> 
             admit_probes(&mut table, address, probe::PORT);
             // A relayed tunnel connection runs between the same addresses.
             admit_probes(&mut table, address, encryption::PORT);
+            if !rules.narrow_networks.is_empty() {
+                fit_service_replies(&mut table, &rules.narrow_networks, address);
+            }
             if let Some(guard) = &rules.vxlan_guard {
                 guard_vxlan(&mut table, guard, address);
             }
@@ -69,6 +75,29 @@ pub fn replace(names: &NetworkNames, rules: &PeerRules) -> Result<(), NftError> 
         }
     }
     commit(batch, &name)
+}
+
+/// On a direct path, Service traffic is masqueraded to the host's address, and the peer's route to that has the link's
+/// MTU. TCP keeps this source and is told the size. Other protocols get the gateway's, whose route has the path's MTU.
+fn fit_service_replies(table: &mut TableWriter<'_>, networks: &[Cidr], gateway: Ipv4Addr) {
+    const DESTINATION_NAT: u32 = 1 << 5; // IPS_DST_NAT
+    table.chain("narrow-tcp", Some(("filter", 4, 0)));
+    table.rule("narrow-tcp", |it| {
+        it.conntrack(ConntrackKey::Status, REG1);
+        it.bitwise(REG1, DESTINATION_NAT.to_ne_bytes(), [0; 4]);
+        it.compare(REG1, CompareOp::NotEqual, &[0; 4]).clamp_mss();
+    });
+    table.chain("narrow-sources", Some(("nat", 4, 99)));
+    for network in networks {
+        table.rule("narrow-sources", |it| {
+            it.meta(MetaKey::Protocol, REG1);
+            it.compare(REG1, CompareOp::NotEqual, &[Protocol::Tcp.number()]);
+            it.meta(MetaKey::Mark, REG1).bitwise(REG1, MASQUERADE_MARK.to_ne_bytes(), [0; 4]);
+            it.compare(REG1, CompareOp::NotEqual, &[0; 4]);
+            match_address(it, PacketField::Destination, *network, CompareOp::Equal);
+            it.constant(&gateway.octets(), REG1).source_nat(REG1);
+        });
+    }
 }
 
 fn admit_hosts(table: &mut TableWriter<'_>, rules: &PeerRules) {

@@ -118,6 +118,7 @@ fn nft_loads_the_ruleset_that_it_lists() {
         nft::replace_source_filter(&names.policy_table, &sources).unwrap();
         let host = Ipv4Addr::new(192, 0, 2, 1);
         let rules = peers::PeerRules {
+            narrow_networks: vec!["10.244.1.0/24".parse().unwrap()],
             vxlan_hosts: [host].into(),
             tunnel_hosts: [host].into(),
             vxlan_guard: Some(peers::VxlanGuard {

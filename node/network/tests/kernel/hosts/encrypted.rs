@@ -290,8 +290,9 @@ fn no_plaintext_leaves_without_the_device_and_the_rules() {
     let outside_cluster_cidr = node("10.7.0.0/24", "192.0.2.7");
     hosts[0].network.object_changed(NodeWatchKind::Nodes, "", "d", Some(&outside_cluster_cidr));
     wait_for_sync(&hosts[0]);
-    // A crash, and then a reload of the firewall.
+    // A crash, and then a cleanup of the routes and a reload of the firewall.
     restart_without_api(&mut hosts, 0, enable_encryption, |_| ());
+    ip(&hosts[0].namespace, "route flush proto 107");
     ip(&hosts[0].namespace, &format!("link del {}", device()));
     on_host(&hosts[0], || {
         kactor_network::nft::remove(&format!("kactor_{NODE_ID}.encrypted")).unwrap()
