@@ -66,11 +66,8 @@ pub(crate) async fn handle(
     request: Box<Request>,
     limiter: Option<WriteLimiter>,
 ) -> ApiReply {
-    if request.operation == Operation::Get
-        && request.resource.resource == "nodes"
-        && request.resource.subresource.as_deref() == Some("heartbeat")
-    {
-        return last_heartbeat(api, request.resource.name.as_deref().unwrap_or_default());
+    if let Some(key) = lease_of_peer(&request) {
+        return last_renewal(api, &key);
     }
     let awaits_attachment =
         request.operation == Operation::Get && request.resource.resource == "volumeattachments";
@@ -94,13 +91,25 @@ pub(crate) async fn handle(
     })
 }
 
-/// Tells a host when another node's Lease was renewed, and nothing else of it. A host that gets no answer to its probes
-/// learns from this whether the peer runs. Only sessions have this subresource.
-fn last_heartbeat(api: &Api, node: &str) -> ApiReply {
-    let key = Key::new("coordination.k8s.io", "leases", "kube-node-lease", node).ok();
-    let stored = key.and_then(|it| api.store().get(&it));
-    match stored.and_then(|it| kactor_json::parse(&it.value.body).ok()) {
-        Some(lease) => ApiReply { code: 200, body: lease["spec"]["renewTime"].to_string().into() },
+/// Returns the key if the request reads the Lease of another node, which the Node authorizer would refuse.
+fn lease_of_peer(request: &Request) -> Option<Key> {
+    let Resource { group, resource, namespace, name, .. } = &request.resource;
+    let (namespace, name) = (namespace.as_deref()?, name.as_deref()?);
+    let is_peers = request.operation == Operation::Get
+        && [group.as_str(), resource, namespace]
+            == ["coordination.k8s.io", "leases", "kube-node-lease"]
+        && request.caller.user.node_name() != Some(name);
+    is_peers.then(|| Key::new(group, resource, namespace, name).ok())?
+}
+
+/// Reveals only when the Lease was renewed. A host that gets no answer to its probes learns whether the peer runs.
+fn last_renewal(api: &Api, key: &Key) -> ApiReply {
+    match api.store().get(key).and_then(|it| kactor_json::parse(&it.value.body).ok()) {
+        Some(lease) => {
+            let body =
+                kactor_json::json!({"spec": {"renewTime": lease["spec"]["renewTime"].clone()}});
+            ApiReply { code: 200, body: body.to_string().into() }
+        }
         None => to_api_reply(Err(Status::path_not_found())),
     }
 }

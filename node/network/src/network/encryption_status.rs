@@ -166,8 +166,12 @@ impl NodeNetwork {
         let peers = &self.encryption_reporter.silent_peers;
         let due = peers.lock().take_due(self.env.monotonic());
         for node in due {
-            let target =
-                ApiTarget { subresource: Some("heartbeat".to_owned()), ..node_target(&node) };
+            let target = ApiTarget {
+                group: "coordination.k8s.io".to_owned(),
+                resource: "leases".to_owned(),
+                namespace: Some("kube-node-lease".to_owned()),
+                ..node_target(&node)
+            };
             let call =
                 CallApi { verb: ApiVerb::Get, target, options: vec![], body: Default::default() };
             match api.call(call).await {
