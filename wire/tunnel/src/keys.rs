@@ -105,14 +105,16 @@ pub(crate) fn client_config(local_key: &SecretKey, server_key: PublicKey) -> Arc
     Arc::new(QuicClientConfig::try_from(tls).expect("ring supports QUIC's initial cipher suite"))
 }
 
-/// Prefers ChaCha20 where AES would run in software, as on a Raspberry Pi 4.
+/// Prefers the fastest cipher: AES-128, which is as strong as the key exchange, or ChaCha20 where AES would run in
+/// software, as on a Raspberry Pi 4.
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
-    if !has_aes_instructions() {
-        provider
-            .cipher_suites
-            .sort_by_key(|it| it.suite() != CipherSuite::TLS13_CHACHA20_POLY1305_SHA256);
-    }
+    let fastest = if has_aes_instructions() {
+        CipherSuite::TLS13_AES_128_GCM_SHA256
+    } else {
+        CipherSuite::TLS13_CHACHA20_POLY1305_SHA256
+    };
+    provider.cipher_suites.sort_by_key(|it| it.suite() != fastest);
     Arc::new(provider)
 }
 
