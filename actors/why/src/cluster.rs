@@ -7,6 +7,7 @@ use kactor_protocol::Timestamp;
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::code::Confidence;
 use crate::finding::{Finding, HealthVerdict};
 use crate::foreign_text::{mark, mark_value, unmark};
 use crate::object::title;
@@ -16,6 +17,7 @@ pub(crate) const LIMIT_REACHED: &str = "the limit of reads was reached";
 /// The most objects that are read from one list.
 pub(crate) const LIST_ITEMS_MAX: usize = 500;
 const FAILED_READS_MAX: usize = 5;
+const NOTES_MAX: usize = 5;
 
 /// Sends GET requests to the Kubernetes API with the user's credentials.
 #[async_trait::async_trait]
@@ -119,11 +121,26 @@ pub(crate) struct Cluster<'a> {
     failed_reads: Mutex<Vec<String>>,
     /// The first evidence that exists, but was refused or skipped.
     gap: Mutex<Option<String>>,
+    notes: Mutex<Vec<Finding>>,
 }
 
 impl<'a> Cluster<'a> {
     pub fn new(reader: &'a dyn ApiReader) -> Self {
-        Self { reader, failed_reads: Mutex::default(), gap: Mutex::default() }
+        let (failed_reads, gap, notes) = Default::default();
+        Self { reader, failed_reads, gap, notes }
+    }
+
+    /// Keeps a note about an object beside the answer, so that the rules can go on looking for harm.
+    pub fn add_note(&self, object: &Value, note: Finding) {
+        debug_assert_eq!(note.confidence, Confidence::Note);
+        let (note, mut notes) = (note.with_link(object, ""), self.notes.lock());
+        if notes.len() < NOTES_MAX && !notes.iter().any(|it| it.code == note.code) {
+            notes.push(note);
+        }
+    }
+
+    pub fn take_notes(&self) -> Vec<Finding> {
+        std::mem::take(&mut self.notes.lock())
     }
 
     pub fn now(&self) -> Option<Timestamp> {

@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use kactor_facts::PodFacts;
 use kactor_json::Value;
 use kactor_model::meta;
 use kactor_protocol::Timestamp;
@@ -130,6 +131,17 @@ impl Cluster<'_> {
         let subject = format!("the ports that listen in pod {name}");
         let response = self.fetch(&subject, "evidence/listeners?", namespace, name).await?;
         self.parse(&subject, &response["listeners"])
+    }
+
+    /// Returns what the pod's node has observed of it.
+    pub async fn facts(&self, pod: &Value) -> Option<PodFacts> {
+        if self.reader.is_simulated() {
+            return None;
+        }
+        let (namespace, name) = (meta::namespace(pod), meta::name(pod));
+        let subject = format!("the lookups, connections and resources of pod {name}");
+        let response = self.fetch(&subject, "evidence/facts?", namespace, name).await?;
+        self.parse(&subject, &response)
     }
 
     /// Returns the recent denied requests of a ServiceAccount, the newest first.

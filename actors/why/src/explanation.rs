@@ -10,6 +10,8 @@ use crate::foreign_text::{finish, unmark};
 pub struct Explanation {
     #[serde(flatten)]
     pub finding: Finding,
+    /// What may be intended, and so does not change the verdict.
+    pub notes: Vec<Finding>,
     /// The object's recent warnings that the cause does not already state.
     pub warnings: Vec<String>,
     /// The reads that failed, each with its error. The cause may lie in one of those objects.
@@ -22,6 +24,7 @@ impl Explanation {
         mut finding: Finding,
         mut warnings: Vec<String>,
     ) -> Self {
+        let notes = cluster.take_notes();
         let mut unreadable = cluster.into_failed_reads();
         let Finding { cause, fix, chain, evidence, .. } = &mut finding;
         finish(cause);
@@ -30,7 +33,7 @@ impl Explanation {
             link.object = unmark(&link.object);
             finish(&mut link.state);
         }
-        Self { finding, warnings, unreadable }
+        Self { finding, notes, warnings, unreadable }
     }
 
     /// Returns the lines to print. They contain text from objects, which the caller must escape.
@@ -46,6 +49,7 @@ impl Explanation {
             }
         }
         details.extend(evidence.iter().cloned());
+        details.extend(self.notes.iter().map(|it| format!("Note: {}", it.cause)));
         details.extend(self.warnings.iter().map(|it| format!("Recent warning: {it}")));
         details.extend(self.unreadable.iter().map(|it| format!("Not checked: {it}")));
         if !details.is_empty() {

@@ -3,6 +3,7 @@
 use kactor_json::Value;
 use serde::Serialize;
 
+use crate::code::{self, Code, Confidence};
 use crate::object;
 
 /// Ordered by how much attention the object needs.
@@ -19,6 +20,9 @@ pub enum HealthVerdict {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     pub verdict: HealthVerdict,
+    #[serde(flatten)]
+    pub code: Code,
+    pub confidence: Confidence,
     pub cause: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
@@ -36,13 +40,46 @@ pub struct ChainLink {
     pub state: String,
 }
 
-impl Finding {
-    fn new(verdict: HealthVerdict, cause: String) -> Self {
-        Self { verdict, cause, fix: None, chain: Vec::new(), evidence: Vec::new() }
+impl Code {
+    fn finding(self, verdict: HealthVerdict, confidence: Confidence, cause: String) -> Finding {
+        let (chain, evidence) = (Vec::new(), Vec::new());
+        Finding { verdict, code: self, confidence, cause, fix: None, chain, evidence }
     }
 
+    /// The objects or the node's facts show both the harm and its cause.
+    pub(crate) fn proved(self, cause: String) -> Finding {
+        self.finding(HealthVerdict::Problem, Confidence::Proved, cause)
+    }
+
+    /// The harm is shown, and this is its probable cause.
+    pub(crate) fn likely(self, cause: String) -> Finding {
+        self.finding(HealthVerdict::Problem, Confidence::Likely, cause)
+    }
+
+    /// No harm is shown, so what was seen may be intended.
+    pub(crate) fn note(self, cause: String) -> Finding {
+        self.finding(HealthVerdict::Unknown, Confidence::Note, cause)
+    }
+
+    /// Work is in progress.
+    pub(crate) fn waiting(self, cause: String) -> Finding {
+        self.finding(HealthVerdict::Waiting, Confidence::Proved, cause)
+    }
+
+    /// Something could not be read, or no rule explains what was seen.
+    pub(crate) fn unknown(self, cause: String) -> Finding {
+        self.finding(HealthVerdict::Unknown, Confidence::Likely, cause)
+    }
+}
+
+impl Finding {
+    fn new(verdict: HealthVerdict, cause: String) -> Self {
+        code::UNEXPLAINED.finding(verdict, Confidence::Likely, cause)
+    }
+
+    /// `cause` states what was checked.
     pub(crate) fn healthy(cause: String) -> Self {
-        Self::new(HealthVerdict::Healthy, cause)
+        code::HEALTHY.finding(HealthVerdict::Healthy, Confidence::Proved, cause)
     }
 
     pub(crate) fn unknown(cause: String) -> Self {

@@ -8,6 +8,7 @@ mod autoscalers;
 mod budgets;
 mod certificates;
 mod cluster;
+pub mod code;
 mod conditions;
 mod deletion;
 mod discovery;
@@ -42,6 +43,7 @@ mod volume_copies;
 mod workloads;
 
 pub use cluster::{ApiReadError, ApiReader};
+pub use code::{Code, Confidence};
 pub use discovery::discover_key;
 pub use explain::{explain, is_missing};
 pub use explanation::Explanation;
