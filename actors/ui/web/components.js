@@ -2,7 +2,7 @@
 
 import { Observable, useObservable } from './api.js';
 import { age, count } from './format.js';
-import { VERDICTS } from './health.js';
+import { verdictOf } from './health.js';
 import { kindNamed, objectLink } from './kinds.js';
 import { html, useEffect } from './libraries.js';
 
@@ -111,9 +111,14 @@ export function Reference({ to: { apiVersion, kind, namespace, name } }) {
   return html`<${Link} to=${to}><span class="muted">${kind} </span>${name}<//>`;
 }
 
-export function Verdict({ finding: { verdict, cause } }) {
-  return html`<span title=${cause}><${Badge} tone=${VERDICTS[verdict].tone}>${VERDICTS[verdict].label}<//></span>`;
+export function Verdict({ finding }) {
+  const { tone, label } = verdictOf(finding);
+  return html`<span title=${finding.cause}><${Badge} tone=${tone}>${label}<//></span>`;
 }
+
+/** A finding's title, and what a user needs to accept it or to weigh it. */
+export const FindingTitle = ({ title, code, confidence }) =>
+  html`<strong>${title}</strong> <span class="muted">${code}${confidence !== 'proved' && `, ${confidence}`}</span>`;
 
 /** The lines that a finding rests on, such as a container's last output. */
 export const Evidence = ({ lines }) =>

@@ -2,7 +2,7 @@
 
 import { Age, Badge, Empty, Failure, HealthGaps, Link, Prose, Reference, Verdict } from './components.js';
 import { count } from './format.js';
-import { VERDICTS, useHealth } from './health.js';
+import { useHealth, verdictOf } from './health.js';
 import { kinds, objectLink } from './kinds.js';
 import { html, useMemo, useState } from './libraries.js';
 
@@ -93,11 +93,11 @@ export function nameColumns(hasNamespace, column = {}) {
 /** The verdict of `why`, and the cause unless the object is healthy. */
 export const healthColumn = (health) => ({
   name: 'Health',
-  value: (row) => VERDICTS[health.findingOf(row).verdict].rank,
+  value: (row) => verdictOf(health.findingOf(row)).rank,
   render: (row) => {
     const finding = health.findingOf(row);
-    const { cause } = finding;
-    return html`<${Verdict} finding=${finding} />${cause && html`<div class="cause" title=${cause}><${Prose} text=${cause} /></div>`}`;
+    const { title, cause } = finding;
+    return html`<${Verdict} finding=${finding} />${cause && html`<div class="cause" title=${cause}><strong>${title}.</strong> <${Prose} text=${cause} /></div>`}`;
   },
 });
 
@@ -114,7 +114,7 @@ export function ObjectTable({ kind, namespace, collection, hasNamespace, extraCo
   const health = useHealth(collection.rows.length > 0 && kind.hasHealth && kind, namespace, collection.rows);
   // A new array makes the table sort again by the new verdicts, and lets the filter find them.
   const judgedRows = useMemo(() => !kind.hasHealth ? rows : rows.map((row) => {
-    return { ...row, text: `${row.text} ${VERDICTS[health.findingOf(row).verdict].label.toLowerCase()}` };
+    return { ...row, text: `${row.text} ${verdictOf(health.findingOf(row)).label.toLowerCase()}` };
   }), [rows, health]);
   if (error && collection.rows.length === 0) return html`<${Failure} error=${error} />`;
   if (!isLoaded && collection.rows.length === 0) return html`<${Empty}>Loading…<//>`;

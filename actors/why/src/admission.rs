@@ -4,6 +4,7 @@ use kactor_json::Value;
 use kactor_model::{Quantity, json, meta};
 
 use crate::cluster::{ApiResourceType, Cluster};
+use crate::code;
 use crate::finding::Finding;
 use crate::near_miss::closest;
 use crate::object::{join_truncated, shell_word, title};
@@ -87,7 +88,9 @@ pub(crate) async fn explain_rejection(
                 );
             }
         }
-        return Finding::problem(cause, fix)
+        return code::QUOTA_EXCEEDED
+            .proved(cause)
+            .with_fix(fix)
             .with_path_link(format!("resourcequota/{namespace}/{quota}"), "exceeded");
     }
     if let Some(quota) = text_between(error, "failed quota: ", ":") {
@@ -97,7 +100,7 @@ pub(crate) async fn explain_rejection(
             "ResourceQuota {quota} requires {needed}. Set that under resources on each container that the error \
              names (it may be under initContainers), or create a LimitRange with defaults."
         );
-        return Finding::problem(cause, fix).with_path_link(
+        return code::QUOTA_NEEDS_RESOURCES.proved(cause).with_fix(fix).with_path_link(
             format!("resourcequota/{namespace}/{quota}"),
             "needs requests and limits",
         );
@@ -114,7 +117,9 @@ pub(crate) async fn explain_rejection(
             "In the pod's spec, {changes}. If the pod needs these rights, lower the label \
              pod-security.kubernetes.io/enforce of the namespace {namespace}."
         );
-        return Finding::problem(cause, fix)
+        return code::POD_SECURITY
+            .proved(cause)
+            .with_fix(fix)
             .with_path_link(format!("namespace/{namespace}"), "enforces Pod Security");
     }
     if error.contains(" usage per ") || error.contains(" ratio per ") {
@@ -123,7 +128,7 @@ pub(crate) async fn explain_rejection(
         let fix = format!(
             "Set the requests and limits within those bounds, or change the LimitRange {names} of the namespace {namespace}."
         );
-        let finding = Finding::problem(cause, fix);
+        let finding = code::LIMIT_RANGE.proved(cause).with_fix(fix);
         return ranges
             .iter()
             .take(1)
@@ -138,11 +143,10 @@ pub(crate) async fn explain_rejection(
                 "{cause} A container without a limit gets the default of {}.",
                 title(range)
             );
-            return Finding::problem(
-                cause,
-                "Set a limit that is at least the request, or lower the request.",
-            )
-            .with_link(range, "sets a default limit");
+            return code::LIMIT_RANGE
+                .proved(cause)
+                .with_fix("Set a limit that is at least the request, or lower the request.")
+                .with_link(range, "sets a default limit");
         }
     }
     for (start, kind, version, field) in MISSING {
@@ -156,7 +160,7 @@ pub(crate) async fn explain_rejection(
         let existing =
             cluster.list(ApiResourceType::new(version, &plural), scope).await.unwrap_or_default();
         if existing.iter().any(|it| meta::name(it) == name) {
-            return Finding::waiting(format!(
+            return code::IN_PROGRESS.waiting(format!(
                 "{kind} {name} was missing at the last attempt, but exists now. A controller retries after a delay."
             ));
         }
@@ -177,15 +181,18 @@ pub(crate) async fn explain_rejection(
             }
             None => format!("Create the {kind}{create}, or correct or remove {field}."),
         };
-        return Finding::problem(
-            format!("{kind} {name}, which {field} names, does not exist."),
-            fix,
-        )
-        .with_evidence(cause);
+        return code::NOT_FOUND
+            .proved(format!("{kind} {name}, which {field} names, does not exist."))
+            .with_fix(fix)
+            .with_evidence(cause)
+            .with_path_link(
+                [&kind.to_lowercase(), scope, name].join("/").replace("//", "/"),
+                "does not exist",
+            );
     }
     match FIXES.iter().find(|(part, _)| error.contains(part)) {
-        Some((_, fix)) => Finding::problem(cause, *fix),
-        None => Finding::problem_without_fix(cause),
+        Some((_, fix)) => code::REJECTED.proved(cause).with_fix(*fix),
+        None => code::REJECTED.proved(cause),
     }
 }
 
@@ -241,26 +248,22 @@ async fn explain_webhook(cluster: &Cluster<'_>, name: &str, error: &str) -> Find
                     )),
                     ..finding
                 },
-                None => Finding::problem(
-                    format!("{blocked}: {detail}."),
-                    match detail.contains("certificate") {
+                None => code::WEBHOOK_DOWN.proved(format!("{blocked}: {detail}.")).with_fix(match detail.contains("certificate") {
                         true => format!(
                             "Set clientConfig.caBundle to the CA that signed the server's certificate, which must be valid for the webhook's host name. {removal}"
                         ),
                         false => format!(
                             "Check that the webhook's server runs, and serves HTTPS at the address in clientConfig. {removal}"
                         ),
-                    },
-                ),
+                    }),
             };
             return finding
                 .with_link(configuration, format!("its webhook {name} cannot be called"));
         }
     }
-    Finding::problem(
-        format!("{blocked}: {detail}."),
-        "Repair the webhook, or delete its configuration.",
-    )
+    code::WEBHOOK_DOWN
+        .proved(format!("{blocked}: {detail}."))
+        .with_fix("Repair the webhook, or delete its configuration.")
 }
 
 async fn explain_webhook_service(cluster: &Cluster<'_>, webhook: &Value) -> Option<Finding> {
@@ -296,7 +299,7 @@ pub(crate) async fn explain_configuration(cluster: &Cluster<'_>, configuration: 
                 .with_link(configuration, "cannot be called");
         }
     }
-    Finding::unknown(format!(
+    code::NOT_CHECKED.unknown(format!(
         "No problem was found with the Services of {}. Its webhooks were not called.",
         title(configuration)
     ))
@@ -313,9 +316,8 @@ pub(crate) fn explain_quota(quota: &Value) -> Finding {
         .collect();
     match exhausted.is_empty() {
         true => Finding::healthy(format!("{} is not exhausted.", title(quota))),
-        false => Finding::problem(
-            format!("{} is exhausted for {}.", title(quota), join_truncated(exhausted)),
-            "Raise the quota, or delete objects in the namespace.",
-        ),
+        false => code::QUOTA_FULL
+            .note(format!("{} is exhausted for {}.", title(quota), join_truncated(exhausted)))
+            .with_fix("Raise the quota, or delete objects in the namespace."),
     }
 }

@@ -1,13 +1,19 @@
 //! Explains why a HorizontalPodAutoscaler does not scale, from its conditions and its target.
 
+use std::time::Duration;
+
 use kactor_json::Value;
 use kactor_model::{json, meta};
 
 use crate::cluster::{ApiResourceType, Cluster};
+use crate::code;
 use crate::finding::Finding;
 use crate::near_miss::closest;
 use crate::object::{condition, join_truncated, message, shell_word, title};
 use crate::workloads::{self, count};
+
+/// A new pod has no metrics at first.
+const METRICS_WAIT_MAX: Duration = Duration::from_secs(180);
 
 pub(crate) async fn explain(cluster: &Cluster<'_>, autoscaler: &Value) -> Finding {
     let (this, namespace) = (title(autoscaler), meta::namespace(autoscaler));
@@ -50,7 +56,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, autoscaler: &Value) -> Findin
                 "Correct spec.scaleTargetRef; the target must be in the namespace {namespace}."
             ),
         };
-        return Finding::problem(cause, fix);
+        return code::AUTOSCALER_TARGET.proved(cause).with_fix(fix);
     }
     if let Some(it) = condition(autoscaler, "ScalingActive", "False") {
         let text = message(it);
@@ -90,7 +96,17 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, autoscaler: &Value) -> Findin
                     .to_owned()
             }
         };
-        return Finding::problem(cause, fix);
+        let since = json::time(it, "lastTransitionTime").and_then(|it| cluster.age(it));
+        let finding = match json::text(it, "reason") {
+            "ScalingDisabled" => code::SCALED_TO_ZERO.note(cause),
+            "FailedGetResourceMetric"
+                if missing.is_none() && since.is_some_and(|it| it < METRICS_WAIT_MAX) =>
+            {
+                code::IN_PROGRESS.waiting(cause)
+            }
+            _ => code::AUTOSCALER_METRICS.proved(cause),
+        };
+        return finding.with_fix(fix);
     }
     if let Some(finding) = explain_missing_request(cluster, autoscaler, target, &argument).await {
         return finding;
@@ -107,33 +123,29 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, autoscaler: &Value) -> Findin
         return finding.with_link(autoscaler, format!("asks for {desired} replicas"));
     }
     if min == max && max > 0 {
-        return Finding::problem(
-            format!(
+        return code::AUTOSCALER_AT_LIMIT
+            .note(format!(
                 "{this} cannot scale, because minReplicas and maxReplicas are both {max}.{usage}"
-            ),
-            "Raise spec.maxReplicas, unless a fixed number is intended.",
-        );
+            ))
+            .with_fix("Raise spec.maxReplicas, unless a fixed number is intended.");
     }
     if limit == "TooManyReplicas" {
         let cause = format!(
             "{this} is at its limit: the metrics ask for more than its maxReplicas of {max}.{usage}"
         );
-        return Finding::problem(
-            cause,
-            "Raise spec.maxReplicas, or the pods' requests if they are far below what a pod normally uses.",
-        );
+        return code::AUTOSCALER_AT_LIMIT.note(cause).with_fix("Raise spec.maxReplicas, or the pods' requests if they are far below what a pod normally uses.");
     }
     match condition(autoscaler, "AbleToScale", "True") {
         Some(it) if json::text(it, "reason").ends_with("Stabilized") => {
-            Finding::waiting(format!("{this} keeps {desired} replicas during its stabilization window: {}.{usage}", message(it)))
+            code::IN_PROGRESS.waiting(format!("{this} keeps {desired} replicas during its stabilization window: {}.{usage}", message(it)))
                 .with_fix("To follow the metrics sooner, lower stabilizationWindowSeconds in spec.behavior; for scaleDown it is 300 by default.")
         }
-        Some(it) if limit.starts_with("Scale") => Finding::waiting(format!(
+        Some(it) if limit.starts_with("Scale") => code::IN_PROGRESS.waiting(format!(
             "{this} asks for {desired} replicas, because the policies of spec.behavior limit the change ({limit}): {}.{usage}",
             message(it)
         )),
         Some(_) => Finding::healthy(format!("{this} is active and sets the replicas to {desired} (minReplicas {min}, maxReplicas {max}).{usage}")),
-        None => Finding::waiting(format!("{this} has not been evaluated yet.")),
+        None => code::IN_PROGRESS.waiting(format!("{this} has not been evaluated yet.")),
     }
 }
 
@@ -159,10 +171,7 @@ async fn explain_missing_request(
         let lacks = |it: &&Value| it["resources"]["requests"][resource].is_null() && it["resources"]["limits"][resource].is_null();
         let container = json::text(json::list(pod, "spec.containers").iter().find(lacks)?, "name");
         let amount = if resource == "cpu" { "cpu=100m" } else { "memory=128Mi" };
-        Some(Finding::problem(
-            format!("{} cannot compute a utilization, because container {container} of {} has no request for {resource}.", title(autoscaler), title(target)),
-            format!("Set a request, for example: `kubectl set resources {argument} -c {} --requests={amount}`.", shell_word(container)),
-        ))
+        Some(code::AUTOSCALER_METRICS.proved(format!("{} cannot compute a utilization, because container {container} of {} has no request for {resource}.", title(autoscaler), title(target))).with_fix(format!("Set a request, for example: `kubectl set resources {argument} -c {} --requests={amount}`.", shell_word(container))))
     })
 }
 

@@ -5,6 +5,7 @@ use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 
 use crate::cluster::{ApiResourceType, Cluster};
+use crate::code;
 use crate::finding::Finding;
 use crate::object::{message, title};
 
@@ -66,19 +67,16 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, object: &Value) -> Option<Fin
             "CertificateIssued" => {}
             "CertificateOrdered" if !is_missing => {}
             "CertificateOrdered" => {
-                waiting = Some(Finding::waiting(format!(
+                waiting = Some(code::IN_PROGRESS.waiting(format!(
                     "{subject} waits for the CA to issue the certificate for Secret {name}."
                 )));
             }
-            "CertificateDelayed" => waiting = Some(Finding::waiting(cause)),
+            "CertificateDelayed" => waiting = Some(code::IN_PROGRESS.waiting(cause)),
             "CertificateFailed" => {
-                return Some(Finding::problem(
-                    cause,
-                    "If the CA could not validate a name, point it at the cluster and open port 80. kactor retries \
-                     by itself; to retry now, remove the annotation that asks for the certificate and add it again.",
-                ));
+                return Some(code::CERTIFICATE_ORDER.proved(cause).with_fix("If the CA could not validate a name, point it at the cluster and open port 80. kactor retries \
+                     by itself; to retry now, remove the annotation that asks for the certificate and add it again."));
             }
-            _ => return Some(Finding::problem_without_fix(cause)),
+            _ => return Some(code::CERTIFICATE_ORDER.proved(cause)),
         }
     }
     waiting

@@ -7,10 +7,10 @@ use kactor_protocol::Timestamp;
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::code::Confidence;
+use crate::code;
 use crate::finding::{Finding, HealthVerdict};
 use crate::foreign_text::{mark, mark_value, unmark};
-use crate::object::title;
+use crate::object::{path, title};
 
 /// The error of a read that was not sent.
 pub(crate) const LIMIT_REACHED: &str = "the limit of reads was reached";
@@ -132,8 +132,10 @@ impl<'a> Cluster<'a> {
 
     /// Keeps a note about an object beside the answer, so that the rules can go on looking for harm.
     pub fn add_note(&self, object: &Value, note: Finding) {
-        debug_assert_eq!(note.confidence, Confidence::Note);
-        let (note, mut notes) = (note.with_link(object, ""), self.notes.lock());
+        debug_assert!(note.is_note(), "{note:?}");
+        let is_linked = note.chain.first().is_some_and(|it| it.object == path(object));
+        let note = if is_linked { note } else { note.with_link(object, "has a note") };
+        let mut notes = self.notes.lock();
         if notes.len() < NOTES_MAX && !notes.iter().any(|it| it.code == note.code) {
             notes.push(note);
         }
@@ -159,21 +161,6 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// A user who was refused the output cannot follow a fix that says to read it.
-    pub fn note_forbidden_logs(&self, mut finding: Finding) -> Finding {
-        let is_refused = self
-            .failed_reads
-            .lock()
-            .iter()
-            .any(|it| it.starts_with("the output") && it.contains("is forbidden"));
-        if let Some(fix) =
-            finding.fix.as_mut().filter(|it| is_refused && it.contains("`kubectl logs"))
-        {
-            fix.push_str(" You may not read logs: ask for the permission to get pods/log, or ask someone who has it.");
-        }
-        finding
-    }
-
     /// Notes evidence that exists, but was refused or skipped.
     pub fn add_gap(&self, subject: &str) {
         self.gap.lock().get_or_insert_with(|| subject.to_owned());
@@ -193,7 +180,12 @@ impl<'a> Cluster<'a> {
         let cause = format!("{} {state}, but {gap} {verb} not checked.", title(object));
         let mut evidence = vec![finding.cause];
         evidence.extend(finding.evidence);
-        Finding { verdict: HealthVerdict::Unknown, cause, evidence, ..finding }
+        Finding {
+            evidence,
+            chain: finding.chain,
+            fix: finding.fix,
+            ..code::UNREADABLE.unknown(cause)
+        }
     }
 
     pub async fn read(&self, path: &str) -> Lookup {
@@ -253,11 +245,12 @@ impl<'a> Cluster<'a> {
     ) -> Option<Vec<Value>> {
         let path = format!("{}?limit={LIST_ITEMS_MAX}{query}", resource.path(namespace));
         let mut list = self.read(&path).await.found()?;
-        // The items of a built-in kind's list do not state their kind.
+        // The items of a built-in kind's list state neither their kind nor their version.
         let kind = meta::kind(&list).strip_suffix("List").unwrap_or_default().to_owned();
         let mut items = list.get_mut("items")?.as_array_mut().map(std::mem::take)?;
         for item in &mut items {
             json::default_if_empty(item, "kind", kind.as_str());
+            json::default_if_empty(item, "apiVersion", resource.api_version);
         }
         Some(items)
     }

@@ -3,6 +3,7 @@
 use kactor_json::Value;
 use kactor_model::{json, meta};
 
+use crate::code;
 use crate::finding::Finding;
 use crate::object::{condition, join_truncated, kubectl_name, message, title};
 
@@ -67,10 +68,11 @@ pub(crate) fn explain(object: &Value) -> Finding {
     if let Some(observed) = json::integer(object, "status.observedGeneration")
         && observed < meta::generation(object)
     {
-        return Finding::waiting(format!(
-            "The controller of {object_title} has not processed its latest change."
-        ))
-        .with_fix("If this persists, check that the controller is running, and read its log.");
+        return code::IN_PROGRESS
+            .waiting(format!(
+                "The controller of {object_title} has not processed its latest change."
+            ))
+            .with_fix("If this persists, check that the controller is running, and read its log.");
     }
     let status = &object["status"];
     let state = STATE_FIELDS.iter().find_map(|it| json::opt_text(status, it));
@@ -87,10 +89,13 @@ pub(crate) fn explain(object: &Value) -> Finding {
     };
     let link = state.unwrap_or("reports an error");
     if !is_in(&GOOD_STATES) && state.into_iter().chain(text).any(has_error) {
-        return Finding::problem(summary, REPORTED_FIX).with_link(object, link);
+        return code::REPORTS_FAILURE
+            .likely(summary)
+            .with_fix(REPORTED_FIX)
+            .with_link(object, link);
     }
     if is_in(&WAITING_STATES) {
-        return Finding::waiting(summary).with_link(object, link);
+        return code::IN_PROGRESS.waiting(summary).with_link(object, link);
     }
     let conditions = json::list(object, "status.conditions");
     let states = conditions
@@ -102,8 +107,11 @@ pub(crate) fn explain(object: &Value) -> Finding {
             join_truncated(states)
         ));
     }
-    let finding =
-        if is_in(&GOOD_STATES) { Finding::healthy(summary) } else { Finding::unknown(summary) };
+    let finding = if is_in(&GOOD_STATES) {
+        Finding::healthy(summary)
+    } else {
+        code::NOT_CHECKED.unknown(summary)
+    };
     let evidence =
         states.zip(conditions).map(|(state, it)| format!("Condition {state}: {}", message(it)));
     evidence.take(CONDITIONS_MAX).fold(finding, Finding::with_evidence)
@@ -129,7 +137,9 @@ pub(crate) fn explain_failed_condition(object: &Value) -> Option<Finding> {
             let reason = json::opt_text(it, "reason").map(|it| format!(" ({it})"));
             let state = format!("{name}={status}{}", reason.unwrap_or_default());
             let cause = format!("{} reports {state}: {}.", title(object), message(it));
-            return Some(Finding::problem(cause, REPORTED_FIX).with_link(object, state));
+            return Some(
+                code::REPORTS_FAILURE.proved(cause).with_fix(REPORTED_FIX).with_link(object, state),
+            );
         }
     }
     None
@@ -150,5 +160,5 @@ pub(crate) fn explain_finalizer(object: &Value) -> Finding {
         meta::kind(object).to_lowercase(),
         kubectl_name(object)
     );
-    Finding::problem(cause, fix).with_link(object, "Terminating; has a finalizer")
+    code::FINALIZER.proved(cause).with_fix(fix).with_link(object, "Terminating; has a finalizer")
 }

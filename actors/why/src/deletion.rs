@@ -4,24 +4,24 @@ use kactor_json::Value;
 use kactor_model::{json, meta};
 
 use crate::cluster::{ApiResourceType, Cluster};
+use crate::code;
 use crate::finding::Finding;
-use crate::object::{condition, join_truncated, kubectl_name, message, title};
+use crate::object::{
+    condition, group_of, is_custom_group, join_truncated, kubectl_name, message, title,
+};
 use crate::workloads::is_owned_by;
 use crate::{conditions, owned, pod, service, storage};
 
 pub(crate) async fn explain(cluster: &Cluster<'_>, object: &Value) -> Finding {
     let subject = title(object);
     let finding = match meta::finalizers(object).first().copied() {
-        None => Finding::waiting(format!("{subject} is being deleted.")),
+        None => code::DELETING.waiting(format!("{subject} is being deleted.")),
         Some("kubernetes.io/pvc-protection") => explain_claim_in_use(cluster, object).await,
-        Some("kubernetes.io/pv-protection") => Finding::problem(
-            format!(
+        Some("kubernetes.io/pv-protection") => code::DELETION_BLOCKED.proved(format!(
                 "{subject} is not deleted while the claim {} is bound to it.",
                 json::text(object, "spec.claimRef.name")
-            ),
-            "If its data is still needed, first set the volume's persistentVolumeReclaimPolicy to Retain. Then delete \
-             that claim.",
-        ),
+            )).with_fix("If its data is still needed, first set the volume's persistentVolumeReclaimPolicy to Retain. Then delete \
+             that claim."),
         Some("foregroundDeletion") => explain_dependents(cluster, object).await,
         Some("customresourcecleanup.apiextensions.k8s.io") => {
             explain_definition(cluster, object).await
@@ -34,7 +34,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, object: &Value) -> Finding {
 /// Follows a foreground deletion down to the object that holds it up.
 async fn explain_dependents(cluster: &Cluster<'_>, object: &Value) -> Finding {
     const DEPTH_MAX: usize = 5;
-    let group = meta::api_version(object).split('/').next().filter(|it| owned::is_custom_group(it));
+    let group = Some(group_of(object)).filter(|it| is_custom_group(it));
     let objects = owned::list_dependents(cluster, meta::namespace(object), group).await;
     let mut owner = object;
     for _ in 0..DEPTH_MAX {
@@ -54,10 +54,8 @@ async fn explain_dependents(cluster: &Cluster<'_>, object: &Value) -> Finding {
         }
         owner = child;
     }
-    Finding::waiting(format!(
-        "{} is deleted once the objects that it owns are gone.",
-        title(object)
-    ))
+    code::DELETING
+        .waiting(format!("{} is deleted once the objects that it owns are gone.", title(object)))
 }
 
 async fn explain_definition(cluster: &Cluster<'_>, definition: &Value) -> Finding {
@@ -72,11 +70,15 @@ async fn explain_definition(cluster: &Cluster<'_>, definition: &Value) -> Findin
     let objects = cluster.list(resource, "").await.unwrap_or_default();
     match objects.iter().find(|it| meta::is_terminating(it) && !meta::finalizers(it).is_empty()) {
         Some(object) => conditions::explain_finalizer(object),
-        None => Finding::waiting(format!(
-            "{} is deleted once all of its custom resources are gone.",
-            title(definition)
-        ))
-        .with_fix(format!("See what is left with `kubectl get {} -A`.", meta::name(definition))),
+        None => code::DELETING
+            .waiting(format!(
+                "{} is deleted once all of its custom resources are gone.",
+                title(definition)
+            ))
+            .with_fix(format!(
+                "See what is left with `kubectl get {} -A`.",
+                meta::name(definition)
+            )),
     }
 }
 
@@ -86,19 +88,16 @@ async fn explain_claim_in_use(cluster: &Cluster<'_>, claim: &Value) -> Finding {
     let uses_claim = |it: &&Value| pod::claim_names(it).iter().any(|it| it == meta::name(claim));
     let users: Vec<&str> = pods.iter().filter(uses_claim).map(meta::name).collect();
     match users.is_empty() {
-        true => Finding::waiting(format!("{} is deleted once no pod uses it.", title(claim))),
-        false => Finding::problem(
-            format!(
+        true => code::DELETING.waiting(format!("{} is deleted once no pod uses it.", title(claim))),
+        false => code::DELETION_BLOCKED.proved(format!(
                 "{} is not deleted while these pods use it: {}.",
                 title(claim),
                 join_truncated(users)
-            ),
-            format!(
+            )).with_fix(format!(
                 "{} To finish the deletion, which can delete the data, delete those pods or scale their workload to \
                  zero.",
                 storage::undo_advice(claim)
-            ),
-        ),
+            )),
     }
 }
 
@@ -134,10 +133,8 @@ async fn find_namespace_obstacle(cluster: &Cluster<'_>, namespace: &Value) -> Fi
                 );
                 finding.with_fix(fix.trim_start())
             }
-            None => Finding::problem_without_fix(format!(
-                "{subject} cannot be emptied: {}.",
-                message(failure)
-            )),
+            None => code::DELETION_BLOCKED
+                .proved(format!("{subject} cannot be emptied: {}.", message(failure))),
         };
         return finding.with_link(namespace, "Terminating; an API cannot list its objects");
     }
@@ -145,13 +142,14 @@ async fn find_namespace_obstacle(cluster: &Cluster<'_>, namespace: &Value) -> Fi
         let finding = match first_remaining(cluster, namespace, message(remaining)).await {
             Some(object) if meta::kind(&object) == "Pod" => pod::explain(cluster, &object).await,
             Some(object) if meta::is_terminating(&object) => explain(cluster, &object).await,
-            _ => Finding::waiting(format!("{subject} is being emptied. {}.", message(remaining))),
+            _ => code::DELETING
+                .waiting(format!("{subject} is being emptied. {}.", message(remaining))),
         };
         return finding.with_link(namespace, "Terminating until its objects are gone");
     }
     match condition(namespace, "NamespaceDeletionContentFailure", "True") {
         Some(it) => {
-            Finding::problem_without_fix(format!("{subject} cannot be emptied: {}.", message(it)))
+            code::DELETION_BLOCKED.proved(format!("{subject} cannot be emptied: {}.", message(it)))
         }
         None => explain(cluster, namespace).await,
     }

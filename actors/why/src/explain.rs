@@ -6,16 +6,18 @@ use kactor_json::Value;
 use kactor_model::{json, meta};
 
 use crate::cluster::{ApiReader, ApiResourceType, Cluster, Lookup};
+use crate::code;
 use crate::explanation::Explanation;
 use crate::finding::Finding;
 use crate::foreign_text::mark;
 use crate::ingress::gateways;
 use crate::near_miss::closest;
 use crate::network_policy::review;
-use crate::object::{ObjectRef, message};
+use crate::object::{ObjectRef, is_custom_group, message};
 use crate::{
-    admission, autoscalers, budgets, certificates, conditions, deletion, history, ingress, jobs,
-    node, owned, pod, proxy_errors, rbac, service, storage, volume_copies, workloads,
+    admission, autoscalers, budgets, certificates, conditions, controllers, deletion, history,
+    ingress, intent, jobs, node, owned, pod, proxy_errors, rbac, service, storage, volume_copies,
+    workloads,
 };
 
 const WARNINGS_MAX: usize = 3;
@@ -41,28 +43,28 @@ async fn read_and_explain(
     let (target, rejection) =
         (&ObjectRef { name: mark(&target.name), ..target.clone() }, rejection.map(mark));
     let rejection = rejection.as_deref();
-    let (finding, warnings) = match find(&cluster, target).await {
+    let (mut notes, mut recent) = (Vec::new(), Vec::new());
+    let finding = match find(&cluster, target).await {
         Lookup::Found(object) => {
-            let finding = explain_object(&cluster, target, &object).await;
+            let mut finding = explain_object(&cluster, target, &object).await;
             // A workload that was paused, suspended or scaled to zero is no problem, but who did it matters.
             let is_stopped =
                 finding.fix.is_some() && matches!(target.group.as_str(), "apps" | "batch");
-            let finding = match finding.is_problem() || is_stopped {
-                true => history::add_last_change(&cluster, target, finding).await,
-                false => finding,
-            };
+            if finding.is_problem() || is_stopped || finding.is_note() {
+                finding = history::add_last_change(&cluster, target, finding).await;
+            }
             // Once the cause and its fix are known, the Events would only repeat them.
-            let mut warnings = match finding.is_problem() && finding.fix.is_some() {
-                true => Vec::new(),
-                false => warnings(&cluster, &object, &finding).await,
-            };
-            warnings.extend(rejection.map(|it| format!("the last write was rejected: {it}")));
-            (cluster.qualify(&object, cluster.note_forbidden_logs(finding)), warnings)
+            if !finding.is_problem() || finding.fix.is_none() {
+                recent = warnings(&cluster, &object, &finding).await;
+            }
+            recent.extend(rejection.map(|it| format!("the last write was rejected: {it}")));
+            (finding, notes) = intent::apply(&cluster, &object, finding).await;
+            cluster.qualify(&object, finding)
         }
-        Lookup::Missing => (explain_missing(&cluster, target, rejection).await, Vec::new()),
-        Lookup::Unreadable => (Finding::unknown(format!("Failed to read {target}.")), Vec::new()),
+        Lookup::Missing => explain_missing(&cluster, target, rejection).await,
+        Lookup::Unreadable => code::UNREADABLE.unknown(format!("Failed to read {target}.")),
     };
-    Explanation::new(cluster, finding, warnings)
+    Explanation::new(cluster, finding, notes, recent)
 }
 
 /// Whether the API says that the object does not exist. A failed read is no such answer.
@@ -127,9 +129,12 @@ pub(crate) async fn explain_object(
             if let Some(finding) = gateways::explain_class(cluster, object).await {
                 return finding;
             }
-            certificates::explain(cluster, object)
-                .await
-                .unwrap_or_else(|| conditions::explain(object))
+            let finding = certificates::explain(cluster, object).await;
+            let finding = finding.unwrap_or_else(|| conditions::explain(object));
+            match controllers::is_foreign_gateway(cluster, object).await {
+                true => controllers::confirm(cluster, object, finding).await,
+                false => finding,
+            }
         }
         ("apiregistration.k8s.io", "apiservices") => {
             service::explain_api_service(cluster, object).await
@@ -146,7 +151,7 @@ pub(crate) async fn explain_object(
         ("", "configmaps" | "secrets") => history::explain_stale_users(cluster, object)
             .await
             .unwrap_or_else(|| conditions::explain(object)),
-        (group, _) if owned::is_custom_group(group) => owned::explain(cluster, object, group).await,
+        (group, _) if is_custom_group(group) => owned::explain(cluster, object, group).await,
         _ => conditions::explain(object),
     }
 }
@@ -160,10 +165,11 @@ async fn explain_missing(
     if !namespace.is_empty()
         && cluster.get(ApiResourceType::NAMESPACES, "", namespace).await.is_missing()
     {
-        let finding = Finding::problem(
-            format!("Namespace {namespace} does not exist, so {target} does not exist either."),
-            "Check the name with `kubectl get namespaces`, or create the namespace.",
-        );
+        let finding = code::NOT_FOUND
+            .proved(format!(
+                "Namespace {namespace} does not exist, so {target} does not exist either."
+            ))
+            .with_fix("Check the name with `kubectl get namespaces`, or create the namespace.");
         let namespace = ObjectRef::from_key(&format!("//namespaces//{namespace}"));
         return history::with_deletion(cluster, &namespace, &finding).await.unwrap_or(finding);
     }
@@ -175,10 +181,9 @@ async fn explain_missing(
                 .with_path_link(target.to_string(), "its creation was rejected")
         }
         None => {
-            let finding = Finding::problem(
-                format!("{target} does not exist."),
-                "Check its name and namespace.",
-            );
+            let finding = code::NOT_FOUND
+                .proved(format!("{target} does not exist."))
+                .with_fix("Check its name and namespace.");
             match history::with_deletion(cluster, target, &finding).await {
                 Some(finding) => finding,
                 None => match find_near_miss(cluster, target).await {

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::cluster::Cluster;
 use crate::finding::Finding;
-use crate::foreign_text::{finish, unmark};
+use crate::foreign_text::finish;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Explanation {
@@ -22,17 +22,12 @@ impl Explanation {
     pub(crate) fn new(
         cluster: Cluster<'_>,
         mut finding: Finding,
+        mut notes: Vec<Finding>,
         mut warnings: Vec<String>,
     ) -> Self {
-        let notes = cluster.take_notes();
         let mut unreadable = cluster.into_failed_reads();
-        let Finding { cause, fix, chain, evidence, .. } = &mut finding;
-        finish(cause);
-        fix.iter_mut().chain(evidence).chain(&mut warnings).chain(&mut unreadable).for_each(finish);
-        for link in chain {
-            link.object = unmark(&link.object);
-            finish(&mut link.state);
-        }
+        notes.iter_mut().chain([&mut finding]).for_each(Finding::finish);
+        warnings.iter_mut().chain(&mut unreadable).for_each(finish);
         Self { finding, notes, warnings, unreadable }
     }
 
@@ -42,6 +37,9 @@ impl Explanation {
         let mut lines = vec![cause.clone()];
         lines.extend(fix.iter().map(|it| format!("Fix: {it}")));
         let mut details = Vec::new();
+        if self.finding.is_problem() || self.finding.is_note() {
+            details.push(self.finding.headline());
+        }
         if chain.len() > 1 {
             for (index, link) in chain.iter().enumerate() {
                 let arrow = if index == 0 { "  " } else { "→ " };
@@ -49,7 +47,10 @@ impl Explanation {
             }
         }
         details.extend(evidence.iter().cloned());
-        details.extend(self.notes.iter().map(|it| format!("Note: {}", it.cause)));
+        for note in self.notes.iter().filter(|it| !it.accepted) {
+            details.extend([note.headline(), format!("  {}", note.cause)]);
+            details.extend(note.fix.iter().map(|it| format!("  Fix: {it}")));
+        }
         details.extend(self.warnings.iter().map(|it| format!("Recent warning: {it}")));
         details.extend(self.unreadable.iter().map(|it| format!("Not checked: {it}")));
         if !details.is_empty() {

@@ -4,13 +4,14 @@ use kactor_json::Value;
 use serde::Serialize;
 
 use crate::code::{self, Code, Confidence};
-use crate::object;
+use crate::{foreign_text, object};
 
 /// Ordered by how much attention the object needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum HealthVerdict {
     Healthy,
-    /// The objects that are needed for a diagnosis could not be read, or no rule explains what was seen.
+    /// The objects that are needed for a diagnosis could not be read, no rule explains what was seen, or the
+    /// finding is a note.
     Unknown,
     /// Work is in progress, or was suspended on purpose.
     Waiting,
@@ -31,6 +32,9 @@ pub struct Finding {
     /// The facts that were seen, such as a container's last output. Each is printed as a line.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub evidence: Vec<String>,
+    /// Whether an annotation has made it a note.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accepted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -38,12 +42,25 @@ pub struct ChainLink {
     /// Such as `pod/default/web`.
     pub object: String,
     pub state: String,
+    /// `Null` if the object was not read, or does not exist.
+    #[serde(skip)]
+    pub(crate) body: Value,
 }
 
 impl Code {
     fn finding(self, verdict: HealthVerdict, confidence: Confidence, cause: String) -> Finding {
-        let (chain, evidence) = (Vec::new(), Vec::new());
-        Finding { verdict, code: self, confidence, cause, fix: None, chain, evidence }
+        let (fix, chain, evidence, accepted) = Default::default();
+        Finding { verdict, code: self, confidence, cause, fix, chain, evidence, accepted }
+    }
+
+    /// Such as `Problem (likely): The selector misses its pods [selector-mismatch]`.
+    pub(crate) fn headline(self, verdict: HealthVerdict, confidence: Confidence) -> String {
+        let label = match (verdict, confidence) {
+            (_, Confidence::Note) => "Note".to_owned(),
+            (HealthVerdict::Problem, Confidence::Likely) => "Problem (likely)".to_owned(),
+            (verdict, _) => format!("{verdict:?}"),
+        };
+        format!("{label}: {} [{}]", self.title, self.name)
     }
 
     /// The objects or the node's facts show both the harm and its cause.
@@ -110,15 +127,46 @@ impl Finding {
 
     /// Adds an object to the front of the chain.
     pub(crate) fn with_link(self, object: &Value, state: impl Into<String>) -> Self {
-        self.with_path_link(object::path(object), state)
+        let mut finding = self.with_path_link(object::path(object), state);
+        finding.chain[0].body = object.clone();
+        finding
     }
 
     pub(crate) fn with_path_link(mut self, object: String, state: impl Into<String>) -> Self {
-        self.chain.insert(0, ChainLink { object, state: state.into() });
+        self.chain.insert(0, ChainLink { object, state: state.into(), body: Value::Null });
         self
+    }
+
+    /// For a defect that nobody is known to suffer from.
+    pub(crate) fn into_note(self) -> Self {
+        Self { verdict: HealthVerdict::Unknown, confidence: Confidence::Note, ..self }
+    }
+
+    /// For a finding whose harm is shown elsewhere. A guess then becomes the likely cause.
+    pub(crate) fn into_problem(self) -> Self {
+        let confidence = self.confidence.max(Confidence::Likely);
+        Self { verdict: HealthVerdict::Problem, confidence, ..self }
     }
 
     pub(crate) fn is_problem(&self) -> bool {
         self.verdict == HealthVerdict::Problem
+    }
+
+    pub fn is_note(&self) -> bool {
+        self.confidence == Confidence::Note
+    }
+
+    pub(crate) fn headline(&self) -> String {
+        self.code.headline(self.verdict, self.confidence)
+    }
+
+    /// Resolves the marks of foreign text; see `foreign_text`.
+    pub(crate) fn finish(&mut self) {
+        let texts = self.fix.iter_mut().chain(&mut self.evidence).chain([&mut self.cause]);
+        texts.for_each(foreign_text::finish);
+        for link in &mut self.chain {
+            link.object = foreign_text::unmark(&link.object);
+            foreign_text::finish(&mut link.state);
+        }
     }
 }

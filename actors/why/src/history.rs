@@ -6,6 +6,7 @@ use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 
 use crate::cluster::{ApiResourceType, Cluster};
+use crate::code;
 use crate::evidence::{Change, ChangeKind};
 use crate::finding::Finding;
 use crate::object::{ObjectRef, condition, join_truncated, kubectl_name, shell_word, title};
@@ -13,7 +14,7 @@ use crate::object::{ObjectRef, condition, join_truncated, kubectl_name, shell_wo
 /// The most objects whose history is read for one pod or one finding.
 const OBJECTS_MAX: usize = 12;
 const RBAC: &str = "rbac.authorization.k8s.io";
-/// The kinds that chains and causes name, each with its group and whether it is namespaced.
+/// The kinds that chains name, each with its group and whether it is namespaced.
 const KINDS: [(&str, &str, bool); 28] = [
     ("ClusterRole", RBAC, false),
     ("ClusterRoleBinding", RBAC, false),
@@ -165,11 +166,11 @@ const STALE: &str = "changed after the pod started";
 
 /// Whether the cause is a pod that has not picked up a change.
 pub(crate) fn is_stale(finding: &Finding) -> bool {
-    finding.chain.iter().any(|it| it.state == STALE)
+    finding.code == code::STALE_CONFIG
 }
 
 /// Finds a ConfigMap or Secret that changed after a container of the pod started. The chain does not include the pod.
-/// The verdict is Unknown for mounted files, because the program may read them again.
+/// It is a note for mounted files, which the program may read again, and for a controller's change.
 pub(crate) async fn explain_stale_config(cluster: &Cluster<'_>, pod: &Value) -> Option<Finding> {
     let (this, namespace) = (title(pod), meta::namespace(pod));
     let mut histories: Vec<(ObjectRef, Vec<Change>)> = Vec::new();
@@ -215,7 +216,10 @@ pub(crate) async fn explain_stale_config(cluster: &Cluster<'_>, pod: &Value) -> 
                     let cause =
                         format!("{what}. {this} still runs, but cannot start again without it.");
                     let fix = restore_advice(change).unwrap_or(format!("Create the {kind} again."));
-                    return Some(link(Finding::problem(cause, fix), "does not exist"));
+                    return Some(link(
+                        code::NOT_FOUND.proved(cause).with_fix(fix),
+                        "does not exist",
+                    ));
                 }
                 Delivery::Environment => {
                     "environment variables are set only when a container starts"
@@ -230,15 +234,20 @@ pub(crate) async fn explain_stale_config(cluster: &Cluster<'_>, pod: &Value) -> 
                         "If the program does not reload its files: {}",
                         restart_advice(pod)
                     );
-                    possible =
-                        possible.or(Some(link(Finding::unknown(cause).with_fix(fix), STALE)));
+                    possible = possible
+                        .or(Some(link(code::STALE_CONFIG.note(cause).with_fix(fix), STALE)));
                     continue;
                 }
             };
             let has = if change.fields.is_empty() { "may still have" } else { "still has" };
             let cause =
                 format!("{this} started before {what}, and {has} the old values: {reason}.");
-            return Some(link(Finding::problem(cause, restart_advice(pod)), STALE));
+            let finding =
+                link(code::STALE_CONFIG.proved(cause).with_fix(restart_advice(pod)), STALE);
+            if !change.is_by_controller {
+                return Some(finding);
+            }
+            possible = possible.or(Some(finding.into_note()));
         }
     }
     possible
@@ -321,23 +330,10 @@ pub(crate) async fn add_last_change(
             pod = cluster.get(ApiResourceType::PODS, namespace, name).await.found();
         }
     }
-    // A missing object is not always a link of the chain, but the cause names it as `Kind name`.
-    let words: Vec<&str> =
-        finding.cause.split(' ').map(|it| it.trim_end_matches([',', '.', ':', ';'])).collect();
-    let mut missing = None;
-    for (index, pair) in words.windows(2).enumerate() {
-        let is_missing = words[index + 2..]
-            .iter()
-            .take(9)
-            .copied()
-            .take_while(|it| !KINDS.iter().any(|kind| kind.0 == *it))
-            .any(|it| it == "exist");
-        if KINDS.iter().any(|it| it.0 == pair[0]) && is_missing && missing.is_none() {
-            missing = reference(pair[0], namespace, pair[1]);
-        }
-    }
-    if let Some(object) = missing
-        && let Some(finding) = with_deletion(cluster, &object, &finding).await
+    // The root of the chain may be an object that was deleted.
+    if finding.chain.last().is_some_and(|it| it.body.is_null())
+        && let [_, .., root] = &objects[..]
+        && let Some(finding) = with_deletion(cluster, root, &finding).await
     {
         return finding;
     }

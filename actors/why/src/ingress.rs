@@ -6,15 +6,16 @@ use kactor_model::{json, meta};
 
 use self::conflicts::{addresses, class_name, explain_taken_path, explain_taken_port};
 use self::rules::{PathRule, annotate_command, annotation};
-use crate::access_log;
 use crate::certificates::{self, last_edit};
 use crate::cluster::{ApiResourceType, Cluster};
+use crate::code;
 use crate::finding::{Finding, HealthVerdict};
 use crate::near_miss::closest;
 use crate::network_policy::ingress_proxy;
 use crate::object::{join_truncated, message, title};
 use crate::service::names::Referrer;
 use crate::service::{self, Clients};
+use crate::{access_log, controllers};
 
 mod conflicts;
 pub(crate) mod gateways;
@@ -51,13 +52,14 @@ async fn check(cluster: &Cluster<'_>, ingress: &Value) -> Result<Finding, Findin
     let unserved = classes.as_ref().and_then(|it| explain_class(ingress, it));
     let is_built_in =
         unserved.is_none() && (classes.is_some() || class_name(ingress) == Some("kactor"));
+    let is_foreign = unserved.is_some() && !controllers::has_status_from_kactor(ingress);
     if addresses.is_empty() {
         stop_at(unserved.map(|it| it.with_link(ingress, "no controller serves it")))?;
     }
     stop_at(explain_taken_port(cluster, ingress, is_built_in).await)?;
     let rules = rules::path_rules(ingress);
     let (mut examined, mut evidence, mut worst) = (Vec::new(), Vec::new(), None);
-    let mut answers = None;
+    let (mut answers, mut doubt) = (None, None);
     for rule in &rules {
         if examined.contains(&(rule.service, rule.port)) || examined.len() == BACKENDS_MAX {
             continue;
@@ -67,6 +69,10 @@ async fn check(cluster: &Cluster<'_>, ingress: &Value) -> Result<Finding, Findin
         let finding =
             finding.with_link(ingress, format!("its backend {} is unavailable", rule.service));
         match finding.verdict {
+            // The proxy's errors tell whether anybody still sends requests.
+            _ if finding.is_note() || finding.code == code::SCALED_TO_ZERO => {
+                doubt = doubt.or(Some(finding.into_note()));
+            }
             HealthVerdict::Problem => return Err(finding),
             HealthVerdict::Healthy => evidence.push(finding.cause),
             HealthVerdict::Waiting | HealthVerdict::Unknown => worst = worst.or(Some(finding)),
@@ -83,6 +89,7 @@ async fn check(cluster: &Cluster<'_>, ingress: &Value) -> Result<Finding, Findin
     }
     stop_at(explain_taken_path(cluster, ingress, &rules).await)?;
     stop_at(explain_events(cluster, ingress).await)?;
+    stop_at(doubt)?;
     if !addresses.is_empty() {
         let (settings, fix) = rules::describe_settings(ingress, &rules);
         let cause = format!(
@@ -97,13 +104,19 @@ async fn check(cluster: &Cluster<'_>, ingress: &Value) -> Result<Finding, Findin
         if let Some(answers) = answers {
             return Err(answers.with_evidence(cause).with_link(ingress, "has ready backends"));
         }
-        return Ok(Finding { fix, evidence, ..Finding::healthy(cause) });
+        let finding = Finding { fix, evidence, ..Finding::healthy(cause) };
+        return Ok(if is_foreign {
+            controllers::confirm(cluster, ingress, finding).await
+        } else {
+            finding
+        });
     }
     Ok(match cluster.last_warning(ingress).await {
         Some(event) => {
-            Finding::problem_without_fix(format!("{subject} has no address: {}.", message(&event)))
+            code::NO_ADDRESS.proved(format!("{subject} has no address: {}.", message(&event)))
         }
-        None => Finding::waiting(format!("{subject} has no address yet."))
+        None => code::IN_PROGRESS
+            .waiting(format!("{subject} has no address yet."))
             .with_fix("If this persists, check that kactor does not run with `--disable ingress`."),
     })
 }
@@ -142,10 +155,14 @@ fn explain_ignored(ingress: &Value, event: &Value) -> Option<Finding> {
             format!("If {meant} is meant, run {}.", annotate_command(ingress, meant, value))
         }
     };
-    Some(Finding::problem(
-        format!("The setting {name}: {value} of {} has no effect: {text}.", title(ingress)),
-        fix,
-    ))
+    Some(
+        code::ANNOTATION_IGNORED
+            .proved(format!(
+                "The setting {name}: {value} of {} has no effect: {text}.",
+                title(ingress)
+            ))
+            .with_fix(fix),
+    )
 }
 
 fn explain_refusal(ingress: &Value, events: &[Value]) -> Option<Finding> {
@@ -181,10 +198,15 @@ fn explain_refusal(ingress: &Value, events: &[Value]) -> Option<Finding> {
         _ => "Fix the reported problem. If it was in another object, it may already be fixed.",
     };
     let time = json::text(event, "lastTimestamp");
-    Some(Finding::problem(
-        format!("At {time} the controller {verb} {}: {}.", title(ingress), message(event)),
-        fix,
-    ))
+    Some(
+        code::INGRESS_REFUSED
+            .proved(format!(
+                "At {time} the controller {verb} {}: {}.",
+                title(ingress),
+                message(event)
+            ))
+            .with_fix(fix),
+    )
 }
 
 /// What the access log shows goes to `answers`, because a mistake in the objects comes first.
@@ -204,27 +226,21 @@ async fn explain_backend(
             Err(finding) => return finding,
         };
     if is_built_in && service["spec"]["type"] == "ExternalName" {
-        return Finding::problem(
-            format!(
+        return code::BACKEND_UNSUPPORTED.proved(format!(
                 "{} has the type ExternalName, which kactor's proxy refuses as a backend.",
                 title(&service)
-            ),
-            "For a server outside the cluster, use a Service without a selector and an EndpointSlice with its address. \
-             For a Service in another namespace, create the Ingress there.",
-        );
+            )).with_fix("For a server outside the cluster, use a Service without a selector and an EndpointSlice with its address. \
+             For a Service in another namespace, create the Ingress there.");
     }
     let ports =
         || json::list(&service, "spec.ports").iter().filter(|it| service::is_port(it, rule.port));
     if ports().next().is_some() && ports().all(|it| it["protocol"] == "UDP") {
-        return Finding::problem(
-            format!(
+        return code::BACKEND_UNSUPPORTED.proved(format!(
                 "The port of {} that {} uses has the protocol UDP, but an Ingress forwards only HTTP over TCP.",
                 title(&service),
                 title(ingress)
-            ),
-            "If the program speaks HTTP, set the Service port's protocol to TCP. Publish real UDP with a Service of the \
-             type LoadBalancer or NodePort instead.",
-        );
+            )).with_fix("If the program speaks HTTP, set the Service port's protocol to TCP. Publish real UDP with a Service of the \
+             type LoadBalancer or NodePort instead.");
     }
     let (finding, pods) = service::examine(cluster, &service, rule.port, Clients::Proxy).await;
     let port = json::list(&service, "spec.ports").iter().find(|it| service::is_port(it, rule.port));
@@ -239,28 +255,24 @@ async fn explain_backend(
         || class_name(ingress)
             .is_some_and(|it| !is_built_in && !it.contains("nginx") || it.contains("traefik"));
     if !has_protocol && [443, 8443].contains(&target) {
-        return Finding::problem(
-            format!(
+        return code::BACKEND_PROTOCOL
+            .note(format!(
                 "Port {target} of {} likely expects HTTPS, but the proxy sends it plain HTTP.",
                 title(pod)
-            ),
-            format!(
+            ))
+            .with_fix(format!(
                 "Run {}. If the port does speak plain HTTP, set the value HTTP instead.",
                 annotate_command(ingress, "backend-protocol", "HTTPS")
-            ),
-        );
+            ));
     }
     if target == 80 && annotation(ingress, "backend-protocol") == Some("HTTPS") {
-        return Finding::problem(
-            format!(
+        return code::BACKEND_PROTOCOL.note(format!(
                 "Port 80 of {} likely speaks plain HTTP, but the annotation backend-protocol makes the proxy use HTTPS, so clients get 502.",
                 title(pod)
-            ),
-            format!(
+            )).with_fix(format!(
                 "Run {}. Clients can still use HTTPS through spec.tls.",
                 annotate_command(ingress, "backend-protocol", "HTTP")
-            ),
-        );
+            ));
     }
     if is_built_in && let Some(blocked) = ingress_proxy::explain_block(cluster, &pods, target).await
     {
@@ -287,14 +299,11 @@ fn explain_class(ingress: &Value, classes: &[Value]) -> Option<Finding> {
         Some(name) => match classes.iter().find(|it| meta::name(it) == name) {
             Some(class) => class,
             None => {
-                let finding = Finding::problem(
-                    format!(
+                let finding = code::NO_CONTROLLER.proved(format!(
                         "No controller serves {subject}, because IngressClass {name} does not exist."
-                    ),
-                    format!(
+                    )).with_fix(format!(
                         "{choices}. Or let kactor serve this class with `kactor up --ingress-class`."
-                    ),
-                );
+                    ));
                 return Some(
                     finding.with_path_link(format!("ingressclass/{name}"), "does not exist"),
                 );
@@ -305,22 +314,16 @@ fn explain_class(ingress: &Value, classes: &[Value]) -> Option<Finding> {
                 meta::annotation(it, DEFAULT_INGRESS_CLASS_ANNOTATION) == Some("true")
             };
             let Some(class) = classes.iter().find(is_default) else {
-                return Some(Finding::problem(
-                    format!(
+                return Some(code::NO_CONTROLLER.proved(format!(
                         "No controller serves {subject}, because it has no class and no IngressClass is the default."
-                    ),
-                    format!("{choices}."),
-                ));
+                    )).with_fix(format!("{choices}.")));
             };
             class
         }
     };
     let controller = json::text(class, "spec.controller");
     (controller != INGRESS_CONTROLLER).then(|| {
-        Finding::problem(
-            format!("{subject} belongs to the controller {controller}, which has not given it an address."),
-            "Check that this controller is running, or let kactor serve its class with `kactor up --ingress-class`.",
-        )
+        code::NO_CONTROLLER.likely(format!("{subject} belongs to the controller {controller}, which has not given it an address.")).with_fix("Check that this controller is running, or let kactor serve its class with `kactor up --ingress-class`.")
         .with_link(class, format!("belongs to {controller}"))
     })
 }

@@ -11,6 +11,7 @@ use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 
 use crate::cluster::{ApiResourceType, Cluster};
+use crate::code;
 use crate::finding::Finding;
 use crate::object::{condition, message, title};
 
@@ -47,11 +48,15 @@ pub(crate) fn explain(node: &Value) -> Finding {
             let fix = if message(it).contains(NO_PATH) { NO_PATH_FIX } else { fix };
             let cause = format!("Node {name} has {condition_type}: {}.", message(it));
             let fix = if is_kactor_host(node) { fix } else { KUBELET_FIX };
-            return Finding::problem(cause, fix).with_link(node, condition_type);
+            return code::NODE_CONDITION
+                .proved(cause)
+                .with_fix(fix)
+                .with_link(node, condition_type);
         }
     }
     if json::is_true(node, "spec.unschedulable") {
-        return Finding::waiting(format!("Node {name} is cordoned, so it gets no new pods."))
+        return code::NODE_CORDONED
+            .waiting(format!("Node {name} is cordoned, so it gets no new pods."))
             .with_fix(format!("Run `kubectl uncordon {name}`."))
             .with_link(node, "cordoned");
     }
@@ -60,7 +65,8 @@ pub(crate) fn explain(node: &Value) -> Finding {
             "Node {name} waits for a cloud controller manager to initialize it, so it gets only pods that \
              tolerate the taint {UNINITIALIZED_TAINT}."
         );
-        return Finding::waiting(cause)
+        return code::IN_PROGRESS
+            .waiting(cause)
             .with_fix("Install the cloud controller manager, or check its log.")
             .with_link(node, "not initialized");
     }
@@ -75,7 +81,7 @@ pub(crate) fn explain(node: &Value) -> Finding {
         Some(_) => {
             Finding::healthy(format!("Node {name} is Ready and reports no problems.{paths}"))
         }
-        None => Finding::waiting(format!("Node {name} has not reported its status yet.")),
+        None => code::IN_PROGRESS.waiting(format!("Node {name} has not reported its status yet.")),
     }
 }
 
@@ -88,7 +94,7 @@ pub(crate) fn explain_unavailable(node: &Value) -> Option<Finding> {
             true => "Run `kactor status` and `kactor doctor` on that host.",
             false => KUBELET_FIX,
         };
-        return Some(Finding::problem(cause, fix).with_link(node, "not ready"));
+        return Some(code::NODE_NOT_READY.proved(cause).with_fix(fix).with_link(node, "not ready"));
     }
     let ready = condition(node, "Ready", "Unknown")?;
     let program = if is_kactor_host(node) { "kactor" } else { "the kubelet" };
@@ -97,7 +103,7 @@ pub(crate) fn explain_unavailable(node: &Value) -> Option<Finding> {
         removal_command(node, name)
     );
     let cause = format!("Node {name} is unreachable{}.", since(ready));
-    Some(Finding::problem(cause, fix).with_link(node, "unreachable"))
+    Some(code::NODE_NOT_READY.proved(cause).with_fix(fix).with_link(node, "unreachable"))
 }
 
 /// Returns `None` unless the node of one of these pods has no path to another host.
@@ -109,7 +115,10 @@ pub(crate) async fn explain_missing_path(cluster: &Cluster<'_>, pods: &[Value]) 
         if let Some(text) = problem.filter(|it| it.contains(NO_PATH)) {
             let cause = format!("Not all hosts reach the backends on Node {name}: {text}.");
             return Some(
-                Finding::problem(cause, NO_PATH_FIX).with_link(&node, "HostNetworkProblem"),
+                code::NO_POD_PATH
+                    .proved(cause)
+                    .with_fix(NO_PATH_FIX)
+                    .with_link(&node, "HostNetworkProblem"),
             );
         }
     }
@@ -128,7 +137,7 @@ pub(crate) fn explain_unenforced_policies(node: &Value) -> Option<Finding> {
     if let Some(it) = condition(node, PROTECTION_DISABLED, "False")
         && it["reason"] == "NetworkPolicyDisabled"
     {
-        return Some(Finding::unknown(format!(
+        return Some(code::POLICIES_NOT_ENFORCED.unknown(format!(
             "On the node {}, {}.",
             meta::name(node),
             message(it)
@@ -137,7 +146,9 @@ pub(crate) fn explain_unenforced_policies(node: &Value) -> Option<Finding> {
     let it = condition(node, PROTECTION_DISABLED, "True")?;
     (it["reason"] == "NetworkPolicyNotEnforced").then(|| {
         let cause = format!("On the node {}, {}.", meta::name(node), message(it));
-        Finding::problem(cause, "Repair the reported problem on that host.")
+        code::POLICIES_NOT_ENFORCED
+            .proved(cause)
+            .with_fix("Repair the reported problem on that host.")
             .with_link(node, PROTECTION_DISABLED)
     })
 }
@@ -159,7 +170,8 @@ pub(crate) fn describe_policy_plugin(node: &Value) -> Option<String> {
 pub(crate) async fn explain_policy(cluster: &Cluster<'_>, policy: &Value) -> Finding {
     let subject = title(policy);
     let Some(nodes) = cluster.list(ApiResourceType::NODES, "").await else {
-        return Finding::unknown(format!("Failed to list the nodes that enforce {subject}."));
+        return code::UNREADABLE
+            .unknown(format!("Failed to list the nodes that enforce {subject}."));
     };
     if let Some(finding) = nodes.iter().find_map(explain_unenforced_policies) {
         return finding.with_link(policy, "is not enforced on every node");

@@ -36,6 +36,16 @@ impl fmt::Display for ObjectRef {
     }
 }
 
+/// Whether the API group comes from a CRD or an aggregated API, and not from Kubernetes.
+pub(crate) fn is_custom_group(group: &str) -> bool {
+    group.contains('.') && !group.ends_with(".k8s.io")
+}
+
+/// The API group of an object or an owner reference. It is empty for the core API.
+pub(crate) fn group_of(object: &Value) -> &str {
+    meta::api_version(object).split_once('/').map_or("", |it| it.0)
+}
+
 /// Names an object in a sentence: `Pod web`.
 pub fn title(object: &Value) -> String {
     format!("{} {}", meta::kind(object), meta::name(object))
@@ -84,4 +94,9 @@ pub fn join_truncated<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> Stri
         0 => listed.join(", "),
         more => format!("{} and {more} more", listed.join(", ")),
     }
+}
+
+/// The reference to the custom resource that owns the object, and whose operator therefore maintains it.
+pub(crate) fn operator_of(object: &Value) -> Option<&Value> {
+    json::list(object, "metadata.ownerReferences").iter().find(|it| is_custom_group(group_of(it)))
 }

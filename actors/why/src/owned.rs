@@ -7,10 +7,11 @@ use kactor_json::Value;
 use kactor_model::{json, meta};
 
 use crate::cluster::{ApiResourceType, Cluster};
+use crate::code::{self, Confidence};
 use crate::finding::{Finding, HealthVerdict};
-use crate::object::title;
-use crate::workloads::{count, is_owned_by};
-use crate::{conditions, jobs, pod, storage, workloads};
+use crate::object::{group_of, is_custom_group, title};
+use crate::workloads::is_owned_by;
+use crate::{conditions, controllers, jobs, pod, storage, workloads};
 
 const DEPTH_MAX: usize = 5;
 const CHILDREN_MAX: usize = 8;
@@ -26,10 +27,6 @@ const BUILT_IN: [ApiResourceType; 7] = [
     ApiResourceType::PODS,
     ApiResourceType::CLAIMS,
 ];
-
-pub(crate) fn is_custom_group(group: &str) -> bool {
-    group.contains('.') && !group.ends_with(".k8s.io")
-}
 
 /// Lists the objects that have an owner and that an object of this namespace can own. Custom resources count if
 /// `group` is given, those of the groups most like it first.
@@ -83,7 +80,7 @@ pub(crate) async fn list_dependents(
 }
 
 async fn explain_built_in(cluster: &Cluster<'_>, object: &Value) -> Option<Finding> {
-    if is_custom_group(meta::api_version(object).split('/').next().unwrap_or_default()) {
+    if is_custom_group(group_of(object)) {
         return None;
     }
     Some(match meta::kind(object) {
@@ -137,7 +134,10 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, object: &Value, group: &str) 
     let Some((mut finding, child, depth)) = deepest else {
         let is_untouched =
             json::is_empty(&object["status"]) && !objects.iter().any(|it| is_owned_by(it, object));
-        return if is_untouched { explain_untouched(cluster, object, group).await } else { own };
+        return match is_untouched {
+            true => explain_untouched(cluster, object, group).await,
+            false => controllers::confirm(cluster, object, own).await,
+        };
     };
     if finding.chain.is_empty() {
         finding = finding.with_link(child, "not ready");
@@ -146,37 +146,34 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, object: &Value, group: &str) 
         let state = conditions::explain(owner).chain.pop().map(|it| it.state);
         finding = finding.with_link(owner, state.unwrap_or("owns the next object".to_owned()));
     }
-    Finding { verdict: finding.verdict.max(own.verdict), ..finding }.with_evidence(own.cause)
+    if own.is_problem() { finding.into_problem() } else { finding }.with_evidence(own.cause)
 }
 
-/// Explains a custom resource without a status, and looks for a broken operator by its name.
+/// Explains a custom resource without a status by the state of its operator.
 async fn explain_untouched(cluster: &Cluster<'_>, object: &Value, group: &str) -> Finding {
     let cause = format!(
         "No controller has written a status to {}, and no object that it owns was found.",
         title(object)
     );
-    let kind = meta::kind(object).to_lowercase();
-    let words = [kind.as_str(), group.split('.').next().unwrap_or_default()];
-    let is_operator = |it: &&Value| {
-        let name = meta::name(it);
-        words.iter().any(|it| name.contains(it))
-            && ["operator", "controller", "manager"].iter().any(|it| name.contains(it))
-    };
-    let deployments = cluster.list(DEPLOYMENTS, "").await.unwrap_or_default();
-    let Some(operator) = deployments.iter().find(is_operator) else {
-        return Finding::unknown(format!("{cause} Its operator is probably not running, unless this kind has no status."))
+    let Some(operator) =
+        controllers::find(cluster, object).await.unwrap_or_default().into_iter().next()
+    else {
+        return code::CONTROLLER_GONE
+            .unknown(format!("{cause} Its operator is probably not running, unless this kind has no status."))
             .with_fix(format!("A CRD alone does nothing. Install or start the operator for {group}, and check that it watches this namespace."));
     };
-    let finding = workloads::explain_replicas(cluster, operator).await;
-    if finding.is_problem() || count(operator, "spec.replicas") == 0 {
+    let finding = workloads::explain_replicas(cluster, &operator).await;
+    if finding.is_problem() || operator["spec"]["replicas"] == 0 {
         let cause =
-            format!("{cause} Its operator is probably {}. {}", title(operator), finding.cause);
-        return Finding { verdict: HealthVerdict::Problem, cause, ..finding }
+            format!("{cause} Its operator is probably {}. {}", title(&operator), finding.cause);
+        let (code, confidence) = (code::CONTROLLER_GONE, Confidence::Likely);
+        return Finding { code, confidence, cause, ..finding }
+            .into_problem()
             .with_link(object, "has no status");
     }
-    Finding::unknown(cause).with_fix(format!(
+    code::NOT_CHECKED.unknown(cause).with_fix(format!(
         "Its operator is probably {} in the namespace {}. Read its log, and check that it watches this namespace.",
-        title(operator),
-        meta::namespace(operator)
+        title(&operator),
+        meta::namespace(&operator)
     ))
 }

@@ -72,6 +72,10 @@ pub(crate) async fn explain_worst(cluster: &Cluster<'_>, pods: &[Value]) -> Opti
     worst
 }
 
+pub(crate) async fn explain_ready(_: &Cluster<'_>, _: &[Value]) -> Option<Finding> {
+    None
+}
+
 pub(crate) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     let subject = title(pod);
     let node_name = json::text(pod, "spec.nodeName");

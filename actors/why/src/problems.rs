@@ -12,7 +12,7 @@ use crate::explain::explain_object;
 use crate::finding::{Finding, HealthVerdict};
 use crate::foreign_text::{finish, mark_value, unmark};
 use crate::object::{self, ObjectRef, condition, join_truncated};
-use crate::pod;
+use crate::{intent, pod};
 
 mod cache;
 mod list;
@@ -132,7 +132,8 @@ async fn examine(reader: &dyn ApiReader, namespace: &str, selection: Selection<'
         let (namespace, name) = (meta::namespace(object), meta::name(object));
         let target = ObjectRef::from_key(&format!("/{group}/{resource}/{namespace}/{name}"));
         let (cluster, skipped_before) = (Cluster::new(&cache), cache.skipped_reads());
-        let finding = cluster.note_forbidden_logs(explain_object(&cluster, &target, object).await);
+        let finding = explain_object(&cluster, &target, object).await;
+        let (finding, notes) = intent::apply(&cluster, object, finding).await;
         // An object that only lacks evidence is not listed; the list of what was not checked covers it.
         let verdict = cluster.qualify(object, finding.clone()).verdict;
         let failed = cluster.into_failed_reads();
@@ -155,8 +156,8 @@ async fn examine(reader: &dyn ApiReader, namespace: &str, selection: Selection<'
         }
         list.verdicts.insert(path.clone(), verdict);
         partly_checked.extend(is_partial.then(|| path.clone()));
-        if is_listed {
-            add_to_group(&mut list.groups, &mut group_indexes, path, finding);
+        for finding in is_listed.then_some(finding).into_iter().chain(notes) {
+            add_to_group(&mut list.groups, &mut group_indexes, path.clone(), finding);
         }
     }
     if let Some(last) = failed_reads.get_mut(UNREADABLE_MAX) {
@@ -176,7 +177,7 @@ async fn examine(reader: &dyn ApiReader, namespace: &str, selection: Selection<'
         group.fix.iter_mut().chain([&mut group.cause]).for_each(finish);
     }
     list.checked = objects.len();
-    list.groups.sort_by_key(|it| Reverse((it.verdict, it.objects.len())));
+    list.groups.sort_by_key(|it| Reverse((it.verdict, !it.is_note(), it.objects.len())));
     list
 }
 
@@ -257,28 +258,27 @@ fn readiness(object: &Value) -> Readiness {
     if is_ready { Readiness::Ready } else { Readiness::Unready }
 }
 
-/// Objects share a group if their chains end at the same object in the same state, or at pending pods of one namespace
-/// that have the same cause and fix. Running pods that fail alike may still fail for different reasons.
+/// Objects share a group if their findings have one code and confidence, and their chains end at the same object, or at
+/// pending pods of one namespace with the same fix. Running pods that fail alike may still fail for different reasons.
 fn add_to_group(
     groups: &mut Vec<ProblemGroup>,
-    indexes: &mut BTreeMap<(HealthVerdict, String), usize>,
+    indexes: &mut BTreeMap<(String, String), usize>,
     path: String,
     finding: Finding,
 ) {
-    let Finding { verdict, cause, fix, chain, .. } = finding;
-    let mut keys = Vec::new();
-    if let Some(root) = chain.last() {
-        keys.push((verdict, format!("{}\n{}", root.object, root.state)));
-        if let Some((namespace, name)) =
-            root.object.strip_prefix("pod/").and_then(|it| it.split_once('/'))
-            && root.state == "Pending"
-        {
-            let cause = cause.replace(&format!("Pod {name}"), "");
-            keys.push((verdict, format!("{namespace}\n{cause}\n{fix:?}")));
+    let mut roots = Vec::new();
+    if let Some(root) = finding.chain.last() {
+        roots.push(root.object.clone());
+        if meta::kind(&root.body) == "Pod" && root.body["status"]["phase"] == "Pending" {
+            let cause = finding.cause.replace(&object::title(&root.body), "");
+            roots.push(format!("{}\n{cause}\n{:?}", meta::namespace(&root.body), finding.fix));
         }
     }
+    let keys: Vec<_> = roots.into_iter().map(|it| (finding.headline(), it)).collect();
     let index = keys.iter().find_map(|it| indexes.get(it).copied()).unwrap_or_else(|| {
-        groups.push(ProblemGroup { verdict, cause, fix, objects: Vec::new() });
+        let Finding { verdict, code, confidence, accepted, cause, fix, .. } = finding;
+        let objects = Vec::new();
+        groups.push(ProblemGroup { verdict, code, confidence, accepted, cause, fix, objects });
         groups.len() - 1
     });
     groups[index].objects.push(path);

@@ -6,6 +6,7 @@ use kactor_json::Value;
 use kactor_model::{json, meta};
 
 use crate::cluster::Cluster;
+use crate::code;
 use crate::finding::{Finding, HealthVerdict};
 use crate::ingress::rules::{annotate_command, annotation};
 use crate::object::{message, title};
@@ -46,7 +47,7 @@ const PROTOCOL_FIX: &str = "If the backend expects TLS or gRPC, set the annotati
     nginx.ingress.kubernetes.io/backend-protocol to HTTPS or GRPC, or the Service port's appProtocol to https or \
     kubernetes.io/h2c. Otherwise read the backend's log.";
 
-/// `finding` is the diagnosis from the state of the objects. If it is a problem, it remains the root cause.
+/// `finding` is the diagnosis from the state of the objects. A problem or a note there is the root cause.
 pub(crate) async fn add(cluster: &Cluster<'_>, object: &Value, mut finding: Finding) -> Finding {
     let events = cluster.events(object).await;
     let is_recent = |it: &&Value| {
@@ -73,26 +74,25 @@ pub(crate) async fn add(cluster: &Cluster<'_>, object: &Value, mut finding: Find
     if failing.len() > HOSTS_LISTED_MAX {
         causes += &format!(". They fail on {} nodes in all", failing.len());
     }
-    if finding.is_problem() {
-        return finding.with_evidence(format!("{causes}."));
+    if finding.is_problem() || finding.is_note() {
+        return finding.into_problem().with_evidence(format!("{causes}."));
     }
     let timeout = meta::annotation(object, "nginx.ingress.kubernetes.io/proxy-read-timeout");
     if let Some(seconds) = timeout.filter(|_| causes.contains("BackendTimeout")) {
         causes += &format!(". Its proxy-read-timeout is {seconds} s");
     }
-    let fix = FIXES
-        .iter()
+    let (reported, fix) = FIXES
+        .into_iter()
         .find(|it| causes.contains(it.0))
-        .map_or("Look the cause up in docs/ingress-errors.md.", |it| it.1);
+        .unwrap_or(("", "Look the cause up in docs/ingress-errors.md."));
     let mut fix = fix.to_owned();
-    if fix.contains("413") && meta::kind(object) == "Ingress" {
+    if reported == "BodyTooLarge" && meta::kind(object) == "Ingress" {
         if let Some(size) = annotation(object, "proxy-body-size") {
             causes += &format!(". Its proxy-body-size is {size}");
         }
         fix += &format!(" For example: {}.", annotate_command(object, "proxy-body-size", "2g"));
     }
-    Finding::problem(
-        format!("The proxy answers requests for {} with errors. {causes}.", title(object)),
-        format!("{fix} Once fixed, it is no longer reported after at most two minutes."),
-    )
+    code::PROXY_ERRORS
+        .proved(format!("The proxy answers requests for {} with errors. {causes}.", title(object)))
+        .with_fix(format!("{fix} Once fixed, it is no longer reported after at most two minutes."))
 }

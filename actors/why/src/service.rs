@@ -12,6 +12,7 @@ use self::names::{Referrer, explain_alias, explain_missing, explain_missing_port
 use self::selector::{explain_empty_selection, explain_without_selector, workload_title};
 use self::sockets::Target;
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
+use crate::code;
 use crate::evidence::describe_duration;
 use crate::finding::{Finding, HealthVerdict};
 use crate::network_policy::advice::{
@@ -22,6 +23,7 @@ use crate::object::{condition, join_truncated, message, title};
 use crate::traffic_path::is_headless;
 use crate::{access_log, conditions, node, pod};
 
+mod callers;
 pub mod names;
 pub(crate) mod selector;
 pub(crate) mod sockets;
@@ -30,7 +32,12 @@ const PORTS_MAX: usize = 8;
 const ADDRESS_WAIT_MAX: Duration = Duration::from_secs(120);
 
 pub(crate) async fn explain(cluster: &Cluster<'_>, service: &Value) -> Finding {
-    let (mut finding, pods) = examine(cluster, service, &Value::Null, Clients::Pods).await;
+    let (mut finding, pods) = examine(cluster, service, &Value::Null, Clients::Unknown).await;
+    if finding.verdict == HealthVerdict::Healthy
+        && let Some(failure) = pod::explain_ready(cluster, &pods).await.filter(Finding::is_problem)
+    {
+        finding = failure.with_link(service, "has ready pods");
+    }
     if finding.verdict == HealthVerdict::Healthy
         && let Some(answers) = access_log::explain(cluster, &pods, false).await
     {
@@ -44,33 +51,24 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, service: &Value) -> Finding {
     }
     let subject = title(service);
     let finding = match cluster.last_warning(service).await {
-        Some(event) => Finding::problem(
-            format!("{subject} has no external address: {}.", message(&event)),
-            "Use another port or address, or give kactor more addresses with `kactor up --load-balancer-pool`.",
-        ),
+        Some(event) => code::NO_ADDRESS.proved(format!("{subject} has no external address: {}.", message(&event))).with_fix("Use another port or address, or give kactor more addresses with `kactor up --load-balancer-pool`."),
         None => match json::opt_text(service, "spec.loadBalancerClass") {
-            Some(class) => Finding::problem(
-                format!(
+            Some(class) => code::NO_ADDRESS.proved(format!(
                     "{subject} has no external address, because no controller of the class {class} gave it one."
-                ),
-                "Start that controller, or recreate the Service without spec.loadBalancerClass.",
-            ),
+                )).with_fix("Start that controller, or recreate the Service without spec.loadBalancerClass."),
             None if is_disabled(cluster, BuiltInComponent::LoadBalancer).await => {
-                Finding::waiting(format!(
+                code::IN_PROGRESS.waiting(format!(
                     "{subject} is waiting for an external address from another controller, because kactor runs with \
                  --disable load-balancer."
                 ))
             }
             None => match meta::creation_timestamp(service).and_then(|it| cluster.age(it)) {
-                Some(age) if age > ADDRESS_WAIT_MAX => Finding::problem(
-                    format!(
+                Some(age) if age > ADDRESS_WAIT_MAX => code::NO_ADDRESS.proved(format!(
                         "{subject} has no external address {} after its creation.",
                         describe_duration(age)
-                    ),
-                    "With `--load-balancer-pool elsewhere`, check the other controller. Without a pool, another \
-                     LoadBalancer Service may have the same port, or no node is ready. Its node ports work meanwhile.",
-                ),
-                _ => Finding::waiting(format!("{subject} is waiting for an external address.")),
+                    )).with_fix("With `--load-balancer-pool elsewhere`, check the other controller. Without a pool, another \
+                     LoadBalancer Service may have the same port, or no node is ready. Its node ports work meanwhile."),
+                _ => code::IN_PROGRESS.waiting(format!("{subject} is waiting for an external address.")),
             },
         },
     };
@@ -109,7 +107,7 @@ pub(crate) async fn find_backend(
         Lookup::Found(service) => service,
         Lookup::Missing => return Err(explain_missing(cluster, namespace, name, referrer).await),
         Lookup::Unreadable => {
-            return Err(Finding::unknown(format!("Failed to read Service {name}.")));
+            return Err(code::UNREADABLE.unknown(format!("Failed to read Service {name}.")));
         }
     };
     let has_port = json::list(&service, "spec.ports").iter().any(|it| is_port(it, port));
@@ -125,6 +123,8 @@ pub fn is_port(port: &Value, wanted: &Value) -> bool {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Clients {
+    /// Nobody is known to call the Service, so a defect may harm nobody. Pods are assumed.
+    Unknown,
     Pods,
     /// The built-in proxy connects from a node, which no policy keeps from its own pods.
     Proxy,
@@ -145,6 +145,9 @@ pub(crate) async fn examine(
         Ok((ready, total)) => {
             let finding = check_ports(cluster, service, port, clients, &ready, total).await;
             (finding.unwrap_or_else(|it| it), ready)
+        }
+        Err(finding) if clients == Clients::Unknown => {
+            (callers::weigh(cluster, service, &Value::Null, &[], finding).await, Vec::new())
         }
         Err(finding) => (finding, Vec::new()),
     }
@@ -171,7 +174,7 @@ async fn ready_pods(
     let Some(mut pods) =
         cluster.select(ApiResourceType::PODS, meta::namespace(service), &selector).await
     else {
-        return Err(Finding::unknown(format!("Failed to list the pods of {subject}.")));
+        return Err(code::UNREADABLE.unknown(format!("Failed to list the pods of {subject}.")));
     };
     pods.retain(|it| !pod::has_finished(it));
     let total = pods.len();
@@ -188,16 +191,13 @@ async fn ready_pods(
         && let Some(unready) =
             pods.iter().find(|it| !pod::is_ready(it) && it["status"]["podIP"].is_string())
     {
-        return Err(Finding::problem(
-            format!(
+        return Err(code::UNREADY_ENDPOINT.proved(format!(
                 "{subject} also sends traffic to {}, which is not ready, because publishNotReadyAddresses is true.",
                 title(unready)
-            ),
-            format!(
+            )).with_fix(format!(
                 "Run {}. Peers that must find each other before they are ready need a separate, headless Service.",
                 set_command(service, "/spec/publishNotReadyAddresses", false)
-            ),
-        ));
+            )));
     }
     pods.retain(pod::is_ready);
     Ok((pods, total))
@@ -221,40 +221,32 @@ async fn check_ports(
     let policies = cluster.list(ApiResourceType::NETWORK_POLICIES, meta::namespace(service)).await;
     let mut sentences =
         vec![format!("{} has {} of {total} pods ready.", title(service), ready.len())];
+    let (mut has_working_port, mut defects) = (false, Vec::new());
     let ports = json::list(service, "spec.ports").iter().enumerate();
     let ports: Vec<(usize, &Value)> =
         ports.filter(|it| is_port(it.1, wanted)).take(PORTS_MAX).collect();
     for (index, port) in ports {
-        let (number, protocol) = (&port["port"], protocol_of(port));
-        let targets: Vec<Target<'_>> =
-            ready.iter().filter_map(|it| Some((it, target_port(port, it)?))).collect();
-        let Some((_, target)) = targets.first() else {
-            return Err(explain_port_name(cluster, service, index, ready).await);
-        };
-        let sockets = sockets::check(cluster, Some((service, index)), &targets, protocol).await;
-        let sockets =
-            sockets.map_err(|it| it.with_link(service, format!("forwards port {number}")))?;
-        if clients == Clients::Pods
-            && let Some(finding) =
-                explain_isolation(service, port, &targets, policies.as_deref().unwrap_or_default())
-        {
-            return Err(finding);
-        }
-        let node_port =
-            port["nodePort"].as_i64().map(|it| format!(" (node port {it})")).unwrap_or_default();
-        sentences.push(match is_headless(service) && *number != *target && clients == Clients::Pods {
-            true => format!("It is headless and translates no ports: clients must use port {target}, not {number}."),
-            false => format!("Port {number}/{protocol}{node_port} goes to port {target} of the pods."),
-        });
-        sentences.push(sockets);
-        if let Some(pod) = ready.iter().find(|it| target_port(port, it).is_none()) {
-            sentences.push(format!(
-                "{} gets none of it, because it has no port named {}.",
-                title(pod),
-                json::text(port, "targetPort")
-            ));
+        match check_port(cluster, service, index, clients, ready, policies.as_deref()).await {
+            Ok(described) => {
+                sentences.push(described);
+                has_working_port = true;
+            }
+            Err(finding) if clients != Clients::Unknown => return Err(finding),
+            Err(finding) => defects.push((port, finding)),
         }
     }
+    let mut notes = Vec::new();
+    for (port, defect) in defects {
+        let port = if has_working_port { &port["port"] } else { &Value::Null };
+        match callers::weigh(cluster, service, port, ready, defect).await {
+            note if note.is_note() => notes.push(note),
+            finding => return Err(finding),
+        }
+    }
+    if !has_working_port && !notes.is_empty() {
+        return Err(notes.remove(0));
+    }
+    notes.into_iter().for_each(|it| cluster.add_note(service, it));
     if let Some(finding) = node::explain_missing_path(cluster, ready).await {
         return Err(finding.with_link(service, "has ready pods"));
     }
@@ -263,10 +255,51 @@ async fn check_ports(
         sentences
             .push(format!("Its selector spreads the traffic over {}.", join_truncated(workloads)));
     }
-    if clients == Clients::Pods {
+    if clients != Clients::Proxy {
         sentences.extend(describe_restrictions(service, ready, policies.as_deref()));
     }
     Ok(Finding::healthy(sentences.join(" ")))
+}
+
+/// Says where a port leads and what was checked, or why it does not work.
+async fn check_port(
+    cluster: &Cluster<'_>,
+    service: &Value,
+    index: usize,
+    clients: Clients,
+    ready: &[Value],
+    policies: Option<&[Value]>,
+) -> Result<String, Finding> {
+    let port = &service["spec"]["ports"][index];
+    let (number, protocol) = (&port["port"], protocol_of(port));
+    let targets: Vec<Target<'_>> =
+        ready.iter().filter_map(|it| Some((it, target_port(port, it)?))).collect();
+    let Some((_, target)) = targets.first() else {
+        return Err(explain_port_name(cluster, service, index, ready).await);
+    };
+    let sockets = sockets::check(cluster, Some((service, index)), &targets, protocol).await;
+    let sockets = sockets.map_err(|it| it.with_link(service, format!("forwards port {number}")))?;
+    if clients != Clients::Proxy
+        && let Some(finding) =
+            explain_isolation(service, port, &targets, policies.unwrap_or_default())
+    {
+        return Err(finding);
+    }
+    let node_port =
+        port["nodePort"].as_i64().map(|it| format!(" (node port {it})")).unwrap_or_default();
+    let mut text = match is_headless(service) && *number != *target && clients != Clients::Proxy {
+        true => format!(
+            "It is headless and translates no ports: clients must use port {target}, not {number}. {sockets}"
+        ),
+        false => format!(
+            "Port {number}/{protocol}{node_port} goes to port {target} of the pods. {sockets}"
+        ),
+    };
+    if let Some(pod) = ready.iter().find(|it| target_port(port, it).is_none()) {
+        let name = json::text(port, "targetPort");
+        text += &format!(" {} gets none of it, because it has no port named {name}.", title(pod));
+    }
+    Ok(text)
 }
 
 /// Returns a sentence for each setting that keeps some clients out.
@@ -352,7 +385,10 @@ async fn explain_port_name(
         }
         _ => "Name the container's port accordingly, or use its number as targetPort.".to_owned(),
     };
-    Finding::problem(cause, fix).with_link(service, "has an unknown targetPort")
+    code::WRONG_TARGET_PORT
+        .proved(cause)
+        .with_fix(fix)
+        .with_link(service, "has an unknown targetPort")
 }
 
 /// Explains a port that policies close for all clients.
@@ -392,7 +428,9 @@ fn explain_isolation(
     );
     let state = format!("its pods are ready, but port {} is unreachable", port["port"]);
     Some(
-        Finding::problem(cause, fix)
+        code::PORT_ISOLATED
+            .proved(cause)
+            .with_fix(fix)
             .with_link(policy, "allows no ingress on this port")
             .with_link(service, state),
     )

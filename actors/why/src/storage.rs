@@ -6,6 +6,7 @@ use kactor_model::well_known::{NO_PROVISIONER, SELECTED_NODE_ANNOTATION};
 use kactor_model::{json, meta, quantity};
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
+use crate::code;
 use crate::finding::Finding;
 use crate::near_miss::closest;
 use crate::object::{condition, join_truncated, kubectl_name, message, title};
@@ -26,13 +27,14 @@ pub(crate) async fn explain_claim(cluster: &Cluster<'_>, claim: &Value) -> Findi
     }
     match json::text(claim, "status.phase") {
         "Bound" => Finding::healthy(format!("{this} is bound to the volume {volume}.")),
-        "Lost" => Finding::problem(
-            format!(
+        "Lost" => code::VOLUME_LOST
+            .proved(format!(
                 "{this} has lost its volume {volume}, which was deleted or bound to another claim."
-            ),
-            "Create that PersistentVolume again, or recreate the claim to get an empty volume.",
-        )
-        .with_link(claim, "Lost"),
+            ))
+            .with_fix(
+                "Create that PersistentVolume again, or recreate the claim to get an empty volume.",
+            )
+            .with_link(claim, "Lost"),
         _ => explain_pending_claim(cluster, claim).await.with_link(claim, "Pending"),
     }
 }
@@ -61,16 +63,19 @@ pub(crate) async fn explain_claim_and_size(cluster: &Cluster<'_>, claim: &Value)
         json::text(actual, "")
     );
     if condition(claim, "FileSystemResizePending", "True").is_some() {
-        return Finding::waiting(format!("{cause}: the file system grows when a node mounts it."))
+        return code::IN_PROGRESS
+            .waiting(format!("{cause}: the file system grows when a node mounts it."))
             .with_fix("Start or restart a pod that uses the claim.");
     }
     let fix = "Check that the volume's driver can expand it. A hand-made PersistentVolume does not grow: enlarge the \
                storage and raise its spec.capacity, or copy the data to a larger claim.";
     match cluster.last_event(claim, &["VolumeResizeFailed", "ExternalExpanding"]).await {
         Some(event) if event["type"] == "Warning" => {
-            Finding::problem(format!("{cause}: {}.", message(&event)), fix)
+            code::VOLUME_RESIZE.proved(format!("{cause}: {}.", message(&event))).with_fix(fix)
         }
-        _ => Finding::waiting(format!("{cause}: no driver has expanded it yet.")).with_fix(fix),
+        _ => code::IN_PROGRESS
+            .waiting(format!("{cause}: no driver has expanded it yet."))
+            .with_fix(fix),
     }
 }
 
@@ -101,13 +106,12 @@ async fn explain_mismatch(cluster: &Cluster<'_>, claim: &Value, general: Finding
             volumes.iter().filter(|it| it["status"]["phase"] == "Available").map(meta::name),
         )
     {
-        return Finding::problem(
-            format!(
+        return code::CLAIM_UNBOUND
+            .likely(format!(
                 "{} names the volume {name}, which was not found; {similar} is Available.",
                 title(claim)
-            ),
-            format!("Recreate the claim with volumeName: {similar}."),
-        );
+            ))
+            .with_fix(format!("Recreate the claim with volumeName: {similar}."));
     }
     let is_reserved = |it: &Value| {
         let owner = &it["spec"]["claimRef"];
@@ -145,11 +149,12 @@ async fn explain_mismatch(cluster: &Cluster<'_>, claim: &Value, general: Finding
             json::text(owner, "namespace"),
             json::text(owner, "name")
         );
-        return Finding::problem(
-            cause,
-            "Create another PersistentVolume for this claim, or let the pods share that claim.",
-        )
-        .with_evidence(general.cause);
+        return code::CLAIM_UNBOUND
+            .proved(cause)
+            .with_fix(
+                "Create another PersistentVolume for this claim, or let the pods share that claim.",
+            )
+            .with_evidence(general.cause);
     }
     let Some((volume, differences)) = nearest.filter(|it| !it.1.is_empty()) else { return general };
     let is_meant = named.is_some() || is_reserved(volume) || has_class(volume);
@@ -161,7 +166,9 @@ async fn explain_mismatch(cluster: &Cluster<'_>, claim: &Value, general: Finding
             json::text(volume, "status.phase"),
             meta::full_name(claim)
         );
-        return Finding::problem(format!("{} cannot bind to {this}: {reason}.", title(claim)), fix)
+        return code::CLAIM_UNBOUND
+            .proved(format!("{} cannot bind to {this}: {reason}.", title(claim)))
+            .with_fix(fix)
             .with_link(volume, state);
     }
     let is_provisioned = !json::text(claim, "spec.storageClassName").is_empty()
@@ -173,7 +180,7 @@ async fn explain_mismatch(cluster: &Cluster<'_>, claim: &Value, general: Finding
     let general_fix = general.fix.as_deref().unwrap_or_default();
     let fix = format!("{general_fix} Only if {this} is meant for this claim: {fix}");
     let cause = format!("{} {this} is free, but {reason}.", general.cause);
-    Finding { chain: general.chain, ..Finding::problem(cause, fix.trim_start()) }
+    Finding { chain: general.chain, ..code::CLAIM_UNBOUND.likely(cause).with_fix(fix.trim_start()) }
 }
 
 async fn has_no_provisioner(cluster: &Cluster<'_>, claim: &Value) -> bool {
@@ -251,48 +258,44 @@ async fn explain_provisioning(cluster: &Cluster<'_>, claim: &Value) -> Finding {
     let this = title(claim);
     if let Some(volume) = json::opt_text(claim, "spec.volumeName") {
         let detail = cluster.last_warning(claim).await.map(|it| format!(": {}", message(&it)));
-        return Finding::problem(
-            format!(
+        return code::CLAIM_UNBOUND.proved(format!(
                 "{this} is not bound to the volume {volume} that it names{}.",
                 detail.unwrap_or_default()
-            ),
-            "Check that the PersistentVolume exists, is Available, and has the claim's class, size and access modes. \
-             If it was deleted, the claim waits for it while `kactor volume list` shows it.",
-        );
+            )).with_fix("Check that the PersistentVolume exists, is Available, and has the claim's class, size and access modes. \
+             If it was deleted, the claim waits for it while `kactor volume list` shows it.");
     }
     let Some(class_name) = json::opt_text(claim, "spec.storageClassName") else {
-        return Finding::problem(
-            format!("{this} has no StorageClass, and no existing PersistentVolume matches it."),
-            format!(
+        return code::CLAIM_UNBOUND
+            .proved(format!(
+                "{this} has no StorageClass, and no existing PersistentVolume matches it."
+            ))
+            .with_fix(format!(
                 "Create a matching PersistentVolume, or recreate the claim with a class{}.",
                 class_choices(cluster, None).await
-            ),
-        );
+            ));
     };
     let class = match cluster.get(ApiResourceType::STORAGE_CLASSES, "", class_name).await {
         Lookup::Found(class) => class,
         Lookup::Unreadable => Value::Null,
         Lookup::Missing => {
-            return Finding::problem(
-                format!("StorageClass {class_name} does not exist, so {this} cannot get a volume."),
-                format!(
+            return code::NOT_FOUND
+                .proved(format!(
+                    "StorageClass {class_name} does not exist, so {this} cannot get a volume."
+                ))
+                .with_fix(format!(
                     "Create that class, or recreate the claim with another one{}.",
                     class_choices(cluster, None).await
-                ),
-            )
-            .with_path_link(format!("storageclass/{class_name}"), "does not exist");
+                ))
+                .with_path_link(format!("storageclass/{class_name}"), "does not exist");
         }
     };
     if let Some(event) = cluster.last_event(claim, &["ProvisioningFailed"]).await {
-        return Finding::problem(
-            format!("Provisioning a volume for {this} failed: {}.", message(&event)),
-            match message(&event).contains("ReadWriteMany") || message(&event).contains("access mode") {
+        return code::PROVISIONING_FAILED.proved(format!("Provisioning a volume for {this} failed: {}.", message(&event))).with_fix(match message(&event).contains("ReadWriteMany") || message(&event).contains("access mode") {
                 true => "Recreate the claim with accessModes: [ReadWriteOnce], or use a class for shared storage.".to_owned(),
                 false if message(&event).contains("volumeMode Block") => "Recreate the claim with volumeMode: Filesystem and mount it with volumeMounts, or use a class that offers block devices.".to_owned(),
                 false if message(&event).contains("DataSource") => "Recreate the claim with a dataSource that exists and is ready in its own namespace, or without one for an empty volume.".to_owned(),
                 false => format!("Correct the claim or StorageClass {class_name} as the message says."),
-            },
-        );
+            });
     }
     let provisioner = json::text(&class, "provisioner");
     if class["volumeBindingMode"] == "WaitForFirstConsumer"
@@ -307,40 +310,32 @@ async fn explain_provisioning(cluster: &Cluster<'_>, claim: &Value) -> Finding {
                     .any(|it| it["persistentVolumeClaim"]["claimName"] == meta::name(claim))
         };
         if let Some(pod) = pods.iter().find(bypasses) {
-            return Finding::problem(
-                format!(
+            return code::CLAIM_UNBOUND.proved(format!(
                     "{this} gets no volume: StorageClass {class_name} waits for the scheduler (WaitForFirstConsumer), \
                      which {} bypasses with spec.nodeName.",
                     title(pod)
-                ),
-                format!(
+                )).with_fix(format!(
                     "Replace nodeName with nodeSelector: {{kubernetes.io/hostname: {}}}, and recreate the pod.",
                     json::text(pod, "spec.nodeName")
-                ),
-            );
+                ));
         }
-        return Finding::waiting(format!(
+        return code::CLAIM_UNUSED.waiting(format!(
             "{this} gets its volume when the first pod that uses it is scheduled, as StorageClass {class_name} specifies."
         ));
     }
     if provisioner == NO_PROVISIONER {
-        return Finding::problem(
-            format!("No PersistentVolume matches {this}, and StorageClass {class_name} has no provisioner."),
-            "Create a PersistentVolume with the claim's class, size and access modes.",
-        )
+        return code::CLAIM_UNBOUND.proved(format!("No PersistentVolume matches {this}, and StorageClass {class_name} has no provisioner.")).with_fix("Create a PersistentVolume with the claim's class, size and access modes.")
         .with_link(&class, "has no provisioner");
     }
     if provisioner.is_empty() || provisioner.starts_with(BUILT_IN_PROVISIONER_PREFIX) {
-        return Finding::waiting(format!("{this} is waiting for its volume to be created."));
+        return code::IN_PROGRESS
+            .waiting(format!("{this} is waiting for its volume to be created."));
     }
-    Finding::problem(
-        format!("The provisioner {provisioner} has not created a volume for {this}."),
-        format!(
+    code::PROVISIONING_FAILED.likely(format!("The provisioner {provisioner} has not created a volume for {this}.")).with_fix(format!(
             "Check that this CSI driver is installed and that its controller pod is running, and read that pod's log. \
              Without that driver, recreate the claim with another class{}.",
             class_choices(cluster, Some(provisioner)).await
-        ),
-    )
+        ))
     .with_link(&class, format!("uses the provisioner {provisioner}"))
 }
 
@@ -362,17 +357,17 @@ pub(crate) fn explain_volume(volume: &Value) -> Finding {
     match json::text(volume, "status.phase") {
         "Bound" => Finding::healthy(format!("{this} is bound to the claim {claim}.")),
         "Available" => Finding::healthy(format!("{this} is available to claims.")),
-        "Released" => Finding::waiting(format!(
+        "Released" => code::VOLUME_RELEASED.waiting(format!(
             "{this} still holds the data of the deleted claim {claim}, so no other claim gets it."
         ))
         .with_fix(format!(
             "To reuse it with its data, remove spec.claimRef with `kubectl edit pv {}`.",
             kubectl_name(volume)
         )),
-        "Failed" => Finding::problem_without_fix(format!(
+        "Failed" => code::REPORTS_FAILURE.proved(format!(
             "{this} has failed: {}.",
             message(&volume["status"])
         )),
-        _ => Finding::waiting(format!("{this} is Pending.")),
+        _ => code::IN_PROGRESS.waiting(format!("{this} is Pending.")),
     }
 }

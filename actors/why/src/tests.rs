@@ -14,6 +14,7 @@ mod deleted_data;
 mod evidence;
 mod failures;
 mod fake_evidence;
+mod intent;
 mod network;
 mod problems;
 mod proxy_errors;
@@ -131,18 +132,4 @@ pub(crate) fn exact_error_rows() -> impl Iterator<Item = (Option<&'static str>, 
         let (fix, line) = row.split_once(" | ").unwrap();
         (Some(fix).filter(|it| *it != "-"), line)
     })
-}
-
-#[test]
-fn a_fix_says_when_the_user_may_not_read_logs() {
-    let reader = FakeApi::new("");
-    for (error, expected) in [("pods a is forbidden", true), ("timeout", false)] {
-        let cluster = crate::cluster::Cluster::new(&reader);
-        cluster.add_failed_read(format!("the output of container c in pod a: {error}"));
-        let finding = cluster.note_forbidden_logs(crate::finding::Finding::problem(
-            "a".to_owned(),
-            "Read `kubectl logs a`.",
-        ));
-        assert_eq!(finding.fix.unwrap().contains("pods/log"), expected, "{error}");
-    }
 }

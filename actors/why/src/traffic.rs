@@ -5,8 +5,9 @@ use kactor_model::components::BuiltInComponent;
 use kactor_model::{json, meta};
 
 use crate::cluster::{ApiReader, ApiResourceType, Cluster, Lookup};
+use crate::code;
 use crate::explanation::Explanation;
-use crate::finding::{Finding, HealthVerdict};
+use crate::finding::Finding;
 use crate::network_policy::{Direction, Peer};
 use crate::object::{ObjectRef, title};
 use crate::service::names::{Referrer, explain_alias, explain_missing};
@@ -77,7 +78,7 @@ pub async fn check_traffic(
 ) -> Explanation {
     let cluster = Cluster::new(reader);
     let finding = check(&cluster, source, destination).await.unwrap_or_else(|it| it);
-    Explanation::new(cluster, finding, Vec::new())
+    Explanation::new(cluster, finding, Vec::new(), Vec::new())
 }
 
 async fn check(
@@ -93,7 +94,7 @@ async fn check(
         DestinationKind::Pod => check_pod(&path, namespace, &to.name, to.port.into()).await,
     };
     finding.map_err(|it| {
-        let state = match it.cause.starts_with("The DNS lookup fails") {
+        let state = match it.code == code::DNS_UNREACHABLE {
             true => "looks up the name on port 53/UDP".to_owned(),
             false => format!("connects to port {}/{}", to.port, to.protocol),
         };
@@ -106,9 +107,11 @@ async fn running_pod(cluster: &Cluster<'_>, namespace: &str, name: &str) -> Chec
         Lookup::Found(pod) => pod_peer(pod),
         Lookup::Missing => {
             let cause = format!("Pod {name} does not exist in the namespace {namespace}.");
-            return Err(Finding::problem(cause, "Check its name and namespace."));
+            return Err(code::NOT_FOUND.proved(cause).with_fix("Check its name and namespace."));
         }
-        Lookup::Unreadable => return Err(Finding::unknown(format!("Failed to read Pod {name}."))),
+        Lookup::Unreadable => {
+            return Err(code::UNREADABLE.unknown(format!("Failed to read Pod {name}.")));
+        }
     };
     if peer.addresses.is_empty() || pod::has_finished(&peer.pod) {
         let finding = pod::explain(cluster, &peer.pod).await;
@@ -119,11 +122,7 @@ async fn running_pod(cluster: &Cluster<'_>, namespace: &str, name: &str) -> Chec
 
 /// Returns the failure of a step, which the finding explains.
 fn failure(step: &str, finding: Finding) -> Finding {
-    Finding {
-        verdict: HealthVerdict::Problem,
-        cause: format!("{step} {}", finding.cause),
-        ..finding
-    }
+    Finding { cause: format!("{step} {}", finding.cause), ..finding }.into_problem()
 }
 
 /// The objects alone do not show that a real program accepts the connection.
@@ -162,7 +161,7 @@ async fn check_service(
     let service = match cluster.get(ApiResourceType::SERVICES, namespace, name).await {
         Lookup::Found(service) => service,
         Lookup::Unreadable => {
-            return Err(Finding::unknown(format!("Failed to read Service {name}.")));
+            return Err(code::UNREADABLE.unknown(format!("Failed to read Service {name}.")));
         }
         Lookup::Missing => {
             let finding = explain_missing(cluster, namespace, name, Referrer::DnsName).await;
@@ -179,7 +178,7 @@ async fn check_service(
     };
     if let Some(alias) = json::opt_text(&service, "spec.externalName") {
         return Err(explain_alias(cluster, &service).await.unwrap_or_else(|| {
-            Finding::unknown(format!(
+            code::NOT_CHECKED.unknown(format!(
                 "Service {name} is a DNS alias for {alias}. The path to that name is not checked."
             ))
         }));
@@ -199,7 +198,7 @@ async fn check_service(
     };
     let passed = format!("no NetworkPolicy blocks {checked}. {sockets}");
     if let Err(finding) = lookup {
-        return Err(Finding::unknown(format!(
+        return Err(code::UNREADABLE.unknown(format!(
             "The DNS lookup was not checked. {} Beyond that, {passed}",
             finding.cause
         )));
@@ -225,14 +224,13 @@ async fn check_dns(path: &TrafficPath<'_>) -> CheckResult<()> {
         let Some(service) =
             cluster.get(ApiResourceType::SERVICES, DNS_NAMESPACE, DNS_SERVICE).await.found()
         else {
-            return Err(Finding::unknown(
-                "kactor runs with --disable dns, and there is no Service kube-dns in kube-system, so Service names \
-                 may not resolve.".to_owned(),
-            ));
+            return Err(code::NOT_CHECKED.unknown("kactor runs with --disable dns, and there is no Service kube-dns in kube-system, so Service names \
+                 may not resolve.".to_owned()));
         };
         let finding = service::explain_endpoints(cluster, &service).await;
         if finding.is_problem() {
-            return Err(failure("The DNS lookup fails.", finding));
+            let finding = failure("The DNS lookup fails.", finding);
+            return Err(Finding { code: code::DNS_UNREACHABLE, ..finding });
         }
     }
     path.check_dns_policies(&[Direction::Egress, Direction::Ingress]).await

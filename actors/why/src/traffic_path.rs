@@ -8,6 +8,7 @@ use kactor_model::built_in_pods::BuiltInPod;
 use kactor_model::{json, meta};
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
+use crate::code;
 use crate::finding::Finding;
 use crate::network_policy::advice::{
     ADD_PROTOCOL, NAMESPACE_NAME_LABEL, advise, allow_dns_fix, policies_that,
@@ -48,13 +49,10 @@ pub(crate) fn explain_host_nameservers(pod: &Value) -> Option<Finding> {
             ("Default", false) => ("dnsPolicy: Default", "ClusterFirst"),
             _ => return None,
         };
-    Some(Finding::problem(
-        format!(
+    Some(code::HOST_NAMESERVERS.proved(format!(
             "{} uses the host's nameservers, which have no DNS records for Services, because it has {reason}.",
             title(pod)
-        ),
-        format!("Set dnsPolicy: {wanted} in the pod's spec or template."),
-    ))
+        )).with_fix(format!("Set dnsPolicy: {wanted} in the pod's spec or template.")))
 }
 
 pub(crate) struct TrafficPath<'a> {
@@ -75,19 +73,15 @@ impl TrafficPath<'_> {
             };
             let actual = protocol_of(&ports[index]);
             let command = set_command(service, &format!("/spec/ports/{index}/protocol"), wanted);
-            return Err(Finding::problem(
-                format!(
+            return Err(code::NO_SUCH_PORT.proved(format!(
                     "{subject} has no port {port}/{wanted}. Its port {port} has the protocol {actual}."
-                ),
-                format!(
+                )).with_fix(format!(
                     "If the server speaks {wanted}, set the port's protocol: {command}. Otherwise connect with {actual}."
-                ),
-            ));
+                )));
         }
         let Some(slices) = endpoint_slices(self.cluster, service).await else {
-            return Err(Finding::unknown(format!(
-                "Failed to list the EndpointSlices of {subject}."
-            )));
+            return Err(code::UNREADABLE
+                .unknown(format!("Failed to list the EndpointSlices of {subject}.")));
         };
         let mut endpoints = Vec::new();
         for slice in &slices {
@@ -115,9 +109,10 @@ impl TrafficPath<'_> {
                 );
                 let command = set_command(service, "/spec/internalTrafficPolicy", "Cluster");
                 let fix = format!("Run one of its pods on that node, or run {command}.");
-                return Err(
-                    Finding::problem(cause, fix).with_link(service, "has no local endpoint")
-                );
+                return Err(code::NO_ENDPOINTS
+                    .proved(cause)
+                    .with_fix(fix)
+                    .with_link(service, "has no local endpoint"));
             }
         }
         endpoints.truncate(ENDPOINTS_MAX);
@@ -151,9 +146,9 @@ impl TrafficPath<'_> {
                     .get(ApiResourceType::PODS, meta::namespace(service), name)
                     .await
                     .found();
-                peer = pod_peer(
-                    pod.ok_or_else(|| Finding::unknown(format!("Failed to read Pod {name}.")))?,
-                );
+                peer = pod_peer(pod.ok_or_else(|| {
+                    code::UNREADABLE.unknown(format!("Failed to read Pod {name}."))
+                })?);
             }
             peers.push((peer, *target_port));
         }
@@ -174,7 +169,10 @@ impl TrafficPath<'_> {
             let fix = format!(
                 "Connect to port {target}, or delete the Service and create it without clusterIP: None."
             );
-            return Err(Finding::problem(cause, fix).with_link(service, "is headless"));
+            return Err(code::NO_SUCH_PORT
+                .proved(cause)
+                .with_fix(fix)
+                .with_link(service, "is headless"));
         }
         let sockets = sockets.map_err(|mut it| {
             if is_headless(service) {
@@ -219,7 +217,7 @@ impl TrafficPath<'_> {
                 let cause = format!("The DNS lookup fails. {}", finding.cause);
                 let fix = finding.fix.clone().filter(|it| it.starts_with(ADD_PROTOCOL));
                 let fix = fix.unwrap_or_else(|| allow_dns_fix(&policy, *direction));
-                return Err(Finding { cause, ..finding }.with_fix(fix));
+                return Err(Finding { code: code::DNS_UNREACHABLE, cause, ..finding }.with_fix(fix));
             }
         }
         Ok(())
@@ -276,9 +274,8 @@ impl TrafficPath<'_> {
         let namespace = meta::namespace(subject);
         let Some(policies) = self.cluster.list(ApiResourceType::NETWORK_POLICIES, namespace).await
         else {
-            return Err(Finding::unknown(format!(
-                "Failed to list the NetworkPolicies in {namespace}."
-            )));
+            return Err(code::UNREADABLE
+                .unknown(format!("Failed to list the NetworkPolicies in {namespace}.")));
         };
         let isolating = network_policy::isolating(&policies, subject, direction);
         if isolating.is_empty() {
@@ -318,8 +315,10 @@ impl TrafficPath<'_> {
             title(&source.pod),
             node::describe_policy_plugin(&node).map(|it| format!(" {it}")).unwrap_or_default()
         );
-        let finding =
-            Finding::problem(cause, fix).with_link(first, format!("has no matching {word} rule"));
+        let finding = code::POLICY_BLOCKS_TRAFFIC
+            .proved(cause)
+            .with_fix(fix)
+            .with_link(first, format!("has no matching {word} rule"));
         Ok(Some((finding, first.clone())))
     }
 
@@ -345,7 +344,7 @@ impl TrafficPath<'_> {
             Lookup::Found(namespace) => meta::labels(&namespace).clone(),
             Lookup::Missing => peer.namespace_labels.clone(),
             Lookup::Unreadable => {
-                return Err(Finding::unknown(format!(
+                return Err(code::UNREADABLE.unknown(format!(
                     "Failed to read the labels of the namespace {name}, which a NetworkPolicy may select."
                 )));
             }

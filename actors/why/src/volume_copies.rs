@@ -7,6 +7,7 @@ use kactor_volume_model::records::{BackupRecord, RestoreOrder, claim_of};
 use kactor_volume_model::report::{HostSummary, SUMMARY_ANNOTATION};
 use kactor_volume_model::survey::{HOLD_FOR_SURVEY, SurveyRecord};
 
+use crate::code;
 use crate::finding::Finding;
 use crate::object::title;
 
@@ -19,43 +20,54 @@ const CHOOSE_COPY: &str =
 pub(crate) fn explain_hold(volume: &Value) -> Option<Finding> {
     let this = title(volume);
     if let Some(order) = RestoreOrder::of(volume) {
-        return Some(Finding::problem(
-            format!("Restoring {this} on {} keeps failing: {}.", order.host, order.error?),
-            "Correct that; the host tries again by itself.",
-        ));
+        return Some(
+            code::VOLUME_HELD
+                .proved(format!(
+                    "Restoring {this} on {} keeps failing: {}.",
+                    order.host, order.error?
+                ))
+                .with_fix("Correct that; the host tries again by itself."),
+        );
     }
     let survey = SurveyRecord::of(volume)?;
-    Some(Finding::problem(
-        format!("{this} {}.", survey.cause()),
-        format!("{}.", survey.advice(&claim_of(volume))),
-    ))
+    Some(
+        code::VOLUME_HELD
+            .proved(format!("{this} {}.", survey.cause()))
+            .with_fix(format!("{}.", survey.advice(&claim_of(volume)))),
+    )
 }
 
 pub(crate) fn explain_backup(volume: &Value) -> Option<Finding> {
     let flaw = BackupRecord::of(volume)?.flaw()?;
-    Some(Finding::problem(
-        format!("The latest backup of {} {flaw}.", title(volume)),
-        "Correct that, and run `kactor volume backup PVC`.",
-    ))
+    Some(
+        code::BACKUP_FLAWED
+            .proved(format!("The latest backup of {} {flaw}.", title(volume)))
+            .with_fix("Correct that, and run `kactor volume backup PVC`."),
+    )
 }
 
 pub(crate) fn explain_host(node: &Value) -> Option<Finding> {
     let (name, summary) =
         (meta::name(node), HostSummary::parse(meta::annotation(node, SUMMARY_ANNOTATION))?);
     if let Some(disk) = summary.missing_disks.first() {
-        return Some(Finding::problem(format!("On {name}, {}.", disk.advice), MOUNT_DISK));
+        return Some(
+            code::VOLUME_LOST.proved(format!("On {name}, {}.", disk.advice)).with_fix(MOUNT_DISK),
+        );
     }
     if summary.lost_volumes > 0 || summary.unmounted_volumes > 0 {
-        return Some(Finding::problem(
-            format!("Node {name} has volumes whose directory or disk is missing."),
-            "`kactor volume list` shows them. First check that their disks are mounted.",
-        ));
+        return Some(
+            code::VOLUME_LOST
+                .proved(format!("Node {name} has volumes whose directory or disk is missing."))
+                .with_fix(
+                    "`kactor volume list` shows them. First check that their disks are mounted.",
+                ),
+        );
     }
     let cause = format!(
         "Node {name} has directories of volumes that no PV refers to ({}).",
         summary.orphans
     );
-    (summary.orphans > 0).then(|| Finding::problem(cause, CHOOSE_COPY))
+    (summary.orphans > 0).then(|| code::ORPHANED_VOLUMES.proved(cause).with_fix(CHOOSE_COPY))
 }
 
 /// The fix for the message of a failed mount.

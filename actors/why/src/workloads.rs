@@ -7,6 +7,7 @@ use kactor_model::well_known::POD_TEMPLATE_HASH_LABEL;
 use kactor_model::{json, meta, node_affinity, taints};
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
+use crate::code;
 use crate::finding::{Finding, HealthVerdict};
 use crate::near_miss::closest;
 use crate::object::{condition, join_truncated, kubectl_name, message, shell_word, title};
@@ -108,7 +109,8 @@ pub(crate) async fn explain_replicas(cluster: &Cluster<'_>, workload: &Value) ->
         return finding;
     }
     let Some(mut pods) = pods_of(cluster, workload).await else {
-        return Finding::unknown(format!("{this} reports {state}, but its pods cannot be listed."));
+        return code::UNREADABLE
+            .unknown(format!("{this} reports {state}, but its pods cannot be listed."));
     };
     pods.retain(|it| !pod::has_finished(it));
     let has_own = pods.iter().any(|it| is_own_pod(workload, it));
@@ -142,15 +144,13 @@ pub(crate) async fn explain_replicas(cluster: &Cluster<'_>, workload: &Value) ->
         return explain_failed_create(cluster, workload, &event).await;
     }
     if is_paused {
-        return Finding::waiting(format!(
-            "{this} is paused, so changes are not rolled out; it has {state}."
-        ))
-        .with_fix(resume);
+        return code::PAUSED
+            .waiting(format!("{this} is paused, so changes are not rolled out; it has {state}."))
+            .with_fix(resume);
     }
     if count(workload, "status.observedGeneration") < meta::generation(workload) {
-        return Finding::waiting(format!(
-            "The controller has not processed the latest change to {this} yet."
-        ));
+        return code::IN_PROGRESS
+            .waiting(format!("The controller has not processed the latest change to {this} yet."));
     }
     let missed = if kind == "DaemonSet" {
         explain_missed_nodes(cluster, workload, desired).await
@@ -159,9 +159,8 @@ pub(crate) async fn explain_replicas(cluster: &Cluster<'_>, workload: &Value) ->
     };
     match worst {
         _ if desired == 0 && kind == "DaemonSet" => missed.unwrap_or_else(|| {
-            Finding::unknown(format!(
-                "{this} has no pods, and no node was found that it could run on."
-            ))
+            code::DAEMON_SET_NODES
+                .note(format!("{this} has no pods, and no node was found that it could run on."))
         }),
         _ if desired == 0 && !workload["metadata"]["ownerReferences"].is_null() => {
             Finding::healthy(format!("{this} is scaled to zero by its owner."))
@@ -180,12 +179,8 @@ pub(crate) async fn explain_replicas(cluster: &Cluster<'_>, workload: &Value) ->
                 || updated < desired
                 || new.iter().any(|it| !pod::is_ready(it) && !meta::is_terminating(it)) =>
         {
-            let verdict = if condition(workload, "Progressing", "False").is_some() {
-                HealthVerdict::Problem
-            } else {
-                finding.verdict
-            };
-            Finding { verdict, ..finding }.with_link(workload, state)
+            let is_late = condition(workload, "Progressing", "False").is_some();
+            if is_late { finding.into_problem() } else { finding }.with_link(workload, state)
         }
         _ if ready >= desired && updated >= desired => {
             let finding = explain_ready(cluster, workload, &new, &foreign, &state).await;
@@ -233,15 +228,12 @@ async fn explain_pods(
         .any(|it| it.object.starts_with("persistentvolume") || it.object.starts_with("node/"));
     match stuck.filter(|it| !meta::is_terminating(it) && ordinal(it) >= Some(partition)) {
         Some(pod) if meta::kind(workload) == "StatefulSet" && finding.is_problem() && !is_external => Some(
-            Finding::problem(
-                format!(
+            code::ROLLOUT_STUCK.proved(format!(
                     "{} still has an old revision of the template and is not ready. The template of {} has changed \
                      since, but a StatefulSet does not replace a pod that is not ready.",
                     title(pod),
                     title(workload)
-                ),
-                format!("Run `kubectl delete pod {}`; it is created again from the current template.", kubectl_name(pod)),
-            )
+                )).with_fix(format!("Run `kubectl delete pod {}`; it is created again from the current template.", kubectl_name(pod)))
             .with_evidence(format!("With the old revision: {}", finding.cause))
             .with_link(pod, "not ready, old revision"),
         ),
@@ -318,7 +310,9 @@ fn explain_blocked_by_old_pods(workload: &Value, new: &[Value], old: &[Value]) -
         title(pod)
     );
     Some(
-        Finding::problem(cause, stop_first_advice(workload))
+        code::OLD_PODS_IN_THE_WAY
+            .proved(cause)
+            .with_fix(stop_first_advice(workload))
             .with_evidence(format!("Scheduler: {refusal}"))
             .with_link(pod, "Pending"),
     )
@@ -366,25 +360,22 @@ async fn explain_ready(
         };
         let selector = selector_of(workload);
         if let Some(twin) = peers.iter().find(is_twin) {
-            return Finding::problem(
-                format!(
+            let note = code::SAME_SELECTOR.note(format!(
                     "{this} and {} have the same selector {selector}, so Services, autoscalers and `kubectl logs` that use it get the pods of both.",
                     title(twin)
-                ),
-                "Give each its own label in the selector and the pod template, and select it in the Service. A selector \
-                 cannot be edited, so delete the workload and create it again.",
-            );
+                )).with_fix("Give each its own label in the selector and the pod template, and select it in the Service. A selector \
+                 cannot be edited, so delete the workload and create it again.");
+            cluster.add_note(workload, note);
         }
         let names = join_truncated(foreign.iter().map(meta::name));
         healthy = healthy.with_evidence(format!(
             "Its selector {selector} also matches pods that it does not own: {names}"
         ));
     }
-    explain_pod_names(cluster, workload)
-        .await
-        .or(explain_unused_claim(workload))
-        .or(doubt)
-        .unwrap_or(healthy)
+    if let Some(note) = explain_pod_names(cluster, workload).await {
+        cluster.add_note(workload, note);
+    }
+    explain_unused_claim(workload).or(doubt).unwrap_or(healthy)
 }
 
 /// Finds a StatefulSet whose data does not reach its claims.
@@ -403,15 +394,12 @@ fn explain_unused_claim(workload: &Value) -> Option<Finding> {
         .iter()
         .map(meta::name)
         .find(|it| !is_used(it))?;
-    Some(Finding::problem(
-        format!(
+    Some(code::CLAIM_NOT_MOUNTED.likely(format!(
             "No container of {} mounts its volumeClaimTemplate {name}, so nothing is stored in those claims.",
             title(workload)
-        ),
-        format!(
+        )).with_fix(format!(
             "Save the pods' data first, because the change replaces them. Then mount the volume named {name} at the data directory, in volumeMounts."
-        ),
-    ))
+        )))
 }
 
 /// Checks the Service that gives a StatefulSet's pods their DNS names.
@@ -439,10 +427,7 @@ async fn explain_pod_names(cluster: &Cluster<'_>, workload: &Value) -> Option<Fi
                 format!("Set the Service's selector to {}.", selector_of(workload)),
             )
         }
-        Lookup::Found(it) if it["spec"]["clusterIP"] != "None" => (
-            "is not headless",
-            format!("If you need these names, delete the Service and create {headless}."),
-        ),
+        // Many StatefulSets are only reached through an ordinary Service.
         _ => return None,
     };
     let cause = format!(
@@ -450,20 +435,16 @@ async fn explain_pod_names(cluster: &Cluster<'_>, workload: &Value) -> Option<Fi
         title(workload),
         meta::name(workload)
     );
-    // Many StatefulSets are only reached through an ordinary Service.
-    if fault == "is not headless" {
-        let ready =
-            format!("The pods of {} are ready, and its Service {name} exists.", title(workload));
-        return Some(Finding::healthy(ready).with_evidence(format!("{cause} {fix}")));
-    }
     Some(
-        Finding::problem(cause, fix)
+        code::NO_POD_NAMES
+            .note(cause)
+            .with_fix(fix)
             .with_path_link(format!("service/{namespace}/{name}"), fault)
             .with_link(workload, "its pods have no DNS names"),
     )
 }
 
-/// Names the nodes that a DaemonSet leaves out. That is often intended, so it is a problem only if it leaves out all.
+/// Names the nodes that a DaemonSet leaves out. That is often intended, even if it leaves out all.
 async fn explain_missed_nodes(
     cluster: &Cluster<'_>,
     daemon_set: &Value,
@@ -509,7 +490,7 @@ async fn explain_missed_nodes(
                 format!("nodeSelector {key}={value}")
             });
             let fix = match label {
-                Some((key, value)) => {
+                Some((key, _)) => {
                     let keys = json::entries(node, "metadata.labels").map(|it| it.0);
                     let similar =
                         meta::label(node, key).map(|_| key.as_str()).or_else(|| closest(key, keys));
@@ -521,11 +502,8 @@ async fn explain_missed_nodes(
                         )
                     });
                     format!(
-                        "correct the nodeSelector{}, or run `kubectl label node {} {}={} --overwrite`",
-                        similar.unwrap_or_default(),
-                        shell_word(meta::name(node)),
-                        shell_word(key),
-                        shell_word(value)
+                        "correct the nodeSelector{}, or label the nodes that qualify",
+                        similar.unwrap_or_default()
                     )
                 }
                 None => {
@@ -547,10 +525,9 @@ async fn explain_missed_nodes(
         _ => return None,
     };
     Some(match desired {
-        0 => Finding::problem(
-            format!("{this} has no pods, because {reason}."),
-            format!("To run it, {fix}."),
-        ),
+        0 => code::DAEMON_SET_NODES
+            .note(format!("{this} has no pods, because {reason}."))
+            .with_fix(format!("If it should run on a node that exists, {fix}.")),
         _ => Finding::healthy(format!(
             "{this} has ready pods on only {desired} of {} nodes, because {reason}.",
             nodes.len()
@@ -565,7 +542,7 @@ fn explain_stalled_update(workload: &Value, old: &[Value], state: &str) -> Findi
         let example = old.last().map(|it| format!(" (`kubectl delete pod {}`)", kubectl_name(it)));
         let patch =
             patch_command(workload, json!({ "updateStrategy": { "type": "RollingUpdate" } }));
-        return Finding::waiting(format!("{state}, because its update strategy is OnDelete: a pod gets the new template only when it is deleted."))
+        return code::PAUSED.waiting(format!("{state}, because its update strategy is OnDelete: a pod gets the new template only when it is deleted."))
             .with_fix(format!("Delete the old pods one by one{}, or run {patch}.", example.unwrap_or_default()));
     }
     if let partition @ 1.. = count(strategy, "rollingUpdate.partition") {
@@ -573,15 +550,15 @@ fn explain_stalled_update(workload: &Value, old: &[Value], state: &str) -> Findi
             workload,
             json!({ "updateStrategy": { "rollingUpdate": { "partition": 0 } } }),
         );
-        return Finding::waiting(format!("{state}, because its partition is {partition}: pods with a lower ordinal keep the old template."))
+        return code::PAUSED.waiting(format!("{state}, because its partition is {partition}: pods with a lower ordinal keep the old template."))
             .with_fix(format!("To update all pods, run {patch}."));
     }
     match (condition(workload, "Progressing", "False"), count(workload, "spec.minReadySeconds")) {
-        (_, seconds @ 1..) => Finding::waiting(format!(
+        (_, seconds @ 1..) => code::IN_PROGRESS.waiting(format!(
             "{state}; each new pod must be ready for {seconds} seconds (minReadySeconds) before the rollout goes on."
         )),
-        (Some(it), _) => Finding::problem_without_fix(format!("{state}: {}.", message(it))),
-        _ => Finding::waiting(format!(
+        (Some(it), _) => code::ROLLOUT_STUCK.proved(format!("{state}: {}.", message(it))),
+        _ => code::IN_PROGRESS.waiting(format!(
             "{state}; it waits for its controller to create or replace pods."
         )),
     }

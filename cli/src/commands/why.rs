@@ -185,6 +185,7 @@ async fn print_explanation(
         let list = kactor_why::find_problems(&ClientReader(client), Some(namespace)).await;
         let place = place(Some(namespace));
         explanation.finding.verdict = list.verdict();
+        (explanation.finding.code, explanation.finding.confidence) = list.worst_code();
         explanation.finding.cause = list.summary(&place);
         (text, problems) = (escape_and_join(&list.lines(&place)), kactor_json::to_value(list)?);
     }
@@ -209,7 +210,9 @@ async fn print_explanation(
         print::json(&json);
         return Ok(());
     }
-    let is_unexplained = text.is_empty() && explanation.finding.verdict == HealthVerdict::Unknown;
+    let is_unexplained = text.is_empty()
+        && explanation.finding.verdict == HealthVerdict::Unknown
+        && !explanation.finding.is_note();
     if text.is_empty() {
         text = render(&explanation);
     }

@@ -3,10 +3,10 @@
 import { get, send, useObservable, usePoll } from '../api.js';
 import { useCollection } from '../collection.js';
 import {
-  Age, Badge, Card, Evidence, Facts, Heading, Link, Loaded, Mark, Prose, Reference, Tabs, Verdict,
+  Age, Badge, Card, Evidence, Facts, FindingTitle, Heading, Link, Loaded, Mark, Prose, Reference, Tabs, Verdict,
 } from '../components.js';
 import { labelSelector } from '../format.js';
-import { VERDICTS, useWhy } from '../health.js';
+import { useWhy, verdictOf } from '../health.js';
 import { INGRESSES, IngressPaths } from '../ingress.js';
 import { apiPath, kinds, link, objectLink, pathLink, storeKey } from '../kinds.js';
 import { html, useState } from '../libraries.js';
@@ -67,14 +67,16 @@ const Trace = ({ kind, namespace, name }) => html`<${ObjectTraces} objectKey=${s
 
 function Why({ why }) {
   const step = ({ object, state }) => html`<li><${Link} to=${pathLink(object)}>${object}<//> <span class="muted">${state}</span></li>`;
-  const explanation = ({ verdict, cause, fix, chain, evidence, warnings, unreadable }) => html`
+  const explanation = ({ cause, fix, chain, evidence, notes, warnings, unreadable, ...finding }) => html`
     <div class="finding why">
-      <${Mark} tone=${VERDICTS[verdict].tone} />
+      <${Mark} tone=${verdictOf(finding).tone} />
       <div>
-        <strong><${Prose} text=${cause} /></strong>
+        <${FindingTitle} ...${finding} />
+        <p><${Prose} text=${cause} /></p>
         ${fix && html`<p><span class="muted">Fix: </span><${Prose} text=${fix} /></p>`}
         ${chain.length > 1 && html`<ol class="chain">${chain.map(step)}</ol>`}
         <${Evidence} lines=${evidence} />
+        ${notes.filter((it) => !it.accepted).map((it) => html`<p><${FindingTitle} ...${it} /><br /><${Prose} text=${it.cause} /></p>`)}
         ${warnings.map((it) => html`<p class="muted">Recent warning: ${it}</p>`)}
         ${unreadable.map((it) => html`<p class="muted">Not checked: ${it}</p>`)}
       </div>

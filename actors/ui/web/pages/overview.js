@@ -2,9 +2,11 @@
 
 import { get, useObservable, usePoll } from '../api.js';
 import { useCollection } from '../collection.js';
-import { Badge, Breakdown, Card, Evidence, Heading, HealthGaps, Link, Loaded, Mark, Prose } from '../components.js';
+import {
+  Badge, Breakdown, Card, Evidence, FindingTitle, Heading, HealthGaps, Link, Loaded, Mark, Prose,
+} from '../components.js';
 import { count, elapsed, plural } from '../format.js';
-import { VERDICTS, countByHealth, useHealth, useWhy } from '../health.js';
+import { countByHealth, useHealth, useWhy, verdictOf } from '../health.js';
 import { kinds, link, parsePath, pathLink, storeKey } from '../kinds.js';
 import { html, useState } from '../libraries.js';
 import { EventTable, Table } from '../table.js';
@@ -90,7 +92,8 @@ function QuorumTile({ status: { data, error } }) {
 function Attention({ status, health }) {
   const [showsAll, setShowsAll] = useState(false);
   const problems = status.data?.problems ?? [];
-  const groups = health.data?.groups ?? [];
+  // A note needs no attention; the object's page shows it.
+  const groups = (health.data?.groups ?? []).filter((it) => it.confidence !== 'note');
   const total = problems.length + groups.length;
   if (total === 0) {
     const failure = health.error ?? (status.error?.code !== 403 && status.error);
@@ -113,7 +116,7 @@ function Attention({ status, health }) {
           <${Mark} tone="bad" />
           <div><strong>${kind.replace(/(?<=[a-z])[A-Z]/g, (it) => ` ${it.toLowerCase()}`)}</strong><p><${Prose} text=${message} /></p></div>
         </div>`)}
-      ${shown.map((it, index) => html`<${Finding} key=${it.objects[0]} ...${it} hasEvidence=${index < CAUSES_WITH_EVIDENCE_MAX} />`)}
+      ${shown.map((it, index) => html`<${Finding} key=${it.code + it.objects[0]} ...${it} hasEvidence=${index < CAUSES_WITH_EVIDENCE_MAX} />`)}
       ${shown.length < groups.length && html`
         <p class="more"><button class="button" onClick=${() => setShowsAll(true)}>Show ${count(groups.length - shown.length)} more</button></p>`}
       <${HealthGaps} health=${health} />
@@ -121,13 +124,14 @@ function Attention({ status, health }) {
 }
 
 /** One cause, and the objects that it affects. */
-function Finding({ verdict, cause, fix, objects, hasEvidence }) {
+function Finding({ cause, fix, objects, hasEvidence, ...finding }) {
   const [kind, namespace, name] = parsePath(objects[0]);
   const { data } = useWhy(hasEvidence && kind ? storeKey(kind, namespace, name) : null, 15_000, cause);
   return html`
     <div class="finding">
-      <${Mark} tone=${VERDICTS[verdict].tone} />
+      <${Mark} tone=${verdictOf(finding).tone} />
       <div>
+        <div><${FindingTitle} ...${finding} /></div>
         ${objects.slice(0, NAMED_OBJECTS_MAX).map((it, index) => html`
           ${index > 0 && ', '}<${Link} to=${pathLink(it)}><strong>${it}</strong><//>`)}
         ${objects.length > NAMED_OBJECTS_MAX && html`<span class="muted"> and ${count(objects.length - NAMED_OBJECTS_MAX)} more</span>`}

@@ -6,6 +6,7 @@ use kactor_model::{json, meta};
 
 use super::rules::{PathRule, annotation, path_rules};
 use crate::cluster::{ApiResourceType, Cluster};
+use crate::code;
 use crate::finding::Finding;
 use crate::network_policy::protocol_of;
 use crate::object::{kubectl_name, message, title};
@@ -37,7 +38,7 @@ pub(crate) async fn explain_taken_port(
     let Some(services) = cluster.list(ApiResourceType::SERVICES, "").await else {
         let cause =
             format!("{} may get no traffic. The controller reported: {reported}.", title(ingress));
-        return event.is_some().then(|| Finding::unknown(cause));
+        return event.is_some().then(|| code::INGRESS_CONFLICT.unknown(cause));
     };
     let (own, has_tls) = (addresses(ingress), !json::list(ingress, "spec.tls").is_empty());
     for service in &services {
@@ -61,21 +62,18 @@ pub(crate) async fn explain_taken_port(
         } else {
             " This assumes that the proxy uses its default ports."
         };
-        let finding = Finding::problem(
-            format!(
+        let finding = code::INGRESS_CONFLICT.likely(format!(
                 "LoadBalancer Service {} in the namespace {} takes port {port} of {address}, so {} gets no traffic \
                  there.{doubt}",
                 meta::name(service),
                 meta::namespace(service),
                 title(ingress)
-            ),
-            format!(
+            )).with_fix(format!(
                 "Give that Service another port or the type ClusterIP with `kubectl edit service {}`, or an address of \
                  its own with `kactor up --load-balancer-pool`. If it is the ingress controller that you want, use its \
                  class and start kactor with `--disable ingress`.",
                 kubectl_name(service)
-            ),
-        );
+            ));
         return Some(
             finding
                 .with_link(service, format!("takes port {port}"))
@@ -116,18 +114,15 @@ pub(crate) async fn explain_taken_path(
             !rule.path.is_empty() && taken.iter().any(is_same)
         };
         if let Some(rule) = rules.iter().find(is_taken) {
-            let finding = Finding::problem(
-                format!(
+            let finding = code::INGRESS_CONFLICT.proved(format!(
                     "The older Ingress {} also has a rule for {}, and gets those requests instead of {}.",
                     meta::full_name(other),
                     rule.location(),
                     title(ingress)
-                ),
-                format!(
+                )).with_fix(format!(
                     "Use another host or path, or remove the older rule with `kubectl edit ingress {}`.",
                     kubectl_name(other)
-                ),
-            );
+                ));
             return Some(
                 finding.with_link(other, "has the same rule").with_link(ingress, "loses a rule"),
             );

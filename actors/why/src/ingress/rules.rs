@@ -4,6 +4,7 @@ use kactor_json::Value;
 use kactor_model::{json, meta};
 
 use crate::cluster::Cluster;
+use crate::code;
 use crate::evidence::Run;
 use crate::finding::Finding;
 use crate::object::{kubectl_name, shell_word, title};
@@ -126,22 +127,19 @@ pub(crate) fn explain_path(ingress: &Value, rule: &PathRule<'_>) -> Option<Findi
         let cause = format!(
             "The path {path} of {subject} is matched literally, not as a pattern, so requests get 404."
         );
-        return Some(Finding::problem(cause, fix));
+        return Some(code::INGRESS_PATH.likely(cause).with_fix(fix));
     }
     let target = target.filter(|_| !path.is_empty())?;
     let groups = path.matches('(').count().saturating_sub(path.matches("(?").count());
     let highest = (1..=9).rev().find(|it| target.contains(&format!("${it}")))?;
     (highest > groups).then(|| {
-        Finding::problem(
-            format!(
+        code::INGRESS_PATH.proved(format!(
                 "The rewrite-target {target} of {subject} uses ${highest}, but the path {path} has {groups} capture \
                  groups, so the backend does not get the rest of the requested path."
-            ),
-            format!(
+            )).with_fix(format!(
                 "If this path needs no rewrite, move it to an Ingress without the annotation. To strip its prefix, {}",
                 strip_prefix_fix(ingress, rule)
-            ),
-        )
+            ))
     })
 }
 
@@ -161,10 +159,7 @@ pub(crate) fn explain_ignored_annotation(ingress: &Value) -> Option<Finding> {
             || key.starts_with(ANNOTATION_PREFIX);
         let normal = name.replace('_', "-").to_lowercase();
         let name = NAMES.into_iter().find(|it| is_nginx && *it == normal && annotation(ingress, it).is_none())?;
-        Some(Finding::problem(
-            format!("The annotation {key} of {} has no effect; it must be written {ANNOTATION_PREFIX}{name}.", title(ingress)),
-            format!("Remove it, and if the setting is needed, run {}.", annotate_command(ingress, name, value.as_str()?)),
-        ))
+        Some(code::ANNOTATION_IGNORED.proved(format!("The annotation {key} of {} has no effect; it must be written {ANNOTATION_PREFIX}{name}.", title(ingress))).with_fix(format!("Remove it, and if the setting is needed, run {}.", annotate_command(ingress, name, value.as_str()?))))
     })
 }
 
@@ -190,18 +185,15 @@ pub(crate) async fn explain_output(
         })
         .collect();
     let (line, _) = statuses.last().filter(|_| statuses.iter().all(|it| it.1 == 404))?;
-    let finding = Finding::problem(
-        format!(
+    let finding = code::INGRESS_PATH.likely(format!(
             "{} answers the requests for {prefix} with 404. {} passes the path on unchanged, and the program likely \
              does not expect the prefix {prefix}.",
             title(pod),
             title(ingress)
-        ),
-        format!(
+        )).with_fix(format!(
             "Let the program serve {prefix}, or strip the prefix: {}",
             strip_prefix_fix(ingress, rule)
-        ),
-    );
+        ));
     Some(finding.with_evidence(format!("Output of {}: {line}", title(pod))))
 }
 

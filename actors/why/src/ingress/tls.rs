@@ -9,6 +9,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
+use crate::code;
 use crate::finding::Finding;
 use crate::object::{join_truncated, shell_word, title};
 use crate::service::names::set_command;
@@ -84,17 +85,14 @@ pub(crate) async fn check(cluster: &Cluster<'_>, ingress: &Value) -> Result<Stri
         let has_catch_all = served.is_empty() || !ingress["spec"]["defaultBackend"].is_null();
         if !hosts.is_empty() && !has_catch_all && !hosts.iter().any(is_served) {
             let wanted: Vec<Value> = served.iter().map(|it| Value::from(*it)).collect();
-            return Err(Finding::problem(
-                format!(
+            return Err(code::CERTIFICATE_INVALID.proved(format!(
                     "{subject} lists {} under tls, but has rules for {}, so the certificate in Secret {name} is not used.",
                     join_truncated(&hosts),
                     join_truncated(&served)
-                ),
-                format!(
+                )).with_fix(format!(
                     "Use the same hosts in both places. If the rules are right, run {}.",
                     set_command(ingress, &format!("/spec/tls/{index}/hosts"), wanted)
-                ),
-            ));
+                )));
         }
         if hosts.is_empty() && entries.len() == 1 {
             hosts = served.iter().filter(|it| !it.is_empty()).map(|it| (*it).to_owned()).collect();
@@ -133,7 +131,9 @@ pub(crate) async fn check(cluster: &Cluster<'_>, ingress: &Value) -> Result<Stri
                 ),
             },
         };
-        let finding = Finding::problem(cause, fix)
+        let finding = code::CERTIFICATE_INVALID
+            .proved(cause)
+            .with_fix(fix)
             .with_path_link(format!("secret/{namespace}/{name}"), "cannot be used");
         return Err(finding.with_link(ingress, "has no valid certificate"));
     }

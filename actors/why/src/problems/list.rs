@@ -1,9 +1,10 @@
 //! The problems of many objects, grouped by root cause, and their text form.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use crate::code::{self, Code, Confidence};
 use crate::finding::HealthVerdict;
 use crate::object::{join_truncated, shell_word};
 
@@ -11,7 +12,7 @@ const PRINTED_GROUPS_MAX: usize = 50;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct ProblemList {
-    /// Problems first, and among them those that affect the most objects.
+    /// Problems first and notes last, and among equals those that affect the most objects.
     pub groups: Vec<ProblemGroup>,
     /// The number of objects that were examined.
     pub checked: usize,
@@ -30,10 +31,22 @@ pub struct ProblemList {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ProblemGroup {
     pub verdict: HealthVerdict,
+    #[serde(flatten)]
+    pub code: Code,
+    pub confidence: Confidence,
+    /// Whether an annotation has made it a note.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accepted: bool,
     pub cause: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
     pub objects: Vec<String>,
+}
+
+impl ProblemGroup {
+    pub fn is_note(&self) -> bool {
+        self.confidence == Confidence::Note
+    }
 }
 
 fn count(number: usize, noun: &str) -> String {
@@ -41,12 +54,21 @@ fn count(number: usize, noun: &str) -> String {
 }
 
 impl ProblemList {
-    /// The worst verdict. It is not `Healthy` unless there were objects and everything was read.
+    /// The worst verdict, which notes do not change. It is not `Healthy` unless there were objects and everything was read.
     pub fn verdict(&self) -> HealthVerdict {
-        match self.groups.first() {
+        match self.groups.first().filter(|it| !it.is_note()) {
             Some(group) => group.verdict,
             None if self.unreadable.is_empty() && self.checked > 0 => HealthVerdict::Healthy,
             None => HealthVerdict::Unknown,
+        }
+    }
+
+    /// The code and the confidence that go with `verdict`.
+    pub fn worst_code(&self) -> (Code, Confidence) {
+        match self.groups.first().filter(|it| !it.is_note()) {
+            Some(group) => (group.code, group.confidence),
+            None if self.verdict() == HealthVerdict::Healthy => (code::HEALTHY, Confidence::Proved),
+            None => (code::NOT_CHECKED, Confidence::Likely),
         }
     }
 
@@ -59,6 +81,7 @@ impl ProblemList {
     pub fn summary(&self, place: &str) -> String {
         let checked = format!("{} checked {place}", count(self.checked, "object"));
         let problems = self.groups.iter().filter(|it| it.verdict == HealthVerdict::Problem).count();
+        let open = self.groups.iter().filter(|it| !it.is_note());
         match self.verdict() {
             HealthVerdict::Problem => {
                 format!("Found {} in {} of {checked}.", count(problems, "problem"), self.broken())
@@ -67,11 +90,11 @@ impl ProblemList {
                 format!("There is nothing to check {place}.")
             }
             HealthVerdict::Healthy => format!("No problems found in {checked}."),
-            _ if self.groups.is_empty() => format!(
+            _ if open.clone().next().is_none() => format!(
                 "The check is incomplete. What could be read shows nothing wrong in {checked}."
             ),
             _ => {
-                let open: usize = self.groups.iter().map(|it| it.objects.len()).sum();
+                let open: usize = open.map(|it| it.objects.len()).sum();
                 format!("Waiting or unexplained: {open} of {checked}.")
             }
         }
@@ -80,16 +103,25 @@ impl ProblemList {
     /// Returns the lines to print. They contain text from objects, which the caller must escape.
     pub fn lines(&self, place: &str) -> Vec<String> {
         let mut lines = vec![self.summary(place)];
-        for group in self.groups.iter().take(PRINTED_GROUPS_MAX) {
-            lines.extend([String::new(), format!("{:?}: {}", group.verdict, group.cause)]);
-            lines.extend(group.fix.iter().map(|it| format!("  Fix: {it}")));
+        let (accepted, shown): (Vec<_>, Vec<_>) = self.groups.iter().partition(|it| it.accepted);
+        for group in shown.iter().take(PRINTED_GROUPS_MAX) {
+            lines.extend([String::new(), group.code.headline(group.verdict, group.confidence)]);
+            lines.push(format!("  {}", group.cause));
+            // A note's fix suits only those who suspect the object, and they name it.
+            lines.extend(
+                group.fix.iter().filter(|_| !group.is_note()).map(|it| format!("  Fix: {it}")),
+            );
             lines.push(format!("  Affects: {}", join_truncated(&group.objects)));
         }
         let mut notes = Vec::new();
-        if self.groups.len() > PRINTED_GROUPS_MAX {
-            notes.push(format!("`-o json` lists all {} causes.", self.groups.len()));
+        if shown.len() > PRINTED_GROUPS_MAX {
+            notes.push(format!("`-o json` lists all {} causes.", shown.len()));
         }
-        if let Some(object) = self.groups.first().and_then(|it| it.objects.first())
+        if !accepted.is_empty() {
+            let names: BTreeSet<&str> = accepted.iter().map(|it| it.code.name).collect();
+            notes.push(format!("Accepted by annotations: {}.", join_truncated(names)));
+        }
+        if let Some(object) = shown.first().and_then(|it| it.objects.first())
             && !object.contains('`')
         {
             notes.push(format!(

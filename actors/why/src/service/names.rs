@@ -7,6 +7,7 @@ use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 
 use crate::cluster::{ApiResourceType, Cluster};
+use crate::code;
 use crate::finding::Finding;
 use crate::near_miss::closest;
 use crate::network_policy::protocol_of;
@@ -79,7 +80,9 @@ pub(crate) async fn explain_missing(
             join_truncated(here.iter().map(meta::name))
         ),
     };
-    Finding::problem(cause, fix)
+    code::NOT_FOUND
+        .proved(cause)
+        .with_fix(fix)
         .with_path_link(format!("service/{namespace}/{name}"), "does not exist")
 }
 
@@ -116,7 +119,10 @@ pub(crate) fn explain_missing_port(
         let ports = join_truncated(ports.iter().map(describe));
         format!("Use one of its ports: {ports}. Or add the port to the Service.")
     };
-    Finding::problem(cause, fix).with_link(service, format!("has no port {wanted}"))
+    code::NO_SUCH_PORT
+        .proved(cause)
+        .with_fix(fix)
+        .with_link(service, format!("has no port {wanted}"))
 }
 
 /// Prints a port's number or name.
@@ -131,28 +137,23 @@ pub(crate) async fn explain_alias(cluster: &Cluster<'_>, service: &Value) -> Opt
     let host = without_scheme.split([':', '/']).next().unwrap_or_default();
     let set = |name: &str| set_command(service, "/spec/externalName", name);
     let finding = if host.parse::<IpAddr>().is_ok() {
-        Finding::problem(
-            format!(
+        code::ALIAS_INVALID.proved(format!(
                 "{subject} has the externalName {alias}, which DNS treats as a name and not as an IP address."
-            ),
-            format!(
+            )).with_fix(format!(
                 "Recreate it as a ClusterIP Service without a selector, and add an EndpointSlice with the address \
                  {host}, the same ports and the label kubernetes.io/service-name={}.",
                 meta::name(service)
-            ),
-        )
+            ))
     } else if host != alias {
-        Finding::problem(
-            format!(
+        code::ALIAS_INVALID.proved(format!(
                 "{subject} has the externalName {alias}, but a DNS alias has no scheme, port or path."
-            ),
-            format!("Run {}, and let the clients choose the port.", set(host)),
-        )
+            )).with_fix(format!("Run {}, and let the clients choose the port.", set(host)))
     } else if host == "localhost" {
-        Finding::problem(
-            format!("{subject} is a DNS alias for localhost, which is each client's own pod."),
-            "Set externalName to a name of the server that pods can reach.",
-        )
+        code::ALIAS_INVALID
+            .proved(format!(
+                "{subject} is a DNS alias for localhost, which is each client's own pod."
+            ))
+            .with_fix("Set externalName to a name of the server that pods can reach.")
     } else {
         let (name, namespace, is_complete) = match alias.split('.').collect::<Vec<_>>()[..] {
             [name, namespace, "svc", _, ..] => (name, namespace, true),
@@ -168,15 +169,12 @@ pub(crate) async fn explain_alias(cluster: &Cluster<'_>, service: &Value) -> Opt
                 ..finding
             }
         } else if !is_complete && target.found().is_some() {
-            Finding::problem(
-                format!(
+            code::ALIAS_INVALID.proved(format!(
                     "{subject} has the externalName {alias}, but search domains do not apply to a DNS alias."
-                ),
-                format!(
+                )).with_fix(format!(
                     "Use the full name. With the default cluster domain, run {}.",
                     set(&format!("{name}.{namespace}.svc.cluster.local"))
-                ),
-            )
+                ))
         } else {
             return None;
         }

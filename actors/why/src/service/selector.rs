@@ -8,6 +8,7 @@ use kactor_model::{json, meta};
 
 use super::names::{endpoint_slices, ready_endpoints, set_command};
 use crate::cluster::{ApiResourceType, Cluster};
+use crate::code::{self, Code};
 use crate::finding::Finding;
 use crate::near_miss::closest;
 use crate::network_policy::protocol_of;
@@ -60,23 +61,36 @@ pub(crate) fn is_active(pod: &Value) -> bool {
     !matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
 }
 
+/// How closely the pod meets each requirement of the selector, from 0 to 3.
+fn similarities(selector: &LabelSelector, pod: &Value) -> impl Iterator<Item = usize> {
+    let labels = stable_labels(pod);
+    selector.requirements().iter().map(move |it| {
+        let (actual, text) = (meta::label(pod, it.key()), it.to_string());
+        let wanted = it.only_value().or(text.split_once('=').map(|it| it.1)).unwrap_or_default();
+        match actual {
+            _ if it.accepts(actual) => 3,
+            Some(actual) if closest(wanted, [actual].into_iter()).is_some() => 2,
+            _ => usize::from(labels.values().any(|it| it == wanted)),
+        }
+    })
+}
+
+/// Whether `object` is a Service, and another Service selects the pod.
+pub(crate) async fn has_other_service(cluster: &Cluster<'_>, object: &Value, pod: &Value) -> bool {
+    let selects = |it: &Value| {
+        let selector = LabelSelector::from_map(&it["spec"]["selector"]);
+        meta::name(it) != meta::name(object)
+            && !selector.is_everything()
+            && selector.matches(meta::labels(pod))
+    };
+    meta::kind(object) == "Service"
+        && (cluster.list(ApiResourceType::SERVICES, meta::namespace(object)).await)
+            .is_some_and(|it| it.iter().any(selects))
+}
+
 /// Returns the pod that a selector probably means: one of the only workload whose labels are most like the selector.
 pub(crate) fn intended_pod<'a>(selector: &LabelSelector, pods: &'a [Value]) -> Option<&'a Value> {
-    let is_similar = |a: &str, b: &str| closest(a, [b].into_iter()).is_some();
-    let score = |pod: &Value| -> usize {
-        let labels = stable_labels(pod);
-        let scores = selector.requirements().iter().map(|it| {
-            let (actual, text) = (meta::label(pod, it.key()), it.to_string());
-            let wanted =
-                it.only_value().or(text.split_once('=').map(|it| it.1)).unwrap_or_default();
-            match actual {
-                _ if it.accepts(actual) => 3,
-                Some(actual) if is_similar(wanted, actual) => 2,
-                _ => usize::from(labels.values().any(|it| it == wanted)),
-            }
-        });
-        scores.sum()
-    };
+    let score = |pod: &Value| similarities(selector, pod).sum::<usize>();
     let best = pods.iter().map(score).max().filter(|it| *it > 0)?;
     let mut candidates = pods.iter().filter(|it| score(it) == best);
     let first = candidates.next()?;
@@ -90,19 +104,19 @@ pub(crate) async fn explain_empty_selection(
     selector: &LabelSelector,
 ) -> Finding {
     let (subject, namespace) = (title(object), meta::namespace(object));
-    let (detail, fix) = advise(cluster, object, selector).await;
+    let (code, detail, fix) = advise(cluster, object, selector).await;
     let cause = format!(
         "The selector {selector} of {subject} matches no pod in the namespace {namespace}.{detail}"
     );
-    Finding::problem(cause, fix).with_link(object, "selects no pod")
+    code.proved(cause).with_fix(fix).with_link(object, "selects no pod")
 }
 
-/// Returns what to add to the cause, and the fix.
+/// Returns the code, what to add to the cause, and the fix.
 async fn advise(
     cluster: &Cluster<'_>,
     object: &Value,
     selector: &LabelSelector,
-) -> (String, String) {
+) -> (Code, String, String) {
     let namespace = meta::namespace(object);
     let select = |labels: &BTreeMap<String, String>| {
         let value = labels_value(labels);
@@ -122,10 +136,12 @@ async fn advise(
         let (workload, kind, name) = (title(it), meta::kind(it).to_lowercase(), kubectl_name(it));
         return match it["spec"]["replicas"] == 0 {
             true => (
+                code::SCALED_TO_ZERO,
                 format!(" {workload} has these labels, but is scaled to 0."),
                 format!("Run `kubectl scale {kind} {name} --replicas 1`."),
             ),
             false => (
+                code::NO_PODS,
                 format!(" {workload} has these labels, but no pods."),
                 format!("Run `kactor why {kind}/{name}` to see why it has none."),
             ),
@@ -138,7 +154,11 @@ async fn advise(
             title(it),
             describe_labels(&labels)
         );
-        return (detail, format!("Select the pods' labels: {}.", select(&labels)));
+        return (
+            code::SELECTOR_MISMATCH,
+            detail,
+            format!("Select the pods' labels: {}.", select(&labels)),
+        );
     }
     let mut pods = cluster.list(ApiResourceType::PODS, namespace).await.unwrap_or_default();
     let is_namesake =
@@ -148,6 +168,7 @@ async fn advise(
         let labels: Vec<String> =
             labels.iter().map(|(key, value)| shell_word(&format!("{key}={value}"))).collect();
         return (
+            code::SELECTOR_MISMATCH,
             format!(" {} has no labels.", title(pod)),
             format!(
                 "If it is meant, run `kubectl label pod {} {}`.",
@@ -157,9 +178,14 @@ async fn advise(
         );
     }
     pods.retain(|it| is_active(it) && !stable_labels(it).is_empty());
-    if let Some(pod) = intended_pod(selector, &pods) {
+    // Pods that have a Service already are probably not meant: a database's read-only Service must not get its primary.
+    if let Some(pod) = intended_pod(selector, &pods)
+        && let is_free = !has_other_service(cluster, object, pod).await
+        && (is_free || similarities(selector, pod).all(|it| it > 0))
+    {
         let (labels, workload) = (stable_labels(pod), workload_title(pod));
         return (
+            if is_free { code::SELECTOR_MISMATCH } else { code::NO_PODS },
             format!(
                 " The closest is {workload}, with the pod labels {}.",
                 describe_labels(&labels)
@@ -173,7 +199,7 @@ async fn advise(
     let mut fix = match labels.is_empty() {
         true => "Correct the selector, or create pods with those labels.".to_owned(),
         false => format!(
-            "Correct the selector or the pods' labels. Pods here have: {}.",
+            "If it should have pods now, correct the selector or the pods' labels. Pods here have: {}.",
             join_truncated(labels)
         ),
     };
@@ -181,13 +207,14 @@ async fn advise(
     let others: BTreeSet<&str> =
         elsewhere.iter().filter(|it| is_active(it)).map(meta::namespace).collect();
     if others.is_empty() {
-        return (String::new(), fix);
+        return (code::NO_PODS, String::new(), fix);
     }
     let (kind, others) = (meta::kind(object), join_truncated(others));
     if pods.is_empty() {
         fix = format!("Otherwise deploy the pods in the namespace {namespace}.");
     }
     (
+        if pods.is_empty() { code::SELECTOR_MISMATCH } else { code::NO_PODS },
         format!(
             " It matches pods in the namespace {others}, but a {kind} selects only in its own namespace."
         ),
@@ -205,7 +232,8 @@ pub(crate) fn is_built_in(object: &Value) -> bool {
 pub(crate) async fn explain_without_selector(cluster: &Cluster<'_>, service: &Value) -> Finding {
     let (subject, name) = (title(service), meta::name(service));
     let Some(slices) = endpoint_slices(cluster, service).await else {
-        return Finding::unknown(format!("Failed to list the EndpointSlices of {subject}."));
+        return code::UNREADABLE
+            .unknown(format!("Failed to list the EndpointSlices of {subject}."));
     };
     let ready: Vec<&Value> =
         slices.iter().filter(|it| ready_endpoints(it).next().is_some()).collect();
@@ -215,13 +243,16 @@ pub(crate) async fn explain_without_selector(cluster: &Cluster<'_>, service: &Va
                 "kactor maintains {subject}, and gives it no endpoints while the cluster has only simulated pods \
                  or listens only on loopback. `kactor status` checks the API and cluster DNS."
             );
-            return Finding::unknown(cause).with_link(service, "has no endpoints");
+            return code::NOT_CHECKED.unknown(cause).with_link(service, "has no endpoints");
         }
         let (detail, fix) = advise_on_endpoints(cluster, service).await;
         let cause = format!(
             "{subject} has no selector, and no EndpointSlice gives it a ready endpoint.{detail}"
         );
-        return Finding::problem(cause, fix).with_link(service, "has no endpoints");
+        return code::NO_ENDPOINTS
+            .proved(cause)
+            .with_fix(fix)
+            .with_link(service, "has no endpoints");
     };
     for port in
         json::list(service, "spec.ports").iter().filter(|_| service["spec"]["clusterIP"] != "None")
@@ -240,7 +271,10 @@ pub(crate) async fn explain_without_selector(cluster: &Cluster<'_>, service: &Va
             let fix = format!(
                 "Give the port the same name in the EndpointSlice or Endpoints as in Service {name}."
             );
-            return Finding::problem(cause, fix).with_link(service, "has a port without endpoints");
+            return code::ENDPOINTS_MISMATCH
+                .proved(cause)
+                .with_fix(fix)
+                .with_link(service, "has a port without endpoints");
         }
         let same_name = || {
             ready
@@ -257,7 +291,9 @@ pub(crate) async fn explain_without_selector(cluster: &Cluster<'_>, service: &Va
                 protocol_of(port)
             );
             let fix = "Set the protocol that the server speaks in both the Service and the EndpointSlice or Endpoints.";
-            return Finding::problem(cause, fix)
+            return code::ENDPOINTS_MISMATCH
+                .proved(cause)
+                .with_fix(fix)
                 .with_link(service, "has a port with another protocol");
         }
     }

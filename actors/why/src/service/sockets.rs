@@ -9,6 +9,7 @@ use kactor_model::{json, meta};
 use super::names::set_command;
 use super::selector::{describe_labels, labels_value, stable_labels, workload_title};
 use crate::cluster::Cluster;
+use crate::code;
 use crate::evidence::{Listener, Transport, describe_duration};
 use crate::finding::Finding;
 use crate::network_policy::{self, container_ports};
@@ -110,7 +111,12 @@ pub(crate) async fn explain_named_protocol(
             set_command(service, &format!("{pointer}/protocol"), actual)
         ),
     };
-    Some(Finding::problem(cause, fix).with_link(service, "has a port with another protocol"))
+    Some(
+        code::WRONG_TARGET_PORT
+            .proved(cause)
+            .with_fix(fix)
+            .with_link(service, "has a port with another protocol"),
+    )
 }
 
 fn protocol_of(listener: &Listener) -> &'static str {
@@ -153,7 +159,7 @@ fn explain_wide_selector(
             format!("Give the pods of {intended} a label of their own, and add it to the selector.")
         }
     };
-    Finding::problem(cause, fix)
+    code::SELECTOR_TOO_WIDE.proved(cause).with_fix(fix)
 }
 
 fn explain_closed(
@@ -165,16 +171,13 @@ fn explain_closed(
 ) -> Finding {
     let subject = title(pod);
     if let Some(it) = listeners.iter().find(|it| is_at(it, port, protocol)) {
-        return Finding::problem(
-            format!(
+        return code::LOOPBACK_PORT.proved(format!(
                 "The program in {subject} listens on port {port} of {} only, so it refuses connections from outside \
                  the pod.",
                 it.address
-            ),
-            format!(
+            )).with_fix(format!(
                 "Make the program listen on 0.0.0.0:{port}, in its arguments or its configuration."
-            ),
-        );
+            ));
     }
     let start = match forwarder {
         Some((service, index)) => format!(
@@ -190,7 +193,9 @@ fn explain_closed(
     if let Some(other) = listeners.iter().find(|it| i64::from(it.port) == port).map(protocol_of) {
         let fix = set("protocol", other.into()).map(|it| format!("Set the port's protocol: {it}."));
         let fix = fix.unwrap_or_else(|| format!("Connect with {other}."));
-        return Finding::problem(format!("{start}: the program listens on {port}/{other}."), fix);
+        return code::WRONG_TARGET_PORT
+            .proved(format!("{start}: the program listens on {port}/{other}."))
+            .with_fix(fix);
     }
     let candidates = listeners.iter().filter(|it| protocol_of(it) == protocol);
     let (local, public): (Vec<&Listener>, Vec<&Listener>) =
@@ -206,32 +211,35 @@ fn explain_closed(
             Some(command) => format!("Set targetPort to {actual}{choice}: {command}."),
             None => format!("Connect to port {listed}, or make the program listen on {port}."),
         };
-        return Finding::problem(format!("{start}: the pod listens on {listed}."), fix);
+        return code::WRONG_TARGET_PORT
+            .proved(format!("{start}: the pod listens on {listed}."))
+            .with_fix(fix);
     }
     if !ports.is_empty() {
         let fix =
             format!("Make the program listen on {port} too, or remove that port from the Service.");
-        return Finding::problem(format!("{start}: the pod listens only on {listed}."), fix);
+        return code::PORT_CLOSED
+            .proved(format!("{start}: the pod listens only on {listed}."))
+            .with_fix(fix);
     }
     if let Some(Listener { address, port: actual, .. }) = local.first() {
         let cause = format!("{start}: the program listens on port {actual} of {address} only.");
-        return Finding::problem(cause, format!("Make the program listen on 0.0.0.0:{port}."));
+        return code::LOOPBACK_PORT
+            .proved(cause)
+            .with_fix(format!("Make the program listen on 0.0.0.0:{port}."));
     }
     let age = json::time(pod, "status.startTime").and_then(|it| cluster.age(it));
     match age.filter(|it| *it < STARTUP_MAX) {
-        Some(age) => Finding::waiting(format!(
+        Some(age) => code::IN_PROGRESS.waiting(format!(
             "{start}. The pod started {} ago.",
             describe_duration(age)
         ))
         .with_fix(
             "Add a readiness probe, so that the pod gets traffic only once its program listens.",
         ),
-        None => Finding::problem(
-            format!("{start}, or on any other {protocol} port."),
-            format!(
+        None => code::PORT_CLOSED.proved(format!("{start}, or on any other {protocol} port.")).with_fix(format!(
                 "Check that the container's command starts the server on port {port}, and read `kubectl logs {}`.",
                 kubectl_name(pod)
-            ),
-        ),
+            )),
     }
 }

@@ -51,6 +51,7 @@ impl FakeApi {
         let (route, name) = (path.rsplit('/').next().unwrap(), parameter(query, "name"));
         Ok(match route {
             "listeners" => self.entries(route, "Listeners", &name)?.pop().cloned(),
+            "facts" => Some(self.entries(route, "Facts", &name)?.pop().cloned().unwrap_or(json!({}))),
             "denials" => {
                 let entries = self.entries(route, "Denial", &name)?;
                 let denials: Vec<Value> = entries.iter().map(|it| it["denial"].clone()).collect();

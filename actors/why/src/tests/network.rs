@@ -6,7 +6,7 @@ use futures::executor::block_on;
 use kactor_model::meta;
 
 use super::FakeApi;
-use crate::HealthVerdict::{self, Healthy, Problem, Waiting};
+use crate::HealthVerdict::{self, Healthy, Problem, Unknown, Waiting};
 use crate::cluster::Cluster;
 use crate::{Finding, ObjectRef, check_traffic, dns};
 
@@ -130,7 +130,6 @@ fn services() {
         (SERVICE, &["selector: {app: shop} => selector: {app: shops}"], "The closest is Pod server", r#""app":"shop""#),
         (SERVICE, &["selector: {app: shop} => selector: {name: shop}"], "The closest is Pod server", r#""app":"shop""#),
         (SERVICE, &[front, "{kind: Deployment, name: d, labels: {app: front}, spec: {template: {metadata: {labels: {app: shop}}}}}"], "labels of Deployment d itself", r#"{"app":"shop"}"#),
-        (SERVICE, &[front, "{kind: Deployment, name: d, spec: {replicas: 0, template: {metadata: {labels: {app: front}}}}}"], "scaled to 0", "kubectl scale"),
         (SERVICE, &["server, namespace: default => server, namespace: other"], "pods in the namespace other", "in their namespace"),
         (SERVICE, &[front, "{kind: Pod, name: web}"], "Pod web has no labels", "kubectl label pod web -n default 'app=front'"),
         (SERVICE, &[manual, "service-name: web => service-name: wbe"], "has the value wbe", "kubectl label endpointslice web-1"),
@@ -143,6 +142,8 @@ fn services() {
         (TO, &["spec: {selector => spec: {internalTrafficPolicy: Local, selector"], "on the node n1", "Cluster"),
         ("service/web:8080", &[], "That is the port of its pods", "Use port 80"),
     ]);
+    let stopped = [front, "{kind: Deployment, name: d, spec: {replicas: 0, template: {metadata: {labels: {app: front}}}}}"];
+    check(Unknown, &[(SERVICE, &stopped, "scaled to 0", "kubectl scale"), (INGRESS, &stopped, "scaled to 0", "kubectl scale")]);
     check(Waiting, &[(SERVICE, &[silent, "status: {podIPs => status: {startTime: '2026-12-31T23:59:55Z', podIPs"], "5 seconds ago", "readiness probe")]);
     check(Healthy, &[
         (SERVICE, &[], "Port 80/TCP goes to port 8080 of the pods. A program listens", ""),
@@ -231,7 +232,7 @@ fn ingresses() {
         (INGRESS, &["path: /, => path: '/v[12]',"], "matched literally", "use-regex=true"),
         (INGRESS, &[api, &annotate("rewrite-target: /$2")], "0 capture groups", "/api(/|$)(.*)"),
         (INGRESS, &[api, &log(404)], "does not expect the prefix /api", "rewrite-target=/$2"),
-        (INGRESS, &["8080 => 8443"], "likely expects HTTPS", "backend-protocol=HTTPS"),
+        (INGRESS, &["8080 => 8443", "{kind: Event, name: e, involvedObject: {name: shop}, reason: ProxyError, message: BackendClosed}"], "likely expects HTTPS", "backend-protocol=HTTPS"),
         (INGRESS, &[tls], "Secret s does not exist", "kubectl create secret tls s"),
         (INGRESS, &[tls, "{kind: Secret, name: s, data: {cert: YQ==}}"], "but has [cert]", "PEM"),
         (INGRESS, &[tls, "{kind: Secret, name: s, data: {tls.crt: YQ==, tls.key: YQ==}}"], "no PEM certificate", "PEM"),
@@ -241,6 +242,7 @@ fn ingresses() {
         (INGRESS, &[tls, "{kind: Secret, metadata: {name: s, namespace: other}}"], "one in the namespace other", "kubectl create secret tls s"),
         (INGRESS, &[tls, &secret, "2027-01-01 => 2028-01-01"], "expired at 2027-01", "renewed"),
     ]);
+    check(Unknown, &[(INGRESS, &["8080 => 8443"], "likely expects HTTPS", "backend-protocol=HTTPS")]);
     check(Healthy, &[
         (INGRESS, &[tls, &secret, &own_key], "expires at", ""),
         (INGRESS, &[tls, &secret], "It sends a.shop.example/ to web:80", ""),
@@ -322,7 +324,7 @@ fn backends_that_serve_no_request_are_not_healthy() {
             (SERVICE, &[&log([502; 3])], "got 502", "upstream"),
         ],
     );
-    check(HealthVerdict::Unknown, &[(INGRESS, &[&log([403; 3])], "got 403", "index file")]);
+    check(Unknown, &[(INGRESS, &[&log([403; 3])], "got 403", "index file")]);
     check(Healthy, &[(SERVICE, &[&log([200, 404, 404])], "1 of 1 pods ready", "")]);
 }
 

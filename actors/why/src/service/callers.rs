@@ -1,0 +1,156 @@
+//! Decides whether a Service's defect harms anybody. Charts and operators declare many Services and ports that nothing
+//! calls, so a defect alone is only a note.
+
+use std::time::Duration;
+
+use kactor_facts::{ConnectionFailure, FailedConnection};
+use kactor_json::Value;
+use kactor_model::{json, meta};
+
+use super::selector::{has_other_service, is_active};
+use crate::cluster::{ApiResourceType, Cluster};
+use crate::code::{self, Code, Confidence};
+use crate::finding::Finding;
+use crate::object::{operator_of, title};
+use crate::pod;
+
+/// The most pods whose facts are read.
+const PODS_MAX: usize = 4;
+const REFUSAL_AGE_MAX: Duration = Duration::from_secs(300);
+const ROUTES: [ApiResourceType; 2] = [
+    ApiResourceType::new("networking.k8s.io/v1", "ingresses"),
+    ApiResourceType::new("gateway.networking.k8s.io/v1", "httproutes"),
+];
+/// A Service that is not needed yet, or not at all, looks like this too.
+const IDLE_STATES: [Code; 5] = [
+    code::SCALED_TO_ZERO,
+    code::NO_PODS,
+    code::NO_ENDPOINTS,
+    code::PORT_CLOSED,
+    code::UNREADY_ENDPOINT,
+];
+
+/// `port` is the number of the defective port, or `Null` if no port works. `ready` has the Service's ready pods.
+pub(super) async fn weigh(
+    cluster: &Cluster<'_>,
+    service: &Value,
+    port: &Value,
+    ready: &[Value],
+    defect: Finding,
+) -> Finding {
+    let mut objects = defect.chain.iter().map(|it| &it.body);
+    let is_failure_of_pod = objects.any(|it| meta::kind(it) == "Pod" && !pod::is_ready(it));
+    if is_failure_of_pod || !defect.is_problem() {
+        return defect;
+    }
+    if let Some(refusal) = find_refusal(cluster, service, port, ready, defect.code).await {
+        return defect.with_evidence(refusal);
+    }
+    if defect.code == code::SCALED_TO_ZERO {
+        return defect.into_note();
+    }
+    if let Some(route) = find_route(cluster, service, port).await {
+        return defect.with_evidence(format!("{} sends requests to it.", title(&route)));
+    }
+    match port.is_null() && is_mistake(cluster, service, ready, defect.code).await {
+        true => Finding { confidence: Confidence::Likely, ..defect },
+        false => defect.into_note().with_evidence("Nothing is known to call it."),
+    }
+}
+
+/// Whether a Service of which no port works is published, or is the only way into a workload.
+async fn is_mistake(cluster: &Cluster<'_>, service: &Value, ready: &[Value], code: Code) -> bool {
+    if operator_of(service).is_some() || service["spec"]["clusterIP"] == "None" {
+        return false;
+    }
+    if matches!(json::text(service, "spec.type"), "LoadBalancer" | "NodePort") {
+        return true;
+    }
+    match ready.first() {
+        _ if IDLE_STATES.contains(&code) => false,
+        Some(pod) => !has_other_service(cluster, service, pod).await,
+        None => true,
+    }
+}
+
+async fn find_route(cluster: &Cluster<'_>, service: &Value, number: &Value) -> Option<Value> {
+    let port = json::list(service, "spec.ports").iter().find(|it| it["port"] == *number);
+    let is_backend = |backend: &Value| {
+        let named = json::find(backend, "port.number").or(json::find(backend, "port.name"));
+        let named = named.unwrap_or(&backend["port"]);
+        backend["name"] == meta::name(service)
+            && port.is_none_or(|it| it["port"] == *named || it["name"] == *named)
+    };
+    for resource in ROUTES {
+        let routes = cluster.list(resource, meta::namespace(service)).await.unwrap_or_default();
+        if let Some(route) = routes.into_iter().find(|it| backends(it).any(is_backend)) {
+            return Some(route);
+        }
+    }
+    None
+}
+
+/// The references to Services in an Ingress or an HTTPRoute.
+fn backends(route: &Value) -> impl Iterator<Item = &Value> {
+    let of_rules = json::list(route, "spec.rules").iter().flat_map(|rule| {
+        let paths = json::list(rule, "http.paths").iter();
+        paths.map(|it| json::get(it, "backend.service")).chain(json::list(rule, "backendRefs"))
+    });
+    of_rules.chain([json::get(route, "spec.defaultBackend.service")])
+}
+
+/// Looks for a recent connection that a node stopped because of the defect.
+async fn find_refusal(
+    cluster: &Cluster<'_>,
+    service: &Value,
+    port: &Value,
+    ready: &[Value],
+    code: Code,
+) -> Option<String> {
+    let addresses = json::texts(service, "spec.clusterIPs");
+    let is_refused = |it: &FailedConnection| match it.failure {
+        ConnectionFailure::NoEndpoints => {
+            addresses.contains(&it.peer.to_string())
+                && (port.is_null() || *port == i64::from(it.port))
+        }
+        ConnectionFailure::IngressDenied => {
+            let mut ports = json::list(service, "spec.ports").iter();
+            code == code::PORT_ISOLATED
+                && ports.any(|declared| {
+                    (port.is_null() || declared["port"] == *port)
+                        && declared["targetPort"] == i64::from(it.port)
+                })
+        }
+        ConnectionFailure::EgressDenied | ConnectionFailure::DeniedByPeer => false,
+    };
+    let pods = match ready {
+        [] if service["spec"]["clusterIP"] != "None" => likely_callers(cluster, service).await,
+        _ if code == code::PORT_ISOLATED => ready.to_vec(),
+        _ => Vec::new(),
+    };
+    for pod in pods.iter().take(PODS_MAX) {
+        let failures = cluster.facts(pod).await?.failed_connections.unwrap_or_default();
+        let is_recent = |it: &FailedConnection| {
+            cluster.age(it.last_seen).is_none_or(|it| it <= REFUSAL_AGE_MAX)
+        };
+        if let Some(it) = failures.iter().find(|it| is_refused(it) && is_recent(it)) {
+            let client = if ready.is_empty() { title(pod) } else { it.peer.to_string() };
+            return Some(format!(
+                "A connection from {client} last failed at {}.",
+                it.last_seen.rfc3339()
+            ));
+        }
+    }
+    None
+}
+
+/// The running pods of the Service's namespace; first those whose containers mention its name.
+async fn likely_callers(cluster: &Cluster<'_>, service: &Value) -> Vec<Value> {
+    let pods = cluster.list(ApiResourceType::PODS, meta::namespace(service)).await;
+    let mut pods = pods.unwrap_or_default();
+    pods.retain(|it| is_active(it) && it["status"]["podIP"].is_string());
+    pods.sort_by_cached_key(|it| {
+        (!it["spec"]["containers"].to_string().contains(meta::name(service)), pod::is_ready(it))
+    });
+    pods
+}
