@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
+mod facts;
 mod messages;
 mod normalize;
 mod repl;

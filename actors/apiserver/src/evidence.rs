@@ -90,7 +90,14 @@ impl ApiServer {
         let logs = Resource::new("", "v1", "pods").in_namespace(&namespace).subresource("log");
         let body = match endpoint {
             EvidenceEndpoint::Listeners => {
-                self.read_listeners(&request, &logs.named(&name)).await?
+                let pod = find_pod(self, &request, "get", &logs.named(&name)).await?.target()?;
+                let path = format!("/listeners/{}", pod.uid);
+                self.ask_node(&request, &pod.node, path, "listening ports").await?
+            }
+            EvidenceEndpoint::Facts => {
+                let pod = find_pod(self, &request, "get", &logs.named(&name)).await?.target()?;
+                let path = format!("/facts/{}/{}/{}", pod.namespace, pod.pod, pod.uid);
+                self.ask_node(&request, &pod.node, path, "the facts of pods").await?
             }
             EvidenceEndpoint::Denials => {
                 self.authorize(&request, "get", &logs).await?;
@@ -100,22 +107,25 @@ impl ApiServer {
         Ok(reply::json(200, &body))
     }
 
-    async fn read_listeners(&self, request: &HttpRequest, log: &Resource) -> Result<Value, Status> {
-        let pod = find_pod(self, request, "get", log).await?.target()?;
-        let failed =
-            |cause: &str| Status::service_unavailable(format!("node {}: {cause}", pod.node));
-        let path = format!("/listeners/{}", pod.uid);
+    /// Gets JSON from a node's kubelet API. `subject` names it in an error.
+    async fn ask_node(
+        &self,
+        request: &HttpRequest,
+        node: &str,
+        path: String,
+        subject: &str,
+    ) -> Result<Value, Status> {
+        let failed = |cause: &str| Status::service_unavailable(format!("node {node}: {cause}"));
         let call = async {
             let head = http::Request::get(path);
-            let response =
-                call_kubelet(&self.env, &*self.node_streams, &pod.node, head, Bytes::new());
+            let response = call_kubelet(&self.env, &*self.node_streams, node, head, Bytes::new());
             response.await.map_err(|it| failed(&it.to_string()))
         };
         let deadline =
             request.deadline.earlier(Deadline::after(self.env.monotonic(), NODE_TIMEOUT));
         match self.with_deadline(deadline, call).await? {
             (200, body) => kactor_json::parse(&body).map_err(|it| failed(&it.to_string())),
-            (404, _) => Err(failed("its version does not report listening ports")),
+            (404, _) => Err(failed(&format!("its version does not report {subject}"))),
             (_, body) => Err(failed(String::from_utf8_lossy(&body[..body.len().min(500)]).trim())),
         }
     }

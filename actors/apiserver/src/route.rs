@@ -109,6 +109,7 @@ pub enum SystemEndpoint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EvidenceEndpoint {
     Listeners,
+    Facts,
     Denials,
 }
 
@@ -204,6 +205,9 @@ fn non_resource_route(segments: &[&str]) -> ApiRoute {
         ),
         ["kactor", "v1", "evidence", "listeners"] => {
             ApiRoute::SystemEndpoint(SystemEndpoint::Evidence(EvidenceEndpoint::Listeners))
+        }
+        ["kactor", "v1", "evidence", "facts"] => {
+            ApiRoute::SystemEndpoint(SystemEndpoint::Evidence(EvidenceEndpoint::Facts))
         }
         ["kactor", "v1", "evidence", "denials"] => {
             ApiRoute::SystemEndpoint(SystemEndpoint::Evidence(EvidenceEndpoint::Denials))

@@ -20,6 +20,8 @@ use kactor_runtime::env::Env;
 
 use crate::disk_usage::DiskUsageMeter;
 use crate::eviction::EvictionContext;
+use crate::facts::FactCollector;
+use crate::facts::ledger::FactLedger;
 use crate::images::ImageContext;
 use crate::kubelet_config::KubeletConfig;
 use crate::lifecycle::LifecycleContext;
@@ -72,6 +74,7 @@ pub struct AgentDependencies {
     pub termination_counts: Arc<TerminationCounts>,
     pub pod_metrics: Arc<PodMetrics>,
     pub pod_problems: Arc<PodProblems>,
+    pub fact_ledger: Arc<FactLedger>,
     pub reclaims: Arc<ActiveReclaims>,
     pub quotas: Arc<QuotaTracker>,
     /// Used to record trace events for `kactor why`. Set once the node has started.
@@ -187,6 +190,16 @@ impl AgentDependencies {
         }
     }
 
+    pub(crate) fn fact_collector(&self) -> FactCollector {
+        FactCollector {
+            env: self.env.clone(),
+            driver: self.driver.clone(),
+            network: self.pod_network.clone(),
+            ledger: self.fact_ledger.clone(),
+            has_real_containers: self.stats_provider.is_some(),
+        }
+    }
+
     pub fn lifecycle_context(&self) -> LifecycleContext {
         LifecycleContext {
             env: self.env.clone(),
@@ -235,6 +248,7 @@ impl AgentDependencies {
                 storage: self.eviction_context(),
                 volumes: self.volume_context(),
             }),
+            facts: Arc::new(self.fact_collector()),
             probe_counts: self.probe_counts.clone(),
             termination_counts: self.termination_counts.clone(),
             pod_metrics: self.pod_metrics.clone(),

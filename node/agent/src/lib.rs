@@ -11,6 +11,7 @@ mod api;
 mod dependencies;
 mod disk_usage;
 mod eviction;
+mod facts;
 pub mod fuzz;
 pub mod hollow;
 mod images;

@@ -286,13 +286,16 @@ async fn remove_sandbox(
     task: &ActionTask,
     events: &mut ActionEventSender,
 ) -> ActionOutcome {
-    let is_replaced = matches!(task.observed.sandbox, ObservedSandbox::Dead { .. })
-        && lifecycle_stage(&task.pod, &task.observed) == LifecycleStage::Active;
+    let is_active = lifecycle_stage(&task.pod, &task.observed) == LifecycleStage::Active;
+    let is_replaced = is_active && matches!(task.observed.sandbox, ObservedSandbox::Dead { .. });
     if is_replaced {
         let message = "Pod sandbox changed, it will be killed and re-created.";
         events.push(normal("SandboxChanged", message.to_owned()));
     }
     let uid = &task.pod.metadata.uid;
+    if !is_active && task.pod.metadata.deletion_timestamp.is_none() {
+        Box::pin(deps.fact_collector().preserve(uid)).await;
+    }
     let removed = match is_replaced && keeps_address_between_sandboxes(deps) {
         true => {
             deps.driver.remove_sandbox(&SandboxId(uid.clone())).await.map_err(ActionError::from)

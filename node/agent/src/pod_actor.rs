@@ -14,6 +14,7 @@ use futures::StreamExt as _;
 use futures::channel::mpsc;
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::ContainerId;
+use kactor_facts::Eviction;
 use kactor_pod::action_outcome::{ActionOutcome, apply};
 use kactor_pod::container_map::ContainerMap;
 use kactor_pod::event::{PodEvent, PodEventCorrelator, normal};
@@ -340,6 +341,7 @@ impl PodActor {
         self.deps.tokens.remove_pod(&uid);
         self.deps.certificates.remove_pod(&uid);
         self.deps.probe_counts.remove_pod(&uid);
+        self.deps.fact_ledger.remove_pod((&pod.metadata.namespace, &pod.metadata.name, &uid));
         self.desired = None;
         let sent = self.agent.tell(PodFinished { uid });
         ctx.spawn(sent.into_actor(self).map(|_, _, ctx: &mut Context<Self>| ctx.stop()));
@@ -539,19 +541,22 @@ impl PodActor {
             let check = actor.track_for_quarantine(&pod.clone(), async move {
                 storage_eviction::check(&deps.eviction_context(), &pod).await
             });
-            ctx.spawn(check.into_actor(actor).map(|(reason, delay), actor, ctx| match reason {
+            ctx.spawn(check.into_actor(actor).map(|(breach, delay), actor, ctx| match breach {
                 None => actor.check_storage_limits(delay, ctx),
-                Some(reason) => actor.evict(Evict::immediate(reason), ctx),
+                Some((cause, reason)) => actor.evict(Evict::immediate(cause, reason), ctx),
             }));
         });
     }
 
-    fn evict(&mut self, Evict { signal, reason, grace_seconds }: Evict, ctx: &mut Context<Self>) {
+    fn evict(&mut self, evict: Evict, ctx: &mut Context<Self>) {
+        let Evict { signal, cause, reason, grace_seconds } = evict;
         let Some(desired) = &mut self.desired else { return };
         if lifecycle_stage(&desired.pod, &self.observed) != LifecycleStage::Active {
             return; // The pod is already terminating.
         }
         self.deps.pod_metrics.record_eviction(signal);
+        let eviction = Eviction { time: self.deps.env.wall(), cause };
+        self.deps.fact_ledger.record_eviction(&desired.pod.metadata.uid, eviction);
         // Override the pod's own grace period, which would let it keep consuming the resource.
         let pod = Arc::make_mut(&mut desired.pod);
         pod.metadata.deletion_grace_period_seconds = Some(grace_seconds);

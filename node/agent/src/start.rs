@@ -112,6 +112,7 @@ impl NodeBackends {
             termination_counts: Arc::default(),
             pod_metrics: Arc::default(),
             pod_problems: Arc::default(),
+            fact_ledger: Arc::default(),
             reclaims: Arc::default(),
             quotas: Arc::default(),
             system: None,

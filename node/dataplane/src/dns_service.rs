@@ -6,7 +6,9 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use kactor_facts::FailedLookup;
 use kactor_network::dns::LISTEN_PORT;
+use kactor_network::dns::failed_lookups::DnsPod;
 use kactor_network::dns::source_objects::{ZoneChange, ZoneSnapshot, ZoneUpdate};
 use kactor_network::dns::standalone::{self, SharedDnsSockets};
 use kactor_runtime::env::Env;
@@ -33,6 +35,8 @@ struct DnsState {
     zone: Option<ZoneSnapshot>,
     /// `None` if the child needs the whole zone.
     unsent: Option<Vec<ZoneChange>>,
+    pods: Vec<DnsPod>,
+    are_pods_sent: bool,
     sockets: Option<SharedDnsSockets>,
     are_sockets_sent: bool,
     bind_error: Option<String>,
@@ -88,6 +92,18 @@ impl DnsService {
         self.child.notify();
     }
 
+    pub fn set_pods(&self, pods: Vec<DnsPod>) {
+        {
+            let mut state = self.state.lock();
+            (state.pods, state.are_pods_sent) = (pods, false);
+        }
+        self.child.notify();
+    }
+
+    pub async fn failed_lookups(&self, uid: String) -> Option<Vec<FailedLookup>> {
+        self.child.query(ChildRequest::FailedLookups(uid)).await?.failed_lookups
+    }
+
     /// Stops accepting permanently, and waits until the received queries have been answered.
     pub async fn shut_down(&self, times: DrainTimes) {
         {
@@ -139,6 +155,9 @@ impl DesiredState for Mutex<DnsState> {
         let (mut state, mut update) = (self.lock(), ChildUpdate::default());
         if state.is_shutting_down {
             return Ok(update);
+        }
+        if !std::mem::replace(&mut state.are_pods_sent, true) || is_new_process {
+            update.requests.push(ChildRequest::DnsPods(state.pods.clone()));
         }
         state.are_sockets_sent &= !is_new_process;
         let error = state.bind().err().map(|it| error_chain(&it));

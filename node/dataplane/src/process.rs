@@ -316,6 +316,10 @@ impl DataplaneProcess {
             DataplaneRequest::Metrics => {
                 return connection.send(&self.ingress.metrics().await).await;
             }
+            DataplaneRequest::DnsPods(pods) => self.dns.set_pods(pods),
+            DataplaneRequest::FailedLookups(uid) => {
+                return connection.send(&self.dns.failed_lookups(uid).await).await;
+            }
             DataplaneRequest::Handover => {
                 let sockets = self.export_sockets()?;
                 let (zone, ingress) =

@@ -35,6 +35,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Short enough for a pod's other facts to arrive in time.
+const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a restart doubles up to the maximum, and starts over once a process has run for that long.
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(10);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(5);
@@ -87,14 +89,23 @@ impl Supervisor {
 
     /// Empty if the process does not respond.
     pub async fn metrics(&self) -> String {
-        let request = async {
+        self.query(&DataplaneRequest::Metrics, METRICS_TIMEOUT).await.unwrap_or_default()
+    }
+
+    /// Returns `None` if the process does not respond, or is of an older version that lacks the request.
+    async fn query<T: DeserializeOwned>(
+        &self,
+        request: &DataplaneRequest,
+        timeout: Duration,
+    ) -> Option<T> {
+        let exchange = async {
             let mut connection = ControlConnection::connect(&self.paths.control_socket()).await?;
-            connection.request::<String>(&DataplaneRequest::Metrics).await
+            connection.request(request).await
         };
         tokio::select! {
             biased;
-            page = request => page.unwrap_or_default(),
-            () = self.env.sleep(METRICS_TIMEOUT) => String::new(),
+            reply = exchange => reply.ok(),
+            () = self.env.sleep(timeout) => None,
         }
     }
 
@@ -110,6 +121,11 @@ impl Supervisor {
     }
 
     pub fn start(self: &Arc<Self>, network: Arc<NodeNetwork>, zone: Arc<ZoneFeed>) {
+        let reader = self.clone();
+        zone.set_lookup_reader(Box::new(move |uid| {
+            let (reader, request) = (reader.clone(), DataplaneRequest::FailedLookups(uid));
+            Box::pin(async move { reader.query(&request, LOOKUPS_TIMEOUT).await.flatten() })
+        }));
         let (supervisor, mut has_run) = (self.clone(), false);
         self.env.start_pump(PUMP, async move || {
             if std::mem::replace(&mut has_run, true) {
@@ -247,6 +263,7 @@ impl Supervisor {
                     sent_spec = spec;
                     DataplaneRequest::Ingress(update.map(Box::new))
                 }
+                pods = network.next_dns_pods(zone) => DataplaneRequest::DnsPods(pods),
                 update = zone.next_update() => DataplaneRequest::Zone(update),
                 () = self.env.sleep(STATUS_INTERVAL) => DataplaneRequest::Status,
             };

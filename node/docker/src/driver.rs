@@ -15,7 +15,7 @@ use bollard::query_parameters::{
 };
 use futures::StreamExt;
 use kactor_drivers::cgroups::Hierarchy;
-use kactor_drivers::usage_counters::{IoUnit, UsageCounters};
+use kactor_drivers::usage_counters::{IoUnit, UsageCounters, unreclaimable_bytes};
 use kactor_drivers::{
     AttachSpec, CgroupLimits, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet,
     Driver, DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession,
@@ -450,6 +450,8 @@ impl DockerDriverInner {
             cpu_throttled_ns: throttling.throttled_time,
             memory_cache_bytes: counter(["total_cache", "file"]),
             memory_swap_bytes: counter(["total_swap", "swap"]),
+            memory_unreclaimable_bytes: unreclaimable_bytes(|it| detail.get(it).copied()),
+            memory_peak_bytes: memory.max_usage,
             ..UsageCounters::default()
         };
         let blkio = it.blkio_stats.unwrap_or_default();

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use crate::cpu_set::CpuSet;
 use crate::spec::{CgroupLimits, QosCgroup, SandboxId};
 use crate::status::ContainerStats;
-use crate::usage_counters::{IoUnit, UsageCounters};
+use crate::usage_counters::{IoUnit, UsageCounters, unreclaimable_bytes};
 
 mod container;
 pub mod freezer;
@@ -308,6 +308,7 @@ impl Hierarchy {
             oom_kills: oom_events.and_then(|it| parse_keyed_value(&it, "oom_kill")),
             cpu_periods: parse_keyed_value(&cpu, "nr_periods"),
             cpu_throttled_periods: parse_keyed_value(&cpu, "nr_throttled"),
+            memory_unreclaimable_bytes: unreclaimable_bytes(|it| parse_keyed_value(&memory, it)),
             ..UsageCounters::default()
         };
         match self {
@@ -315,6 +316,8 @@ impl Hierarchy {
                 counters.cpu_throttled_ns = parse_keyed_value(&cpu, "throttled_time");
                 counters.memory_cache_bytes = parse_keyed_value(&memory, "total_cache");
                 counters.memory_swap_bytes = parse_keyed_value(&memory, "total_swap");
+                counters.memory_peak_bytes =
+                    read("memory", "memory.max_usage_in_bytes").trim().parse().ok();
                 let operations = read("blkio", "blkio.throttle.io_serviced_recursive");
                 counters.parse_blkio(&operations, IoUnit::Operations);
                 let bytes = read("blkio", "blkio.throttle.io_service_bytes_recursive");
@@ -326,6 +329,7 @@ impl Hierarchy {
                 counters.memory_cache_bytes = parse_keyed_value(&memory, "file");
                 counters.memory_swap_bytes =
                     read("memory", "memory.swap.current").trim().parse().ok();
+                counters.memory_peak_bytes = read("memory", "memory.peak").trim().parse().ok();
                 counters.parse_io_stat(&read("io", "io.stat"));
             }
         }
@@ -594,6 +598,7 @@ mod tests {
             ("memory.swap.current", "6\n"),
             ("memory.events", "oom 1\noom_kill 4\noom_group_kill 0\n"),
             ("memory.current", "9000\n"),
+            ("memory.peak", "9500\n"),
             ("memory.stat", "anon 4000\nfile 5000\ninactive_file 3000\npgfault 7\npgmajfault 2\n"),
             ("cgroup.procs", "12\n13\n"),
         ] {
@@ -613,6 +618,8 @@ mod tests {
                 cpu_throttled_ns: Some(8000),
                 memory_cache_bytes: Some(5000),
                 memory_swap_bytes: Some(6),
+                memory_unreclaimable_bytes: Some(4000),
+                memory_peak_bytes: Some(9500),
                 oom_kills: Some(4),
                 disks: BTreeMap::new(),
             },

@@ -1,4 +1,4 @@
-//! The counters of a container that only monitoring needs: CPU throttling, page cache, swap, OOM kills and disk I/O.
+//! The counters of a container that only monitoring and diagnosis need: throttling, kinds of memory and disk I/O.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,10 @@ pub struct UsageCounters {
     pub cpu_throttled_ns: Option<u64>,
     pub memory_cache_bytes: Option<u64>,
     pub memory_swap_bytes: Option<u64>,
+    /// Anonymous and shared memory, including tmpfs.
+    pub memory_unreclaimable_bytes: Option<u64>,
+    /// Includes the page cache. With cgroup v2, it needs Linux 5.19.
+    pub memory_peak_bytes: Option<u64>,
     /// Processes that the kernel has killed for lack of memory.
     pub oom_kills: Option<u64>,
     /// By block device, as `MAJOR:MINOR`.
@@ -32,6 +36,13 @@ pub struct DiskIo {
 pub enum IoUnit {
     Operations,
     Bytes,
+}
+
+/// Adds up unreclaimable memory from the fields of `memory.stat`, which have one name in cgroup v1 and another in v2.
+pub fn unreclaimable_bytes(field: impl Fn(&str) -> Option<u64>) -> Option<u64> {
+    let anonymous = field("total_rss").or_else(|| field("anon"))?;
+    let shared = field("total_shmem").or_else(|| field("shmem")).unwrap_or(0);
+    Some(anonymous.saturating_add(shared))
 }
 
 impl UsageCounters {
@@ -83,6 +94,18 @@ impl UsageCounters {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unreclaimable_memory_leaves_out_the_page_cache() {
+        for (text, expected) in [
+            ("rss 1\nshmem 1\ntotal_cache 900\ntotal_rss 40\ntotal_shmem 2\n", Some(42)),
+            ("anon 40\nfile 900\nshmem 2\nshmem_thp 7\n", Some(42)),
+            ("", None),
+        ] {
+            let field = |name: &str| crate::cgroups::parse_keyed_value(text, name);
+            assert_eq!(unreclaimable_bytes(field), expected, "{text}");
+        }
+    }
 
     #[test]
     fn both_cgroup_versions_give_the_same_disk_counters() {

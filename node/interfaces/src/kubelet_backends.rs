@@ -4,8 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use kactor_csi::PodVolumeStats;
 use kactor_drivers::driver::Driver;
+use kactor_facts::PodFacts;
 use kactor_runtime::env::Env;
 
 use crate::control_plane::ControlPlaneClient;
@@ -32,6 +34,7 @@ pub struct KubeletBackends {
     pub volume_stats: Arc<dyn VolumeStatsProvider>,
     pub volume_requests: Arc<dyn VolumeRequestHandler>,
     pub disk_usage: Arc<dyn DiskUsageProvider>,
+    pub facts: Arc<dyn PodFactsProvider>,
     pub probe_counts: Arc<ProbeCounts>,
     pub termination_counts: Arc<TerminationCounts>,
     pub pod_metrics: Arc<PodMetrics>,
@@ -53,6 +56,13 @@ pub struct KubeletSettings {
     pub memory_reservation_policy: &'static str,
     pub swap_behavior: &'static str,
     pub is_system_log_query_enabled: bool,
+}
+
+/// Provides what the node has observed of a pod.
+#[async_trait]
+pub trait PodFactsProvider: Send + Sync {
+    /// The namespace and the name identify the earlier pods whose evictions are included.
+    async fn facts(&self, namespace: &str, name: &str, uid: &str) -> PodFacts;
 }
 
 /// Provides the usage of a pod's volumes.

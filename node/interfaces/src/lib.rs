@@ -31,7 +31,9 @@ pub use self::host_network::{
     HOST_NETWORK_PROBLEM_CONDITION, HostNetwork, ProtectionGap, ProtectionGapKind,
 };
 pub use self::host_stats::{HostStats, HostStatsProvider, ResourceStats};
-pub use self::kubelet_backends::{KubeletBackends, KubeletSettings, VolumeStatsProvider};
+pub use self::kubelet_backends::{
+    KubeletBackends, KubeletSettings, PodFactsProvider, VolumeStatsProvider,
+};
 pub use self::manifests::{ManifestFiles, StaticPodSource};
 pub use self::network::{
     NetworkNodeClient, NetworkSetupError, NetworkWatchSink, PodNetworkBackend, PodNetworkError,

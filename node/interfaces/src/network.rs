@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kactor_facts::{FailedConnection, FailedLookup};
 use kactor_json::Value;
 use kactor_pod::environment::LinkedService;
 use kactor_protocol::node::NodeWatchKind;
@@ -62,6 +63,14 @@ pub trait PodNetworkBackend: Send + Sync {
     }
     /// The nameserver for `ClusterFirst` pods, if this host has one.
     fn cluster_dns(&self) -> Option<IpAddr>;
+    /// `None` if this network does not observe the pod's lookups.
+    async fn failed_lookups(&self, _pod_uid: &str) -> Option<Vec<FailedLookup>> {
+        None
+    }
+    /// `None` if this network does not observe the pod's packets.
+    async fn failed_connections(&self, _pod_uid: &str) -> Option<Vec<FailedConnection>> {
+        None
+    }
 }
 
 /// Identifies a NetworkPolicy.

@@ -270,6 +270,10 @@ impl Kubelet {
                 imported_images::serve(&state.backends, &query).await?
             }
             KubeletEndpoint::Listeners(uid) => listeners::serve(&state.backends, uid).await?,
+            KubeletEndpoint::Facts(StreamTarget { namespace, pod, uid, .. }) => {
+                let facts = state.backends.facts.facts(namespace, pod, uid).await;
+                reply::json_bytes(serde_json::to_vec(&facts).expect("facts serialize").into())
+            }
             KubeletEndpoint::StatsSummary => {
                 let sample = state.sampler.sample().await;
                 let query = Query::parse(request.uri().query().unwrap_or_default());

@@ -27,6 +27,8 @@ pub enum KubeletEndpoint {
     ImportedImage,
     /// The listening sockets of the pod with this UID.
     Listeners(String),
+    /// What the node has observed of a pod.
+    Facts(StreamTarget),
     /// An operation on local volumes. Empty for the report.
     Volumes(String),
     StatsSummary,
@@ -78,6 +80,9 @@ pub fn route(path: &str) -> KubeletEndpoint {
         ["metrics", "slis"] => KubeletEndpoint::SliMetrics,
         ["images"] => KubeletEndpoint::ImportedImage,
         ["listeners", uid] => KubeletEndpoint::Listeners((*uid).to_owned()),
+        ["facts", namespace, pod, uid] => {
+            KubeletEndpoint::Facts(stream_target(namespace, pod, uid, ""))
+        }
         ["volumes"] => KubeletEndpoint::Volumes(String::new()),
         ["volumes", operation] => KubeletEndpoint::Volumes((*operation).to_owned()),
         ["stats", "summary"] => KubeletEndpoint::StatsSummary,
@@ -142,6 +147,7 @@ impl KubeletEndpoint {
             KubeletEndpoint::SliMetrics => "metrics/slis",
             KubeletEndpoint::ImportedImage => "images",
             KubeletEndpoint::Listeners(_) => "listeners",
+            KubeletEndpoint::Facts(_) => "facts",
             KubeletEndpoint::Volumes(_) => "volumes",
             KubeletEndpoint::StatsSummary => "stats",
             KubeletEndpoint::Configz => "configz",
@@ -235,6 +241,7 @@ mod tests {
             ("/attach/a/b/u/c", KubeletEndpoint::Attach(stream_target("a", "b", "u", "c"))),
             ("/portForward/a/b", KubeletEndpoint::PortForward(stream_target("a", "b", "", ""))),
             ("/portForward/a", KubeletEndpoint::Unknown),
+            ("/facts/a/b/u", KubeletEndpoint::Facts(stream_target("a", "b", "u", ""))),
             ("/containerLogs/a/b/..", KubeletEndpoint::Unknown),
             ("/containerLogs/a/..%2f..%2fetc/c", KubeletEndpoint::Unknown),
             ("/exec/a/b%00/c", KubeletEndpoint::Unknown),
@@ -260,6 +267,7 @@ mod tests {
             (&get, "/statusz", "get", &["statusz"]),
             (&get, "/flagz", "get", &["configz"]),
             (&get, "/metricsx", "get", &["proxy"]),
+            (&get, "/facts/a/b/u", "get", &["proxy"]),
             (&get, "/containerLogs/a/b/c", "get", &["proxy"]),
             (&get, "/exec/a/b/c", "create", &["proxy"]),
             (&Method::POST, "/exec/a/b/c", "create", &["proxy"]),

@@ -24,11 +24,13 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::atomic_file;
 use crate::cache::NetworkCache;
+use crate::dns::failed_lookups::FailedLookups;
 use crate::dns::upstream::DnsUpstreams;
 use crate::dns::zone::{DnsZone, ZoneLookup};
 use crate::host_resolver::{self, HOST_FILE, HostNameservers, UPSTREAM_FILE};
 
 mod cache;
+pub mod failed_lookups;
 pub mod forwarders;
 pub mod source_objects;
 pub mod standalone;
@@ -61,6 +63,7 @@ pub struct DnsServer {
     /// The server's own address, which is never used as an upstream.
     pub own_address: SocketAddr,
     pub upstreams: Arc<DnsUpstreams>,
+    pub failed_lookups: Arc<Mutex<FailedLookups>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -189,7 +192,9 @@ impl DnsServer {
                 else => return,
             };
             let action = self.respond(&buffer[..len], DnsTransport::Udp);
-            replies.push(self.perform(action, DnsTransport::Udp).map(move |it| (it, client)));
+            replies.push(
+                self.perform(action, DnsTransport::Udp, client.ip()).map(move |it| (it, client)),
+            );
         }
     }
 
@@ -211,13 +216,13 @@ impl DnsServer {
                 accepted = listener.accept(), if !is_stopping => accepted,
                 else => return,
             };
-            let Ok((stream, _)) = accepted else {
+            let Ok((stream, client)) = accepted else {
                 // Most likely out of file descriptors. Wait for other connections to close.
                 self.env.sleep(Duration::from_millis(100)).await;
                 continue;
             };
             n_accepted += 1;
-            let (connection, abort_handle) = abortable(self.serve_connection(stream));
+            let (connection, abort_handle) = abortable(self.serve_connection(stream, client.ip()));
             connections.push(connection.map(move |_| n_accepted));
             abort_handles_by_age.insert(n_accepted, abort_handle);
             if abort_handles_by_age.len() > CONNECTIONS_MAX
@@ -230,7 +235,7 @@ impl DnsServer {
 
     /// Serves until the client closes, idles too long or sends a non-query. Responses may be sent out of order (RFC
     /// 7766).
-    async fn serve_connection(&self, mut stream: TcpStream) {
+    async fn serve_connection(&self, mut stream: TcpStream, client: IpAddr) {
         let (reader, mut writer) = stream.split();
         let requests = stream::unfold(reader, |mut reader| async move {
             let raw =
@@ -249,7 +254,7 @@ impl DnsServer {
                 }
                 Some(raw) = requests.next() => {
                     let action = self.respond(&raw, DnsTransport::Tcp);
-                    replies.push(self.perform(action, DnsTransport::Tcp));
+                    replies.push(self.perform(action, DnsTransport::Tcp, client));
                 }
                 else => return,
             }
@@ -257,16 +262,24 @@ impl DnsServer {
     }
 
     /// Performs the action and returns the encoded response, if any.
-    async fn perform(&self, action: QueryAction, transport: DnsTransport) -> Option<Vec<u8>> {
+    async fn perform(
+        &self,
+        action: QueryAction,
+        transport: DnsTransport,
+        client: IpAddr,
+    ) -> Option<Vec<u8>> {
+        let is_alias = matches!(action, QueryAction::FollowCname(_));
         // Boxed so that queries for cluster names do not need memory for the large forwarding futures.
-        match action {
-            QueryAction::Reply(bytes) => Some(bytes),
-            QueryAction::Forward(request) => Some(self.forward(&request, transport).boxed().await),
+        let response = match action {
+            QueryAction::Reply(bytes) => bytes,
+            QueryAction::Forward(request) => self.forward(&request, transport).boxed().await,
             QueryAction::FollowCname(pending) => {
-                Some(self.follow_cname(*pending, transport).boxed().await)
+                self.follow_cname(*pending, transport).boxed().await
             }
-            QueryAction::Ignore => None,
-        }
+            QueryAction::Ignore => return None,
+        };
+        self.failed_lookups.lock().observe(client, &response, is_alias, self.env.wall());
+        Some(response)
     }
 
     fn cache(&self) -> MutexGuard<'_, NetworkCache> {

@@ -14,6 +14,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use kactor_facts::{FailedConnection, FailedLookup};
 use kactor_interfaces::{
     HostNetwork, NetworkNodeClient, NetworkSetupError, NetworkWatchSink, PodNetworkBackend,
     PodNetworkError, PodNetworkRequest, PortMapping, ProtectionGap, ServiceLinkProvider,
@@ -48,6 +49,7 @@ use self::error::NodeNetworkError;
 use self::load_balancer_sync::LoadBalancerSync;
 pub use self::overrides::NetworkOverrides;
 use self::path_prober::PathProberInput;
+use self::pod_facts::FactSources;
 use self::policy_sync::PolicySync;
 use self::problems::NetworkProblems;
 use self::route_sync::PeerState;
@@ -69,6 +71,7 @@ mod overrides;
 mod path_prober;
 mod peering_sync;
 mod pod_dialer;
+mod pod_facts;
 mod policy_sync;
 mod port_conflicts;
 mod problems;
@@ -185,6 +188,7 @@ pub struct NodeNetwork {
     encryption: EncryptionState,
     encryption_reporter: Arc<EncryptionReporter>,
     policy_sync: PolicySync,
+    facts: FactSources,
     load_balancer_sync: LoadBalancerSync,
     cni: Option<Arc<CniRunner>>,
     /// Lets methods spawn tasks, which keep the network alive as long as their executors run.
@@ -219,6 +223,7 @@ impl NodeNetwork {
             resolvers: Arc::new(Mutex::new(resolvers)),
             own_address: SocketAddr::from((dns_address, DNS_PORT)),
             upstreams: Arc::default(),
+            failed_lookups: Arc::default(),
         };
         let cni = config.cni.clone().map(|it| Arc::new(CniRunner::new(env.clone(), it)));
         let encryption =
@@ -258,6 +263,7 @@ impl NodeNetwork {
             encryption: EncryptionState::new(encryption),
             encryption_reporter: Arc::default(),
             policy_sync: PolicySync::default(),
+            facts: FactSources::default(),
             load_balancer_sync: LoadBalancerSync::default(),
             cni,
             this: this.clone(),
@@ -530,6 +536,7 @@ impl PodNetworkBackend for NodeNetwork {
             Some(cni) => self.attach_with_cni(cni, pod_uid, netns, request.clone()).await,
             None => self.attach_to_bridge(pod_uid, netns, &request.ports).await,
         };
+        self.set_pod_resolver(pod_uid, result.is_ok().then_some(&request.resolver));
         result.map_err(|it| PodNetworkError { message: it.message() })
     }
 
@@ -538,6 +545,7 @@ impl PodNetworkBackend for NodeNetwork {
             Some(cni) => self.detach_with_cni(cni, pod_uid).await,
             None => self.detach_from_bridge(pod_uid).await,
         };
+        self.set_pod_resolver(pod_uid, None);
         result.map_err(|it| PodNetworkError { message: it.message() })
     }
 
@@ -560,6 +568,14 @@ impl PodNetworkBackend for NodeNetwork {
 
     fn cluster_dns(&self) -> Option<IpAddr> {
         Some(self.pod_nameserver())
+    }
+
+    async fn failed_lookups(&self, pod_uid: &str) -> Option<Vec<FailedLookup>> {
+        self.read_failed_lookups(pod_uid).await
+    }
+
+    async fn failed_connections(&self, pod_uid: &str) -> Option<Vec<FailedConnection>> {
+        self.read_failed_connections(pod_uid).await
     }
 }
 

@@ -29,6 +29,7 @@ pub mod table;
 
 /// Maximum size of one batch. Enough for 50,000 Service ports with a few endpoints each.
 const BATCH_BYTES_MAX: usize = 256 * 1024 * 1024;
+const GET_SET: u16 = 10;
 
 /// Identifies a table by IP family and name. A bare name converts to the IPv4 table.
 #[derive(Debug, Clone, Copy)]
@@ -84,7 +85,6 @@ pub fn replace(rules: &Ruleset) -> Result<(), NftError> {
 /// nothing and returns false if there are no such sets.
 fn replace_keeping_affinity(rules: &Ruleset) -> Result<bool, NftError> {
     const GET_CHAIN: u16 = 4;
-    const GET_SET: u16 = 10;
     let desired = table::affinity_set_names(rules);
     let sets = if desired.is_empty() {
         BTreeSet::new()

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_facts::EvictionCause;
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::{ApiTarget, ApiVerb};
 use kactor_runtime::prelude::*;
@@ -71,11 +72,12 @@ impl AgentActor {
 
     fn evict(&mut self, victim: EvictionVictim, ctx: &mut Context<Self>) {
         let EvictionVictim { uid, resource, reason, grace_seconds } = victim;
+        let cause = EvictionCause::NodePressure { resource: resource.name().to_owned() };
         if let Some(entry) = self.pods.get(&uid) {
             entry.actor.clone().tell_from(
                 self,
                 ctx,
-                Evict { signal: resource.signal(), reason, grace_seconds },
+                Evict { signal: resource.signal(), cause, reason, grace_seconds },
             );
         }
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kactor_drivers::spec::SandboxId;
+use kactor_facts::EvictionCause;
 use kactor_interfaces::ContainerDiskUsage;
 use kactor_model::quantity;
 use kactor_pod::event::PodEvent;
@@ -62,9 +63,10 @@ pub fn eviction_reason(
     pod: &Pod,
     volumes: &[Volume],
     used: &PodResourceUsage,
-) -> Option<TerminationReason> {
+) -> Option<(EvictionCause, TerminationReason)> {
     let exceeds = |used: u64, limit: i64| limit > 0 && i128::from(used) > i128::from(limit);
-    let evicted = |message: String| Some(TerminationReason { reason: EVICTED.to_owned(), message });
+    let evicted =
+        |cause, message| Some((cause, TerminationReason { reason: EVICTED.to_owned(), message }));
     for volume in volumes {
         let VolumeSource::EmptyDir { size_limit: Some(size), .. } = &volume.source else {
             continue;
@@ -75,26 +77,31 @@ pub fn eviction_reason(
         };
         if exceeds(*used, size.value()) {
             let name = &volume.name;
-            return evicted(format!(
-                "Usage of EmptyDir volume \"{name}\" exceeds the limit \"{size}\"."
-            ));
+            return evicted(
+                EvictionCause::VolumeLimit { volume: name.clone() },
+                format!("Usage of EmptyDir volume \"{name}\" exceeds the limit \"{size}\"."),
+            );
         }
     }
     if let Some(limit) = limits::pod_limit(pod, EPHEMERAL_STORAGE)
         && exceeds(used.total(), limit.value())
     {
-        return evicted(format!(
-            "Pod ephemeral local storage usage exceeds the total limit of containers {limit}."
-        ));
+        return evicted(
+            EvictionCause::StorageLimit,
+            format!(
+                "Pod ephemeral local storage usage exceeds the total limit of containers {limit}."
+            ),
+        );
     }
     for container in &pod.spec.containers {
         let limit = container.resources.limits.get(EPHEMERAL_STORAGE);
         let Some(limit) = limit.and_then(|it| quantity::from_json(it).ok()) else { continue };
         if exceeds(used.containers.get(&container.name).copied().unwrap_or(0), limit.value()) {
             let name = &container.name;
-            return evicted(format!(
-                "Container {name} exceeded its local ephemeral storage limit \"{limit}\"."
-            ));
+            return evicted(
+                EvictionCause::StorageLimit,
+                format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\"."),
+            );
         }
     }
     None
@@ -104,7 +111,7 @@ pub fn eviction_reason(
 pub(crate) async fn check(
     ctx: &EvictionContext,
     pod: &Pod,
-) -> (Option<TerminationReason>, Duration) {
+) -> (Option<(EvictionCause, TerminationReason)>, Duration) {
     let started = ctx.env.monotonic();
     let reason = match pod.spec.volumes.parse() {
         Ok(volumes) => eviction_reason(pod, &volumes, &measure(ctx, pod, &volumes).await),
@@ -232,7 +239,12 @@ mod tests {
                 containers: BTreeMap::from([("a".to_owned(), a), ("b".to_owned(), b)]),
                 files: 0,
             };
-            let reason = eviction_reason(&it, &volumes, &used);
+            let (cause, reason) = eviction_reason(&it, &volumes, &used).unzip();
+            let expected_cause = expected.map(|it| match it.contains("EmptyDir") {
+                true => EvictionCause::VolumeLimit { volume: "v".to_owned() },
+                false => EvictionCause::StorageLimit,
+            });
+            assert_eq!(cause, expected_cause);
             assert!(reason.iter().all(|it| it.reason == "Evicted"));
             assert_eq!(reason.map(|it| it.message).as_deref(), expected);
         }

@@ -1,5 +1,6 @@
 //! The message that evicts a pod.
 
+use kactor_facts::EvictionCause;
 use kactor_interfaces::EvictionSignal;
 use kactor_pod::termination::TerminationReason;
 use kactor_runtime::prelude::*;
@@ -11,6 +12,7 @@ use crate::eviction::storage_eviction::GRACE_SECONDS;
 #[derive(Debug, Clone)]
 pub struct Evict {
     pub signal: EvictionSignal,
+    pub cause: EvictionCause,
     pub reason: TerminationReason,
     /// The grace period for its containers.
     pub grace_seconds: u64,
@@ -18,8 +20,13 @@ pub struct Evict {
 
 impl Evict {
     /// An eviction with the minimum grace period, for a pod that exceeds its local storage limit.
-    pub fn immediate(reason: TerminationReason) -> Self {
-        Self { signal: EvictionSignal::PodStorageLimit, reason, grace_seconds: GRACE_SECONDS }
+    pub fn immediate(cause: EvictionCause, reason: TerminationReason) -> Self {
+        Self {
+            signal: EvictionSignal::PodStorageLimit,
+            cause,
+            reason,
+            grace_seconds: GRACE_SECONDS,
+        }
     }
 }
 

@@ -130,8 +130,13 @@ impl PodActor {
             runtime_name: self.deps.driver.name().to_owned(),
         };
         let published = self.published_status.to_value();
-        let mut status =
-            generate_pod_status(&pod, &self.observed, &published, &host_info, self.deps.env.wall());
+        let now = self.deps.env.wall();
+        let mut status = generate_pod_status(&pod, &self.observed, &published, &host_info, now);
+        // A pod that ends stops being ready, which says nothing about its health.
+        if lifecycle_stage(&pod, &self.observed) == LifecycleStage::Active {
+            let (uid, was_ready) = (&pod.metadata.uid, is_ready(&published));
+            self.deps.fact_ledger.observe_readiness(uid, was_ready, is_ready(&status), now);
+        }
         if let Some(devices) = &self.deps.devices {
             device_health::add_to_status(devices, &pod, &mut status, &published);
         }
@@ -280,6 +285,11 @@ impl PodActor {
             _ => Vec::new(),
         }
     }
+}
+
+fn is_ready(status: &Value) -> bool {
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    conditions.any(|it| it["type"] == "Ready" && it["status"] == "True")
 }
 
 /// Returns the `resourceVersion` of an object's JSON.

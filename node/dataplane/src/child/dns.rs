@@ -1,16 +1,19 @@
 //! Runs the cluster DNS server in its child process, from the moment that it has sockets and a zone.
 
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use futures::FutureExt;
+use kactor_network::dns::failed_lookups::FailedLookups;
 use kactor_network::dns::source_objects::{ZoneSnapshot, ZoneUpdate};
 use kactor_network::dns::standalone::{SharedDnsSockets, StandaloneDns};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::report;
 use kactor_runtime::task::TaskSpec;
 use kactor_text::format::error_chain;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 const PUMP: TaskSpec = TaskSpec::new("dataplane-child/dns", Executor::Node, "serves cluster DNS");
@@ -23,6 +26,7 @@ pub struct DnsChild {
     task: Option<ServerTask>,
     /// Why the zone is not being served.
     error: Option<String>,
+    pub failed_lookups: Arc<Mutex<FailedLookups>>,
 }
 
 struct ServerTask {
@@ -33,7 +37,14 @@ struct ServerTask {
 
 impl DnsChild {
     pub fn new(env: &Env) -> Self {
-        Self { env: env.clone(), dns: None, sockets: None, task: None, error: None }
+        Self {
+            env: env.clone(),
+            dns: None,
+            sockets: None,
+            task: None,
+            error: None,
+            failed_lookups: Arc::default(),
+        }
     }
 
     /// Takes the UDP and the TCP socket, in this order. The next complete zone is served on them.
@@ -71,7 +82,8 @@ impl DnsChild {
 
     fn start(&mut self, zone: ZoneSnapshot) -> anyhow::Result<()> {
         let sockets = self.sockets.as_ref().context("cluster DNS has no sockets")?.try_clone()?;
-        let dns = self.dns.insert(StandaloneDns::new(&self.env, zone)?);
+        let dns =
+            self.dns.insert(StandaloneDns::new(&self.env, zone, self.failed_lookups.clone())?);
         let (server, address) = (dns.server().clone(), dns.listen_address());
         let ((stop, stopped), (finish, finished)) =
             (oneshot::channel::<()>(), oneshot::channel::<()>());

@@ -7,7 +7,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kactor_facts::FailedLookup;
 use kactor_ingress::{BindErrors, IngressUpdate, ListenerStatus};
+use kactor_network::dns::failed_lookups::{DnsPod, NAMES_MAX};
 use kactor_network::dns::source_objects::ZoneUpdate;
 use kactor_text::terminal;
 use serde::{Deserialize, Serialize};
@@ -61,6 +63,9 @@ pub enum ChildRequest {
     /// The sockets received since the last such request replace the previous ones.
     UseSockets(BindErrors),
     Zone(ZoneUpdate),
+    DnsPods(Vec<DnsPod>),
+    /// Asks about the pod with this UID.
+    FailedLookups(String),
     Ingress(Box<IngressUpdate>),
     /// Makes the proxy serve its new sockets with the configuration that it has.
     OpenListeners,
@@ -89,6 +94,8 @@ pub struct ChildReply {
     pub listeners: ListenerStatus,
     /// Empty except in the reply to `Metrics`.
     pub metrics: String,
+    /// `None` except in the reply to `FailedLookups`.
+    pub failed_lookups: Option<Vec<FailedLookup>>,
 }
 
 impl ChildReply {
@@ -102,6 +109,10 @@ impl ChildReply {
             causes.chain(failures.iter_mut().flat_map(|it| [&mut it.source, &mut it.message]));
         for message in errors.iter_mut().chain(causes).chain(&mut self.dns_error) {
             *message = sanitize_message(message);
+        }
+        if let Some(lookups) = &mut self.failed_lookups {
+            lookups.truncate(NAMES_MAX);
+            lookups.iter_mut().for_each(|it| it.name = sanitize_message(&it.name));
         }
         let is_own = |line: &&str| {
             let comment = line.strip_prefix("# HELP ").or_else(|| line.strip_prefix("# TYPE "));

@@ -120,6 +120,11 @@ impl ChildServer<'_> {
                     }
                 }
                 ChildRequest::Zone(update) => self.dns.apply(update),
+                ChildRequest::DnsPods(pods) => self.dns.failed_lookups.lock().set_pods(pods),
+                ChildRequest::FailedLookups(uid) => {
+                    reply.failed_lookups =
+                        self.dns.failed_lookups.lock().of_pod(&uid, self.env.wall());
+                }
                 ChildRequest::Ingress(update) => {
                     // After an error, the next process gets the whole configuration.
                     let spec = (*update).apply(self.ingress.spec().as_deref());

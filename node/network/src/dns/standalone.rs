@@ -15,6 +15,7 @@ use nix::sys::socket::{
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
 
+use super::failed_lookups::FailedLookups;
 use super::source_objects::{ZoneChange, ZoneObjectKind, ZoneSettings, ZoneSnapshot};
 use super::zone::{ClusterDomainError, DNS_INDEX, DnsZone};
 use super::{DNS_PORT, DnsListenError, DnsServer, DnsSockets, LISTEN_PORT};
@@ -37,7 +38,11 @@ pub struct StandaloneDns {
 }
 
 impl StandaloneDns {
-    pub fn new(env: &Env, zone: ZoneSnapshot) -> Result<Self, ZoneSettingsError> {
+    pub fn new(
+        env: &Env,
+        zone: ZoneSnapshot,
+        failed_lookups: Arc<Mutex<FailedLookups>>,
+    ) -> Result<Self, ZoneSettingsError> {
         let ZoneSettings { domain, service_cidr, service_cidr6 } = &zone.settings;
         let invalid_cidr = |cidr: &String| ZoneSettingsError::ServiceCidr { cidr: cidr.clone() };
         let parse_cidr = |text: &String| text.parse::<Cidr>().map_err(|_| invalid_cidr(text));
@@ -53,6 +58,7 @@ impl StandaloneDns {
             resolvers: Arc::default(),
             own_address: SocketAddr::from((address, DNS_PORT)),
             upstreams: Arc::default(),
+            failed_lookups,
         };
         let dns = Self { server, address, zone };
         dns.reload_resolv_conf();
@@ -253,7 +259,7 @@ mod tests {
         let Some(ZoneUpdate::Replace(zone)) = tracker.take_update() else { panic!("no zone") };
         let zone = serde_json::from_str(&serde_json::to_string(&zone).unwrap()).unwrap();
         let runtime = HostRuntime::start();
-        let mut dns = StandaloneDns::new(runtime.env(), zone).unwrap();
+        let mut dns = StandaloneDns::new(runtime.env(), zone, Arc::default()).unwrap();
         let server = dns.server().clone();
         let lookup = |cache: &NetworkCache, name: &str, record_type| {
             let name = Name::from_ascii(format!("{name}.shop.svc.cluster.local.")).unwrap();

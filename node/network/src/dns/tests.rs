@@ -32,7 +32,15 @@ fn server(env: &Env, resolvers: Vec<SocketAddr>) -> DnsServer {
     let cache = Arc::new(Mutex::new(cache));
     let (own_address, upstreams) = ("10.96.0.10:53".parse().unwrap(), Arc::default());
     let resolvers = Arc::new(Mutex::new(resolvers));
-    DnsServer { env: env.clone(), zone: Arc::new(zone), cache, resolvers, own_address, upstreams }
+    DnsServer {
+        env: env.clone(),
+        zone: Arc::new(zone),
+        cache,
+        resolvers,
+        own_address,
+        upstreams,
+        failed_lookups: Arc::default(),
+    }
 }
 
 fn encode_query(name: &str) -> Vec<u8> {

@@ -1,18 +1,26 @@
 //! Delegates cluster DNS to a server in another process, and collects the zone's changes for that server.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use kactor_facts::FailedLookup;
+use kactor_runtime::env::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::NodeNetwork;
 use super::problems::NetworkComponent;
+use crate::dns::failed_lookups::DnsPod;
 use crate::dns::source_objects::{ZoneSettings, ZoneTracker, ZoneUpdate};
+
+/// Asks the server for the failed lookups of the pod with this UID.
+type LookupReader = dyn Fn(String) -> BoxFuture<Option<Vec<FailedLookup>>> + Send + Sync;
 
 /// The updates that a DNS server in another process needs. It has one consumer.
 pub struct ZoneFeed {
     tracker: Mutex<ZoneTracker>,
     changed: Notify,
+    pub(super) pods_changed: Notify,
+    pub(super) lookup_reader: OnceLock<Box<LookupReader>>,
 }
 
 impl ZoneFeed {
@@ -33,6 +41,11 @@ impl ZoneFeed {
     /// Makes the next update a complete zone. Call it when the connection to the server is lost.
     pub fn reset(&self) {
         self.tracker().reset();
+        self.pods_changed.notify_one();
+    }
+
+    pub fn set_lookup_reader(&self, reader: Box<LookupReader>) {
+        self.lookup_reader.get_or_init(|| reader);
     }
 }
 
@@ -45,9 +58,24 @@ impl NodeNetwork {
                 service_cidr: self.config.service_cidr.clone(),
                 service_cidr6: self.config.service_cidr6.clone(),
             });
-            Arc::new(ZoneFeed { tracker: Mutex::new(tracker), changed: Notify::new() })
+            Arc::new(ZoneFeed {
+                tracker: Mutex::new(tracker),
+                changed: Notify::new(),
+                pods_changed: Notify::new(),
+                lookup_reader: OnceLock::new(),
+            })
         };
         self.zone_feed.get_or_init(create).clone()
+    }
+
+    /// Waits until the server needs a new list of this node's pods. Cancel safe.
+    pub async fn next_dns_pods(&self, feed: &ZoneFeed) -> Vec<DnsPod> {
+        loop {
+            feed.pods_changed.notified().await;
+            if let Some(pods) = self.dns_pods() {
+                return pods;
+            }
+        }
     }
 
     /// Sets or clears the reason why the external DNS server is not serving.

@@ -384,14 +384,20 @@ impl Task for PolicyWriter {
         network.problems.set(NetworkComponent::DnsUnderPlugin, dns_problem);
         let mut first_error = None;
         for &family in network.families() {
-            let rules = network.plan_policies(family, is_delegated, *proxy_user);
-            let Some(rules) = rules.filter(|it| applied_tables.get(&family) != Some(it)) else {
+            let Some(rules) = network.plan_policies(family, is_delegated, *proxy_user) else {
                 continue;
             };
             let table = TableId { family, name: &network.names.policy_table };
             let (tunnel, dns, nat) =
                 (rules.tunnel_filter.as_ref(), rules.dns_filter.as_ref(), rules.proxy_nat.as_ref());
-            match nft::replace_policies_with(table, &rules.policies, tunnel, dns, nat) {
+            let counted = network.plan_policy_counts(family, &rules.policies, dns);
+            let mut counter = network.facts.policies.lock();
+            if applied_tables.get(&family) == Some(&rules) {
+                counter.update(table, counted);
+                continue;
+            }
+            let replace = || nft::replace_policies_with(table, &rules.policies, tunnel, dns, nat);
+            match counter.replace_table(table, counted, replace) {
                 Ok(()) => {
                     monitor.record_write(family);
                     applied_tables.insert(family, rules);

@@ -19,6 +19,7 @@ use super::problems::NetworkComponent;
 use super::table_monitor::TableMonitor;
 use crate::cidr::IpFamily;
 use crate::links::LinkError;
+use crate::nft::TableId;
 use crate::ruleset::Ruleset;
 use crate::ruleset::planner::{RulePlanner, RulesetChange};
 use crate::{links, nft};
@@ -64,11 +65,15 @@ impl NodeNetwork {
         state.conntrack.record_change(&change);
         let has_other_conflicts = state.port_conflicts.update(&mut change);
         let is_incremental = state.is_in_sync && !has_other_conflicts && try_update(&change);
-        if !is_incremental {
+        let table = TableId { family, name: &self.names.table };
+        let counted = self.plan_service_counts(family);
+        if is_incremental {
+            self.facts.services.lock().update(table, counted);
+        } else {
             state.is_in_sync = false;
             let mut rules = self.adapt_to_cni(state.planner.full_ruleset());
             state.port_conflicts.remove_from(&mut rules);
-            nft::replace(&rules)?;
+            self.facts.services.lock().replace_table(table, counted, || nft::replace(&rules))?;
             state.is_in_sync = true;
             if family == IpFamily::V4 {
                 self.clear_untranslated_dns_flows();

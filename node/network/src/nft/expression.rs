@@ -63,6 +63,8 @@ pub enum PacketField {
 pub enum ConntrackKey {
     /// The packet's state, as an NF_CT_STATE_BIT.
     State,
+    /// Whether the packet is from the initiator (0) or the responder (1).
+    Direction,
     /// Bits of `ip_conntrack_status`.
     Status,
     Protocol,
@@ -189,6 +191,7 @@ impl RuleBuilder<'_, '_> {
         // The NFT_CT_* key and the tuple direction: 0 is original, 1 is reply.
         let (key, direction) = match field {
             ConntrackKey::State => (0, None),
+            ConntrackKey::Direction => (1, None),
             ConntrackKey::Status => (2, None),
             ConntrackKey::Protocol => (10, None),
             ConntrackKey::Client => (source, Some(0)),
@@ -323,6 +326,16 @@ impl RuleBuilder<'_, '_> {
             it.number(3, 1); // NFT_DYNSET_OP_UPDATE
             it.number(4, register);
             it.bytes(6, &(u64::from(seconds) * 1000).to_be_bytes());
+        })
+    }
+
+    /// Like `update_set` with the set's own timeout, and counts the packet in the element.
+    pub fn count_in_set(&mut self, set: &str, register: u32) -> &mut Self {
+        self.add("dynset", |it| {
+            it.text(1, set);
+            it.number(3, 1); // NFT_DYNSET_OP_UPDATE
+            it.number(4, register);
+            it.nested(7, |it| it.text(1, "counter"));
         })
     }
 

@@ -16,6 +16,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use kactor_facts::ConnectionFailure;
+
 pub use self::diff::TableContents;
 pub use self::service_chain::affinity_set_names;
 use super::expression::{
@@ -33,6 +35,7 @@ mod diff;
 pub mod dns_clients;
 mod dns_filter;
 pub mod encrypted;
+pub mod failures;
 pub mod peers;
 pub mod policies;
 mod proxy_nat;
@@ -67,6 +70,8 @@ pub const MASQUERADE_MARK: u32 = 0x4000;
 const PREROUTING_FILTER_CHAIN: &str = "guard";
 /// Rejects the host's own packets to Services without endpoints.
 const OUTPUT_FILTER_CHAIN: &str = "refuse-own";
+/// Rejects a packet to a Service without endpoints.
+const REJECT_CHAIN: &str = "refuse";
 const SERVICE_ADDRESS_MAP: &str = "service-addresses";
 const NODE_PORT_MAP: &str = "service-node-ports";
 const HOST_PORT_MAP: &str = "host-ports";
@@ -175,8 +180,7 @@ impl TableWriter<'_> {
         self.write_input_rules(rules);
         self.clamp_mss(rules);
         if rules.proxies_services() {
-            self.write_reject_rules(rules, "forward");
-            self.write_reject_rules(rules, OUTPUT_FILTER_CHAIN);
+            self.write_reject_rules(rules);
         }
     }
 
@@ -428,27 +432,28 @@ impl TableWriter<'_> {
         });
     }
 
-    fn write_reject_rules(&mut self, rules: &Ruleset, chain: &str) {
-        self.exempt_dns_address(rules, chain);
-        let match_service_cidr = |it: &mut RuleBuilder<'_, '_>| {
-            match_address(it, PacketField::Destination, rules.service_cidr, CompareOp::Equal);
-        };
-        let match_no_endpoints = |it: &mut RuleBuilder<'_, '_>| {
-            it.destination_tuple().in_set(NO_ENDPOINTS_SET, REG1);
-        };
-        for match_unserved in
-            [&match_service_cidr as &dyn Fn(&mut RuleBuilder<'_, '_>), &match_no_endpoints]
-        {
-            // Reject TCP with a reset. The kernel rate-limits ICMP to hosts that it sends redirects to, which includes
-            // pods, whereas a reset is always sent.
+    fn write_reject_rules(&mut self, rules: &Ruleset) {
+        self.chain(failures::chain_name(ConnectionFailure::NoEndpoints), None);
+        self.chain(REJECT_CHAIN, None);
+        self.count_failure(REJECT_CHAIN, ConnectionFailure::NoEndpoints);
+        // Reject TCP with a reset. The kernel rate-limits ICMP to hosts that it sends redirects to, which includes
+        // pods, whereas a reset is always sent.
+        self.rule(REJECT_CHAIN, |it| {
+            it.meta(MetaKey::Protocol, REG1);
+            it.compare(REG1, CompareOp::Equal, &[Protocol::Tcp.number()]).reset();
+        });
+        self.rule(REJECT_CHAIN, |it| {
+            it.reject();
+        });
+        for chain in ["forward", OUTPUT_FILTER_CHAIN] {
+            self.exempt_dns_address(rules, chain);
             self.rule(chain, |it| {
-                match_unserved(it);
-                it.meta(MetaKey::Protocol, REG1);
-                it.compare(REG1, CompareOp::Equal, &[Protocol::Tcp.number()]).reset();
+                match_address(it, PacketField::Destination, rules.service_cidr, CompareOp::Equal);
+                it.verdict(NftVerdict::Goto(REJECT_CHAIN));
             });
             self.rule(chain, |it| {
-                match_unserved(it);
-                it.reject();
+                it.destination_tuple().in_set(NO_ENDPOINTS_SET, REG1);
+                it.verdict(NftVerdict::Goto(REJECT_CHAIN));
             });
         }
     }

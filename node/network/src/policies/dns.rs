@@ -29,6 +29,8 @@ const EXCEPTIONS_MAX: usize = 32;
 pub struct DnsFilter {
     pub server: Ipv4Addr,
     pub denied: BTreeSet<(IpAddr, Protocol)>,
+    /// Those of `denied` that the pod's own policies allow.
+    pub denied_by_server: BTreeSet<(IpAddr, Protocol)>,
     /// Set if other nodes send queries here, and cluster DNS is isolated for ingress.
     pub remote: Option<RemoteDnsFilter>,
 }
@@ -73,20 +75,22 @@ pub fn plan(
         (!lists.is_empty()).then(|| lists.into_iter().flatten().collect())
     };
     let ingress = rules_of(dns_pod, true);
-    let mut denied = BTreeSet::new();
+    let (mut denied, mut denied_by_server) = (BTreeSet::new(), BTreeSet::new());
     for (uid, &address) in pods {
         let egress = subjects.get(uid).and_then(|it| rules_of(it, false));
         for protocol in [Protocol::Udp, Protocol::Tcp] {
             let query = DnsPolicyQuery { resolved, dns_pod, protocol, port: DNS_PORT };
             let server_addresses = [server.service.into(), server.gateway.into()];
-            if !query.is_allowed(egress.as_deref(), CLUSTER_DNS_ADDRESS, &server_addresses)
-                || !query.is_allowed(ingress.as_deref(), address, &[address])
-            {
+            if !query.is_allowed(egress.as_deref(), CLUSTER_DNS_ADDRESS, &server_addresses) {
                 denied.insert((address, protocol));
+            } else if !query.is_allowed(ingress.as_deref(), address, &[address]) {
+                denied.insert((address, protocol));
+                denied_by_server.insert((address, protocol));
             }
         }
     }
-    (!denied.is_empty()).then_some(DnsFilter { server: server.service, denied, remote: None })
+    let filter = DnsFilter { server: server.service, denied, denied_by_server, remote: None };
+    (!filter.denied.is_empty()).then_some(filter)
 }
 
 /// Names the egress policies that allow cluster DNS only as a pod on port 53. A plugin that enforces policies knows no
@@ -143,8 +147,9 @@ pub fn with_remote_clients(
     bridge: &str,
 ) -> Option<DnsFilter> {
     let Some(remote) = plan_remote(cache, resolved, bridge) else { return local };
-    let denied = local.map(|it| it.denied).unwrap_or_default();
-    Some(DnsFilter { server: server.service, denied, remote: Some(remote) })
+    let (denied, denied_by_server) =
+        local.map(|it| (it.denied, it.denied_by_server)).unwrap_or_default();
+    Some(DnsFilter { server: server.service, denied, denied_by_server, remote: Some(remote) })
 }
 
 fn plan_remote(

@@ -11,6 +11,7 @@ use kactor_network::nft::{self, TableId};
 use super::affinity::RunningNetwork;
 use super::*;
 
+mod failures;
 mod policies;
 
 const GATEWAY: &str = "fd00:244::1";

@@ -101,7 +101,7 @@ impl TableWriter<'_> {
         self.delete(DELETE_CHAIN, (3, chain), "chain");
     }
 
-    fn delete_set(&mut self, set: &str) {
+    pub(super) fn delete_set(&mut self, set: &str) {
         self.delete(DELETE_SET, (2, set), "set");
     }
 

@@ -1,15 +1,23 @@
 //! The chain in the NetworkPolicy table that drops DNS queries from pods whose policies do not allow them.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use kactor_facts::ConnectionFailure;
+
 use super::{
     CompareOp, ElementValue, MetaKey, NftVerdict, PacketField, REG1, SetType, TYPE_PROTOCOL,
-    TableWriter, concat_type, match_address, padded, padded_link_name, reg32,
+    TableWriter, concat_type, failures, match_address, padded, padded_link_name, reg32,
 };
 use crate::cidr::octets;
 use crate::dns::LISTEN_PORT;
+use crate::ipam::Protocol;
 use crate::policies::dns::{DnsFilter, RemoteDnsFilter};
 
 const CHAIN: &str = "dns";
 const DENIED: &str = "dns-denied";
+const DENIED_BY_SERVER: &str = "dns-denied-by-server";
+const DROP_CHAIN: &str = "dns-drop";
 const REMOTE_CHAIN: &str = "dns-remote";
 const REMOTE_ALLOWED: &str = "dns-remote-allowed";
 
@@ -17,12 +25,8 @@ impl TableWriter<'_> {
     /// Writes the chain on the input hook. That hook runs after the DNAT from port 53, so the chain matches the
     /// server's real port and also covers queries sent directly to that port.
     pub(super) fn filter_dns(&mut self, filter: &DnsFilter) {
-        let keys = filter.denied.iter().map(|(pod, protocol)| {
-            ([&octets(*pod)[..], &padded(&[protocol.number()])].concat(), ElementValue::None)
-        });
-        let set_type =
-            SetType { key: concat_type(&[self.address_type(), (TYPE_PROTOCOL, 4)]), data: None };
-        self.set(DENIED, &set_type, &keys.collect::<Vec<_>>());
+        self.add_client_set(DENIED, &filter.denied);
+        self.count_and_drop_queries(filter);
         self.chain(CHAIN, Some(("filter", 1, 0)));
         self.rule(CHAIN, |it| {
             it.payload(PacketField::Destination, REG1);
@@ -32,24 +36,40 @@ impl TableWriter<'_> {
                 .in_set(DENIED, REG1);
             it.payload(PacketField::DestinationPort, REG1);
             it.compare(REG1, CompareOp::Equal, &LISTEN_PORT.to_be_bytes())
-                .verdict(NftVerdict::Drop);
+                .verdict(NftVerdict::Goto(DROP_CHAIN));
         });
         if let Some(remote) = &filter.remote {
-            self.filter_remote_dns(filter, remote, &set_type);
+            self.filter_remote_dns(filter, remote);
         }
     }
 
-    /// Writes the chain that drops the queries from other nodes that no ingress rule of cluster DNS allows.
-    fn filter_remote_dns(
-        &mut self,
-        filter: &DnsFilter,
-        remote: &RemoteDnsFilter,
-        set_type: &SetType,
-    ) {
-        let keys = remote.pods.iter().map(|(pod, protocol)| {
+    fn add_client_set(&mut self, set: &str, clients: &BTreeSet<(IpAddr, Protocol)>) {
+        let keys = clients.iter().map(|(pod, protocol)| {
             ([&octets(*pod)[..], &padded(&[protocol.number()])].concat(), ElementValue::None)
         });
-        self.set(REMOTE_ALLOWED, set_type, &keys.collect::<Vec<_>>());
+        let key = concat_type(&[self.address_type(), (TYPE_PROTOCOL, 4)]);
+        self.set(set, &SetType { key, data: None }, &keys.collect::<Vec<_>>());
+    }
+
+    fn count_and_drop_queries(&mut self, filter: &DnsFilter) {
+        self.add_client_set(DENIED_BY_SERVER, &filter.denied_by_server);
+        self.chain(DROP_CHAIN, None);
+        let count = NftVerdict::Jump(failures::chain_name(ConnectionFailure::DeniedByPeer));
+        for verdict in [count, NftVerdict::Drop] {
+            self.rule(DROP_CHAIN, |it| {
+                it.payload(PacketField::Source, REG1).meta(MetaKey::Protocol, reg32(1));
+                it.in_set(DENIED_BY_SERVER, REG1).verdict(verdict);
+            });
+        }
+        self.count_failure(DROP_CHAIN, ConnectionFailure::EgressDenied);
+        self.rule(DROP_CHAIN, |it| {
+            it.verdict(NftVerdict::Drop);
+        });
+    }
+
+    /// Writes the chain that drops the queries from other nodes that no ingress rule of cluster DNS allows.
+    fn filter_remote_dns(&mut self, filter: &DnsFilter, remote: &RemoteDnsFilter) {
+        self.add_client_set(REMOTE_ALLOWED, &remote.pods);
         self.chain(REMOTE_CHAIN, Some(("filter", 1, 1)));
         self.rule(REMOTE_CHAIN, |it| {
             it.payload(PacketField::Destination, REG1);

@@ -12,11 +12,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use kactor_facts::ConnectionFailure::{self, DeniedByPeer, EgressDenied, IngressDenied};
+
 use super::tunnel::VxlanPortFilter;
 use super::{
     CompareOp, ElementValue, MetaKey, NftBatch, NftVerdict, PacketField, REG1, RuleBuilder,
     SetType, TYPE_VERDICT, TableWriter, address_tuple_key, concat_type, create_table, delete_table,
-    hairpin_key,
+    failures, hairpin_key,
 };
 use crate::cidr::{Cidr, IpFamily, octets};
 use crate::ipam::Protocol;
@@ -26,7 +28,7 @@ use crate::policies::ingress_proxy::ProxyNat;
 use crate::policies::{AllowRule, AllowedPeer, AllowedPort, DirectionRules, PolicyRules};
 
 /// NF_CT_STATE_INVALID_BIT and NF_CT_STATE_UNTRACKED_BIT.
-const INVALID_OR_UNTRACKED: u32 = 1 | 1 << 6;
+pub(super) const INVALID_OR_UNTRACKED: u32 = 1 | 1 << 6;
 /// The state bit of IP_CT_ESTABLISHED.
 const ESTABLISHED: u32 = 1 << 1;
 /// The nftables set that matches pods connecting to themselves (hairpin traffic): each pod's address, as both client
@@ -81,13 +83,19 @@ pub(crate) fn write_with_filters(
         (ConntrackKey::Client, PacketField::Source),
         (ConntrackKey::Server, PacketField::Destination),
     );
-    let egress =
-        PolicyDirection { name: "egress", rules: &policies.egress, local: client, peer: server.0 };
+    let egress = PolicyDirection {
+        name: "egress",
+        rules: &policies.egress,
+        local: client,
+        peer: server.0,
+        failures: &[EgressDenied],
+    };
     let ingress = PolicyDirection {
         name: "ingress",
         rules: &policies.ingress,
         local: server,
         peer: client.0,
+        failures: &[IngressDenied, DeniedByPeer],
     };
     egress.write(10, &sets, &mut table);
     ingress.write(20, &sets, &mut table);
@@ -139,6 +147,8 @@ struct PolicyDirection<'a> {
     /// The local pod's end, as a conntrack key and as a packet field.
     local: (ConntrackKey, PacketField),
     peer: ConntrackKey,
+    /// What a denied packet counts as.
+    failures: &'static [ConnectionFailure],
 }
 
 impl PolicyDirection<'_> {
@@ -149,6 +159,7 @@ impl PolicyDirection<'_> {
         let pod_chains: BTreeMap<&Vec<String>, String> =
             pod_chains.into_iter().zip((0..).map(|index| format!("{name}-pods-{index}"))).collect();
         table.chain(name, Some(("filter", 2, priority)));
+        self.failures.iter().for_each(|it| table.chain(failures::chain_name(*it), None));
         chains.values().chain(pod_chains.values()).for_each(|it| table.chain(it, None));
         for (policy, allow_rules) in &direction.policies {
             let chain = &chains[policy.as_str()];
@@ -162,6 +173,7 @@ impl PolicyDirection<'_> {
                     it.verdict(NftVerdict::Jump(&chains[policy.as_str()]));
                 });
             }
+            self.failures.iter().for_each(|it| table.count_failure(chain, *it));
             write_default_deny(chain, table);
         }
         let pods = format!("{name}-pods");
@@ -309,7 +321,7 @@ fn write_default_deny(chain: &str, table: &mut TableWriter<'_>) {
 }
 
 /// Matches if the packet's conntrack state is one of `bits`.
-fn match_state<'a, 'b, 'c>(
+pub(super) fn match_state<'a, 'b, 'c>(
     rule: &'a mut RuleBuilder<'b, 'c>,
     bits: u32,
 ) -> &'a mut RuleBuilder<'b, 'c> {

@@ -4,6 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
 
+use kactor_facts::ConnectionFailure::{
+    self, DeniedByPeer, EgressDenied, IngressDenied, NoEndpoints,
+};
+
+use super::failures::{FailureCounter, PodKey};
 use super::tunnel::VxlanPortFilter;
 use super::{dns_clients, encrypted, peers};
 use crate::cache::SessionAffinity;
@@ -83,7 +88,7 @@ fn write_policies(names: &NetworkNames, network: Cidr) {
     let pods = BTreeSet::from([(pod, Protocol::Udp)]);
     let blocks = vec![(Protocol::Udp, network, vec![Cidr::single(pod)])];
     let remote = Some(RemoteDnsFilter { bridge, pods: pods.clone(), blocks });
-    let dns = DnsFilter { server: DNS, denied: pods, remote };
+    let dns = DnsFilter { server: DNS, denied: pods.clone(), denied_by_server: pods, remote };
     let table = TableId { family: network.family(), name: &names.policy_table };
     let (tunnel, dns) = (table.family == IpFamily::V4).then_some((&tunnel, &dns)).unzip();
     let nat = ProxyNat {
@@ -93,6 +98,11 @@ fn write_policies(names: &NetworkNames, network: Cidr) {
         is_guarded: true,
     };
     nft::replace_policies_with(table, &policy_rules(network), tunnel, dns, Some(&nat)).unwrap();
+}
+
+fn count_failures(name: &str, network: Cidr, failures: &[ConnectionFailure]) {
+    let pods = failures.iter().map(|it| (*it, vec![(pod_in(network), PodKey::of("a"))]));
+    FailureCounter::default().update(TableId { family: network.family(), name }, pods.collect());
 }
 
 #[track_caller]
@@ -112,6 +122,12 @@ fn nft_loads_the_ruleset_that_it_lists() {
             nft::replace(&rules).unwrap();
             nft::replace(&Ruleset { table: "kactor_cni".to_owned(), ..rules.for_cni() }).unwrap();
             write_policies(&names, network);
+            count_failures(&rules.table, network, &[NoEndpoints]);
+            count_failures(
+                &names.policy_table,
+                network,
+                &[EgressDenied, IngressDenied, DeniedByPeer],
+            );
             encrypted::replace(&names, network, &[network]).unwrap();
         }
         let sources = [(names.pod_link("a"), networks.map(pod_in).to_vec())].into();
@@ -137,6 +153,7 @@ fn nft_loads_the_ruleset_that_it_lists() {
         let (saved, file) =
             (run_nft(&["list", "ruleset"]), tempfile::NamedTempFile::new().unwrap());
         assert!(saved.contains("19 : 10.244.0.2 . 20"), "keys have the wrong byte order:\n{saved}");
+        assert_eq!(saved.matches("update @failed-").count(), 8, "{saved}");
         std::fs::write(&file, format!("flush ruleset\n{saved}")).unwrap();
         run_nft(&["--file", file.path().to_str().unwrap()]);
         let loaded = run_nft(&["list", "ruleset"]);

@@ -24,7 +24,7 @@ use crate::ruleset::{Ruleset, ServiceChain, SourceNat};
 /// Maximum number of endpoints for which each gets its own rule.
 const INLINE_ENDPOINTS_MAX: usize = 16;
 /// NFT_SET_TIMEOUT and NFT_SET_EVAL.
-const SET_IS_DYNAMIC: u32 = 0x10 | 0x20;
+pub(super) const SET_IS_DYNAMIC: u32 = 0x10 | 0x20;
 
 /// Returns the names of the session affinity sets that `rules` needs.
 pub fn affinity_set_names(rules: &Ruleset) -> BTreeSet<String> {
