@@ -1,6 +1,7 @@
 # A StatefulSet is updated during a partition and a leader crash. No ordinal runs twice; at most one pod is missing.
+# w1 loses only the control hosts, so its pod keeps serving.
 name: stateful
-hosts: 3+3
+hosts: 3+4
 objects:
   - apiVersion: v1
     kind: Service
@@ -21,7 +22,7 @@ objects:
 programs:
   - {image: db, stop: {after: 1s..3s}}
 faults:
-  - at 15s isolate w1 for 30s
+  - at 15s partition w1|c1,c2,c3 for 30s
   - at 17s restart statefulset/db
   - at 20s crash leader for 15s
 expect:

@@ -44,6 +44,7 @@ mod manifest_dir;
 mod snapshot_storage;
 mod state_db;
 mod worker;
+mod worker_spec;
 
 pub use client::{SimApiClient, SimApiResponse, SimClientError, SimUser};
 pub(crate) use control::ROOT_CA;
@@ -52,6 +53,7 @@ pub use hooks::{NoHooks, SimHooks};
 pub use manifest_dir::SimManifestDir;
 pub use snapshot_storage::{BucketFault, SimBucket};
 pub use worker::SimWorkerHost;
+pub use worker_spec::WorkerSpec;
 
 /// Maximum simulated time to wait for a condition.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -76,6 +78,7 @@ pub enum Consensus {
 pub struct SimClusterSpec {
     pub n_control: usize,
     pub n_workers: usize,
+    pub workers: WorkerSpec,
     pub consensus: Consensus,
     /// The network conditions when no fault is active.
     pub network_conditions: NetworkConditions,
@@ -92,6 +95,7 @@ impl SimClusterSpec {
         Self {
             n_control,
             n_workers,
+            workers: WorkerSpec::default(),
             consensus,
             network_conditions: NetworkConditions::LAN,
             container_behavior: containers,

@@ -20,7 +20,7 @@ use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::watch;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::events::{PodId, SimEvent};
+use crate::events::{HealthSchedule, PodId, SimEvent};
 use crate::rng::SimRng;
 
 mod behavior;
@@ -28,7 +28,6 @@ mod prober;
 mod real_host;
 mod sim_driver;
 
-use behavior::HealthSchedule;
 pub use behavior::{
     BehaviorRule, BehaviorRules, ContainerBehavior, ExitBehavior, StopBehavior, UnhealthyPeriod,
 };
@@ -179,9 +178,12 @@ impl SimContainerRuntime {
     pub fn fail_probes(&self, duration: Duration) {
         let inner = self.inner();
         let now = inner.env.monotonic();
-        for container in inner.lock().running.values_mut() {
+        let mut changed = Vec::new();
+        for (id, container) in &mut inner.lock().running {
             container.health.unhealthy = Some((now, now + duration));
+            changed.push((id.clone(), container.health));
         }
+        changed.into_iter().for_each(|(id, health)| inner.report_health(&id, health));
     }
 
     pub fn n_running(&self) -> usize {
@@ -267,6 +269,11 @@ impl RuntimeInner {
             container: name.as_str().into(),
             attempt: *attempt,
         });
+    }
+
+    fn report_health(&self, id: &ContainerId, health: HealthSchedule) {
+        let (pod, container) = (self.pod_of(&id.sandbox), id.name.as_str().into());
+        (self.on_event)(SimEvent::ProbesScheduled { pod, container, health });
     }
 
     fn report_start(&self, id: &ContainerId) {

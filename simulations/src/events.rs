@@ -92,6 +92,14 @@ pub enum SimEvent {
         container: Arc<str>,
         attempt: u32,
     },
+    /// When a container that runs, or is about to start, fails its probes. Without this event it never does.
+    ProbesScheduled {
+        pod: PodId,
+        container: Arc<str>,
+        health: HealthSchedule,
+    },
+    /// The workers that partitions now keep from the larger part of the cluster, where the clients are.
+    WorkersCutOff(BTreeSet<String>),
     /// A pod's sandbox was assigned this IP address.
     PodIpAssigned {
         node: Arc<str>,
@@ -126,6 +134,21 @@ pub struct PodId {
     pub uid: Arc<str>,
     /// `namespace/name`.
     pub name: Arc<str>,
+}
+
+/// The health of one container run over time, chosen randomly at its start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct HealthSchedule {
+    pub started_up_at: Duration,
+    pub ready_at: Duration,
+    /// The start and end of the unhealthy period.
+    pub unhealthy: Option<(Duration, Duration)>,
+}
+
+impl HealthSchedule {
+    pub fn is_unhealthy(&self, now: Duration) -> bool {
+        self.unhealthy.is_some_and(|(from, until)| (from..until).contains(&now))
+    }
 }
 
 /// A log entry and its effects.
@@ -320,6 +343,13 @@ impl fmt::Display for SimEvent {
             Self::ContainerExited { node, pod, container, attempt } => {
                 write!(f, "{container} of {pod} exited on {node}, attempt {attempt}")
             }
+            Self::ProbesScheduled { pod, container, health } => {
+                let ready_at = health.ready_at.max(health.started_up_at);
+                write!(f, "{container} of {pod} passes its probes from {ready_at:?}")?;
+                let mut unhealthy = health.unhealthy.iter();
+                unhealthy.try_for_each(|(from, until)| write!(f, ", except {from:?} to {until:?}"))
+            }
+            Self::WorkersCutOff(workers) => write!(f, "workers that are cut off: {workers:?}"),
             Self::PodIpAssigned { node, pod, address } => {
                 write!(f, "{node} assigned the address {address} to {pod}")
             }

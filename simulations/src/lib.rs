@@ -6,6 +6,7 @@
 
 pub mod api_exchange;
 mod api_workload;
+mod availability;
 pub mod ca;
 pub mod cluster;
 pub mod container_runtime;
@@ -23,7 +24,7 @@ pub mod scenario;
 pub mod timeline;
 mod workload;
 
-pub use cluster::{Consensus, SimCluster, SimClusterSpec, SimHooks, SimInstruments};
+pub use cluster::{Consensus, SimCluster, SimClusterSpec, SimHooks, SimInstruments, WorkerSpec};
 pub use container_runtime::{BehaviorRules, SimContainerRuntime};
 pub use events::{FinalState, ObservedEvent, SimEvent};
 pub use faults::{

@@ -122,6 +122,7 @@ pub struct OracleRunner(Arc<Mutex<RunnerState>>);
 
 #[derive(Default)]
 struct RunnerState {
+    listeners: Vec<Listener>,
     oracles: Vec<OracleSlot>,
     violations: Vec<Violation>,
     n_events: u64,
@@ -129,6 +130,8 @@ struct RunnerState {
     /// The trace that all events are written to.
     trace: Option<Trace>,
 }
+
+type Listener = Box<dyn Fn(&ObservedEvent) + Send>;
 
 struct OracleSlot {
     oracle: Box<dyn Oracle>,
@@ -149,12 +152,23 @@ impl OracleRunner {
         self.lock().trace = Some(trace);
     }
 
+    /// Also passes every event to `listener`, before the oracles get it.
+    pub(crate) fn add_listener<T: Send + 'static>(
+        &self,
+        listener: &Arc<Mutex<T>>,
+        on_event: fn(&mut T, &ObservedEvent),
+    ) {
+        let listener = listener.clone();
+        self.lock().listeners.push(Box::new(move |it| on_event(&mut listener.lock(), it)));
+    }
+
     pub fn record(&self, observed: &ObservedEvent) {
         let mut inner = self.lock();
         inner.n_events += 1;
         if let Some(trace) = &inner.trace {
             trace.write(observed.at, format_args!("{} {}", observed.host, observed.event));
         }
+        inner.listeners.iter().for_each(|it| it(observed));
         inner.run_checks((observed.at, &observed.host), |oracle| oracle.on_event(observed));
         if matches!(observed.event, SimEvent::Restored(_)) {
             for it in inner.oracles.iter_mut().filter(|it| !it.oracle.survives_restore()) {

@@ -35,7 +35,7 @@ pub mod node_capacity;
 pub mod ordinals;
 pub mod owners;
 pub mod quotas;
-mod readiness;
+pub(crate) mod readiness;
 pub mod revisions;
 pub mod rollouts;
 pub mod service_pods;
@@ -127,7 +127,7 @@ pub fn all() -> Vec<Box<dyn Oracle>> {
 
 /// Returns the changes that no host has applied before. `log_matching` compares the logs of all hosts; the other
 /// oracles check each entry once, when the first host applies it.
-fn new_changes<'a>(
+pub(crate) fn new_changes<'a>(
     last_revision: &mut Revision,
     observed: &'a ObservedEvent,
 ) -> &'a [ObservedChange] {

@@ -10,12 +10,15 @@ use std::time::Duration;
 use kactor_json::{Value, json};
 use serde::Deserialize;
 
+use crate::cluster::{SimClusterSpec, WorkerSpec};
 use crate::container_runtime::BehaviorRules;
 use crate::duration_range::{DisplayDuration, parse_duration};
 use crate::faults::{Fault, FaultPlan, FaultProfile, FaultTargets, HostFault, HostSelector};
 use crate::rng::SimRng;
 
 mod cluster_state;
+mod effects;
+pub mod finding;
 mod from_manifests;
 mod kinds;
 mod kubectl;
@@ -25,16 +28,19 @@ mod pending_pods;
 mod preflight;
 mod run;
 mod shrink;
+mod survey;
 mod syntax;
+mod workloads;
 
+pub use crate::availability::pod_selector;
 pub use cluster_state::has_condition;
 pub use from_manifests::is_manifest_text;
 use kinds::ScenarioKinds;
 pub use manifests::Manifest;
-pub use min_ready::pod_selector;
 pub use preflight::check_manifests;
 pub use run::{RunConfig, RunFailure, RunReport, run, run_traced};
 pub use shrink::{ShrinkResult, shrink};
+pub use survey::{Case, CaseKind, Outage, Survey, survey};
 use syntax::ScenarioStep;
 pub use syntax::{Expectation, ObjectTarget, TimedAction, UserAction};
 
@@ -84,6 +90,7 @@ pub struct Scenario {
     pub name: String,
     pub n_control: usize,
     pub n_workers: usize,
+    pub workers: WorkerSpec,
     /// The objects to apply, in order, once the cluster is up.
     pub objects: Vec<Manifest>,
     /// The faults, with times relative to when the objects were applied.
@@ -101,6 +108,8 @@ pub struct Scenario {
     pub duration: Duration,
     /// Whether the hosts, faults and expectations are the defaults for plain manifests.
     pub is_from_manifests: bool,
+    /// The custom resources among plain manifests that were left out, because their CRD is missing.
+    pub skipped: Vec<Manifest>,
     /// The file name shown in error messages.
     file: String,
     kinds: ScenarioKinds,
@@ -123,6 +132,8 @@ struct ScenarioFile {
     name: Option<String>,
     /// `3+2` means three control hosts and two workers. `3` alone also has two workers.
     hosts: Option<Value>,
+    #[serde(default)]
+    workers: WorkerSpec,
     #[serde(default)]
     manifests: Vec<PathBuf>,
     #[serde(default)]
@@ -177,6 +188,7 @@ impl Scenario {
             Some(Value::String(it)) => parse_hosts(it).map_err(hosts_error)?,
             Some(_) => return Err(error("hosts: expected a value like \"3+2\"".to_owned())),
         };
+        parsed.workers.validate().map_err(|it| error(format!("workers: {it}")))?;
         let mut objects = Vec::new();
         for path in &parsed.manifests {
             let text = read(path).map_err(|it| error(format!("manifests: {it}")))?;
@@ -209,11 +221,13 @@ impl Scenario {
             ScenarioKinds::from_objects(all_manifests(&objects, &actions).map(|it| &it.object));
         let scenario = Self {
             is_from_manifests: false,
+            skipped: Vec::new(),
             file: file.to_owned(),
             kinds,
             name: parsed.name.unwrap_or_else(|| file.to_owned()),
             n_control,
             n_workers,
+            workers: parsed.workers,
             objects,
             faults: FaultPlan::new(faults),
             chaos: chaos.map_err(|it| error(format!("chaos: {it}")))?,
@@ -281,6 +295,9 @@ impl Scenario {
         for it in &self.expectations {
             let resolved = self.kinds.by_name(&it.target().kind);
             resolved.map_err(|reason| format!("expect: \"{it}\": {reason}"))?;
+            if it.target().key(&self.kinds).is_none() {
+                return Err(format!("expect: \"{it}\": no object can have this name"));
+            }
         }
         Ok(())
     }
@@ -291,6 +308,14 @@ impl Scenario {
         }
         let (given, max) = (DisplayDuration(self.duration), DisplayDuration(CHAOS_DURATION_MAX));
         Err(format!("lasts: {given} is too long; the maximum with chaos is {max}"))
+    }
+
+    fn cluster_spec(&self) -> SimClusterSpec {
+        SimClusterSpec {
+            workers: self.workers.clone(),
+            container_behavior: self.container_behavior.clone(),
+            ..SimClusterSpec::new(self.n_control, self.n_workers)
+        }
     }
 
     /// Returns the names of the scenario's hosts.
@@ -389,6 +414,9 @@ impl Scenario {
             "faults": lines.into_iter().map(|it| it.1).collect::<Vec<_>>(),
             "expect": self.expectations.iter().map(ToString::to_string).collect::<Vec<_>>(),
         });
+        if self.workers != WorkerSpec::default() {
+            text["workers"] = json!(self.workers);
+        }
         if self.container_behavior != BehaviorRules::default() {
             text["programs"] = json!(self.container_behavior);
         }

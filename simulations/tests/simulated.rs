@@ -15,5 +15,6 @@ mod network;
 mod scenarios;
 mod simulated_containers;
 mod task_coverage;
+mod verdicts;
 mod worker;
 mod world;

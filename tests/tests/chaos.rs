@@ -120,7 +120,9 @@ fn finds_and_replays_a_duplicate_and_passes_the_corrected_operator() {
     assert!(code == 1 && output.to_string().contains("409 Conflict"), "{output}");
 
     let (code, output) = chaos("-f a.yaml --seeds 1..3 --settle 1s", &corrected);
-    assert_eq!((code, &output["report"]["passedRuns"]), (0, &json!(3)), "{output}");
+    let [n_passed, n_idle] =
+        ["passedRuns", "runsWithoutFaults"].map(|it| output["report"][it].as_u64().unwrap());
+    assert!(code == 0 && n_passed > 0 && n_passed + n_idle == 3, "{output}");
 
     let (code, output) = chaos("-f a.yaml --seeds 1..1 --settle 1s --faults pod", &corrected);
     assert!(code == 2 && output["noVerdict"].to_string().contains("no fault"), "{output}");

@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use kactor_tests::harness::binary;
+use kactor_tests::harness::{binary, process};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -196,6 +196,44 @@ fn runs_plain_manifests_from_a_directory_in_any_encoding() {
 }
 
 #[test]
+fn gates_manifests_from_standard_input_and_writes_junit() {
+    let dir = tempfile::tempdir().unwrap();
+    let monitor =
+        "{apiVersion: monitoring.coreos.com/v1, kind: ServiceMonitor, metadata: {name: web}}";
+    let recreated = WEB.replace("replicas: 2", "replicas: 2\n  strategy: {type: Recreate}");
+    let run = |flags: &str| {
+        let mut command = Command::new(binary::kactor());
+        command.args("sim run - --hosts 1+2 --model-log --junit a.xml".split(' '));
+        command.args(flags.split_whitespace()).current_dir(dir.path());
+        let output = process::run(&mut command, &format!("{recreated}---\n{monitor}"));
+        (output.code, output.combined(), std::fs::read_to_string(dir.path().join("a.xml")).unwrap())
+    };
+    let (code, output, junit) = run("");
+    assert!(code == 0 && !junit.contains("<failure"), "{output}{junit}");
+    for expected in
+        ["LOSE w2", "ROLLOUT", "in each rollout of deployment/web", "kind ServiceMonitor"]
+    {
+        assert!(output.contains(expected), "{expected}: {output}");
+    }
+    let (code, output, junit) = run("--max-outage 0s --seeds 1..2");
+    assert!(code == 1 && output.contains("--max-outage 0s --seed 2"), "{output}");
+    assert_eq!(junit.matches(r#"name="service/web"><failure"#).count(), 2, "{junit}");
+    let (code, output, _) = run("--max-outage 0s --accept outage -o json");
+    assert!(code == 0 && output.contains(r#""status":"accepted""#), "{output}");
+}
+
+#[test]
+fn line_without_effect_fails_the_run_unless_accepted() {
+    let dir = scenario("deployment/wbe is gone within 1m");
+    let args = ["run", "scenario.yaml", "--hosts", "1+1", "--model-log", "--accept", "no-effect"];
+    for (args, code) in [(&args[..5], 1), (&args[..], 0)] {
+        let output = sim(dir.path(), args);
+        assert_eq!(output.status.code(), Some(code), "{}", text(&output));
+        assert!(text(&output).contains("an object that never existed"), "{}", text(&output));
+    }
+}
+
+#[test]
 fn invalid_arguments_get_helpful_errors() {
     let dir = scenario("deployment/web is fine");
     std::fs::write(dir.path().join("empty.yaml"), "# nothing yet\n---\n").unwrap();
@@ -213,6 +251,9 @@ fn invalid_arguments_get_helpful_errors() {
         (&["run", "--scenario", "clocks", "--seeds", "0..18446744073709551615"], "are too many"),
         (&["run", "--scenario", "all", "--trace", "a"], "--trace requires a single run"),
         (&["run", "--scenario", "clocks", "--hosts", "1+1"], "unknown host c2"),
+        (&["run", "--scenario", "clocks", "--max-outage", "1s"], "needs plain manifests"),
+        (&["run", "web.yaml", "--accept", "outgae"], "unknown code; expected outage, "),
+        (&["run", "web.yaml", "--workers", "cpu=8"], "expected a value like 'cpu: 8"),
     ] {
         let output = sim(dir.path(), args);
         assert!(!output.status.success(), "{args:?}");
@@ -344,6 +385,8 @@ fn pod_that_stays_pending_fails_the_run_unless_expected() {
     let (passed, output) = run_with_files(&too_large, "", "");
     assert!(!passed && output.contains("stayed Pending: 0/1 nodes are available"), "{output}");
     assert!(output.contains("add to `expect`: deployment/web stays Pending"), "{output}");
+    let (passed, output) = run_with_files(&too_large, "", "workers: {cpu: 8}");
+    assert!(passed, "{output}");
     // `programs` sets the behavior of simulated containers, and `absent` makes their image pulls fail.
     let missing_image =
         "programs: [{image: web, absent: true}]\nexpect: [deployment/web stays Pending]";

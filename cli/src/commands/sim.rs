@@ -13,15 +13,18 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use kactor_client::blocking::block_on;
 use kactor_runtime::env::Env;
+use kactor_simulations::duration_range::DisplayDuration;
+use kactor_simulations::scenario::finding::Gate;
 use kactor_simulations::scenario::{
     BUILT_IN, RunConfig, Scenario, ScenarioError, built_in_names, check_manifests,
-    is_manifest_text, run_traced, shrink,
+    is_manifest_text, run_traced, shrink, survey,
 };
 use kactor_simulations::{Consensus, FaultProfile, Trace, parse_duration};
-use kactor_text::terminal::escape;
+use kactor_text::terminal::{escape, escape_json};
 use kactor_text::text_file;
 use kactor_text::yaml_source::YamlSource;
 
+use self::junit::JunitReport;
 use self::outcome::RunOutcome;
 use self::sweep::{RunSpec, SweepOutcome, job_count, sweep};
 use crate::flags::OutputFormat;
@@ -31,7 +34,9 @@ use crate::flags::sim::{
 use crate::progress::Progress;
 
 mod host_loss;
+mod junit;
 mod manifests;
+mod outages;
 mod outcome;
 mod show;
 mod soak;
@@ -81,6 +86,11 @@ fn run_scenarios(args: &SimRunArgs) -> anyhow::Result<ExitCode> {
         .iter()
         .map(|it| load_scenario(it, &args.scenario_args))
         .collect::<Result<_, _>>()?;
+    if args.max_outage.is_some() && !scenarios.iter().all(|it| it.is_from_manifests) {
+        bail!(
+            "--max-outage needs plain manifests; in a scenario, expect `never fewer than 1 ready of service/NAME`"
+        );
+    }
     if args.output == OutputFormat::Text {
         scenarios.iter().filter(|it| it.is_from_manifests).for_each(manifests::print_defaults);
     }
@@ -143,10 +153,11 @@ fn load_scenario(source: &ScenarioSource, args: &ScenarioArgs) -> anyhow::Result
             _ => load_manifests(&source.arguments().join(" "), &manifests::read(paths)?, args)?,
         },
     };
-    let scenario = match &args.hosts {
+    let mut scenario = match &args.hosts {
         Some(hosts) => scenario.with_hosts(hosts)?,
         None => scenario,
     };
+    scenario.workers = args.workers.clone().unwrap_or_default().or(scenario.workers);
     let chaos = args.chaos.as_deref().map(str::parse::<FaultProfile>).transpose()?;
     let duration = match &args.min_duration {
         Some(duration) => Some(parse_duration(duration).map_err(|it| anyhow!("--lasts: {it}"))?),
@@ -158,7 +169,8 @@ fn load_scenario(source: &ScenarioSource, args: &ScenarioArgs) -> anyhow::Result
 /// Loads a scenario or manifests. The file is read only once, because it may be a pipe.
 fn load_file(path: &Path, args: &ScenarioArgs) -> anyhow::Result<Scenario> {
     let name = path.display().to_string();
-    let text = text_file::read(path).map_err(|it| anyhow!("failed to read the scenario {it}"))?;
+    let text =
+        manifests::read_text(path).map_err(|it| anyhow!("failed to read the scenario {it}"))?;
     if text_file::is_blank_yaml(&text) {
         bail!(
             "the scenario {name} is empty: it has no hosts, manifests, faults or expectations; `kactor sim list` \
@@ -206,8 +218,16 @@ fn run_config(scenario: &Scenario, seed: u64, args: &ScenarioArgs) -> RunConfig 
 /// Returns the command-line arguments that select what is simulated.
 fn scenario_cli_args(source: &ScenarioSource, args: &ScenarioArgs) -> Vec<String> {
     let mut scenario_cli_args = source.arguments();
-    let options =
-        [("--hosts", &args.hosts), ("--chaos", &args.chaos), ("--lasts", &args.min_duration)];
+    let workers = args
+        .workers
+        .as_ref()
+        .map(|it| serde_json::to_string(it).expect("it has only plain values"));
+    let options = [
+        ("--hosts", &args.hosts),
+        ("--workers", &workers),
+        ("--chaos", &args.chaos),
+        ("--lasts", &args.min_duration),
+    ];
     for (name, value) in options {
         scenario_cli_args.extend(value.iter().flat_map(|it| [name.to_owned(), it.clone()]));
     }
@@ -217,8 +237,12 @@ fn scenario_cli_args(source: &ScenarioSource, args: &ScenarioArgs) -> Vec<String
     scenario_cli_args
 }
 
-fn replay_command_for(source: &ScenarioSource, seed: u64, args: &ScenarioArgs) -> String {
-    RunSpec { args: scenario_cli_args(source, args), seed }.replay_command()
+/// Returns the command-line arguments that decide the outcome of a run, except the seed.
+fn run_cli_args(source: &ScenarioSource, args: &SimRunArgs) -> Vec<String> {
+    let max_outage = args.max_outage.map(|it| ("--max-outage", DisplayDuration(it).to_string()));
+    let accepted = args.accept.iter().map(|it| ("--accept", it.name.to_owned()));
+    let gate = max_outage.into_iter().chain(accepted).flat_map(|it| [it.0.to_owned(), it.1]);
+    scenario_cli_args(source, &args.scenario_args).into_iter().chain(gate).collect()
 }
 
 /// Finds the smallest set of faults that still causes the same failure, and writes it to a scenario file.
@@ -265,25 +289,19 @@ fn run_single(
     let on_progress = Rc::new(move |message: &str| progress.borrow_mut().show_throttled(message));
     let config = RunConfig { on_progress, ..run_config(scenario, seed, &args.scenario_args) };
     let trace = if args.trace.is_some() { Trace::detailed() } else { Trace::default() };
-    let env = Env::host();
-    let started_at = env.monotonic();
-    let result = std::panic::catch_unwind(AssertUnwindSafe(|| run_traced(&config, &trace)));
-    let elapsed = env.monotonic() - started_at;
+    let result = std::panic::catch_unwind(AssertUnwindSafe(|| simulate(&config, &trace, args)));
     drop(config); // This also erases the progress line.
     // Write the trace even after a panic, when it is needed most.
     if let Some(path) = &args.trace {
         std::fs::write(path, trace.to_string())
             .with_context(|| format!("failed to write the trace {}", path.display()))?;
     }
-    let replay_command = replay_command_for(source, seed, &args.scenario_args);
-    let outcome = match result {
-        Ok(report) => RunOutcome::from_report(&report, elapsed, replay_command),
-        Err(panic) => {
-            let text = panic.downcast_ref::<String>().map_or("panic without a message", |it| it);
-            let (scenario, failures) = (scenario.name.clone(), vec![text.to_owned()]);
-            RunOutcome { scenario, seed, failures, replay_command, metrics: None }
-        }
-    };
+    let mut outcome = result.unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map_or("panic without a message", |it| it);
+        let (scenario, failures) = (scenario.name.clone(), vec![text.to_owned()]);
+        RunOutcome { scenario, seed, failures, ..RunOutcome::default() }
+    });
+    outcome.replay_command = RunSpec { args: run_cli_args(source, args), seed }.replay_command();
     let passed = outcome.passed();
     match args.output {
         OutputFormat::Json => println!("{}", outcome_to_json(&outcome)),
@@ -292,11 +310,34 @@ fn run_single(
             println!("{outcome}{n_passed} passed, {n_failed} failed");
         }
     }
+    let mut junit = JunitReport::new(args.junit.as_deref());
+    junit.add(&outcome);
+    junit.write()?;
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+/// Runs the scenario. Plain manifests are also surveyed, unless random faults take the place of the default ones.
+fn simulate(config: &RunConfig, trace: &Trace, args: &SimRunArgs) -> RunOutcome {
+    let gate = Gate { max_outage: args.max_outage, accepted: args.accept.clone() };
+    let (env, scenario) = (Env::host(), &config.scenario);
+    let started_at = env.monotonic();
+    let report = run_traced(config, trace);
+    let mut outcome = RunOutcome::from_report(&report, env.monotonic() - started_at, &gate);
+    if scenario.is_from_manifests && args.scenario_args.chaos.is_none() {
+        match survey(scenario, config.seed, &gate, &*config.on_progress) {
+            Ok(survey) => outcome.add_survey(survey),
+            Err(cause) if gate.max_outage.is_some() => {
+                outcome.failures.push(format!("failed to measure the outages: {cause}"));
+            }
+            Err(cause) => outcome.survey.not_checked.push(format!("Outages: {cause}")),
+        }
+    }
+    outcome.survey.not_checked.extend(manifests::skipped_kinds(scenario));
+    outcome
+}
+
 fn outcome_to_json(outcome: &RunOutcome) -> String {
-    serde_json::to_string(outcome).expect("strings and numbers serialize to JSON")
+    escape_json(&serde_json::to_string(outcome).expect("strings and numbers serialize to JSON"))
 }
 
 fn run_in_parallel(
@@ -306,20 +347,22 @@ fn run_in_parallel(
 ) -> anyhow::Result<ExitCode> {
     let n_runs = count_runs(seeds, sources.len());
     let runs = (seeds.first..=seeds.last).flat_map(|seed| {
-        sources
-            .iter()
-            .map(move |it| RunSpec { args: scenario_cli_args(it, &args.scenario_args), seed })
+        sources.iter().map(move |it| RunSpec { args: run_cli_args(it, args), seed })
     });
     let mut progress = Progress::new(&Env::host());
     let (mut passed, mut failed) = (0_u64, 0_u64);
+    let mut junit = JunitReport::new(args.junit.as_deref());
     let report = |outcome: RunOutcome| {
+        junit.add(&outcome);
+        // The notes about plain manifests are much the same for each seed, so they are shown once.
+        let has_notes = outcome.seed == seeds.first && !outcome.survey.not_checked.is_empty();
         match outcome.passed() {
             true => passed += 1,
             false => failed += 1,
         }
         match args.output {
             OutputFormat::Json => println!("{}", outcome_to_json(&outcome)),
-            OutputFormat::Text if !outcome.passed() => print!("{outcome}"),
+            OutputFormat::Text if !outcome.passed() || has_notes => print!("{outcome}"),
             OutputFormat::Text => {}
         }
         progress.show(&format!("{} of {n_runs} runs, {failed} failed", passed + failed));
@@ -329,6 +372,7 @@ fn run_in_parallel(
     if args.output == OutputFormat::Text {
         println!("{passed} passed, {failed} failed");
     }
+    junit.write()?;
     Ok(match sweep_outcome {
         SweepOutcome::Completed if failed == 0 => ExitCode::SUCCESS,
         SweepOutcome::Completed => ExitCode::FAILURE,

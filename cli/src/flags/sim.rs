@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use kactor_simulations::parse_duration;
+use kactor_simulations::scenario::finding::parse_code;
 use kactor_simulations::timeline::EventKind;
+use kactor_simulations::{WorkerSpec, parse_duration};
+use kactor_why::Code;
 
 use super::OutputFormat;
 
@@ -12,7 +14,7 @@ use super::OutputFormat;
 pub enum SimCommand {
     /// Run a scenario, from a file or built in, or test plain manifests. Exits with 1 if an invariant is violated.
     #[command(
-        after_help = "Examples:\n  kactor sim run scenario.yaml\n  kactor sim run manifests/\n  kactor sim run --scenario leader-lost --seed 7 --trace trace.txt\n  kactor sim run --scenario all --seeds 1..100\n  kactor sim run --scenario rolling-update --hosts 3+10\n  kactor sim run --from-snapshot cluster.snapshot"
+        after_help = "Examples:\n  kactor sim run scenario.yaml\n  kactor sim run manifests/\n  helm template chart/ | kactor sim run - --max-outage 30s --junit sim.xml\n  kactor sim run --scenario leader-lost --seed 7 --trace trace.txt\n  kactor sim run --scenario all --seeds 1..100\n  kactor sim run --scenario rolling-update --hosts 3+10\n  kactor sim run --from-snapshot cluster.snapshot"
     )]
     Run(SimRunArgs),
     /// Show a run's trace as a timeline of hosts, leaders, faults, messages and violated invariants.
@@ -40,7 +42,7 @@ pub enum SimCommand {
 #[derive(Debug, Clone, Args)]
 pub struct ScenarioArgs {
     /// A scenario file with manifests, faults and expectations. Or files and directories of plain manifests, which are
-    /// tested against the loss of one host at a time.
+    /// tested against the loss and the drain of each host and the rollout of each workload. `-` is standard input.
     #[arg(value_name = "FILE")]
     pub files: Vec<PathBuf>,
     /// The name of a built-in scenario, or `all`.
@@ -49,6 +51,10 @@ pub struct ScenarioArgs {
     /// Override the scenario's number of control hosts and workers.
     #[arg(long, value_name = "3+10")]
     pub hosts: Option<String>,
+    /// Describe the workers, such as 'cpu: 8, memory: 32Gi, zones: [a, b], labels: {disk: ssd}'. For plain manifests,
+    /// the default is three zones and enough room.
+    #[arg(long, value_name = "KEY: VALUE, …")]
+    pub workers: Option<WorkerSpec>,
     /// Inject random faults: all, lossy (an unreliable network), crashes, disks, clocks or containers.
     #[arg(long, value_name = "KIND")]
     pub chaos: Option<String>,
@@ -69,11 +75,21 @@ pub struct SimRunArgs {
     pub scenario_args: ScenarioArgs,
     /// Instead of running a scenario, fail each host of this snapshot's cluster in turn, and report what would be
     /// unavailable, for how long and why. --lasts sets the time per host (default: 15m).
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["files", "scenario", "hosts", "chaos", "hours", "model_log", "seeds", "trace", "jobs"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["files", "scenario", "hosts", "workers", "chaos", "hours", "model_log", "seeds", "trace", "jobs", "accept", "junit"])]
     pub from_snapshot: Option<PathBuf>,
     /// Decrypt the snapshot with a private key in this file, as written by age-keygen.
     #[arg(long, value_name = "FILE", requires = "from_snapshot")]
     pub age_identity: Option<PathBuf>,
+    /// For plain manifests or a snapshot: exit with 1 if an outage is longer than this. With manifests, also if a drain
+    /// or a rollout is blocked, or if a Service selects no pod.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "chaos")]
+    pub max_outage: Option<std::time::Duration>,
+    /// Accept the findings with this code, so that they do not fail the run.
+    #[arg(long, value_name = "CODE", value_delimiter = ',', value_parser = parse_code)]
+    pub accept: Vec<Code>,
+    /// Also write the results to a file as JUnit XML.
+    #[arg(long, value_name = "FILE")]
+    pub junit: Option<PathBuf>,
     /// The seed for every random choice in the run.
     #[arg(long, default_value = "1")]
     pub seed: u64,

@@ -41,6 +41,8 @@ pub struct Search<'a> {
 #[serde(rename_all = "camelCase")]
 pub struct Report {
     pub passed_runs: u64,
+    /// They tested nothing, so they are not among the runs that passed.
+    pub runs_without_faults: u64,
     /// In the runs that passed.
     pub injected_faults: BTreeMap<&'static str, u64>,
     pub warnings: Vec<String>,
@@ -80,7 +82,10 @@ impl Failure {
 
 impl Report {
     fn count(&mut self, seed: u64, run: &RunResult) {
-        self.passed_runs += 1;
+        match run.faults.is_empty() {
+            true => self.runs_without_faults += 1,
+            false => self.passed_runs += 1,
+        }
         for fault in &run.faults {
             *self.injected_faults.entry(fault.kind.name()).or_default() += 1;
         }
@@ -103,6 +108,10 @@ impl Report {
             let counts = self.injected_faults.iter().map(|(kind, n)| format!("{n} {kind}"));
             let counts = counts.reduce(|all, it| format!("{all}, {it}"));
             let counts = counts.as_deref().unwrap_or("none");
+            if self.runs_without_faults > 0 {
+                let n_runs = self.runs_without_faults;
+                lines.push(format!("{n_runs} runs got no fault, and do not count"));
+            }
             lines.push(format!("passed {} runs; faults: {counts}", self.passed_runs));
             return lines;
         };
@@ -249,7 +258,10 @@ impl Search<'_> {
                 (self.progress)(&format!("seed {seed} failed with {n_faults} faults; shrinking"));
                 break (seed, run);
             }
-            (self.progress)(&format!("seed {seed} passed with {n_faults} faults"));
+            (self.progress)(&match n_faults {
+                0 => format!("seed {seed} injected no fault"),
+                _ => format!("seed {seed} passed with {n_faults} faults"),
+            });
             report.count(seed, &run);
         };
         drop(runs);
@@ -393,6 +405,16 @@ mod tests {
         report.count(2, &run);
         assert_eq!(report.warnings.len(), 1);
         assert!(report.warnings[0].contains("deleted persistentvolumeclaims/a/b"));
+    }
+
+    #[test]
+    fn run_without_a_fault_has_not_passed() {
+        let fault = Fault { step: 1, kind: FaultKind::Kill, target: String::new(), nth: 1 };
+        let mut report = Report::default();
+        report.count(1, &RunResult::default());
+        report.count(2, &RunResult { faults: vec![fault], ..RunResult::default() });
+        let expected = ["1 runs got no fault, and do not count", "passed 1 runs; faults: 1 kill"];
+        assert_eq!(report.lines(), expected);
     }
 
     #[test]

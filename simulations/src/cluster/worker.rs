@@ -8,6 +8,7 @@ use std::sync::Arc;
 use kactor_agent::NodeConfig;
 use kactor_agent::downward::NodeValues;
 use kactor_agent::node_object::MachineInfo;
+use kactor_agent::node_options::NodeOptions;
 use kactor_agent::ports::{Duplex, KubeletConnector};
 use kactor_agent::start::{NodeBackends, NodeSetup, start_node, start_session_client};
 use kactor_agent::streams_actor::StreamRoutes;
@@ -21,14 +22,12 @@ use kactor_runtime::watch;
 use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec, LocalDelivery};
 
 use super::control::address_of;
+use super::worker_spec::WorkerSpec;
 use super::{SharedNetwork, SimCluster, SimInstruments};
 use crate::container_runtime::SimContainerRuntime;
 use crate::events::SimEvent;
 use crate::observer::HostObserver;
 use crate::world::SimHost;
-
-const CPUS: u32 = 4;
-const MEMORY_BYTES: u64 = 8 << 30;
 
 /// A simulated worker. It persists across crashes.
 pub struct SimWorkerHost {
@@ -38,6 +37,8 @@ pub struct SimWorkerHost {
     observer: HostObserver,
     instruments: SimInstruments,
     control_hosts: Vec<HostId>,
+    spec: WorkerSpec,
+    options: NodeOptions,
     /// The host's containers, which outlive the kactor process.
     runtime: SimContainerRuntime,
     dependencies: NodeBackends,
@@ -77,6 +78,8 @@ impl SimWorkerHost {
             observer,
             instruments: cluster.instruments.clone(),
             control_hosts: cluster.control_names(),
+            spec: cluster.spec.workers.clone(),
+            options: cluster.spec.workers.node_options(cluster.workers.borrow().len()),
             n_starts: Cell::new(0),
             system: RefCell::default(),
         }
@@ -135,14 +138,14 @@ impl SimWorkerHost {
         let (control_sender, control_hosts) = watch::channel(self.control_hosts.clone());
         let session = start_session_client(system, incarnation, control_hosts.clone())?;
         let dependencies = self.dependencies.clone();
+        let config = node_config(self.name(), &self.spec);
+        let mut deps = dependencies.agent_dependencies(system.env(), session.clone(), config);
+        Arc::make_mut(&mut deps.kubelet_config).node = self.options.clone();
+        let machine_info = machine_info(self.name(), &self.spec, &dependencies.driver.version());
         let setup = NodeSetup {
             name_suffix: None,
-            deps: dependencies.agent_dependencies(
-                system.env(),
-                session.clone(),
-                node_config(self.name()),
-            ),
-            machine_info: Arc::new(machine_info(self.name(), &dependencies.driver.version())),
+            deps,
+            machine_info: Arc::new(machine_info),
             network: dependencies.network,
             dialer: dependencies.dialer,
             kubelet: Arc::new(NoKubeletApi),
@@ -221,7 +224,7 @@ fn node_dependencies(runtime: &SimContainerRuntime) -> NodeBackends {
     }
 }
 
-fn node_config(name: &str) -> NodeConfig {
+fn node_config(name: &str, spec: &WorkerSpec) -> NodeConfig {
     NodeConfig {
         node_name: name.to_owned(),
         cluster_domain: "cluster.local".to_owned(),
@@ -230,20 +233,20 @@ fn node_config(name: &str) -> NodeConfig {
         node_values: NodeValues {
             node_name: name.to_owned(),
             host_addresses: vec![address_of(name).ip().to_string()],
-            allocatable_cpu_milli: i64::from(CPUS) * 1000,
-            allocatable_memory_bytes: MEMORY_BYTES as i64,
+            allocatable_cpu_milli: i64::from(spec.cpus()) * 1000,
+            allocatable_memory_bytes: spec.memory_bytes() as i64,
             ..NodeValues::default()
         },
-        memory_bytes: MEMORY_BYTES,
+        memory_bytes: spec.memory_bytes(),
     }
 }
 
-fn machine_info(name: &str, runtime_version: &str) -> MachineInfo {
+fn machine_info(name: &str, spec: &WorkerSpec, runtime_version: &str) -> MachineInfo {
     MachineInfo {
         hostname: name.to_owned(),
         addresses: vec![address_of(name).ip().to_string()],
-        cpus: CPUS,
-        memory_bytes: MEMORY_BYTES,
+        cpus: spec.cpus(),
+        memory_bytes: spec.memory_bytes(),
         swap_bytes: 0,
         disk_bytes: 64 << 30,
         machine_id: format!("machine-{name}"),

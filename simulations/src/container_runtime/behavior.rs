@@ -2,8 +2,6 @@
 //!
 //! The serde names, such as `ends` for `exit` and `ill` for `unhealthy`, are the keys that scenario files use.
 
-use std::time::Duration;
-
 use kactor_drivers::spec::ContainerSpec;
 use serde::{Deserialize, Serialize};
 
@@ -102,6 +100,17 @@ pub struct BehaviorRule {
 pub struct BehaviorRules(pub Vec<BehaviorRule>);
 
 impl BehaviorRule {
+    /// A node pulls an image once for all its pods.
+    fn applies_to_pulls(&self) -> bool {
+        self.pod.is_none() && self.container.is_none()
+    }
+
+    pub(crate) fn has_unused_pull_keys(&self) -> bool {
+        let it = &self.behavior;
+        let fails = it.image_not_found || it.pull_failures > 0 || it.pull_failure_percent > 0;
+        !self.applies_to_pulls() && (fails || it.pull_duration != DurationRange::ZERO)
+    }
+
     fn matches_image(&self, image: &str) -> bool {
         let without_tag = match image.rsplit_once(':') {
             Some((name, tag)) if !tag.contains('/') => name,
@@ -114,29 +123,34 @@ impl BehaviorRule {
 impl BehaviorRules {
     /// Returns the behavior of a container in the pod `namespace/name`.
     pub fn for_container(&self, pod: &str, spec: &ContainerSpec) -> ContainerBehavior {
-        let rule = self.0.iter().find(|rule| {
-            rule.matches_image(&spec.image)
-                && rule.pod.as_deref().is_none_or(|it| pod.starts_with(it))
-                && rule.container.as_ref().is_none_or(|it| *it == spec.id.name)
-        });
-        rule.map(|it| it.behavior.clone()).unwrap_or_default()
+        self.behavior(self.position_for_container(pod, &spec.id.name, &spec.image))
     }
 
     /// Returns the pull behavior of an image, independent of any pod.
     pub fn for_image(&self, image: &str) -> ContainerBehavior {
-        let is_image_rule = |it: &&BehaviorRule| it.pod.is_none() && it.container.is_none();
-        let rule = self.0.iter().filter(is_image_rule).find(|it| it.matches_image(image));
-        rule.map(|it| it.behavior.clone()).unwrap_or_default()
+        self.behavior(self.position_for_image(image))
     }
-}
 
-/// The health of one container run over time, chosen randomly at its start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct HealthSchedule {
-    pub started_up_at: Duration,
-    pub ready_at: Duration,
-    /// The start and end of the unhealthy period.
-    pub unhealthy: Option<(Duration, Duration)>,
+    pub(crate) fn position_for_container(
+        &self,
+        pod: &str,
+        name: &str,
+        image: &str,
+    ) -> Option<usize> {
+        self.0.iter().position(|rule| {
+            rule.matches_image(image)
+                && rule.pod.as_deref().is_none_or(|it| pod.starts_with(it))
+                && rule.container.as_deref().is_none_or(|it| it == name)
+        })
+    }
+
+    pub(crate) fn position_for_image(&self, image: &str) -> Option<usize> {
+        self.0.iter().position(|it| it.applies_to_pulls() && it.matches_image(image))
+    }
+
+    fn behavior(&self, position: Option<usize>) -> ContainerBehavior {
+        position.map(|it| self.0[it].behavior.clone()).unwrap_or_default()
+    }
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ impl Prober for SimProber {
         let Some(health) = self.inner.lock().running.get(id).map(|it| it.health) else {
             return ProbeOutcome::Failure("the container is not running".to_owned());
         };
-        if health.unhealthy.is_some_and(|(from, until)| (from..until).contains(&now)) {
+        if health.is_unhealthy(now) {
             return ProbeOutcome::Failure("the container is unhealthy".to_owned());
         }
         let is_for = |kind: &ProbeKind| kind.probe_spec(container) == Some(probe);

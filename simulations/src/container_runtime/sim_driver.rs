@@ -20,12 +20,12 @@ use kactor_drivers::spec::{CgroupLimits, ContainerId, ContainerSpec, SandboxId, 
 use kactor_drivers::status::{ContainerState, ContainerStats, SandboxStatus};
 use kactor_runtime::env::Executor;
 
-use super::behavior::{ContainerBehavior, HealthSchedule, StopBehavior};
+use super::behavior::{ContainerBehavior, StopBehavior};
 use super::{
     EXIT_CODE_TERMINATED, EXIT_KILLED, EXIT_OOM, RunningContainer, RuntimeInner, RuntimeState,
     TimerTask, exit_with_code,
 };
-use crate::events::SimEvent;
+use crate::events::{HealthSchedule, SimEvent};
 
 pub(super) struct SimDriver {
     pub inner: RuntimeInner,
@@ -152,8 +152,8 @@ impl RuntimeInner {
         } else {
             self.hollow.start_container(id).await?;
         }
-        self.report_start(id);
         if completes && exit_rule.is_none() {
+            self.report_start(id);
             self.report_exit(id);
             return Ok(());
         }
@@ -176,6 +176,10 @@ impl RuntimeInner {
             .running
             .insert(id.clone(), RunningContainer { behavior, health, exit: scheduled_exit });
         drop(state);
+        if health != (HealthSchedule { started_up_at: now, ready_at: now, unhealthy: None }) {
+            self.report_health(id, health);
+        }
+        self.report_start(id);
         self.wake();
         Ok(())
     }

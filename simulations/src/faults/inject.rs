@@ -58,8 +58,8 @@ pub async fn inject_faults(plan: &FaultPlan, world: &SimWorld, target: &dyn Faul
     let ends = finite.map(|(nth, it)| (it.ends_at(), true, nth));
     let mut steps: Vec<(Duration, bool, usize)> = starts.chain(ends).collect();
     steps.sort_unstable();
-    let mut injector =
-        FaultInjector { target, active_faults: BTreeMap::new(), blocked_paths: BTreeSet::new() };
+    let (active_faults, blocked_paths, cut_off) = Default::default();
+    let mut injector = FaultInjector { target, active_faults, blocked_paths, cut_off };
     for (at, is_end, nth) in steps {
         world.sleep((start + at).saturating_sub(world.now())).await;
         if is_end {
@@ -88,6 +88,7 @@ struct FaultInjector<'a> {
     /// The active faults by index in the plan, with their descriptions.
     active_faults: BTreeMap<usize, (ResolvedFault, String)>,
     blocked_paths: BTreeSet<(HostId, HostId)>,
+    cut_off: BTreeSet<String>,
 }
 
 fn host_id(name: &str) -> Option<HostId> {
@@ -363,5 +364,26 @@ impl FaultInjector<'_> {
             .difference(&self.blocked_paths)
             .for_each(|(from, to)| net.partition_one_way(from, to));
         self.blocked_paths = blocked;
+        self.report_cut_off_workers(&names);
+    }
+
+    /// A worker is cut off if it has lost more hosts than it has left, itself included. Control hosts break a tie.
+    fn report_cut_off_workers(&mut self, names: &[String]) {
+        let is_worker = |name: &str| self.target.runtime(name).is_some();
+        let mut lost = BTreeMap::<&str, BTreeSet<&str>>::new();
+        for (from, to) in &self.blocked_paths {
+            lost.entry(from.as_str()).or_default().insert(to.as_str());
+            lost.entry(to.as_str()).or_default().insert(from.as_str());
+        }
+        let n_control = names.iter().filter(|it| !is_worker(it)).count();
+        lost.retain(|host, peers| {
+            let n_lost_control = peers.iter().filter(|it| !is_worker(it)).count();
+            is_worker(host) && (peers.len() * 2, n_lost_control * 2) > (names.len(), n_control)
+        });
+        let cut_off: BTreeSet<String> = lost.into_keys().map(str::to_owned).collect();
+        if cut_off != self.cut_off {
+            self.target.record_event(SimEvent::WorkersCutOff(cut_off.clone()));
+            self.cut_off = cut_off;
+        }
     }
 }

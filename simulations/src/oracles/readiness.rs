@@ -4,7 +4,7 @@ use kactor_json::Value;
 use kactor_objects::json;
 
 /// Returns whether the pod is Ready and not terminating.
-pub(super) fn is_ready(pod: &Value) -> bool {
+pub(crate) fn is_ready(pod: &Value) -> bool {
     let mut conditions = json::list(pod, "status.conditions").iter();
     let ready = conditions
         .any(|it| json::text(it, "type") == "Ready" && json::text(it, "status") == "True");

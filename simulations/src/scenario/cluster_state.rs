@@ -19,7 +19,11 @@ use crate::events::{FinalHostState, FinalState};
 const LIST_LIMIT: usize = 1_000_000;
 
 /// Returns the object's current state.
-fn object(cluster: &SimCluster, kinds: &ScenarioKinds, target: &ObjectTarget) -> Option<Value> {
+pub(super) fn object(
+    cluster: &SimCluster,
+    kinds: &ScenarioKinds,
+    target: &ObjectTarget,
+) -> Option<Value> {
     let key = target.key(kinds)?;
     parse_without_managed_fields(&cluster.most_up_to_date()?.store()?.get(&key)?.value.body)
 }

@@ -10,10 +10,11 @@ use kactor_objects::{json, meta};
 
 use super::kinds::ScenarioKinds;
 use super::manifests::{self, Manifest};
-use super::syntax::{Expectation, ObjectTarget};
+use super::syntax::Expectation;
+use super::workloads::{Workload, fitting_workers, workers_needed, workloads};
 use super::{Scenario, ScenarioError, parse_hosts};
 
-const DEFAULT_HOSTS: &str = "3+3";
+const DEFAULT_CONTROL_HOSTS: usize = 3;
 /// The first fault leaves time for slow probes. Each outage is long enough for the node to become unreachable.
 const WORKER_FAULTS: [&str; 3] =
     ["at 3m crash w1 for 1m", "at 6m crash w2 for 1m", "at 9m crash w3 for 1m"];
@@ -53,8 +54,16 @@ impl Scenario {
         for (file, text) in files {
             objects.extend(manifests::parse_file(file, text).map_err(error)?);
         }
+        let kinds = ScenarioKinds::from_objects(objects.iter().map(|it| &it.object));
+        let (skipped, mut objects): (Vec<_>, Vec<_>) =
+            objects.into_iter().partition(|it| kinds.lacks_definition(&it.object));
         if objects.is_empty() {
-            return Err(error(format!("no Kubernetes objects in {name}")));
+            let except = if skipped.is_empty() {
+                ""
+            } else {
+                ", except custom resources without their CRDs"
+            };
+            return Err(error(format!("no Kubernetes objects in {name}{except}")));
         }
         remove_exported_state(&mut objects);
         objects.extend(missing_namespaces(&objects));
@@ -62,15 +71,19 @@ impl Scenario {
             let rank = APPLIED_FIRST.iter().position(|kind| *kind == meta::kind(&it.object));
             rank.unwrap_or(APPLIED_FIRST.len())
         });
-        let hosts = hosts.unwrap_or(DEFAULT_HOSTS);
+        let workloads = workloads(&objects);
+        let default_hosts = format!("{DEFAULT_CONTROL_HOSTS}+{}", workers_needed(&workloads));
+        let hosts = hosts.unwrap_or(&default_hosts);
         let (_, n_workers) = parse_hosts(hosts).map_err(error)?;
         let faults = [LEADER_FAULT].into_iter().chain(WORKER_FAULTS.into_iter().take(n_workers));
         let faults: Vec<&str> = faults.filter(|_| has_default_faults).collect();
         let text = json!({"hosts": hosts, "faults": faults}).to_string();
         let scenario = Self {
-            kinds: ScenarioKinds::from_objects(objects.iter().map(|it| &it.object)),
+            kinds,
+            skipped,
+            workers: fitting_workers(&workloads, n_workers),
             // Random faults can stop all replicas at once, and so does the loss of the only worker.
-            expectations: expectations(&objects, has_default_faults && n_workers > 1),
+            expectations: expectations(&workloads, has_default_faults && n_workers > 1),
             objects,
             is_from_manifests: true,
             ..Self::parse(name, &text, &|_| Ok(String::new()))?
@@ -133,46 +146,24 @@ fn missing_namespaces(manifests: &[Manifest]) -> Vec<Manifest> {
     missing
 }
 
-fn expectations(manifests: &[Manifest], expects_no_outage: bool) -> Vec<Expectation> {
-    let objects = || manifests.iter().map(|it| &it.object);
-    let mut workloads: Vec<(ObjectTarget, &Value)> = Vec::new();
-    for object in objects().filter(|it| meta::api_version(it) == "apps/v1") {
-        let target = target_of(meta::kind(object), object, meta::name(object));
-        workloads.retain(|it| it.0 != target); // The last definition is the one in effect.
-        workloads.push((target, object));
-    }
-    let autoscaled_min = |target: &ObjectTarget| {
-        let autoscalers = objects().filter(|it| {
-            let kind = json::text(it, "spec.scaleTargetRef.kind");
-            meta::kind(it) == "HorizontalPodAutoscaler"
-                && target_of(kind, it, json::text(it, "spec.scaleTargetRef.name")) == *target
-        });
-        autoscalers.map(|it| it["spec"]["minReplicas"].as_i64().unwrap_or(1)).min()
-    };
+fn expectations(workloads: &[Workload<'_>], expects_no_outage: bool) -> Vec<Expectation> {
     let mut expectations = Vec::new();
-    for (target, object) in workloads.into_iter().filter(|it| it.1["spec"]["paused"] != true) {
-        if target.kind == "deployment" {
-            let (target, condition) = (target.clone(), "Available".to_owned());
+    for it in
+        workloads.iter().filter(|it| meta::api_version(it.object) == "apps/v1" && !it.is_paused())
+    {
+        if it.target.kind == "deployment" {
+            let (target, condition) = (it.target.clone(), "Available".to_owned());
             expectations.push(Expectation::Condition {
                 target,
                 condition,
                 within: AVAILABLE_WITHIN,
             });
         }
-        // An autoscaler leaves a workload alone that is scaled to zero.
-        let replicas = object["spec"]["replicas"].as_i64().unwrap_or(1);
-        if expects_no_outage && replicas > 0 && autoscaled_min(&target).unwrap_or(replicas) > 1 {
-            expectations.push(Expectation::MinReady { n: 1, target });
+        if expects_no_outage && it.replicas > 1 {
+            expectations.push(Expectation::MinReady { n: 1, target: it.target.clone() });
         }
     }
     expectations
-}
-
-/// Refers to an object in the same namespace as `neighbor`.
-fn target_of(kind: &str, neighbor: &Value, name: &str) -> ObjectTarget {
-    let namespace = Some(meta::namespace(neighbor)).filter(|it| !it.is_empty());
-    let namespace = namespace.unwrap_or("default").to_owned();
-    ObjectTarget { kind: kind.to_lowercase(), namespace, name: name.to_owned() }
 }
 
 #[cfg(test)]
@@ -212,6 +203,22 @@ spec: {scaleTargetRef: {kind: Deployment, name: scaled}}
             assert_eq!(actual, expected);
             assert_eq!(scenario.faults.faults.len(), n_faults);
             assert_eq!(meta::name(&scenario.objects[0].object), "shop");
+        }
+    }
+
+    #[test]
+    fn skips_only_custom_resources_of_unknown_groups() {
+        for (api_version, n_skipped) in [
+            ("monitoring.coreos.com/v1", Some(1)),
+            ("networking.k8s.io/v1beta1", None),
+            ("extensions/v1beta1", None),
+        ] {
+            let text = format!(
+                "{FILE}---\n{{apiVersion: {api_version}, kind: Ingress, metadata: {{name: a}}}}"
+            );
+            let scenario =
+                Scenario::from_manifests("a", &[("a.yaml".to_owned(), text)], None, true);
+            assert_eq!(scenario.ok().map(|it| it.skipped.len()), n_skipped, "{api_version}");
         }
     }
 

@@ -91,6 +91,17 @@ impl ScenarioKinds {
         built_in.map(|it| ResourceType::built_in(it)).or_else(|| custom().cloned())
     }
 
+    /// Whether the object is of an API group that nothing defines. An unknown kind of a known group is a mistake, and
+    /// so is a group without a dot, which no CRD can have.
+    pub fn lacks_definition(&self, object: &Value) -> bool {
+        let Some((group, _)) = meta::api_version(object).split_once('/') else { return false };
+        let prefix = format!("{group}/");
+        group.contains('.')
+            && !meta::kind(object).is_empty()
+            && !registry().iter().any(|it| it.group == group)
+            && !self.custom.iter().any(|it| it.api_version.starts_with(&prefix))
+    }
+
     /// Resolves a plural, singular or short name, as kubectl does.
     pub fn by_name(&self, name: &str) -> Result<ResourceType, String> {
         let name = name.to_lowercase();

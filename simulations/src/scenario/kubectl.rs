@@ -160,11 +160,15 @@ impl SimKubectl {
         self.request(Method::PATCH, &path, (MERGE_PATCH, Some(&body))).await
     }
 
-    /// Cordons the node and evicts all its pods concurrently, retrying while a PodDisruptionBudget blocks it.
-    async fn drain(&self, node: &str) -> Result<(), String> {
+    pub async fn cordon(&self, node: &str) -> Result<(), String> {
         let path = format!("/api/v1/nodes/{node}?fieldManager=scenario");
         let body = json!({"spec": {"unschedulable": true}});
-        self.request(Method::PATCH, &path, (MERGE_PATCH, Some(&body))).await?;
+        self.request(Method::PATCH, &path, (MERGE_PATCH, Some(&body))).await
+    }
+
+    /// Cordons the node and evicts all its pods concurrently, retrying while a PodDisruptionBudget blocks it.
+    async fn drain(&self, node: &str) -> Result<(), String> {
+        self.cordon(node).await?;
         let store = self.cluster.most_up_to_date().and_then(|it| it.store());
         let store = store.ok_or("no control host is ready")?;
         let pods = store.range("//pods/", None, usize::MAX, None).map_err(|it| it.to_string())?;
@@ -178,14 +182,21 @@ impl SimKubectl {
 
     async fn evict(&self, pod: &Key) -> Result<(), String> {
         self.cluster.record_event(SimEvent::EvictionRequested(pod.clone()));
-        let (namespace, name) = (pod.namespace(), pod.name());
-        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
-        let metadata = json!({"namespace": namespace, "name": name});
-        let body = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata});
+        let (path, body) = eviction(pod.namespace(), pod.name());
         match self.request(Method::POST, &path, ("application/json", Some(&body))).await {
             Err(error) if error.contains(": 404 ") => Ok(()), // The pod is already gone.
             other => other,
         }
+    }
+
+    /// Asks for an eviction once. Returns whether the pod was evicted or is gone.
+    pub async fn try_evict(&self, namespace: &str, name: &str) -> bool {
+        let Some(host) = self.cluster.most_up_to_date() else { return false };
+        let (target, (path, body)) =
+            ((host.host().env(), host.api_server()), eviction(namespace, name));
+        let response =
+            self.client.request(target, Method::POST, &path, ("application/json", Some(&body)));
+        response.await.is_ok_and(|it| it.is_success() || it.code == 404)
     }
 
     fn path(&self, target: &ObjectTarget) -> Result<String, String> {
@@ -221,4 +232,11 @@ impl SimKubectl {
         }
         Err(format!("{method} {path} did not succeed within {RETRY_TIMEOUT:?}: {last_error}"))
     }
+}
+
+/// Returns the path and the body of the request that evicts a pod.
+fn eviction(namespace: &str, name: &str) -> (String, Value) {
+    let metadata = json!({"namespace": namespace, "name": name});
+    let body = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata});
+    (format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction"), body)
 }

@@ -1,88 +1,57 @@
-//! The oracle (invariant checker) for the scenario expectation "never fewer than N ready". It runs on every applied
-//! change rather than by polling.
+//! The oracle (invariant checker) for the scenario expectation "never fewer than N ready". It reports the first period
+//! with fewer serving pods when that period ends, so that it can say how long it was.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
-use kactor_json::Value;
-use kactor_objects::labels::LabelSelector;
-use kactor_objects::meta;
-use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
+use kactor_text::format::format_duration;
+use parking_lot::Mutex;
 
-use super::kinds::ScenarioKinds;
 use super::syntax::ObjectTarget;
-use crate::events::{ObservedEvent, SimEvent, body_of};
+use crate::availability::{Availability, Dip};
+use crate::events::{FinalState, ObservedEvent, SimEvent};
 use crate::oracle::{EventRef, Oracle, Violation};
 
-/// Returns an object's `spec.selector`. That of a Service or ReplicationController is a plain map of labels.
-pub fn pod_selector(object: &Value) -> LabelSelector {
-    let selector = &object["spec"]["selector"];
-    if selector["matchLabels"].is_object() || selector["matchExpressions"].is_array() {
-        LabelSelector::from_object(selector).unwrap_or(LabelSelector::Nothing)
-    } else if selector.is_object() {
-        LabelSelector::from_map(selector)
-    } else {
-        LabelSelector::Nothing
-    }
-}
-
-/// Tracks the ready pods that one object's selector matches. The check starts once there are `min_ready` of them.
 pub(super) struct MinReadyOracle {
     min_ready: u64,
     target: ObjectTarget,
-    target_key: Option<Key>,
-    selector: Option<LabelSelector>,
-    pods: BTreeMap<Key, Value>,
-    ready: BTreeSet<Key>,
-    last_revision: Revision,
-    /// When the count first reached `min_ready`.
-    reached_at: Option<EventRef>,
+    /// It gets each event before this oracle does.
+    availability: Arc<Mutex<Availability>>,
+    meter: usize,
 }
 
 impl MinReadyOracle {
-    pub fn new(min_ready: u64, target: &ObjectTarget, kinds: &ScenarioKinds) -> Self {
-        Self {
-            min_ready,
-            target: target.clone(),
-            target_key: target.key(kinds),
-            selector: None,
-            pods: BTreeMap::new(),
-            ready: BTreeSet::new(),
-            last_revision: Revision::default(),
-            reached_at: None,
-        }
+    pub fn new(
+        min_ready: u64,
+        (target, key): (&ObjectTarget, Key),
+        availability: &Arc<Mutex<Availability>>,
+    ) -> Self {
+        let meter = availability.lock().watch(key, min_ready);
+        Self { min_ready, target: target.clone(), availability: availability.clone(), meter }
     }
 
-    fn is_ready(&self, pod: &Value) -> bool {
-        let selected = self.selector.as_ref().is_some_and(|it| it.matches(meta::labels(pod)));
-        let conditions = pod["status"]["conditions"].as_array();
-        let ready = |it: &Value| it["type"] == "Ready" && it["status"] == "True";
-        selected && !meta::is_terminating(pod) && conditions.is_some_and(|it| it.iter().any(ready))
+    fn first_dip(&self) -> Option<Dip> {
+        self.availability.lock().meter(self.meter).first_dip
     }
 
-    fn apply_change(&mut self, key: &Key, after: &Value) {
-        if self.target_key.as_ref() == Some(key) {
-            self.selector = Some(pod_selector(after));
-            let pods = std::mem::take(&mut self.pods);
-            self.ready =
-                pods.iter().filter(|it| self.is_ready(it.1)).map(|it| it.0.clone()).collect();
-            self.pods = pods;
-            return;
-        }
-        if key.resource() != "pods" || key.namespace() != self.target.namespace {
-            return;
-        }
-        if after.is_null() {
-            self.pods.remove(key);
-            self.ready.remove(key);
-            return;
-        }
-        if self.is_ready(after) {
-            self.ready.insert(key.clone());
-        } else {
-            self.ready.remove(key);
-        }
-        self.pods.insert(key.clone(), after.clone());
+    fn has_reached(&self) -> bool {
+        self.availability.lock().meter(self.meter).has_reached
+    }
+
+    fn violation(&self, dip: Dip, now: Duration) -> Violation {
+        let Self { target, min_ready, .. } = self;
+        let length = match dip.until.unwrap_or(now).saturating_sub(dip.since) {
+            it if it.as_secs() == 0 => format!("{}ms", it.as_millis()),
+            it => format_duration(it.as_secs()),
+        };
+        let end = if dip.until.is_some() { "" } else { ", and did not recover" };
+        let message = format!(
+            "{target} had {} ready pods, fewer than {min_ready}, for {length}{end}",
+            dip.lowest
+        );
+        let start = EventRef { at: dip.since, host: "world".into() };
+        Violation::new(self, message).with_earlier(&start, "the count dropped")
     }
 }
 
@@ -97,51 +66,23 @@ impl Oracle for MinReadyOracle {
 
     /// A restore may lower the count, but does not excuse a count that was never reached.
     fn survives_restore(&self) -> bool {
-        self.reached_at.is_none()
+        !self.has_reached()
     }
 
     fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
-        if let SimEvent::Restored(state) = &observed.event {
-            (self.selector, self.last_revision) = (None, state.revision());
-            self.pods.clear();
-            self.ready.clear();
-            for object in state.objects_at("/", None, state.revision()) {
-                self.apply_change(&object.key, &body_of(Some(&*object)));
-            }
-        }
-        let SimEvent::EntryApplied(entry) = &observed.event else { return Ok(()) };
-        for change in &entry.changes {
-            if change.revision() <= self.last_revision {
-                continue; // Another host already applied this change.
-            }
-            self.last_revision = change.revision();
-            self.apply_change(change.key(), change.after());
-            let n_ready = self.ready.len() as u64;
-            match &self.reached_at {
-                None if n_ready >= self.min_ready => self.reached_at = Some(EventRef::of(observed)),
-                Some(reached) if n_ready < self.min_ready => {
-                    let message = format!(
-                        "{} had {n_ready} ready pods, fewer than {}",
-                        self.target, self.min_ready
-                    );
-                    let violation = Violation::new(self, message);
-                    return Err(violation
-                        .with_earlier(reached, "the count was reached")
-                        .with_event(observed));
-                }
-                _ => {}
-            }
-        }
-        Ok(())
+        let is_due = |dip: &Dip| match observed.event {
+            SimEvent::Restored(_) => dip.since < observed.at,
+            _ => dip.until.is_some(),
+        };
+        self.first_dip().filter(is_due).map_or(Ok(()), |it| Err(self.violation(it, observed.at)))
     }
 
-    fn check_final(&mut self, _: &crate::events::FinalState) -> Result<(), Violation> {
-        match self.reached_at {
-            Some(_) => Ok(()),
-            None => {
-                let message = format!("{} never had {} ready pods", self.target, self.min_ready);
-                Err(Violation::new(self, message))
-            }
+    fn check_final(&mut self, state: &FinalState) -> Result<(), Violation> {
+        self.availability.lock().advance(state.at);
+        if !self.has_reached() {
+            let message = format!("{} never had {} ready pods", self.target, self.min_ready);
+            return Err(Violation::new(self, message));
         }
+        self.first_dip().map_or(Ok(()), |it| Err(self.violation(it, state.at)))
     }
 }

@@ -21,6 +21,8 @@ const STAYS_PENDING_AFTER: Duration = Duration::from_secs(60);
 /// The maximum number of owner references to follow, because they may form a cycle.
 const OWNERS_MAX: usize = 8;
 const FAILURES_MAX: usize = 10;
+const WORKERS_HINT: &str = "\nif your workers differ, describe them with --hosts and --workers, or `workers` in a \
+    scenario: {cpu: 8, memory: 32Gi, zones: [a, b, c], labels: {disk: ssd}}";
 
 struct PendingPodRecord {
     since: Duration,
@@ -29,6 +31,7 @@ struct PendingPodRecord {
     /// The topmost owner, or the pod itself.
     root: ObjectTarget,
     reason: String,
+    is_unscheduled: bool,
 }
 
 pub(super) struct PendingPods<'a> {
@@ -66,7 +69,13 @@ impl<'a> PendingPods<'a> {
             {
                 let since = previous.get(&stored.value.uid).map_or(state.at, |it| it.since);
                 let (owner_chain, root) = owner_chain(stored, &state.objects);
-                let pending = PendingPodRecord { since, owner_chain, root, reason: reason(&pod) };
+                let pending = PendingPodRecord {
+                    since,
+                    owner_chain,
+                    root,
+                    reason: reason(&pod),
+                    is_unscheduled: node.is_empty(),
+                };
                 self.pods.insert(stored.value.uid.clone(), pending);
             }
         }
@@ -101,8 +110,9 @@ impl<'a> PendingPods<'a> {
         let unexpected = stuck_pods.iter().filter(|it| !self.is_expected(it));
         let unexpected = unexpected.filter(|it| reported.insert(it.root.to_string())).map(|it| {
             let (pod, root) = (&it.owner_chain[0], &it.root);
+            let hint = if it.is_unscheduled { WORKERS_HINT } else { "" };
             format!(
-                "pod {}/{} stayed Pending: {}\nif that is intended, add to `expect`: {root} stays Pending",
+                "pod {}/{} stayed Pending: {}{hint}\nif that is intended, add to `expect`: {root} stays Pending",
                 pod.namespace(),
                 pod.name(),
                 it.reason
@@ -129,16 +139,10 @@ fn owner_chain(pod: &StoredObject, objects: &[StoredObject]) -> (Vec<Key>, Objec
         keys.push(owner.key.clone());
         object = parse(owner);
     }
-    let namespace = Some(meta::namespace(&object)).filter(|it| !it.is_empty());
-    let root = ObjectTarget {
-        kind: meta::kind(&object).to_lowercase(),
-        namespace: namespace.unwrap_or("default").to_owned(),
-        name: meta::name(&object).to_owned(),
-    };
-    (keys, root)
+    (keys, ObjectTarget::of(&object))
 }
 
-fn reason(pod: &Value) -> String {
+pub(super) fn reason(pod: &Value) -> String {
     if json::text(pod, "spec.nodeName").is_empty() {
         let mut conditions = json::list(pod, "status.conditions").iter();
         return match conditions.find(|it| it["type"] == "PodScheduled") {

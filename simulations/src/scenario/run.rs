@@ -11,14 +11,17 @@ use std::time::Duration;
 use futures::future::FusedFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 
 use super::cluster_state::{capture_final_state, check_expectation, connected_majority};
+use super::effects::ScriptEffects;
 use super::kubectl::{ActionFuture, SimKubectl};
 use super::min_ready::MinReadyOracle;
 use super::pending_pods::PendingPods;
 use super::syntax::Expectation;
 use super::{Scenario, manifests};
 use crate::api_workload::{namespace_manifest, run_api_workload};
+use crate::availability::Availability;
 use crate::ca::{CaFlavor, SimCa};
 use crate::cluster::{Consensus, NoHooks, SimCluster, SimClusterSpec, SimHooks, SimInstruments};
 use crate::duration_range::DisplayDuration;
@@ -88,13 +91,15 @@ pub enum RunFailure {
     Violation(Violation),
     /// An expectation was not met, or the scenario could not be executed.
     UnmetExpectation(String),
+    /// A line of the scenario selected nothing, or its time never came.
+    NoEffect(String),
 }
 
 impl fmt::Display for RunFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Violation(violation) => violation.fmt(f),
-            Self::UnmetExpectation(message) => f.write_str(message),
+            Self::UnmetExpectation(message) | Self::NoEffect(message) => f.write_str(message),
         }
     }
 }
@@ -109,30 +114,19 @@ pub fn run_traced(config: &RunConfig, trace: &Trace) -> RunReport {
     let seed = config.seed;
     let scenario = &config.scenario.with_generated_faults(seed);
     SimWorld::run_traced(seed, trace, |world| async move {
-        let mut all_oracles = oracles::all();
-        if scenario.has_api_clients {
-            all_oracles.push(Box::new(ConsistentApiOracle::default()));
-        }
-        for expectation in &scenario.expectations {
-            if let Expectation::MinReady { n, target } = expectation {
-                all_oracles.push(Box::new(MinReadyOracle::new(*n, target, &scenario.kinds)));
-            }
-        }
-        let oracle_runner = OracleRunner::new(all_oracles);
+        let oracle_runner = start_oracles(scenario);
         oracle_runner.set_trace(world.trace().clone());
+        let effects = Arc::new(Mutex::new(ScriptEffects::new(&config.scenario)));
+        oracle_runner.add_listener(&effects, ScriptEffects::on_event);
         let instruments = SimInstruments {
             oracles: oracle_runner.clone(),
             hooks: config.hooks.clone(),
             ca: start_ca(&world, scenario),
             ..SimInstruments::default()
         };
-        let mut unmet = Vec::new();
+        let (mut unmet, mut without_effect) = (Vec::new(), Vec::new());
         let mut n_messages = 0;
-        let spec = SimClusterSpec {
-            consensus: config.consensus,
-            container_behavior: scenario.container_behavior.clone(),
-            ..SimClusterSpec::new(scenario.n_control, scenario.n_workers)
-        };
+        let spec = SimClusterSpec { consensus: config.consensus, ..scenario.cluster_spec() };
         let started = if config.consensus == Consensus::Model && scenario.faults.restores_snapshot()
         {
             Err("a restore needs a replica with a disk; run without --model-log".to_owned())
@@ -147,9 +141,16 @@ pub fn run_traced(config: &RunConfig, trace: &Trace) -> RunReport {
                     scenario,
                     cluster: &cluster,
                     oracle_runner: &oracle_runner,
+                    effects: &effects,
                     config,
                 };
-                unmet = runner.execute().await;
+                match runner.execute().await {
+                    Ok(found) => {
+                        (unmet, without_effect) =
+                            (found, effects.lock().lines_without_effect(world.now()));
+                    }
+                    Err(reason) => unmet.push(reason),
+                }
                 n_messages = cluster.net.n_frames();
             }
             Err(reason) => unmet.push(reason),
@@ -166,10 +167,31 @@ pub fn run_traced(config: &RunConfig, trace: &Trace) -> RunReport {
             oracles: oracle_runner.results(),
             failures: violations
                 .chain(unmet.into_iter().map(RunFailure::UnmetExpectation))
+                .chain(without_effect.into_iter().map(RunFailure::NoEffect))
                 .collect(),
             trace: world.trace().clone(),
         }
     })
+}
+
+fn start_oracles(scenario: &Scenario) -> OracleRunner {
+    let mut all = oracles::all();
+    if scenario.has_api_clients {
+        all.push(Box::new(ConsistentApiOracle::default()));
+    }
+    let availability = Arc::new(Mutex::new(Availability::default()));
+    for expectation in &scenario.expectations {
+        if let Expectation::MinReady { n, target } = expectation
+            && let Some(key) = target.key(&scenario.kinds)
+        {
+            all.push(Box::new(MinReadyOracle::new(*n, (target, key), &availability)));
+        }
+    }
+    let runner = OracleRunner::new(all);
+    if scenario.expectations.iter().any(|it| matches!(it, Expectation::MinReady { .. })) {
+        runner.add_listener(&availability, Availability::on_event);
+    }
+    runner
 }
 
 /// Returns a CA if an object asks for a certificate. In a scenario with faults, the CA has faults too.
@@ -188,6 +210,7 @@ struct ScenarioRunner<'a> {
     scenario: &'a Scenario,
     cluster: &'a Rc<SimCluster>,
     oracle_runner: &'a OracleRunner,
+    effects: &'a Mutex<ScriptEffects>,
     config: &'a RunConfig,
 }
 
@@ -203,22 +226,22 @@ impl ScenarioRunner<'_> {
     }
 
     /// Runs the scenario and returns its unmet expectations.
-    async fn execute(&self) -> Vec<String> {
+    async fn execute(&self) -> Result<Vec<String>, String> {
         let kubectl = SimKubectl::new(self.cluster, &self.scenario.kinds);
         let namespace = self.scenario.has_api_clients.then(namespace_manifest);
         let mut objects: Vec<_> = manifests::from_objects(Vec::from_iter(namespace)).collect();
         objects.extend(self.scenario.objects.iter().cloned());
-        if let Err(reason) = kubectl.apply(&objects).await {
-            return vec![format!("failed to apply the manifests: {reason}")];
-        }
+        let applied = kubectl.apply(&objects).await;
+        applied.map_err(|reason| format!("failed to apply the manifests: {reason}"))?;
         let mut unmet = self.run_steps(&kubectl).await;
         if !self.should_stop() {
             unmet.extend(self.settle().await);
         }
-        unmet
+        Ok(unmet)
     }
 
-    /// Runs faults, user actions and client workloads until all are done and every expectation is met or overdue.
+    /// Runs faults, user actions and client workloads until all are done, every expectation is met or overdue, and
+    /// the programs have done what the scenario says.
     async fn run_steps(&self, kubectl: &SimKubectl) -> Vec<String> {
         let mut unmet = Vec::new();
         let start = self.cluster.world.now();
@@ -231,6 +254,7 @@ impl ScenarioRunner<'_> {
         let mut in_progress: FuturesUnordered<ActionFuture> = FuturesUnordered::new();
         let mut workload = pin!(run_workload(self.cluster));
         let mut api_workload = pin!(run_api_workload(self.cluster));
+        let mut finished_at = None;
         loop {
             self.supervise().await;
             let now = self.cluster.world.now() - start;
@@ -246,8 +270,11 @@ impl ScenarioRunner<'_> {
             let is_finished =
                 faults.is_terminated() && actions.peek().is_none() && in_progress.is_empty();
             let has_pending = !pending.is_empty() && now < longest;
-            if self.should_stop() || (is_finished && now >= self.scenario.duration && !has_pending)
-            {
+            let is_over = is_finished && now >= self.scenario.duration && !has_pending && {
+                let needed = self.effects.lock().time_needed(start + now);
+                now >= *finished_at.get_or_insert(now) + needed
+            };
+            if self.should_stop() || is_over {
                 return unmet;
             }
             tokio::select! {

@@ -35,6 +35,7 @@ impl ShrinkResult {
 enum FailureKind {
     Oracle(&'static str),
     UnmetExpectation,
+    NoEffect,
     Panic,
 }
 
@@ -49,7 +50,7 @@ pub fn shrink(
     let (kind, mut failure) = failure_of(config, &best)?;
     let stop_on = match kind {
         FailureKind::Oracle(name) => Some(name),
-        FailureKind::UnmetExpectation | FailureKind::Panic => None,
+        FailureKind::UnmetExpectation | FailureKind::NoEffect | FailureKind::Panic => None,
     };
     let config = &RunConfig { stop_on, ..config.clone() };
     let mut n_runs = 1;
@@ -97,6 +98,7 @@ fn failure_of(config: &RunConfig, scenario: &Scenario) -> Option<(FailureKind, S
             let kind = match it {
                 RunFailure::Violation(violation) => FailureKind::Oracle(violation.oracle),
                 RunFailure::UnmetExpectation(_) => FailureKind::UnmetExpectation,
+                RunFailure::NoEffect(_) => FailureKind::NoEffect,
             };
             (kind, it.to_string())
         }),
@@ -138,7 +140,7 @@ lasts: 30s
         let shrunk = shrink(&RunConfig::new(scenario.clone(), 3), |_, _| ()).unwrap();
         assert_eq!((shrunk.n_initial_steps, shrunk.n_steps()), (4, 1));
         assert_eq!(shrunk.scenario.actions[0].to_string(), "at 20s scale deployment/web to 0");
-        assert!(shrunk.failure.contains("had 1 ready pods, fewer than 2"), "{}", shrunk.failure);
+        assert!(shrunk.failure.contains("had 0 ready pods, fewer than 2"), "{}", shrunk.failure);
         let passing = Scenario { actions: Vec::new(), ..scenario };
         assert!(
             shrink(&RunConfig::new(passing, 3), |_, _| ()).is_none(),

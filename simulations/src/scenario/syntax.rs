@@ -9,6 +9,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kactor_json::Value;
+use kactor_objects::meta;
 use kactor_protocol::store::Key;
 
 use super::ScenarioFileReader;
@@ -155,6 +157,15 @@ impl UserAction {
 }
 
 impl ObjectTarget {
+    pub(super) fn of(object: &Value) -> Self {
+        let namespace = Some(meta::namespace(object)).filter(|it| !it.is_empty());
+        Self {
+            kind: meta::kind(object).to_lowercase(),
+            namespace: namespace.unwrap_or("default").to_owned(),
+            name: meta::name(object).to_owned(),
+        }
+    }
+
     pub(super) fn key(&self, kinds: &ScenarioKinds) -> Option<Key> {
         kinds.key(&self.kind, &self.namespace, &self.name)
     }

@@ -75,6 +75,7 @@ fn invalid_scenarios_give_helpful_errors() {
         ("objects: [{apiVersion: v1, kind: Pod, metadata: {name: a b}}]", "metadata.name must not"),
         ("expect: [cart/a stays Pending]", "unknown resource type \"cart\""),
         ("faults: [delete cart/a]", "unknown resource type \"cart\""),
+        ("workers: {memory: much}", "workers: memory must be"),
         ("fautls: []", "fautls"),
         ("chaos: unknown", "chaos: unknown fault profile"),
         ("programs: [{image: a, pul: 1s}]", "pul"),
@@ -118,7 +119,7 @@ fn all_built_in_scenarios_parse() {
 
 #[test]
 fn generated_faults_round_trip_through_yaml() {
-    let text = "{hosts: 3+2, chaos: all, faults: [at 1m scale deployment/web to 3, at 2m crash c1 at any write], lasts: 3m}";
+    let text = "{hosts: 3+2, workers: {cpu: 2, zones: [a]}, chaos: all, faults: [at 1m scale deployment/web to 3, at 2m crash c1 at any write], lasts: 3m}";
     let generated = parse(text).unwrap().with_generated_faults(7);
     assert!(generated.faults.faults.len() > 10, "{}", generated.faults);
     let reparsed = parse(&generated.to_yaml()).unwrap();

@@ -43,7 +43,7 @@ pub fn run(file: &Path, args: &SimRunArgs) -> anyhow::Result<ExitCode> {
             println!("{} was not ready, and stays down", escape(node));
         }
     }
-    let mut n_critical = 0;
+    let (mut n_critical, mut exceeds_max) = (0, false);
     for (index, host) in hosts.iter().enumerate() {
         let mut progress = Progress::new(&env);
         progress.show(&format!("losing {host}, host {} of {}", index + 1, hosts.len()));
@@ -52,6 +52,10 @@ pub fn run(file: &Path, args: &SimRunArgs) -> anyhow::Result<ExitCode> {
             .with_context(|| format!("failed to simulate losing {host}"))?;
         drop(progress);
         n_critical += usize::from(loss.outages.iter().any(|it| it.impact == Impact::Down));
+        let mut down = loss.outages.iter().filter(|it| it.impact == Impact::Down);
+        exceeds_max |= args.max_outage.is_some_and(|max| {
+            down.any(|it| it.seconds.is_none_or(|it| Duration::from_secs(it) > max))
+        });
         match is_text {
             true => print!("\n{}", render(&loss, time_limit)),
             false => println!("{}", escape_json(&serde_json::to_string(&loss)?)),
@@ -60,6 +64,7 @@ pub fn run(file: &Path, args: &SimRunArgs) -> anyhow::Result<ExitCode> {
     if is_text {
         println!("\nhosts whose loss causes an outage: {n_critical} of {}", hosts.len());
     }
+    ensure!(!exceeds_max, "an outage is longer than --max-outage");
     Ok(ExitCode::SUCCESS)
 }
 

@@ -1,12 +1,28 @@
 //! `kactor sim run` with plain manifests in place of a scenario: reads the files, and describes the default scenario.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use anyhow::{Context, anyhow, bail};
 use kactor_control::manifest_sync::directory::{self, EntryState};
+use kactor_model::meta;
 use kactor_simulations::scenario::{Scenario, is_manifest_text};
 use kactor_text::terminal::escape;
 use kactor_text::text_file;
+
+/// The argument that stands for standard input.
+pub const STDIN: &str = "-";
+
+/// Standard input is read once, and then passed to each child process of a sweep.
+pub fn read_text(path: &Path) -> Result<String, String> {
+    static STDIN_TEXT: OnceLock<Result<String, String>> = OnceLock::new();
+    if path != Path::new(STDIN) {
+        return text_file::read(path);
+    }
+    let read = || text_file::read_from(std::io::stdin(), Path::new("standard input"));
+    STDIN_TEXT.get_or_init(read).clone()
+}
 
 /// Reads the files, and the manifests in the directories, as (file name, text).
 pub fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<(String, String)>> {
@@ -28,7 +44,7 @@ pub fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<(String, String)>> {
 }
 
 fn read_file(path: &Path) -> anyhow::Result<(String, String)> {
-    let text = text_file::read(path).map_err(|it| anyhow!("failed to read {it}"))?;
+    let text = read_text(path).map_err(|it| anyhow!("failed to read {it}"))?;
     if !text_file::is_blank_yaml(&text) && !is_manifest_text(&text) {
         kactor_api::yaml::parse_file(&text, path).context("failed to read the manifests")?;
         bail!(
@@ -43,6 +59,7 @@ fn read_file(path: &Path) -> anyhow::Result<(String, String)> {
 pub fn print_defaults(scenario: &Scenario) {
     eprintln!("testing the manifests with this scenario:");
     eprintln!("  hosts: {}+{}", scenario.n_control, scenario.n_workers);
+    eprintln!("  workers: {}", escape(&scenario.workers.to_string()));
     let faults: Vec<String> = scenario.faults.faults.iter().map(ToString::to_string).collect();
     let expect: Vec<String> = scenario.expectations.iter().map(ToString::to_string).collect();
     for (key, lines) in [("faults", faults), ("expect", expect)] {
@@ -51,4 +68,16 @@ pub fn print_defaults(scenario: &Scenario) {
         }
         lines.iter().for_each(|it| eprintln!("    - {}", escape(it)));
     }
+}
+
+/// Returns a note for each kind of custom resource that was left out.
+pub fn skipped_kinds(scenario: &Scenario) -> Vec<String> {
+    let mut counts = BTreeMap::<(&str, &str), usize>::new();
+    for it in &scenario.skipped {
+        *counts.entry((meta::kind(&it.object), meta::api_version(&it.object))).or_default() += 1;
+    }
+    let notes = counts.into_iter().map(|((kind, version), n)| {
+        format!("Skipped, because the manifests lack the CRD: {n} of kind {kind} ({version}).")
+    });
+    notes.collect()
 }

@@ -5,11 +5,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use kactor_simulations::scenario::RunReport;
+use kactor_simulations::scenario::finding::{Finding, FindingStatus, Gate};
+use kactor_simulations::scenario::{RunFailure, RunReport, Survey};
+use kactor_text::terminal::escape;
 use serde::{Deserialize, Serialize};
 
+use super::outages;
+
 /// One run, as printed on one line by `-o json`. The renamed fields keep the JSON keys of earlier releases.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RunOutcome {
     pub scenario: String,
@@ -22,6 +26,9 @@ pub struct RunOutcome {
     /// `None` if the run ended with a panic before it could report.
     #[serde(rename = "figures")]
     pub metrics: Option<RunMetrics>,
+    /// For a scenario, it has only findings.
+    #[serde(flatten)]
+    pub survey: Survey,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -41,13 +48,11 @@ pub struct RunMetrics {
 }
 
 impl RunOutcome {
-    pub fn from_report(report: &RunReport, elapsed: Duration, replay_command: String) -> Self {
+    pub fn from_report(report: &RunReport, elapsed: Duration, gate: &Gate) -> Self {
         let oracles = report.oracles.iter().map(|(name, holds)| ((*name).to_owned(), *holds));
-        Self {
+        let mut outcome = Self {
             scenario: report.name.clone(),
             seed: report.seed,
-            failures: report.failures.iter().map(ToString::to_string).collect(),
-            replay_command,
             metrics: Some(RunMetrics {
                 simulated_seconds: report.simulated_time.as_secs_f64(),
                 wall_seconds: elapsed.as_secs_f64(),
@@ -57,7 +62,27 @@ impl RunOutcome {
                 oracles: oracles.collect(),
                 trace_hash: format!("{:016x}", report.trace.hash()),
             }),
+            ..Self::default()
+        };
+        for failure in &report.failures {
+            match failure {
+                RunFailure::NoEffect(cause) => outcome.add_finding(gate.line_without_effect(cause)),
+                other => outcome.failures.push(other.to_string()),
+            }
         }
+        outcome
+    }
+
+    pub fn add_survey(&mut self, mut survey: Survey) {
+        std::mem::take(&mut survey.findings).into_iter().for_each(|it| self.add_finding(it));
+        self.survey = Survey { findings: std::mem::take(&mut self.survey.findings), ..survey };
+    }
+
+    fn add_finding(&mut self, finding: Finding) {
+        if finding.status == FindingStatus::Failed {
+            self.failures.push(finding.to_string());
+        }
+        self.survey.findings.push(finding);
     }
 
     pub fn passed(&self) -> bool {
@@ -68,14 +93,34 @@ impl RunOutcome {
 impl fmt::Display for RunOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verdict = if self.passed() { "passed" } else { "FAILED" };
-        writeln!(f, "{}, seed {}: {verdict}", self.scenario, self.seed)?;
-        let mut lines = self.failures.iter().flat_map(|it| it.lines());
-        lines.try_for_each(|it| writeln!(f, "  {it}"))?;
+        writeln!(f, "{}, seed {}: {verdict}", escape(&self.scenario), self.seed)?;
+        let findings = self.survey.findings.iter().filter(|it| it.status != FindingStatus::Failed);
+        let sections: [(&str, Vec<String>); 3] = [
+            ("Outages", outages::render(&self.survey)),
+            ("Findings that do not fail the run", findings.map(ToString::to_string).collect()),
+            ("Not checked", self.survey.not_checked.clone()),
+        ];
+        write_indented(f, "  ", &self.failures)?;
+        for (title, texts) in sections.iter().filter(|it| !it.1.is_empty()) {
+            writeln!(f, "\n  {title}:")?;
+            write_indented(f, "    ", texts)?;
+        }
+        if sections.iter().any(|it| !it.1.is_empty()) {
+            writeln!(f)?;
+        }
         if let Some(metrics) = &self.metrics {
             metrics.fmt(f)?;
         }
-        if self.passed() { Ok(()) } else { writeln!(f, "  replay: {}", self.replay_command) }
+        if self.passed() {
+            Ok(())
+        } else {
+            writeln!(f, "  replay: {}", escape(&self.replay_command))
+        }
     }
+}
+
+fn write_indented(f: &mut fmt::Formatter<'_>, indent: &str, texts: &[String]) -> fmt::Result {
+    texts.iter().flat_map(|it| it.lines()).try_for_each(|it| writeln!(f, "{indent}{}", escape(it)))
 }
 
 impl fmt::Display for RunMetrics {

@@ -128,6 +128,7 @@ mod tests {
                 oracles: BTreeMap::new(),
                 trace_hash: String::new(),
             }),
+            ..RunOutcome::default()
         }
     }
 

@@ -5,15 +5,18 @@
 //! and the completed ones are still reported.
 
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
 use anyhow::Context;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
+use super::manifests::{STDIN, read_text};
 use super::outcome::RunOutcome;
+use crate::shell::shell_quote;
 use crate::signals::StopSignals;
 
 /// Maximum output read from a run; larger than any outcome.
@@ -30,7 +33,8 @@ pub struct RunSpec {
 impl RunSpec {
     /// The command that reproduces this run.
     pub fn replay_command(&self) -> String {
-        format!("kactor sim run {} --seed {}", self.args.join(" "), self.seed)
+        let args: Vec<String> = self.args.iter().map(|it| shell_quote(it)).collect();
+        format!("kactor sim run {} --seed {}", args.join(" "), self.seed)
     }
 }
 
@@ -78,7 +82,7 @@ fn spawn_run(run: &RunSpec) -> anyhow::Result<Child> {
     let binary = std::env::current_exe().context("failed to locate the kactor binary")?;
     let mut command = std::process::Command::new(binary);
     command.args(["sim", "run", "--output", "json", "--seed", &run.seed.to_string()]);
-    command.args(&run.args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+    command.args(&run.args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     // Use a separate process group so that Ctrl-C does not reach the child; otherwise the interrupted run would count
     // as failed.
     command.process_group(0);
@@ -87,6 +91,12 @@ fn spawn_run(run: &RunSpec) -> anyhow::Result<Child> {
 }
 
 async fn wait_for_run(run: RunSpec, mut child: Child) -> anyhow::Result<RunOutcome> {
+    if let Some(mut stdin) = child.stdin.take()
+        && run.args.iter().any(|it| it == STDIN)
+    {
+        // A run reads all of it before it writes. If it ends early, its missing report says so.
+        let _ = stdin.write_all(read_text(Path::new(STDIN)).unwrap_or_default().as_bytes()).await;
+    }
     let mut output = String::new();
     if let Some(stdout) = child.stdout.take() {
         // Output that is not UTF-8 is treated as a missing report.
@@ -102,7 +112,7 @@ fn parse_outcome(run: &RunSpec, output: &str, status: ExitStatus) -> RunOutcome 
         seed: run.seed,
         failures: vec![format!("the process exited without a report ({status})")],
         replay_command: run.replay_command(),
-        metrics: None,
+        ..RunOutcome::default()
     })
 }
 
