@@ -12,3 +12,4 @@ mod whatif;
 mod whatif_apply;
 mod why;
 mod why_evidence;
+mod why_facts;

@@ -1,5 +1,6 @@
-//! Explains why a pod cannot resolve or reach a host. It explains no other pod, so it cannot recurse.
+//! Explains why a pod cannot resolve or reach a host. It follows no host that another pod calls, so it cannot recurse.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use kactor_json::Value;
@@ -7,11 +8,13 @@ use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
+use crate::code::{LOOKUP_FAILS, PEER_NOT_READY, POLICY_BLOCKS_TRAFFIC, WRONG_ADDRESS};
 use crate::finding::Finding;
 use crate::near_miss::closest;
 use crate::network_policy::advice::{add_rule_command, describe_rules};
 use crate::network_policy::{Direction, allows_port, container_ports, isolating, protocol_of};
 use crate::object::{join_truncated, kubectl_name, title};
+use crate::pod;
 use crate::service::names::{
     Referrer, endpoint_slices, explain_alias, explain_missing, ready_endpoints,
 };
@@ -47,9 +50,15 @@ async fn explain_dns_policy(cluster: &Cluster<'_>, pod: &Value) -> Option<Findin
     path.check_dns_policies(&[Direction::Egress]).await.err().filter(is_blocked)
 }
 
-/// A policy that is not enforced explains no failure.
+/// A policy that its node does not enforce explains no failure. The chain of such a finding leads from one to the other.
 fn is_blocked(finding: &Finding) -> bool {
-    finding.is_problem() && finding.chain.iter().all(|it| it.state != "is not enforced")
+    let has = |kind: &str| finding.chain.iter().any(|it| it.object.starts_with(kind));
+    finding.is_problem() && !(has("networkpolicy/") && has("node/"))
+}
+
+pub(crate) fn selects(service: &Value, pod: &Value) -> bool {
+    let selector = LabelSelector::from_map(&service["spec"]["selector"]);
+    !selector.is_everything() && selector.matches(meta::labels(pod))
 }
 
 /// Explains a pod whose `dnsConfig` replaces cluster DNS.
@@ -61,14 +70,11 @@ pub(crate) async fn explain_own_nameservers(cluster: &Cluster<'_>, pod: &Value) 
         cluster.get(ApiResourceType::SERVICES, DNS_NAMESPACE, DNS_SERVICE).await.found()?;
     let servers = json::texts(pod, "spec.dnsConfig.nameservers");
     servers.iter().all(|it| it != json::text(&service, "spec.clusterIP")).then(|| {
-        Finding::problem(
-            format!("{} has dnsPolicy: None, and asks {} instead of cluster DNS.", title(pod), join_truncated(&servers)),
-            "Set dnsPolicy: ClusterFirst in the pod's spec or template, unless those nameservers forward to cluster DNS.",
-        )
+        LOOKUP_FAILS.proved(format!("{} has dnsPolicy: None, and asks {} instead of cluster DNS.", title(pod), join_truncated(&servers))).with_fix("Set dnsPolicy: ClusterFirst in the pod's spec or template, unless those nameservers forward to cluster DNS.")
     })
 }
 
-/// Explains a host that, by its output, the pod cannot resolve or reach. Returns `None` if nothing is found.
+/// Explains what keeps the pod from resolving or reaching a host. Returns `None` if nothing is found.
 pub(crate) async fn explain_peer(
     cluster: &Cluster<'_>,
     pod: &Value,
@@ -119,15 +125,12 @@ pub(crate) async fn explain_wrong_suffix(
         _ => return None,
     };
     let service = cluster.get(ApiResourceType::SERVICES, namespace, name).await.found()?;
-    let finding = Finding::problem(
-        format!(
+    let finding = LOOKUP_FAILS.likely(format!(
             "{} cannot resolve {host}. Service {name} exists in the namespace {namespace}, so the end of that name is likely wrong.",
             title(pod)
-        ),
-        format!(
+        )).with_fix(format!(
             "Use {name}.{namespace}.svc, which works with any cluster domain. With the default domain, the full name is {name}.{namespace}.svc.cluster.local."
-        ),
-    );
+        ));
     Some(finding.with_link(&service, "exists"))
 }
 
@@ -139,30 +142,36 @@ async fn explain_localhost(cluster: &Cluster<'_>, pod: &Value, port: u16) -> Opt
         return None;
     }
     let listeners = cluster.listeners(pod).await;
-    if listeners.iter().flatten().any(|it| it.port == port) {
+    let open: BTreeSet<u16> = listeners.iter().flatten().map(|it| it.port).collect();
+    if open.contains(&port) {
         return None;
     }
     let services = cluster.list(ApiResourceType::SERVICES, meta::namespace(pod)).await?;
-    let (service, offered) = services.iter().find_map(|service| {
-        let selector = LabelSelector::from_map(&service["spec"]["selector"]);
-        let is_own = !selector.is_everything() && selector.matches(meta::labels(pod));
+    let offer = services.iter().filter(|it| !selects(it, pod)).find_map(|service| {
         let mut ports = json::list(service, "spec.ports").iter();
         Some((
-            service,
-            ports.find(|it| !is_own && (it["port"] == number || it["targetPort"] == number))?,
-        ))
-    })?;
-    Some(Finding::problem(
-        format!(
-            "That address is the pod itself. The server is likely behind {}, which has this port.",
-            title(service)
-        ),
-        format!(
-            "Configure the program to connect to {}:{} instead.",
             meta::name(service),
-            offered["port"]
+            ports.find(|it| it["port"] == number || it["targetPort"] == number)?,
+        ))
+    });
+    let (detail, fix) = match offer {
+        Some((name, offered)) => (
+            format!(". The server is likely behind Service {name}, which has this port"),
+            format!("Configure the program to connect to {name}:{} instead.", offered["port"]),
         ),
-    ))
+        // In an unready pod, the server may still be starting.
+        None if listeners.is_some() && pod::is_ready(pod) => (
+            format!(
+                ", where nothing listens on {port}; it listens on [{}]",
+                join_truncated(open.iter().map(u16::to_string))
+            ),
+            format!(
+                "Configure the server's own port, or its Service if it runs in another pod. Or start it on port {port}."
+            ),
+        ),
+        None => return None,
+    };
+    Some(WRONG_ADDRESS.likely(format!("That address is the pod itself{detail}.")).with_fix(fix))
 }
 
 async fn check_address(
@@ -215,10 +224,9 @@ async fn check_name(
             let namespace = if labels[1] == "svc" { own } else { labels[1] };
             let cause =
                 "The name of a Service has the form NAME.NAMESPACE.svc.cluster.local.".to_owned();
-            return Err(Finding::problem(
-                cause,
-                format!("Use {name}.{namespace}.svc.cluster.local."),
-            ));
+            return Err(LOOKUP_FAILS
+                .proved(cause)
+                .with_fix(format!("Use {name}.{namespace}.svc.cluster.local.")));
         }
         [member, name] if exists(cluster, ApiResourceType::SERVICES, own, name).await => {
             (Some(member), name, own)
@@ -247,10 +255,9 @@ async fn check_name(
         && closest(domain, ["cluster.local"].into_iter()).is_some()
     {
         let cause = format!("The domain {domain} is likely a misspelling of cluster.local.");
-        return Err(Finding::problem(
-            cause,
-            format!("Use {name}.{namespace}.svc, which works with any domain."),
-        ));
+        return Err(LOOKUP_FAILS
+            .likely(cause)
+            .with_fix(format!("Use {name}.{namespace}.svc, which works with any domain.")));
     }
     if let Some(member) = member {
         check_member(cluster, &service, member).await?;
@@ -278,7 +285,8 @@ async fn is_namespace(cluster: &Cluster<'_>, name: &str, suffix: &str) -> bool {
 }
 
 async fn explain_unknown_name(cluster: &Cluster<'_>, namespace: &str, name: &str) -> Finding {
-    let mut finding = explain_missing(cluster, namespace, name, Referrer::DnsName).await;
+    let missing = explain_missing(cluster, namespace, name, Referrer::DnsName).await;
+    let mut finding = Finding { code: LOOKUP_FAILS, ..missing };
     let services = cluster.list(ApiResourceType::SERVICES, namespace).await.unwrap_or_default();
     if namespace == DNS_NAMESPACE
         && name.contains("dns")
@@ -290,11 +298,8 @@ async fn explain_unknown_name(cluster: &Cluster<'_>, namespace: &str, name: &str
     }
     for resource in [ApiResourceType::PODS, ApiResourceType::new("apps/v1", "deployments")] {
         let Some(object) = cluster.get(resource, namespace, name).await.found() else { continue };
-        let labels = meta::labels(json::find(&object, "spec.template").unwrap_or(&object));
-        let selecting = services.iter().find(|it| {
-            let selector = LabelSelector::from_map(&it["spec"]["selector"]);
-            !selector.is_everything() && selector.matches(labels)
-        });
+        let template = json::find(&object, "spec.template").unwrap_or(&object);
+        let selecting = services.iter().find(|it| selects(it, template));
         finding.cause += &format!(" {} exists, but only Services have DNS names.", title(&object));
         let kind = meta::kind(&object).to_lowercase();
         return finding.with_fix(match selecting.map(meta::name) {
@@ -320,20 +325,19 @@ async fn check_member(cluster: &Cluster<'_>, service: &Value, member: &str) -> C
     if known.contains(&member) {
         return Ok(());
     }
-    let (cause, fix) = match cluster
-        .get(ApiResourceType::PODS, meta::namespace(service), member)
-        .await
-    {
+    let peer = cluster.get(ApiResourceType::PODS, meta::namespace(service), member).await;
+    let (code, cause, fix) = match peer {
         Lookup::Unreadable => return Ok(()),
-        Lookup::Missing if known.is_empty() => (
-            format!("No ready pod of {subject} has the hostname {member}."),
-            format!("Use the name {name}."),
-        ),
         Lookup::Missing => (
+            PEER_NOT_READY,
             format!("No ready pod of {subject} has the hostname {member}."),
-            format!("Use one that exists: {}.", join_truncated(known)),
+            match known.is_empty() {
+                true => format!("Use the name {name}."),
+                false => format!("Use one that exists: {}.", join_truncated(known)),
+            },
         ),
         Lookup::Found(pod) if pod["spec"]["subdomain"] != name => (
+            LOOKUP_FAILS,
             format!(
                 "Pod {member} has no DNS name under {subject}, because its subdomain is {:?}.",
                 json::text(&pod, "spec.subdomain")
@@ -344,13 +348,10 @@ async fn check_member(cluster: &Cluster<'_>, service: &Value, member: &str) -> C
                 if is_headless(service) { "" } else { " The Service should have clusterIP: None." }
             ),
         ),
-        Lookup::Found(pod)
-            if !LabelSelector::from_map(&service["spec"]["selector"])
-                .matches(meta::labels(&pod)) =>
-        {
-            return Ok(()); // The check of the Service explains its selector.
-        }
+        // The check of the Service explains its selector.
+        Lookup::Found(pod) if !selects(service, &pod) => return Ok(()),
         Lookup::Found(pod) => (
+            PEER_NOT_READY,
             format!("Pod {member} is not ready, so {subject} publishes no DNS name for it."),
             format!(
                 "Run `kactor why pod/{}`. If the pods must find each other to become ready, set \
@@ -359,7 +360,7 @@ async fn check_member(cluster: &Cluster<'_>, service: &Value, member: &str) -> C
             ),
         ),
     };
-    Err(Finding::problem(cause, fix).with_link(service, format!("has no record for {member}")))
+    Err(code.proved(cause).with_fix(fix).with_link(service, format!("has no record for {member}")))
 }
 
 async fn check_service(
@@ -371,7 +372,7 @@ async fn check_service(
     if service["spec"]["type"] == "ExternalName" {
         return explain_alias(cluster, service).await.map_or(Ok(()), Err);
     }
-    // The output does not tell the protocol, and not always the port.
+    // An address does not tell the protocol, and not always the port.
     let ports = json::list(service, "spec.ports");
     let offered = ports.iter().find(|it| port.is_none_or(|port| it["port"] == i64::from(port)));
     let number =
@@ -398,15 +399,21 @@ async fn check_service(
     if pods.as_ref().is_some_and(|it| !it.iter().any(is_active)) {
         return Err(explain_empty_selection(cluster, service, &selector).await);
     }
-    if let Some(index) = ports.iter().position(|it| it["port"] == number)
-        && let Some(pod) = pods.iter().flatten().find(|it| is_active(it))
-        && let Some(finding) = explain_named_protocol(cluster, service, index, pod).await
+    let server = pods.iter().flatten().find(|it| is_active(it));
+    if let Some((index, server)) = ports.iter().position(|it| it["port"] == number).zip(server)
+        && let Some(finding) = explain_named_protocol(cluster, service, index, server).await
     {
         return Err(finding);
     }
-    let fix = format!("Run `kactor why service/{}` to see why.", kubectl_name(service));
     let cause = format!("{} has no ready endpoint.", title(service));
-    Err(Finding::problem(cause, fix).with_link(service, "has no ready endpoint"))
+    if let Some(server) = server.filter(|_| !selects(service, pod))
+        && let Some(finding) = pod::explain_unstarted(cluster, server).await
+    {
+        let cause = format!("{cause} {}", finding.cause);
+        return Err(Finding { cause, ..finding }.with_link(service, "has no ready endpoint"));
+    }
+    let fix = format!("Run `kactor why service/{}` to see why.", kubectl_name(service));
+    Err(PEER_NOT_READY.proved(cause).with_fix(fix).with_link(service, "has no ready endpoint"))
 }
 
 /// The address of an outside name is unknown, so a policy is the cause only if it allows no such address.
@@ -428,16 +435,13 @@ async fn check_external(cluster: &Cluster<'_>, pod: &Value, port: Option<u16>) -
     let Some(policy) = isolating.first().filter(|_| !is_allowed) else { return Ok(()) };
     let number = port.unwrap_or(443);
     let rule = kactor_json::json!({ "ports": [{ "port": number }], "to": [{ "ipBlock": { "cidr": "0.0.0.0/0" } }] });
-    let finding = Finding::problem(
-        format!(
+    let finding = POLICY_BLOCKS_TRAFFIC.proved(format!(
             "{} isolates it, and no rule allows that traffic to leave the cluster. It allows {}.",
             title(policy),
             describe_rules(policy, Direction::Egress)
-        ),
-        format!(
+        )).with_fix(format!(
             "If this traffic is intended, allow port {number}, or the one in use, preferably with a narrower cidr: {}.",
             add_rule_command(policy, Direction::Egress, rule)
-        ),
-    );
+        ));
     Err(finding.with_link(policy, "has no matching egress rule"))
 }

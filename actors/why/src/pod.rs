@@ -3,44 +3,47 @@
 //! `Finding::with_link` adds an object and its state to the chain of objects that leads to the root cause.
 
 use std::cmp::Reverse;
-use std::time::Duration;
 
 use kactor_json::Value;
 use kactor_model::{json, meta};
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
+use crate::code::{
+    COMMAND_ENDS, EVICTED, POD_FAILED, POD_NOT_SCHEDULED, POD_STOPPING, READINESS_GATE, UNEXPLAINED,
+};
 use crate::evidence::describe_duration;
 use crate::finding::{Finding, HealthVerdict};
 use crate::object::{condition, kubectl_name, message, title};
-use crate::{conditions, node, volume_copies};
+use crate::{conditions, node};
 
+mod addresses;
+mod case;
+mod config;
+mod conflicts;
 mod constraints;
 mod containers;
-mod data;
-mod exact_errors;
 mod files;
 mod hooks;
 mod http_proxy;
 mod images;
-mod known_errors;
-mod mounts;
-mod origins;
 mod output;
 mod peers;
 mod placement;
 mod probes;
 mod ready;
+mod recurring;
 mod references;
 mod scheduling;
+mod setup;
+mod start;
 mod variables;
 mod view;
 
+pub(crate) use ready::explain_ready;
 pub use references::claim_names;
 
 /// How many of a workload's unready pods are examined.
 const PODS_EXAMINED_MAX: usize = 3;
-/// How long a step that reports no error may take before the wait is no longer taken for progress.
-const SILENT_WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// Whether the pod is ready and not terminating.
 pub fn is_ready(pod: &Value) -> bool {
@@ -109,6 +112,34 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     }
 }
 
+/// Explains a pod that has no node, configuration or image. It follows no host that the pod calls, so the diagnosis of
+/// another pod can use it without recursion.
+pub(crate) async fn explain_unstarted(cluster: &Cluster<'_>, pod: &Value) -> Option<Finding> {
+    let mut finding = None;
+    if json::text(pod, "spec.nodeName").is_empty() {
+        finding = Some(scheduling::explain(cluster, pod).await);
+    } else if containers::is_any_unstarted(pod) {
+        finding = references::explain_missing_configuration(cluster, pod).await;
+        for container in view::containers(pod) {
+            finding = finding.or(images::explain(cluster, &container).await);
+        }
+    }
+    Some(finding.filter(Finding::is_problem)?.with_link(pod, "Pending"))
+}
+
+/// Adds the best cause to the symptom of a running container.
+pub(crate) async fn find_cause(
+    cluster: &Cluster<'_>,
+    pod: &Value,
+    name: &str,
+    symptom: Finding,
+) -> Finding {
+    let containers = view::containers(pod);
+    let Some(container) = containers.iter().find(|it| it.name() == name) else { return symptom };
+    let case = case::Case::open(cluster, container, &container.status["state"]["running"]).await;
+    case.conclude(symptom, None).await
+}
+
 async fn explain_node_problem(cluster: &Cluster<'_>, pod: &Value, name: &str) -> Option<Finding> {
     match cluster.get(ApiResourceType::NODES, "", name).await {
         Lookup::Found(node) => {
@@ -116,11 +147,13 @@ async fn explain_node_problem(cluster: &Cluster<'_>, pod: &Value, name: &str) ->
             Some(node::explain_unavailable(&node)?.with_link(pod, state))
         }
         Lookup::Missing => Some(
-            Finding::problem(
-                format!("{} is assigned to the node {name}, which does not exist.", title(pod)),
-                "Correct or remove spec.nodeName, and recreate the pod.",
-            )
-            .with_link(pod, "has no node"),
+            POD_NOT_SCHEDULED
+                .proved(format!(
+                    "{} is assigned to the node {name}, which does not exist.",
+                    title(pod)
+                ))
+                .with_fix("Correct or remove spec.nodeName, and recreate the pod.")
+                .with_link(pod, "has no node"),
         ),
         Lookup::Unreadable => None,
     }
@@ -138,11 +171,8 @@ async fn explain_terminating(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     let has_hook =
         json::list(pod, "spec.containers").iter().any(|it| it["lifecycle"]["preStop"].is_object());
     let finding = match overdue {
-        Some(overdue) => Finding::problem(
-            format!("{subject} should have stopped {} ago, but the node {node} has not confirmed it.", describe_duration(overdue)),
-            format!("See `kactor why node/{node}`. If its containers are certainly gone, run {force}."),
-        ),
-        None => Finding::waiting(format!(
+        Some(overdue) => POD_STOPPING.proved(format!("{subject} should have stopped {} ago, but the node {node} has not confirmed it.", describe_duration(overdue))).with_fix(format!("See `kactor why node/{node}`. If its containers are certainly gone, run {force}.")),
+        None => POD_STOPPING.waiting(format!(
             "{subject} was deleted, and its containers have until {} (a grace period of {} s) to stop. {}.",
             json::text(pod, "metadata.deletionTimestamp"),
             meta::deletion_grace_period_seconds(pod).unwrap_or_default(),
@@ -160,35 +190,31 @@ async fn explain_failed(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     let (subject, status) = (title(pod), &pod["status"]);
     let node = json::text(pod, "spec.nodeName");
     match json::text(status, "reason") {
-        "Evicted" => Finding::problem(
-            format!("Node {node} evicted {subject}: {}.", message(status)),
-            match message(status) {
-                it if it.contains("EmptyDir") => "Raise the emptyDir's sizeLimit, or write less to it.".to_owned(),
-                it if it.contains("ephemeral") && it.contains("limit") => {
-                    "Raise resources.limits.ephemeral-storage, or write less to the container's files, logs and \
-                     emptyDirs. Large data belongs in a PersistentVolumeClaim."
-                        .to_owned()
-                }
-                _ => format!(
-                    "Set the pod's requests and limits to what it uses, or free resources; see `kactor why node/{node}`."
-                ),
-            },
-        ),
-        "DeadlineExceeded" => Finding::problem(
-            format!("{subject} was stopped because it ran longer than its activeDeadlineSeconds."),
-            "Raise spec.activeDeadlineSeconds.",
-        ),
+        "Evicted" => {
+            let (_, fix) =
+                recurring::describe_eviction(pod, &recurring::eviction_cause(message(status)));
+            EVICTED
+                .proved(format!("Node {node} evicted {subject}: {}.", message(status)))
+                .with_fix(fix)
+        }
+        "DeadlineExceeded" => POD_FAILED
+            .proved(format!(
+                "{subject} was stopped because it ran longer than its activeDeadlineSeconds."
+            ))
+            .with_fix("Raise spec.activeDeadlineSeconds."),
         "" => containers::explain_failure(cluster, pod).await.unwrap_or_else(|| {
             let disruption = condition(pod, "DisruptionTarget", "True").unwrap_or(status);
-            Finding::problem_without_fix(format!("{subject} has failed: {}.", message(disruption)))
+            POD_FAILED.proved(format!("{subject} has failed: {}.", message(disruption)))
         }),
-        reason => Finding::problem(
-            format!("Node {node} rejected or stopped {subject} ({reason}): {}.", message(status)),
-            format!(
+        reason => POD_FAILED
+            .proved(format!(
+                "Node {node} rejected or stopped {subject} ({reason}): {}.",
+                message(status)
+            ))
+            .with_fix(format!(
                 "Fix the reported problem, then run `kubectl delete pod {}` and create it again.",
                 kubectl_name(pod)
-            ),
-        ),
+            )),
     }
 }
 
@@ -202,7 +228,7 @@ async fn explain_unready(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     // Without a sandbox, as after a reboot, the containers' last exits do not say why they stay down.
     if !containers::is_any_unstarted(pod)
         && condition(pod, "PodReadyToStartContainers", "False").is_some()
-        && let finding = explain_setup(cluster, pod).await
+        && let finding = setup::explain(cluster, pod).await
         && finding.is_problem()
     {
         return finding;
@@ -214,7 +240,7 @@ async fn explain_unready(cluster: &Cluster<'_>, pod: &Value) -> Finding {
         return finding;
     }
     if containers::is_any_unstarted(pod) {
-        return explain_setup(cluster, pod).await;
+        return setup::explain(cluster, pod).await;
     }
     if let Some(finding) = explain_finished_container(pod) {
         return finding;
@@ -222,12 +248,9 @@ async fn explain_unready(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     let gates = json::list(pod, "spec.readinessGates").iter();
     let mut gates = gates.map(|it| json::text(it, "conditionType"));
     match gates.find(|it| condition(pod, it, "True").is_none()) {
-        Some(gate) => Finding::problem(
-            format!("{subject} is not ready because its readiness gate {gate} is not True."),
-            "Check the controller that sets this condition. If none is installed, remove the gate from readinessGates.",
-        ),
+        Some(gate) => READINESS_GATE.proved(format!("{subject} is not ready because its readiness gate {gate} is not True.")).with_fix("Check the controller that sets this condition. If none is installed, remove the gate from readinessGates."),
         None => {
-            Finding::unknown(format!("{subject} is not ready, and its status gives no reason."))
+            UNEXPLAINED.unknown(format!("{subject} is not ready, and its status gives no reason."))
         }
     }
 }
@@ -239,93 +262,10 @@ fn explain_finished_container(pod: &Value) -> Option<Finding> {
         statuses.iter().find(|it| it["state"][state].is_object()).map(|it| json::text(it, "name"))
     };
     let (finished, running) = (name("terminated")?, name("running")?);
-    Some(Finding::problem(
-        format!(
+    Some(COMMAND_ENDS.proved(format!(
             "Container {finished} of {} has finished, but {running} keeps running, so the pod does not complete.",
             title(pod)
-        ),
-        format!(
+        )).with_fix(format!(
             "If {running} is a sidecar, move it to initContainers with restartPolicy: Always, or make it exit."
-        ),
-    ))
-}
-
-/// Adds which container waits and for how long.
-fn describe_start(cluster: &Cluster<'_>, pod: &Value, cause: String) -> Finding {
-    let scheduled = condition(pod, "PodScheduled", "True");
-    let age = scheduled.and_then(|it| cluster.age(json::time(it, "lastTransitionTime")?));
-    let Some(age) = age else { return Finding::waiting(cause) };
-    let containers = view::containers(pod);
-    let waiting = containers.iter().find(|it| it.status["state"]["waiting"].is_object());
-    let name = waiting.map_or("It".to_owned(), |it| format!("Container {}", it.name()));
-    let cause = format!(
-        "{cause} {name} has not started {} after the pod got its node.",
-        describe_duration(age)
-    );
-    match age > SILENT_WAIT_MAX {
-        true => {
-            Finding::unknown(format!("{cause} That is too long, and no Event reports an error."))
-        }
-        false => Finding::waiting(cause),
-    }
-}
-
-/// Explains a pod whose volumes or sandbox may not be set up yet.
-async fn explain_setup(cluster: &Cluster<'_>, pod: &Value) -> Finding {
-    let subject = title(pod);
-    if let Some(finding) = references::explain_claim_problem(cluster, pod).await {
-        return finding;
-    }
-    let reasons = [
-        "FailedMount",
-        "FailedAttachVolume",
-        "FailedCreatePodSandBox",
-        "FailedPrepareDynamicResources",
-        "Pulling",
-    ];
-    let event = cluster.last_event(pod, &reasons).await;
-    if event.as_ref().is_none_or(|it| it["reason"] == "Pulling")
-        && let Some(finding) = hooks::explain_wait(cluster, pod).await
-    {
-        return finding;
-    }
-    let Some(event) = event else {
-        let node = json::text(pod, "spec.nodeName");
-        return describe_start(cluster, pod, format!("{subject} is starting on the node {node}."));
-    };
-    let (volume, volume_fix) = mounts::describe_failure(pod, message(&event)).unwrap_or_default();
-    let fix = match json::text(&event, "reason") {
-        "FailedMount" if message(&event).contains("credential bundle is not issued yet") => {
-            "Check that a controller for that signer is running; kactor does not sign pod certificates. \
-             `kubectl get podcertificaterequests` shows the pod's request."
-        }
-        "FailedMount" if message(&event).contains(" : PodCertificateRequest ") => {
-            "The signer's answer is final. Correct the podCertificate source or the signer, and recreate the pod."
-        }
-        "FailedMount" if message(&event).contains("ClusterTrustBundle") => {
-            "Create the ClusterTrustBundle, correct the name or selector, or mark the source as optional."
-        }
-        "Pulling" => {
-            return describe_start(
-                cluster,
-                pod,
-                format!("{subject} is starting: {}.", message(&event)),
-            );
-        }
-        _ if view::is_disk_full(message(&event)) => view::FREE_DISK_SPACE,
-        "FailedMount" if volume.is_empty() && message(&event).contains("hostPath") => {
-            "Create that path on the pod's node, or correct hostPath.path or hostPath.type. DirectoryOrCreate and \
-             FileOrCreate create a missing path."
-        }
-        "FailedCreatePodSandBox" if view::mentions(message(&event), &["memory"]) => {
-            "Check the pod's memory limits: the unit for megabytes is Mi, not m."
-        }
-        "FailedCreatePodSandBox" => "Fix the reported problem; `kactor doctor` checks the host.",
-        "FailedPrepareDynamicResources" => "Check the device driver on the pod's node.",
-        _ if !volume.is_empty() => &volume_fix,
-        _ => "Correct the volume named in the error, or check its CSI driver on the pod's node.",
-    };
-    let is_full = view::is_disk_full(message(&event));
-    let fix = volume_copies::mount_fix(message(&event)).filter(|_| !is_full).unwrap_or(fix);
-    Finding::problem(format!("{subject} cannot start: {}.{volume}", message(&event)), fix)
+        )))
 }

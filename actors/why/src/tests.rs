@@ -114,6 +114,7 @@ impl ApiReader for FakeApi {
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             objects.retain(|it| match &*name {
                 "labelSelector" => LabelSelector::parse(&value).unwrap().matches(meta::labels(it)),
+                "fieldSelector" if value == "reason=Evicted" => it["reason"] == "Evicted",
                 "fieldSelector" => {
                     value.ends_with(&format!("name={}", json::text(it, "involvedObject.name")))
                 }
@@ -122,15 +123,6 @@ impl ApiReader for FakeApi {
         }
         Ok(Some(json!({ "kind": "List", "items": objects })))
     }
-}
-
-/// Returns the lines of `exact_errors.txt`, each after the expected part of its fix.
-pub(crate) fn exact_error_rows() -> impl Iterator<Item = (Option<&'static str>, &'static str)> {
-    let rows = include_str!("tests/exact_errors.txt").lines();
-    rows.filter(|it| !it.is_empty() && !it.starts_with('#')).map(|row| {
-        let (fix, line) = row.split_once(" | ").unwrap();
-        (Some(fix).filter(|it| *it != "-"), line)
-    })
 }
 
 #[test]

@@ -1,15 +1,18 @@
 //! `kactor why` on ordinary failures, with real controllers and containers. `why.yaml` has the cases, as comments of
 //! the form `# why ARGUMENTS | TEXT IN THE FIRST LINE | OTHER EXPECTED TEXT`.
 
+use std::time::Duration;
+
 use kactor_tests::harness::kubectl::{Kubectl, newest_kubectl};
 use kactor_tests::harness::port::ReservedPort;
+use kactor_tests::harness::wait::{WAIT_TIMEOUT, wait_up_to};
 use kactor_tests::harness::{TestCluster, wait_until};
 use serde_json::Value;
 
 use crate::containers::container_cluster_with;
 
 const CASES: &str = include_str!("why.yaml");
-const BUSYBOX: &str = r#"name: main, image: "busybox:latest", imagePullPolicy: Never"#;
+pub(super) const BUSYBOX: &str = r#"name: main, image: "busybox:latest", imagePullPolicy: Never"#;
 const WIDGET: &str = "{apiVersion: example.com/v1, kind: Widget, metadata: {name: broken}, \
     status: {conditions: [{type: Ready, status: 'False', reason: NoPaint, message: out of paint}]}}";
 const WEBHOOK_TARGET: &str =
@@ -25,9 +28,21 @@ fn names_the_cause_of_ordinary_failures() {
     let kubectl = kubectl.with_namespace("default");
     create_failures(&kubectl);
 
-    let mut cases: Vec<&str> = CASES.lines().filter_map(|it| it.strip_prefix("# why ")).collect();
-    assert!(cases.len() >= 30, "only {} cases were found", cases.len());
-    wait_until("every case has its answer", || {
+    wait_for_answers(&cluster, CASES, 30, WAIT_TIMEOUT);
+    check_history_and_json(&cluster);
+    check_traffic_verdicts_against_connections(&cluster, &kubectl);
+}
+
+/// Waits until each `# why` line of the text has had its answer.
+pub(super) fn wait_for_answers(
+    cluster: &TestCluster,
+    text: &str,
+    count_min: usize,
+    limit: Duration,
+) {
+    let mut cases: Vec<&str> = text.lines().filter_map(|it| it.strip_prefix("# why ")).collect();
+    assert!(cases.len() >= count_min, "only {} cases were found", cases.len());
+    wait_up_to(limit, "every case has its answer", || {
         let mut wrong = String::new();
         cases.retain(|case| {
             let parts: Vec<&str> = case.split(" | ").collect();
@@ -42,8 +57,6 @@ fn names_the_cause_of_ordinary_failures() {
         });
         if cases.is_empty() { Ok(()) } else { Err(wrong) }
     });
-    check_history_and_json(&cluster);
-    check_traffic_verdicts_against_connections(&cluster, &kubectl);
 }
 
 fn create_failures(kubectl: &Kubectl) {

@@ -8,6 +8,7 @@ use kactor_model::json;
 use super::output::quote;
 use super::view::{ContainerView, containers, mentions};
 use crate::cluster::Cluster;
+use crate::code::HOOK_FAILS;
 use crate::evidence::describe_duration;
 use crate::finding::Finding;
 use crate::object::{condition, message};
@@ -41,7 +42,7 @@ pub(super) fn explain_failure(container: &ContainerView<'_>, events: &[Value]) -
         describe(hook),
         message(event)
     );
-    Some(Finding::problem(cause, fix))
+    Some(HOOK_FAILS.proved(cause).with_fix(fix))
 }
 
 /// A container is reported as being created until its hook returns, and no status tells the two apart.
@@ -69,7 +70,7 @@ pub(super) async fn explain_wait(cluster: &Cluster<'_>, pod: &Value) -> Option<F
                background (`sh -c 'COMMAND >/dev/null 2>&1 &'`) or in a sidecar.";
     let is_lasting = mentions(&hook, &["sleep", "while ", "until ", "tail -f"]);
     Some(match is_lasting {
-        true => Finding::problem(cause, fix),
-        false => Finding::unknown(cause).with_fix(fix),
+        true => HOOK_FAILS.likely(cause).with_fix(fix),
+        false => HOOK_FAILS.unknown(cause).with_fix(fix),
     })
 }

@@ -2,14 +2,32 @@
 
 use kactor_model::{json, meta};
 
-use super::view::{ContainerView, FREE_DISK_SPACE, is_disk_full, mentions};
+use super::setup::explain_disk;
+use super::view::{ContainerView, mentions};
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
+use crate::code::IMAGE_UNAVAILABLE;
 use crate::finding::Finding;
 use crate::near_miss::closest;
 use crate::object::{join_truncated, message, shell_word};
 
 const PULL_SECRET_TYPES: [&str; 2] = ["kubernetes.io/dockerconfigjson", "kubernetes.io/dockercfg"];
 const PULL_SECRETS_MAX: usize = 8;
+
+/// Returns `None` unless the container waits for its image.
+pub(super) async fn explain(
+    cluster: &Cluster<'_>,
+    container: &ContainerView<'_>,
+) -> Option<Finding> {
+    let waiting = &container.status["state"]["waiting"];
+    Some(match json::text(waiting, "reason") {
+        "ErrImagePull" | "ImagePullBackOff" => explain_pull(cluster, container).await,
+        "ErrImageNeverPull" => explain_absent(cluster, container).await,
+        "InvalidImageName" => IMAGE_UNAVAILABLE
+            .proved(format!("{} has an invalid image name: {}.", container.title(), message(waiting)))
+            .with_fix("Correct the image name: lower case, without a scheme, spaces or unexpanded variables."),
+        _ => return None,
+    })
+}
 
 fn short_name(image: &str) -> &str {
     let image = image.strip_prefix("docker.io/").unwrap_or(image);
@@ -54,28 +72,22 @@ async fn suggest_local_image(
     Some(format!("The node has the image {similar}; if that was meant, correct the name or tag."))
 }
 
-pub(super) async fn explain_absent(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-) -> Finding {
+async fn explain_absent(cluster: &Cluster<'_>, container: &ContainerView<'_>) -> Finding {
     let local = suggest_local_image(cluster, container)
         .await
         .map(|it| format!("{it} "))
         .unwrap_or_default();
-    Finding::problem(
-        format!(
+    IMAGE_UNAVAILABLE.proved(format!(
             "{} has imagePullPolicy: Never, and its image {} is not on the node {}.",
             container.title(),
             json::text(container.spec, "image"),
             json::text(container.pod, "spec.nodeName")
-        ),
-        format!(
+        )).with_fix(format!(
             "{local}To get this image, run `kactor image import` on that host, or change imagePullPolicy."
-        ),
-    )
+        ))
 }
 
-pub(super) async fn explain_pull(cluster: &Cluster<'_>, container: &ContainerView<'_>) -> Finding {
+async fn explain_pull(cluster: &Cluster<'_>, container: &ContainerView<'_>) -> Finding {
     let image = json::text(container.spec, "image");
     // While the node backs off, only the Event may still have the registry's error.
     let events = cluster.events(container.pod).await;
@@ -85,7 +97,10 @@ pub(super) async fn explain_pull(cluster: &Cluster<'_>, container: &ContainerVie
         .find(|it| it.starts_with("Failed to pull image") && it.contains(&format!("\"{image}\"")));
     let error = failure.unwrap_or_else(|| message(&container.status["state"]["waiting"]));
     let symptom = format!("{} cannot pull its image {image}", container.title());
-    let reason = error.replace(image, "");
+    let (reason, cause) = (error.replace(image, ""), format!("{symptom}: {error}."));
+    if let Some(finding) = explain_disk(container.pod, error, &cause) {
+        return finding;
+    }
     let is_denied = mentions(
         &reason,
         &["unauthorized", "not authorized", "denied", "forbidden", "no basic auth"],
@@ -94,9 +109,7 @@ pub(super) async fn explain_pull(cluster: &Cluster<'_>, container: &ContainerVie
         mentions(&reason, &["not found", "manifest unknown"]),
         suggest_local_image(cluster, container).await,
     );
-    let mut fix = if is_disk_full(error) {
-        FREE_DISK_SPACE.to_owned()
-    } else if is_denied {
+    let mut fix = if is_denied {
         match check_pull_secrets(cluster, container, &symptom).await {
             Ok(fix) => fix,
             Err(finding) => return finding.with_evidence(error),
@@ -115,10 +128,10 @@ pub(super) async fn explain_pull(cluster: &Cluster<'_>, container: &ContainerVie
     } else {
         "Check the image name and that the node can reach the registry, or use `kactor image import`.".to_owned()
     };
-    if let Some(local) = local.filter(|_| !is_disk_full(error)) {
+    if let Some(local) = local {
         fix = format!("{local} Otherwise: {fix}");
     }
-    Finding::problem(format!("{symptom}: {error}."), fix)
+    IMAGE_UNAVAILABLE.proved(cause).with_fix(fix)
 }
 
 /// Returns the fix for a denied pull, or the finding if a pull secret is the cause.
@@ -166,10 +179,9 @@ async fn check_pull_secrets(
             ),
             _ => continue,
         };
-        return Err(Finding::problem(
-            format!("{symptom} because its pull secret {name} {problem}."),
-            fix,
-        ));
+        return Err(IMAGE_UNAVAILABLE
+            .proved(format!("{symptom} because its pull secret {name} {problem}."))
+            .with_fix(fix));
     }
     Ok(match (names.is_empty(), usable.is_empty()) {
         (false, _) => format!(

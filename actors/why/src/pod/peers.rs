@@ -1,247 +1,221 @@
-//! Finds the host that a container fails to reach, from its output and its spec, and has that host examined.
+//! Suspects among the hosts that a container calls: those that its node saw fail, and those that its spec names.
 
+use std::cmp::Reverse;
 use std::net::IpAddr;
 
-use kactor_model::labels::LabelSelector;
+use kactor_facts::{ConnectionFailure, FailedConnection, FailedLookup, LookupFailure};
+use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_protocol::Timestamp;
 
-use super::view::{ContainerView, mentions, words};
-use crate::cluster::{ApiResourceType, Cluster};
+use super::addresses::{self, Address};
+use super::case::{Case, Suspect};
+use super::is_ready;
+use crate::cluster::ApiResourceType;
+use crate::code::{CONNECTIONS_FAILED, LOOKUP_FAILS, PEER_NOT_READY, PEERS_WAIT};
 use crate::dns;
+use crate::evidence::describe_duration;
 use crate::finding::Finding;
-use crate::object::{condition, kubectl_name};
+use crate::object::kubectl_name;
 
-const LOOKUP_ERRORS: [&str; 23] = [
-    "server can't find",
-    "bad address",
-    "no such host",
-    "resolve host",
-    "resolve address",
-    "resolve '",
-    "resolve \"",
-    "be resolved",
-    "cannot resolve",
-    "can't resolve",
-    "unable to resolve",
-    "failed to resolve",
-    "nxdomain",
-    "host not found",
-    "translate host",
-    "name or service not",
-    "name resolution",
-    "enotfound",
-    "eai_again",
-    "unknownhost",
-    "unknown host",
-    "gaierror",
-    "no servers could be",
-];
-const CONNECTION_ERRORS: [&str; 11] = [
-    "refused",
-    "timed out",
-    "i/o timeout",
-    "no route to host",
-    "unreachable",
-    "no response",
-    "can't connect",
-    "cannot connect",
-    "could not connect",
-    "failed to connect",
-    "waiting for",
-];
-/// The words that precede a host in an error message.
-const HOST_MARKERS: [&str; 11] = [
-    "address",
-    "resolver",
-    "lookup",
-    "resolve",
-    "find",
-    "upstream",
-    "name",
-    "host",
-    "ENOTFOUND",
-    "EAI_AGAIN",
-    "at",
-];
-const ADDRESSES_MAX: usize = 3;
+/// The most addresses of the spec that are checked.
+const ADDRESSES_MAX: usize = 6;
+/// The most failed lookups, and the most failed connections, that are checked.
+const FAILURES_MAX: usize = 3;
+const DNS_PORT: u16 = 53;
 
-#[derive(Clone, PartialEq)]
-struct Address {
-    host: String,
-    port: Option<u16>,
+/// A failure that the node saw. It is proved if the container needs that host and the objects still show the fault.
+pub(super) struct Observed {
+    pub suspect: Suspect,
+    pub count: u64,
+    pub last_seen: Timestamp,
 }
 
-pub(super) fn is_network_error(line: &str) -> bool {
-    mentions(line, &LOOKUP_ERRORS) || mentions(line, &CONNECTION_ERRORS)
+async fn services(case: &Case<'_>) -> Vec<Value> {
+    let namespace = meta::namespace(case.container.pod);
+    case.cluster.list(ApiResourceType::SERVICES, namespace).await.unwrap_or_default()
 }
 
-pub(super) fn is_connection_error(line: &str) -> bool {
-    mentions(line, &CONNECTION_ERRORS)
-}
-
-/// Whether the message sets the word off as a name, so that it is not a word of its sentence.
-fn is_set_off(line: &str, word: &str) -> bool {
-    const AROUND: [(&str, &str); 11] = [
-        ("\"", "\""),
-        ("'", "'"),
-        ("‘", "’"),
-        ("ENOTFOUND ", ""),
-        ("EAI_AGAIN ", ""),
-        ("host: ", ""),
-        ("lookup ", " on "),
-        ("lookup ", ": "),
-        ("find ", ": "),
-        ("to ", " port "),
-        ("host ", " port "),
-    ];
-    word.contains(['.', ':'])
-        || AROUND.iter().any(|it| line.contains(&format!("{}{word}{}", it.0, it.1)))
-}
-
-/// Parses a URL, `host:port` or a host. Credentials are dropped.
-fn parse(word: &str) -> Option<Address> {
-    let (scheme, rest) = word.split_once("://").unwrap_or(("", word));
-    let authority = rest.rsplit('@').next()?.split(['/', '?']).next()?;
-    let (host, port) = match authority.split_once(':') {
-        Some((host, port)) => (host, Some(port.parse().ok()?)),
-        None => (
-            authority,
-            [("http", 80), ("https", 443)].iter().find(|it| it.0 == scheme).map(|it| it.1),
-        ),
+/// Checks the addresses of the spec, and those in the output that lead to a Service or to the pod itself.
+pub(super) async fn suspects(case: &Case<'_>) -> Vec<Suspect> {
+    let (pod, mut addresses) = (case.container.pod, addresses::configured(case));
+    let printed: Vec<Address> =
+        case.output.words().into_iter().filter_map(Address::recognize).collect();
+    let services =
+        if addresses.is_empty() && printed.is_empty() { Vec::new() } else { services(case).await };
+    let is_near = |address: &Address| {
+        let is_service = |it: &Value| {
+            meta::name(it) == address.first_label()
+                || it["spec"]["clusterIP"] == address.host.as_str()
+        };
+        address.is_loopback() || services.iter().any(is_service)
     };
-    let is_name = host.starts_with(|it: char| it.is_ascii_alphabetic())
-        && host.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it));
-    let is_ip = host.parse::<IpAddr>().is_ok_and(|it| !it.is_unspecified());
-    (is_name || is_ip).then(|| Address { host: host.to_owned(), port })
-}
-
-/// Returns the addresses that the command line and the variables name.
-async fn configured_addresses(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-) -> Vec<Address> {
-    let variables = container.variables(cluster).await;
-    let mut addresses = Vec::new();
-    for (name, value) in &variables {
-        let prefix = name.strip_suffix("HOST").or(name.strip_suffix("HOSTNAME"));
-        if let Some(mut address) = parse(value).filter(|it| prefix.is_some() || it.port.is_some()) {
-            let port = prefix
-                .and_then(|prefix| variables.iter().find(|it| it.0 == format!("{prefix}PORT")));
-            address.port = address.port.or(port.and_then(|it| it.1.parse().ok()));
+    // The port of a URL in a file may be a default that does not apply, as for an upstream of nginx.
+    addresses.retain(|it| {
+        it.is_explicit
+            || case.output.names(&it.host)
+            || !it.is_secret && it.port != Some(80) && is_near(it)
+    });
+    for address in printed {
+        if is_near(&address) && addresses.iter().all(|it| it.host != address.host) {
             addresses.push(address);
         }
     }
-    let command = container.command_line().join(" ");
-    let words = words(&command);
-    for (index, word) in words.iter().enumerate() {
-        if word.contains("://") {
-            addresses.extend(parse(word));
-        } else if ["nslookup", "nc", "ping", "pg_isready", "redis-cli", "wget", "curl"]
-            .contains(word)
-        {
-            let mut rest = words[index + 1..].iter().take(8);
-            // The `a` is the value of `-type=a`.
-            let mut host = rest
-                .by_ref()
-                .filter(|it| !it.starts_with('-') && it.parse::<u16>().is_err() && **it != "a");
-            if let Some(mut address) = host.next().and_then(|it| parse(it)) {
-                address.port =
-                    address.port.or(rest.find(|it| **it != "-p").and_then(|it| it.parse().ok()));
-                addresses.push(address);
-            }
+    addresses.sort_by_key(|it| !case.output.names(&it.host));
+    let mut suspects = Vec::new();
+    for address in addresses.iter().take(ADDRESSES_MAX) {
+        let suspect = examine(case, &services, &address.host, address.port, false).await;
+        suspects
+            .extend(suspect.or(short_name(case, address).await).map(|it| it.about(&address.host)));
+    }
+    if suspects.is_empty() {
+        let blocked = dns::explain_blocked_lookup(case.cluster, pod).await;
+        suspects.extend(blocked.map(|it| Suspect::from(it).guess_unless(false)));
+    }
+    suspects
+}
+
+/// Explains the lookups and connections that failed since the run began.
+pub(super) async fn observed(case: &Case<'_>) -> Vec<Observed> {
+    let start = json::time(case.run, "startedAt");
+    let mut lookups = case.facts.failed_lookups.clone().unwrap_or_default();
+    let mut connections = case.facts.failed_connections.clone().unwrap_or_default();
+    // Clients probe for names with an underscore, and do without them.
+    lookups.retain(|it| Some(it.last_seen) >= start && !it.name.starts_with('_'));
+    connections
+        .retain(|it| Some(it.last_seen) >= start && it.failure != ConnectionFailure::IngressDenied);
+    if lookups.is_empty() && connections.is_empty() {
+        return Vec::new();
+    }
+    let (configured, services) = (addresses::configured(case), services(case).await);
+    lookups.sort_by_key(|it| Reverse((find_name(&configured, &it.name).is_some(), it.last_seen)));
+    connections.sort_by_key(|it| Reverse((is_needed(&configured, it), it.last_seen)));
+    let mut all = Vec::new();
+    for it in connections.iter().take(FAILURES_MAX) {
+        let suspect = connection(case, &services, it, is_needed(&configured, it)).await;
+        all.push(Observed { suspect, count: it.count, last_seen: it.last_seen });
+    }
+    for it in lookups.iter().take(FAILURES_MAX) {
+        let suspect = lookup(case, &services, it, find_name(&configured, &it.name)).await;
+        all.push(Observed { suspect, count: it.count, last_seen: it.last_seen });
+    }
+    for it in &mut all {
+        let age = case.cluster.age(it.last_seen).map(describe_duration);
+        let last = age.map(|it| format!(", the last one {it} ago")).unwrap_or_default();
+        it.suspect.finding.cause += &format!(" Failures that its node saw: {}{last}.", it.count);
+    }
+    all
+}
+
+/// The node drops what looks like a search domain from a name.
+fn find_name<'a>(configured: &'a [Address], name: &str) -> Option<&'a Address> {
+    configured.iter().find(|it| it.host == name || it.host.starts_with(&format!("{name}.")))
+}
+
+/// A policy may be meant to stop a program's calls to the internet, such as a check for updates.
+fn is_needed(configured: &[Address], it: &FailedConnection) -> bool {
+    let is_private = match it.peer {
+        IpAddr::V4(address) => address.is_private(),
+        IpAddr::V6(address) => address.is_unique_local(),
+    };
+    it.failure != ConnectionFailure::EgressDenied
+        || is_private
+        || configured.iter().any(|known| known.is_explicit && known.port == Some(it.port))
+}
+
+async fn connection(
+    case: &Case<'_>,
+    services: &[Value],
+    it: &FailedConnection,
+    is_needed: bool,
+) -> Suspect {
+    let (peer, port) = (it.peer.to_string(), it.port);
+    let service = services.iter().find(|it| it["spec"]["clusterIP"] == peer.as_str());
+    let host = service.map_or(peer.as_str(), meta::name);
+    let blocked = match port == DNS_PORT {
+        true => {
+            dns::explain_blocked_lookup(case.cluster, case.container.pod).await.map(Suspect::from)
         }
-    }
-    addresses.dedup();
-    addresses
-}
-
-/// Returns the address that an error message names.
-fn named_address(line: &str, configured: &[Address]) -> Option<Address> {
-    let words = words(line);
-    let port = words.windows(2).find(|it| it[0] == "port").and_then(|it| it[1].parse().ok());
-    let is_filler = |it: &str| {
-        let is_configured = configured.iter().any(|known| known.host == it);
-        !is_configured
-            && (!is_set_off(line, it)
-                || ["Name", "Temporary", "No", "failed", "error"].contains(&it))
+        false => examine(case, services, host, Some(port), true).await,
     };
-    let marked = words.windows(2).filter(|it| HOST_MARKERS.contains(&it[0]) && !is_filler(it[1]));
-    let before_port = words
-        .windows(2)
-        .filter(|it| it[1] == "port" && !is_filler(it[0]))
-        .find_map(|it| parse(it[0]));
-    // `file.py:12` is a place in the source code.
-    let is_source = |it: &Address| {
-        let ends =
-            ["py", "js", "ts", "go", "java", "rs", "rb", "php", "c", "cc", "cpp", "conf", "yaml"];
-        it.host.rsplit_once('.').is_some_and(|it| ends.contains(&it.1))
-            || ["errno", "error", "code", "line", "pid", "port", "status", "attempt"]
-                .contains(&it.host.to_lowercase().as_str())
+    let obstacle = match it.failure {
+        ConnectionFailure::NoEndpoints => "found no ready endpoint",
+        _ => "were dropped by a NetworkPolicy",
     };
-    let marked = marked.filter_map(|it| parse(it[1])).find(|it| !is_source(it));
-    let with_port =
-        words.iter().filter_map(|it| parse(it)).find(|it| it.port.is_some() && !is_source(it));
-    let address =
-        if mentions(line, &LOOKUP_ERRORS) { marked.or(with_port) } else { with_port.or(marked) };
-    let address = address.or(before_port)?;
-    Some(Address { port: address.port.or(port), ..address })
-}
-
-/// Recognizes a short name of an existing Service, for which the nslookup of BusyBox fails.
-async fn explain_nslookup(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-    host: &str,
-    line: &str,
-) -> Option<Finding> {
-    let pod = container.pod;
-    if !line.contains("server can't find")
-        || !mentions(container.image_name(), &["busybox", "alpine"])
-        || json::is_true(pod, "spec.hostNetwork")
-        || matches!(json::text(pod, "spec.dnsPolicy"), "None" | "Default")
-    {
-        return None;
-    }
-    let (name, namespace) = match host.split('.').collect::<Vec<_>>()[..] {
-        [name] => (name, meta::namespace(pod)),
-        [name, namespace] | [name, namespace, "svc"] => (name, namespace),
-        _ => return None,
-    };
-    cluster.get(ApiResourceType::SERVICES, namespace, name).await.found()?;
-    Some(Finding::problem(
-        format!(
-            "Service {name} exists, but nslookup fails for the short name {host}: the nslookup of BusyBox does not \
-             use the search domains as other programs do."
+    let suspect = match blocked {
+        Some(suspect) if is_needed => suspect.proved(),
+        Some(suspect) => suspect,
+        None => Suspect::new(
+            CONNECTIONS_FAILED,
+            format!(
+                "its connections to {host}:{port} {obstacle}, although the objects that were read show no fault now"
+            ),
+            "If that has been corrected, wait for its next attempt, or restart the pod.",
         ),
-        format!("Look up the full name, {name}.{namespace}.svc.cluster.local."),
-    ))
+    };
+    suspect.about(host)
 }
 
-/// Returns the fix for an unready pod that waits for a Service of which it is itself a member.
-async fn fix_deadlock(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
+async fn lookup(
+    case: &Case<'_>,
+    services: &[Value],
+    it: &FailedLookup,
+    known: Option<&Address>,
+) -> Suspect {
+    let (name, port) = (it.name.as_str(), known.and_then(|it| it.port));
+    let host = known.filter(|it| !it.is_secret).map_or(name, |it| it.host.as_str());
+    let suffix = dns::explain_wrong_suffix(case.cluster, case.container.pod, host).await;
+    let (fault, result, fix) = match it.failure {
+        LookupFailure::NotFound => (
+            examine(case, services, host, port, true).await,
+            "found no address",
+            "Correct the name, or create its DNS record.",
+        ),
+        LookupFailure::UpstreamFailed => (
+            None,
+            "got no answer from the node's nameservers",
+            "Check the name, and the nameservers in /etc/resolv.conf on the pod's node.",
+        ),
+    };
+    let suspect = match suffix.map(Suspect::from).or(fault) {
+        Some(suspect) if known.is_some() => suspect.proved(),
+        Some(suspect) => suspect,
+        None => Suspect::new(LOOKUP_FAILS, format!("its lookups of {host} {result}"), fix),
+    };
+    suspect.about(name)
+}
+
+/// `is_seen` says that the node saw a call to the host fail.
+async fn examine(
+    case: &Case<'_>,
+    services: &[Value],
     host: &str,
-    finding: &Finding,
-) -> Option<String> {
-    let (pod, namespace) = (container.pod, meta::namespace(container.pod));
-    let is_unpublished =
-        |state: &str| state == "has no ready endpoint" || state.starts_with("has no record");
-    if condition(pod, "Ready", "True").is_some()
-        || !finding.chain.iter().any(|it| is_unpublished(&it.state))
-    {
+    port: Option<u16>,
+    is_seen: bool,
+) -> Option<Suspect> {
+    let pod = case.container.pod;
+    let finding = dns::explain_peer(case.cluster, pod, host, port).await?;
+    let labels: Vec<&str> = host.split('.').take(2).collect();
+    let own = services.iter().find(|it| labels.contains(&meta::name(it)) && dns::selects(it, pod));
+    let Some(service) = own.filter(|_| finding.code == PEER_NOT_READY && !is_ready(pod)) else {
+        return Some(finding.into());
+    };
+    // A pod often names its own Service, which lacks the pod only as a result of the failure.
+    let member = Some(labels[0]).filter(|it| *it != meta::name(service));
+    if member.is_none() && !is_seen && !case.container.runs_to_completion() {
         return None;
     }
-    let labels: Vec<&str> = host.split('.').take(2).collect();
-    let services = cluster.list(ApiResourceType::SERVICES, namespace).await?;
-    let service = services.iter().find(|it| {
-        let selector = LabelSelector::from_map(&it["spec"]["selector"]);
-        labels.contains(&meta::name(it))
-            && !selector.is_everything()
-            && selector.matches(meta::labels(pod))
-    })?;
-    let (name, member) = (meta::name(service), *labels.first()?);
-    if member == name && container.runs_to_completion() {
+    let finding = match fix_deadlock(case, service, member).await {
+        Some(fix) => Finding { code: PEERS_WAIT, ..finding }.with_fix(fix),
+        None => finding,
+    };
+    Some(Suspect::from(finding).guess_unless(is_seen || !case.has_exited()))
+}
+
+/// Returns the fix for an unready pod that waits for its own Service, or for a member of it.
+async fn fix_deadlock(case: &Case<'_>, service: &Value, member: Option<&str>) -> Option<String> {
+    let (name, namespace) = (meta::name(service), meta::namespace(service));
+    if member.is_none() && case.container.runs_to_completion() {
         return Some(format!(
             "Service {name} selects this very pod, which cannot become ready before its init container ends. Remove \
              the wait, or correct the host or the selector."
@@ -255,87 +229,42 @@ async fn fix_deadlock(
             kubectl_name(service)
         ));
     }
-    if member != name {
-        match cluster.get(ApiResourceType::PODS, namespace, member).await.found() {
-            Some(peer) if peer["spec"]["subdomain"] == name => {}
-            Some(_) => return None,
-            None => {
-                let (set, ordinal) = member.rsplit_once('-')?;
-                let sets = ApiResourceType::new("apps/v1", "statefulsets");
-                let set = cluster.get(sets, namespace, set).await.found()?;
-                if ordinal.parse::<i64>().ok()? >= json::integer(&set, "spec.replicas")?
-                    || set["spec"]["podManagementPolicy"] == "Parallel"
-                {
-                    return None;
-                }
-                steps.push(format!("recreate the StatefulSet with podManagementPolicy: Parallel, so that {member} starts"));
-            }
+    if let Some(member) = member
+        && case.cluster.get(ApiResourceType::PODS, namespace, member).await.is_missing()
+    {
+        let (set, ordinal) = member.rsplit_once('-')?;
+        let sets = ApiResourceType::new("apps/v1", "statefulsets");
+        let set = case.cluster.get(sets, namespace, set).await.found()?;
+        if ordinal.parse::<i64>().ok()? >= json::integer(&set, "spec.replicas")?
+            || set["spec"]["podManagementPolicy"] == "Parallel"
+        {
+            return None;
         }
+        steps.push(format!(
+            "recreate the StatefulSet with podManagementPolicy: Parallel, so that {member} starts"
+        ));
     }
-    (!steps.is_empty()).then(|| {
-        format!(
-            "The pods of Service {name} wait for each other to be ready. To end that, {}.",
-            steps.join(", and ")
-        )
-    })
+    let steps = Some(steps.join(", and ")).filter(|it| !it.is_empty())?;
+    Some(format!(
+        "The pods of Service {name} wait for each other to be ready. To end that, {steps}."
+    ))
 }
 
-/// Returns a problem with the host that the line names, or else with one that the spec names.
-pub(super) async fn explain(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-    line: &str,
-) -> Option<Finding> {
-    let mut addresses = configured_addresses(cluster, container).await;
-    let is_wait = mentions(line, &["waiting for"]);
-    if let Some(mut named) =
-        named_address(line, &addresses).filter(|it| !is_wait || it.port.is_some())
-    {
-        if named.host.parse::<IpAddr>().is_ok_and(|it| !it.is_loopback()) {
-            let services =
-                cluster.list(ApiResourceType::SERVICES, meta::namespace(container.pod)).await;
-            let service =
-                services.iter().flatten().find(|it| it["spec"]["clusterIP"] == named.host.as_str());
-            named.host = service.map_or(named.host, |it| meta::name(it).to_owned());
-        }
-        let first_label = |it: &Address| it.host.split('.').next().map(str::to_owned);
-        // A resolver reports the name with a search domain, and some clients omit the port.
-        let is_loopback = |it: &Address| ["localhost", "127.0.0.1"].contains(&it.host.as_str());
-        let is_ip = named.host.parse::<IpAddr>().is_ok();
-        let same = addresses
-            .iter()
-            .find(|it| it.host == named.host || is_loopback(it) && is_loopback(&named));
-        let same =
-            same.or(addresses.iter().find(|it| !is_ip && first_label(it) == first_label(&named)));
-        addresses = vec![match same {
-            Some(same) => Address { host: same.host.clone(), port: named.port.or(same.port) },
-            None => named,
-        }];
-    }
-    for address in addresses.iter().take(ADDRESSES_MAX) {
-        if let Some(finding) = explain_nslookup(cluster, container, &address.host, line).await {
-            return Some(finding);
-        }
-        let finding = dns::explain_peer(cluster, container.pod, &address.host, address.port).await;
-        if let Some(finding) = finding.filter(Finding::is_problem) {
-            return Some(match fix_deadlock(cluster, container, &address.host, &finding).await {
-                Some(fix) => finding.with_fix(fix),
-                None => finding,
-            });
-        }
-    }
-    let is_lookup = mentions(line, &LOOKUP_ERRORS);
-    let is_silent = mentions(line, &["timed out", "timeout", "no servers could be", "refused"]);
-    if (is_wait || is_lookup || mentions(line, &["timed out"]))
-        && let Some(finding) =
-            dns::explain_blocked_lookup(cluster, container.pod).await.filter(Finding::is_problem)
-    {
-        return Some(finding);
-    }
-    match &addresses[..] {
-        [address] if is_lookup && !is_silent => {
-            dns::explain_wrong_suffix(cluster, container.pod, &address.host).await
-        }
-        _ => None,
-    }
+/// Recognizes a short name of an existing Service, for which the nslookup of BusyBox fails.
+async fn short_name(case: &Case<'_>, Address { host, .. }: &Address) -> Option<Suspect> {
+    let (name, namespace) = match host.split('.').collect::<Vec<_>>()[..] {
+        _ if !["busybox", "alpine"].contains(&case.container.image_name()) => return None,
+        _ if !case.command.contains(&format!("nslookup {host}")) => return None,
+        [name] => (name, meta::namespace(case.container.pod)),
+        [name, namespace] | [name, namespace, "svc"] => (name, namespace),
+        _ => return None,
+    };
+    case.cluster.get(ApiResourceType::SERVICES, namespace, name).await.found()?;
+    Some(Suspect::new(
+        LOOKUP_FAILS,
+        format!(
+            "Service {name} exists, but the nslookup of BusyBox fails for the short name {host}"
+        ),
+        format!("Look up the full name, {name}.{namespace}.svc.cluster.local."),
+    ))
 }

@@ -1,70 +1,52 @@
-//! Explains a failing probe by its error, the sockets that listen in the pod, and the container's spec.
+//! Explains a failing probe by the node's error, the sockets that listen in the pod, and the container's spec.
 
 use std::time::Duration;
 
 use kactor_json::Value;
 use kactor_model::json;
 
-use super::output::{Output, RECENT_LINES, quote};
-use super::view::{ContainerView, Diagnosis, mentions, words};
-use super::{files, variables};
-use crate::cluster::Cluster;
-use crate::evidence::{Listener, Run, Transport, describe_duration};
-use crate::finding::Finding;
+use super::case::{Case, Suspect};
+use super::view::{ContainerView, declared_ports, mentions, words};
+use super::{recurring, start};
+use crate::code::{
+    CPU_THROTTLED, Confidence, LISTENS_ON_LOOPBACK, POD_STARTING, PROBE_FAILS, PROBE_MISMATCH,
+};
+use crate::evidence::{Listener, Transport, describe_duration};
+use crate::finding::{Finding, HealthVerdict};
 use crate::object::{join_truncated, message};
 
-/// How long a program may take to listen or to pass a probe before that counts as a problem.
+/// How long any program may take to listen or to pass a probe before that counts as a problem.
 pub(super) const START_TIME: Duration = Duration::from_secs(60);
-const IMAGE_PORTS: [(&str, u16); 6] = [
-    ("nginx", 80),
-    ("httpd", 80),
-    ("nginx-unprivileged", 8080),
-    ("postgres", 5432),
-    ("redis", 6379),
-    ("mysql", 3306),
-];
 
-/// Marks of the lines that a server writes because of a probe. They repeat the symptom.
-const PROBE_ECHOES: [&str; 18] = [
-    "kube-probe",
-    "\"get /",
-    "code 40",
-    "bad request",
-    "forbidden: /",
-    "unauthorized: /",
-    "not found: /",
-    "disallowedhost",
-    "http_host",
-    "host header",
-    "blocked host",
-    "untrusted host",
-    "plain http",
-    "handshake",
-    "broken pipe",
-    "reset by peer",
-    "processing of request",
-    "exception on /",
-];
-
-#[derive(Clone, Copy)]
-struct ProbeKind {
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct ProbeKind {
     field: &'static str,
     /// As Events spell it.
     name: &'static str,
 }
 
 const LIVENESS: ProbeKind = ProbeKind { field: "livenessProbe", name: "Liveness" };
-const READINESS: ProbeKind = ProbeKind { field: "readinessProbe", name: "Readiness" };
+pub(super) const READINESS: ProbeKind = ProbeKind { field: "readinessProbe", name: "Readiness" };
 const STARTUP: ProbeKind = ProbeKind { field: "startupProbe", name: "Startup" };
 
-/// Explains an exit that a liveness or startup probe caused.
+/// Keeps a possible cause visible while the start may still succeed.
+pub(super) fn as_starting(finding: Finding) -> Finding {
+    Finding { verdict: HealthVerdict::Waiting, code: POD_STARTING, ..finding }
+}
+
+/// How long after the container's start the probe may fail without consequence.
+fn allowed_time(probe: &Value) -> Duration {
+    let number = |field: &str, default: u64| probe[field].as_u64().unwrap_or(default);
+    let retries = number("periodSeconds", 10).saturating_mul(number("failureThreshold", 3));
+    Duration::from_secs(number("initialDelaySeconds", 0).saturating_add(retries))
+}
+
+/// Returns the symptom of an exit that a liveness or startup probe caused, and what the probe's error suggests.
 pub(super) async fn explain_kill(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-    exit: &Value,
+    case: &Case<'_>,
     events: &[Value],
-    output: &Output,
-) -> Option<Finding> {
+) -> Option<(Finding, Option<Suspect>)> {
+    let (container, exit) = (case.container, case.run);
     let kind = [LIVENESS, STARTUP].into_iter().find(|kind| {
         let killing =
             format!("Container {} failed {} probe", container.name(), kind.name.to_lowercase());
@@ -77,142 +59,186 @@ pub(super) async fn explain_kill(
     })?;
     let (probe, error) =
         (&container.spec[kind.field], last_failure(events, container, kind).unwrap_or("no answer"));
-    let symptom = format!(
-        "{} was killed because its {} ({}) fails",
-        container.title(),
-        kind.field,
-        describe(probe)
-    );
-    if let Some(diagnosis) = diagnose(cluster, container, probe, error, output).await {
-        return Some(report(cluster, container, probe, &symptom, diagnosis, error, output).await);
-    }
-    if let Some(finding) = output.explain(cluster, container, &format!("{symptom},")).await {
-        return Some(finding);
-    }
-    let number = |field: &str, default: i64| probe[field].as_i64().unwrap_or(default);
-    let retries = number("periodSeconds", 10).saturating_mul(number("failureThreshold", 3) - 1);
-    let seconds = number("initialDelaySeconds", 0).saturating_add(retries);
-    let more_time = match kind.field == STARTUP.field {
+    let more_time = match kind == STARTUP {
         true => "Raise the startupProbe's failureThreshold",
         false => {
             "Add a startupProbe with the same check, periodSeconds: 10 and failureThreshold: 30"
         }
     };
-    let diagnosis = match is_refused(error) {
-        true => Diagnosis::new(
-            format!(
-                "the program does not listen within the {seconds} s that the probe allows, so it probably starts too slowly"
-            ),
-            format!(
-                "{more_time}, so that it has time to start. If it never listens on that port, correct the port."
-            ),
-        ),
-        false => Diagnosis::new(
-            format!(
-                "the check does not pass, and the probe allows about {seconds} s after the start"
-            ),
-            format!(
-                "Correct the check, or what makes it fail in the program. For a slow start: {more_time}."
-            ),
-        ),
-    };
-    Some(report(cluster, container, probe, &symptom, diagnosis, error, output).await)
+    let cause = format!(
+        "{} was killed because its {} ({}) fails: {error}.",
+        container.title(),
+        kind.field,
+        describe(probe)
+    );
+    let fix = format!(
+        "The probe allows about {} after the start. {more_time} if the program starts too slowly. Otherwise \
+         correct the check, or what makes it fail in the program.",
+        describe_duration(allowed_time(probe))
+    );
+    Some((PROBE_FAILS.proved(cause).with_fix(fix), diagnose(case, probe, error).await))
 }
 
 /// Explains a running container that has not passed its startup or readiness probe.
-pub(super) async fn explain_unready(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-) -> Option<Finding> {
-    let is_starting =
-        container.spec["startupProbe"].is_object() && container.status["started"] != true;
-    let kind = if is_starting { STARTUP } else { READINESS };
+pub(super) async fn explain_unready(case: Case<'_>) -> Option<Finding> {
+    let (cluster, container) = (case.cluster, case.container);
+    let has_startup = container.spec[STARTUP.field].is_object();
+    let kind = if has_startup && container.status["started"] != true { STARTUP } else { READINESS };
     let probe = Some(&container.spec[kind.field]).filter(|it| it.is_object())?;
-    let (this, check) = (container.title(), format!("{} ({})", kind.field, describe(probe)));
-    let (events, uptime) = (cluster.events(container.pod).await, container.uptime(cluster));
-    let running = uptime
-        .map(|it| format!(" It has been running for {}.", describe_duration(it)))
-        .unwrap_or_default();
-    let output = Output::new(
-        cluster.output(container.pod, container.name(), Run::Current).await.unwrap_or_default(),
-    );
-    let delay = Duration::from_secs(probe["initialDelaySeconds"].as_u64().unwrap_or_default());
-    let error = match last_failure(&events, container, kind) {
-        Some(error) => error,
-        None if uptime.is_some_and(|it| it > delay + START_TIME) => "no Event has the error",
-        None => {
-            let cause = format!(
-                "{this} has not passed its {check}; initialDelaySeconds is {}.{running}",
-                delay.as_secs()
-            );
-            let finding = output.attach(Finding::waiting(cause));
-            return Some(if delay > START_TIME {
-                finding.with_fix("Lower initialDelaySeconds.")
-            } else {
-                finding
-            });
-        }
-    };
-    let symptom = format!("{this} is not ready because its {check} fails");
-    let explained = match diagnose(cluster, container, probe, error, &output).await {
-        Some(it) => Some(report(cluster, container, probe, &symptom, it, error, &output).await),
-        None => output.explain(cluster, container, &format!("{symptom},")).await,
-    };
-    if let Some(mut finding) = explained {
-        finding.cause += &running;
-        return Some(finding);
+    let flapping = recurring::explain_flapping(cluster, container.pod, &case.facts).await;
+    if let Some(finding) = flapping.filter(Finding::is_problem) {
+        return Some(case.conclude(finding, None).await);
     }
+    let (events, uptime) = (cluster.events(container.pod).await, container.uptime(cluster));
+    let error = last_failure(&events, container, kind);
+    let mut allowed =
+        allowed_time(probe).max(allowed_time(&container.spec[LIVENESS.field])).max(START_TIME);
+    if kind == READINESS && has_startup && error.is_none() {
+        allowed = allowed.saturating_add(allowed_time(&container.spec[STARTUP.field]));
+    }
+    let (this, check) = (container.title(), format!("{} ({})", kind.field, describe(probe)));
+    let is_early = uptime.map_or(error.is_none(), |it| it <= allowed);
+    let time = uptime.map(|it| match is_early {
+        true => format!(
+            " It started {} ago, and its probes allow {}.",
+            describe_duration(it),
+            describe_duration(allowed)
+        ),
+        false => format!(" It has been running for {}.", describe_duration(it)),
+    });
+    let time = time.unwrap_or_default();
+    if is_early && error.is_none() {
+        return Some(POD_STARTING.waiting(format!("{this} has not passed its {check} yet.{time}")));
+    }
+    let error = error.unwrap_or("no Event has the error");
     let fix = match is_refused(error) {
-        true => {
-            "Make the program listen on that port, or correct the probe. A slow program may still be starting"
-        }
+        _ if is_early => "If the program is only slow to start, wait",
+        true => "Make the program listen on that port, or correct the probe",
         false => {
             "The program or the check itself reports this. Correct what it tests, or the probe"
         }
     };
-    let printed =
-        output.open_error().map(|it| format!(" It prints {}.", quote(it))).unwrap_or_default();
-    let cause = format!("{symptom}: {error}.{printed}{running}");
-    let is_early = is_refused(error) && uptime.is_some_and(|it| it < START_TIME);
-    let finding =
-        if is_early { Finding::waiting(cause) } else { Finding::problem_without_fix(cause) };
-    let finding =
-        output.attach(finding.with_fix(format!("{fix}; see {}.", container.logs_command())));
-    Some(variables::add_likely_mistake(cluster, container, finding).await)
+    let symptom = PROBE_FAILS
+        .proved(format!("{this} is not ready because its {check} fails: {error}.{time}"))
+        .with_fix(format!("{fix}; see {}.", container.logs_command()));
+    let own = diagnose(&case, probe, error).await;
+    let can_pass = own.as_ref().is_none_or(|it| it.finding.confidence != Confidence::Proved);
+    let finding = case.conclude(symptom, own).await;
+    Some(if is_early && can_pass { as_starting(finding) } else { finding })
 }
 
-/// Reports what the probe's error suggests, unless the program prints an error of its own, which then comes first.
-async fn report(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-    probe: &Value,
-    symptom: &str,
-    Diagnosis { reason, fix }: Diagnosis,
-    error: &str,
-    output: &Output,
-) -> Finding {
-    let path = json::text(probe, "httpGet.path").to_lowercase();
-    let mut echoes = PROBE_ECHOES.to_vec();
-    echoes.extend(Some(path.as_str()).filter(|it| it.len() > 1));
-    let own = output.without(&echoes).tail(RECENT_LINES);
-    let finding = match own.open_error() {
-        None => Finding::problem(format!("{symptom}: {reason}."), fix),
-        Some(line) => match own.explain(cluster, container, &format!("{symptom},")).await {
-            Some(finding) => finding,
-            None => Finding::problem(
-                format!("{symptom}, and it prints {}.", quote(line)),
-                format!(
-                    "Start with that error; see {}. If it is unrelated, {reason}. {fix}",
-                    container.logs_command()
-                ),
-            ),
+fn is_refused(error: &str) -> bool {
+    mentions(error, &["refused"])
+}
+
+fn mismatch(reason: impl AsRef<str>, fix: impl Into<String>) -> Suspect {
+    Suspect::new(PROBE_MISMATCH, reason, fix)
+}
+
+/// The result is proved only if the probe can never pass.
+async fn diagnose(case: &Case<'_>, probe: &Value, error: &str) -> Option<Suspect> {
+    let host = json::opt_text(probe, "httpGet.host").or(json::opt_text(probe, "tcpSocket.host"));
+    let (is_http, is_https) = (probe["httpGet"].is_object(), probe["httpGet"]["scheme"] == "HTTPS");
+    let is_timeout = mentions(error, &["timed out", "timeout", "deadline"]);
+    if let Some(status) = error.split_once("statuscode: ").and_then(|it| it.1.get(..3)) {
+        return diagnose_status(case, probe, status);
+    }
+    Some(
+        if is_http
+            && (!is_https && error.starts_with("Get \"https://") || error.contains(" redirects"))
+        {
+            mismatch(
+                "the program redirects it to https:// or in a loop",
+                "Exempt the probe's path from the redirect, or set httpGet.httpHeaders to [{name: X-Forwarded-Proto, \
+             value: https}] if the program trusts that header, or use a tcpSocket probe.",
+            )
+        } else if probe["exec"].is_object() && !is_timeout {
+            diagnose_exec(case.container, probe, error)?.proved()
+        } else if matches!(host, Some("localhost" | "127.0.0.1"))
+            && case.container.pod["spec"]["hostNetwork"] != true
+        {
+            mismatch(
+                "the node sends the probe, so its host is the node itself",
+                "Remove host from the probe.",
+            )
+            .proved()
+        } else if is_timeout {
+            let seconds = probe["timeoutSeconds"].as_i64().unwrap_or(1);
+            throttling(case).unwrap_or_else(|| {
+            mismatch(
+                format!("it gets no answer within timeoutSeconds ({seconds})"),
+                "Raise the probe's timeoutSeconds, or use a faster check. If it never answers, the program hangs.",
+            )
+        })
+        } else if is_https && mentions(error, &["tls", "http response", "corrupt", "handshake"]) {
+            mismatch(
+                "it uses HTTPS, and the port serves plain HTTP",
+                "Set httpGet.scheme: HTTP, or probe the program's TLS port.",
+            )
+        } else if is_http
+            && !is_https
+            && mentions(error, &["malformed", "invalid http", "reset", "closed", "eof"])
+        {
+            mismatch(
+                "the port accepts connections but does not answer plain HTTP",
+                "Set httpGet.scheme: HTTPS if it serves TLS, or use a tcpSocket probe for another protocol.",
+            )
+        } else {
+            diagnose_port(case, probe).await.or_else(|| throttling(case))?
         },
+    )
+}
+
+fn throttling(case: &Case<'_>) -> Option<Suspect> {
+    let limit = json::opt_text(case.container.spec, "resources.limits.cpu")?;
+    let percent =
+        recurring::throttled_percent(case.resources()?.throttling?).filter(|it| *it >= 50)?;
+    let reason =
+        format!("its CPU limit of {limit} held it back in {percent} % of the time that it ran");
+    Some(Suspect::new(
+        CPU_THROTTLED,
+        reason,
+        "Raise or remove resources.limits.cpu, or give the probe more time.",
+    ))
+}
+
+fn diagnose_status(case: &Case<'_>, probe: &Value, status: &str) -> Option<Suspect> {
+    let (get, config) = (&probe["httpGet"], &case.config);
+    let path = json::opt_text(get, "path").unwrap_or("/");
+    let hosts =
+        config.variables.iter().find(|it| it.name.contains("ALLOWED_HOST") && !it.is_secret);
+    let host = hosts.and_then(|it| words(&it.value).first().copied()).filter(|it| *it != "*");
+    let has_host = json::list(get, "httpHeaders").iter().any(|it| it["name"] == "Host");
+    let (meaning, fix) = match (status, host.filter(|_| !has_host)) {
+        ("400" | "403" | "421", Some(host)) => (
+            "allows only certain hosts, and a probe sends the pod's IP address as Host".to_owned(),
+            format!("Set httpGet.httpHeaders to [{{name: Host, value: {host}}}]."),
+        ),
+        ("400", _) => (
+            "may expect TLS or another Host header".to_owned(),
+            "If the port serves TLS, set httpGet.scheme: HTTPS. Otherwise send an accepted Host with httpGet.httpHeaders.".to_owned(),
+        ),
+        ("401" | "403", _) => (
+            format!("does not let the probe access {path}"),
+            "Probe a path that needs no login (a directory needs a readable index file), send credentials with \
+             httpGet.httpHeaders, or use tcpSocket."
+                .to_owned(),
+        ),
+        ("404" | "405", _) => (
+            format!("does not serve {path} for GET, or not yet"),
+            format!("Set httpGet.path to a path that the program serves, or make it serve {path}."),
+        ),
+        ("429", _) => (
+            "counts the probe toward its rate limit".to_owned(),
+            format!("Exempt {path} from the rate limit, or raise periodSeconds."),
+        ),
+        _ => return None,
     };
-    output.attach(finding.with_evidence(format!("The probe's error: {error}")))
+    Some(mismatch(format!("the program answers {status}, so it {meaning}"), fix))
 }
 
 /// Explains a command that needs a shell, or that cannot be run.
-fn diagnose_exec(container: &ContainerView<'_>, probe: &Value, error: &str) -> Option<Diagnosis> {
+fn diagnose_exec(container: &ContainerView<'_>, probe: &Value, error: &str) -> Option<Suspect> {
     let command = json::texts(probe, "exec.command");
     let program = command.first()?;
     let needs_shell = |it: &&String| {
@@ -220,166 +246,22 @@ fn diagnose_exec(container: &ContainerView<'_>, probe: &Value, error: &str) -> O
             || it.starts_with('$') && !it.starts_with("$(")
     };
     if let Some(item) = command.iter().find(needs_shell).filter(|_| !program.ends_with("sh")) {
-        return Some(Diagnosis::new(
+        let fix = format!("Write [sh, -c, {:?}].", command.join(" "));
+        return Some(mismatch(
             format!("no shell runs its command, so {item} is passed on as it is"),
-            format!("Write [sh, -c, {:?}].", command.join(" ")),
+            fix,
         ));
     }
-    if error.contains("exec") && mentions(error, &["permission denied"]) {
-        return Some(Diagnosis::new(
-            format!("{program} is not executable"),
-            "Run it with sh, set defaultMode: 0755 on its volume, or run `chmod a+rx` on it in the image.",
-        ));
-    }
-    if !mentions(error, &["executable file not found", ": not found", "exec: "]) {
+    Some(if !mentions(error, &["executable file not found", "exec: "]) {
         return None;
-    }
-    if program.contains(' ') {
-        return Some(Diagnosis::new(
-            "its command is one string, which is taken as the name of a program",
-            format!("Give each argument its own list item, or write [sh, -c, {program:?}]."),
-        ));
-    }
-    files::diagnose_hidden_program(container, program).or(Some(Diagnosis::new(
-        format!("the container lacks the program that it runs ({error})"),
-        "Use a program that the image has, or an httpGet or tcpSocket probe.",
-    )))
-}
-
-/// Whether a mounted nginx configuration serves TLS on the probe's port.
-async fn is_tls_port(cluster: &Cluster<'_>, container: &ContainerView<'_>, probe: &Value) -> bool {
-    let directive = format!("listen {} ssl", probe["httpGet"]["port"]);
-    for mount in container.mounts().iter().filter(|it| it.volume["configMap"].is_object()).take(8) {
-        let source = mount.source(cluster, container.pod).await.unwrap_or_default();
-        if source["data"].to_string().contains(&directive) {
-            return true;
-        }
-    }
-    false
-}
-
-fn is_refused(error: &str) -> bool {
-    mentions(error, &["refused"])
-}
-
-async fn diagnose(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-    probe: &Value,
-    error: &str,
-    output: &Output,
-) -> Option<Diagnosis> {
-    let path = json::opt_text(probe, "httpGet.path").unwrap_or("/");
-    let host = json::opt_text(probe, "httpGet.host").or(json::opt_text(probe, "tcpSocket.host"));
-    let status = error.split_once("statuscode: ").and_then(|it| it.1.get(..3)).unwrap_or_default();
-    let is_https = probe["httpGet"]["scheme"] == "HTTPS";
-    let is_timeout = mentions(error, &["timed out", "timeout", "deadline"]);
-    Some(match status {
-        "" if probe["httpGet"].is_object() && !is_https && error.starts_with("Get \"https://") => {
-            Diagnosis::new(
-                "the program redirects it to https://, where the request fails",
-                format!(
-                    "Exempt {path} from the redirect, or set httpGet.httpHeaders to [{{name: X-Forwarded-Proto, value: \
-                 https}}] if the program trusts that header, or use a tcpSocket probe."
-                ),
-            )
-        }
-        "" if error.contains(" redirects") => Diagnosis::new(
-            "the program redirects it in a loop",
-            format!("Exempt {path} from the redirect, or probe a path that answers 200."),
-        ),
-        "405" => Diagnosis::new(
-            format!("the program answers 405, so {path} does not accept GET"),
-            "Probe a path that accepts GET, or use tcpSocket.",
-        ),
-        "429" => Diagnosis::new(
-            "the program answers 429, so its rate limit counts the probe",
-            format!("Exempt {path} from the rate limit, or raise periodSeconds."),
-        ),
-        "404" => Diagnosis::new(
-            format!("the program answers 404, so it does not serve {path}, or not yet"),
-            format!("Set httpGet.path to a path that the program serves, or make it serve {path}."),
-        ),
-        "403" if container.image_name() == "nginx" && path.ends_with('/') => Diagnosis::new(
-            "nginx answers 403, as it does for a directory without a readable index.html",
-            "Put a readable index.html into the directory or volume that it serves, or probe another path.",
-        ),
-        "400" | "403" | "421"
-            if output.mentions(&[
-                "disallowedhost",
-                "http_host",
-                "host header",
-                "blocked host",
-                "untrusted host",
-            ]) =>
-        {
-            let variables = container.variables(cluster).await;
-            let hosts = variables.iter().find(|it| it.0.contains("ALLOWED_HOST"));
-            let host = hosts.and_then(|it| words(&it.1).first().copied()).unwrap_or("NAME");
-            Diagnosis::new(
-                format!(
-                    "the program answers {status} and rejects the Host header; by default, a probe sends the pod's IP address as Host"
-                ),
-                format!(
-                    "Send a host that it allows: set httpGet.httpHeaders to [{{name: Host, value: {host}}}]."
-                ),
-            )
-        }
-        "400"
-            if !is_https
-                && (output.mentions(&["plain http", "http request to an https"])
-                    || is_tls_port(cluster, container, probe).await) =>
-        {
-            Diagnosis::new("it sends plain HTTP to a TLS port", "Set httpGet.scheme: HTTPS.")
-        }
-        "401" | "403" => Diagnosis::new(
-            format!("the program answers {status}, so it does not let the probe access {path}"),
-            "Probe a path that needs no login, send credentials with httpGet.httpHeaders, or use tcpSocket.",
-        ),
-        "400" => Diagnosis::new(
-            "the program answers 400, as servers do for plain HTTP on a TLS port or an unknown Host header",
-            "If the port serves TLS, set httpGet.scheme: HTTPS. Otherwise send an accepted Host with httpGet.httpHeaders.",
-        ),
-        _ if !status.is_empty() => return None,
-        _ if probe["exec"].is_object() && !is_timeout => {
-            return diagnose_exec(container, probe, error);
-        }
-        _ if host.is_some_and(|it| ["localhost", "127.0.0.1"].contains(&it))
-            && !json::is_true(container.pod, "spec.hostNetwork") =>
-        {
-            Diagnosis::new(
-                "the node sends the probe, so its host is the node itself",
-                "Remove host from the probe.",
-            )
-        }
-        _ if is_timeout => Diagnosis::new(
-            format!(
-                "it gets no answer within timeoutSeconds ({})",
-                probe["timeoutSeconds"].as_i64().unwrap_or(1)
-            ),
-            format!(
-                "Raise the probe's timeoutSeconds, or use a faster check.{} If it never answers, the program hangs.",
-                json::opt_text(container.spec, "resources.limits.cpu")
-                    .map(|it| format!(" Its CPU limit of {it} may slow it down."))
-                    .unwrap_or_default()
-            ),
-        ),
-        _ if is_https && mentions(error, &["tls", "http response", "corrupt", "handshake"]) => {
-            Diagnosis::new(
-                "it uses HTTPS, and the TLS handshake fails, so the port probably serves plain HTTP",
-                "Set httpGet.scheme: HTTP, or probe the program's TLS port.",
-            )
-        }
-        _ if probe["httpGet"].is_object()
-            && !is_https
-            && mentions(error, &["malformed", "invalid http", "reset", "closed", "eof"]) =>
-        {
-            Diagnosis::new(
-                "the port accepts connections but does not answer plain HTTP",
-                "Set httpGet.scheme: HTTPS if it serves TLS, or use a tcpSocket probe for another protocol.",
-            )
-        }
-        _ => return diagnose_port(cluster, container, probe).await,
+    } else if mentions(error, &["permission denied"]) {
+        let fix = "Run it with sh, set defaultMode: 0755 on its volume, or run `chmod a+rx` on it in the image.";
+        mismatch(format!("{program} is not executable"), fix)
+    } else if program.contains(' ') {
+        let fix = format!("Give each argument its own list item, or write [sh, -c, {program:?}].");
+        mismatch("its command is one string, which is taken as the name of a program", fix)
+    } else {
+        start::missing_program(container, program)
     })
 }
 
@@ -387,25 +269,18 @@ fn port_of(probe: &Value) -> Option<&Value> {
     ["httpGet", "tcpSocket", "grpc"].iter().map(|it| &probe[*it]["port"]).find(|it| !it.is_null())
 }
 
-/// Returns the container's declared TCP ports.
-pub(super) fn declared_ports(spec: &Value) -> Vec<u16> {
-    let ports = json::list(spec, "ports")
-        .iter()
-        .filter(|it| json::opt_text(it, "protocol").is_none_or(|it| it == "TCP"));
-    ports.filter_map(|it| u16::try_from(it["containerPort"].as_i64()?).ok()).collect()
-}
-
 /// Recognizes a TCP port that only the pod itself can reach.
-pub(super) fn diagnose_loopback(listeners: &[Listener], port: u16) -> Option<Diagnosis> {
+pub(super) fn diagnose_loopback(listeners: &[Listener], port: u16) -> Option<Suspect> {
     let mut bound = listeners.iter().filter(|it| it.protocol == Transport::Tcp && it.port == port);
     let address = bound.clone().next()?.address;
     bound
         .all(|it| it.address.to_canonical().is_loopback())
-        .then(|| loopback(&address.to_string(), port))
+        .then(|| loopback(&address.to_string(), port).proved())
 }
 
-fn loopback(address: &str, port: u16) -> Diagnosis {
-    Diagnosis::new(
+fn loopback(address: &str, port: u16) -> Suspect {
+    Suspect::new(
+        LISTENS_ON_LOOPBACK,
         format!(
             "the program listens on {address} only, so port {port} cannot be reached from outside the pod"
         ),
@@ -413,83 +288,57 @@ fn loopback(address: &str, port: u16) -> Diagnosis {
     )
 }
 
-async fn diagnose_port(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-    probe: &Value,
-) -> Option<Diagnosis> {
+async fn diagnose_port(case: &Case<'_>, probe: &Value) -> Option<Suspect> {
+    let container = case.container;
     let (port, ports) = (port_of(probe)?, json::list(container.spec, "ports"));
-    let Some(number) = port
-        .as_i64()
-        .or_else(|| ports.iter().find(|it| it["name"] == *port)?["containerPort"].as_i64())
-    else {
+    let named = ports.iter().find(|it| it["name"] == *port);
+    let Some(number) = port.as_i64().or(named.and_then(|it| it["containerPort"].as_i64())) else {
         let names = join_truncated(ports.iter().filter_map(|it| json::opt_text(it, "name")));
-        return Some(Diagnosis::new(
-            format!("the container has no port named {port} (named ports: [{names}])"),
-            "Use the port's number in the probe, or give a containerPort that name.",
-        ));
+        let reason = format!("the container has no port named {port} (named ports: [{names}])");
+        return Some(
+            mismatch(
+                reason,
+                "Use the port's number in the probe, or give a containerPort that name.",
+            )
+            .proved(),
+        );
     };
     let port = u16::try_from(number).ok()?;
-    let wrong_port = |verb: &str, others: &[u16]| {
-        let others = join_truncated(others.iter().map(u16::to_string));
-        Diagnosis::new(
-            format!("the program {verb} on port {others}, not on {port}"),
-            format!("Set the probe's port to {others}."),
-        )
-    };
-    if container.status["state"]["running"].is_object()
-        && let Some(listeners) = cluster.listeners(container.pod).await
-    {
-        let open = listeners.iter().filter(|it| it.protocol == Transport::Tcp);
-        if open.clone().any(|it| it.port == port) {
-            return diagnose_loopback(&listeners, port);
-        }
-        if listeners.iter().any(|it| it.port == port) {
-            return Some(Diagnosis::new(
-                format!("the program listens on UDP port {port}, and the probe uses TCP"),
-                "Use an exec probe, or probe a TCP port.",
-            ));
-        }
-        let siblings = json::list(container.pod, "spec.containers")
-            .iter()
-            .filter(|it| it["name"] != container.name());
-        let taken: Vec<u16> = siblings.flat_map(declared_ports).collect();
-        let mut others: Vec<u16> = open
-            .filter(|it| !it.address.is_loopback() && !taken.contains(&it.port))
-            .map(|it| it.port)
-            .collect();
-        others.sort_unstable();
-        others.dedup();
-        if !others.is_empty() {
-            return Some(wrong_port("listens", &others));
-        }
+    let listeners =
+        if container.is_running() { case.cluster.listeners(container.pod).await } else { None };
+    let listeners = listeners.unwrap_or_default();
+    let open = listeners.iter().filter(|it| it.protocol == Transport::Tcp);
+    if open.clone().any(|it| it.port == port) {
+        return diagnose_loopback(&listeners, port);
     }
+    if listeners.iter().any(|it| it.port == port) {
+        let reason = format!("the program listens on UDP port {port}, and the probe uses TCP");
+        return Some(mismatch(reason, "Use an exec probe, or probe a TCP port."));
+    }
+    let siblings = json::list(container.pod, "spec.containers")
+        .iter()
+        .filter(|it| it["name"] != container.name());
+    let taken: Vec<u16> = siblings.flat_map(declared_ports).collect();
+    let open = open.filter(|it| !it.address.is_loopback() && !taken.contains(&it.port));
+    let mut others: Vec<u16> = open.map(|it| it.port).collect();
     // Nothing listens while the container is down or starting, so only the spec can tell.
-    let command = container.command_line().join(" ");
-    if command.contains(&format!("127.0.0.1:{port}"))
-        && !command.contains(&format!("//127.0.0.1:{port}"))
-    {
-        return Some(loopback("127.0.0.1", port));
+    if others.is_empty() {
+        if words(&case.command).contains(&format!("127.0.0.1:{port}").as_str()) {
+            return Some(loopback("127.0.0.1", port));
+        }
+        others =
+            Some(container.expected_ports()).filter(|it| !it.is_empty() && !it.contains(&port))?;
     }
-    let flags = ["-p", "--port", "http.server", "-b", "--bind"];
-    let mut expected: Vec<u16> = (words(&command).windows(2).filter(|it| flags.contains(&it[0])))
-        .filter_map(|it| it[1].rsplit(':').next()?.parse().ok())
-        .collect();
-    if expected.is_empty()
-        && command.is_empty()
-        && !container.mounts().iter().any(|it| it.path().starts_with("/etc"))
-    {
-        expected
-            .extend(IMAGE_PORTS.iter().filter(|it| it.0 == container.image_name()).map(|it| it.1));
-    }
-    if expected.is_empty() {
-        expected = declared_ports(container.spec);
-    }
-    (!expected.is_empty() && !expected.contains(&port))
-        .then(|| wrong_port("probably listens", &expected))
+    others.sort_unstable();
+    others.dedup();
+    let others = join_truncated(others.iter().map(u16::to_string));
+    Some(mismatch(
+        format!("the program listens on port {others}, not on {port}"),
+        format!("Set the probe's port to {others}."),
+    ))
 }
 
-fn last_failure<'a>(
+pub(super) fn last_failure<'a>(
     events: &'a [Value],
     container: &ContainerView<'_>,
     kind: ProbeKind,

@@ -1,33 +1,83 @@
-//! Looks for what can be wrong with a pod although it is ready.
+//! Looks for what can be wrong with a pod although it is ready. Only harm that is shown is a problem.
 
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use kactor_facts::{ConnectionFailure, PodFacts};
 use kactor_json::Value;
 use kactor_model::{json, meta};
 
-use super::containers::explain_restart;
-use super::output::{Output, RECENT_LINES, quote};
-use super::view::{ContainerView, containers};
-use super::{probes, variables};
+use super::case::{Case, Suspect, as_note};
+use super::containers::{explain_restart, recent_exit};
+use super::probes::{self, START_TIME};
+use super::view::{ContainerView, containers, declared_ports};
+use super::{files, is_ready, peers, recurring, variables};
 use crate::cluster::Cluster;
-use crate::evidence::{Listener, Run, Transport};
+use crate::code::{
+    CONNECTIONS_FAILED, CONTAINER_PORT_UNUSED, Confidence, PRINTS_ERRORS, RESIZE_PENDING,
+};
+use crate::evidence::{Listener, Transport};
 use crate::finding::{Finding, HealthVerdict};
 use crate::object::{condition, join_truncated, message, title};
 use crate::{dns, history, rbac};
 
 const CONTAINERS_MAX: usize = 4;
+/// How many pods of a group are judged by their facts alone, besides the two that are examined in full.
+const SAMPLE_MAX: usize = 2;
+/// A lookup or connection that has not failed for this long has stopped failing.
+const FAILURE_AGE_MAX: Duration = Duration::from_secs(300);
+/// Fewer failures may be chance.
+const FAILURES_MIN: u64 = 3;
+
+/// Examines the pods of a workload or Service, including the ended ones. Returns `None` if the ready ones are healthy.
+pub(crate) async fn explain_ready(cluster: &Cluster<'_>, pods: &[Value]) -> Option<Finding> {
+    let mut ready: Vec<&Value> = pods.iter().filter(|it| is_ready(it)).collect();
+    // A pod that has lost readiness or replaced another is among the last to have become ready.
+    ready.sort_by_key(|it| {
+        Reverse(condition(it, "Ready", "True").and_then(|it| json::time(it, "lastTransitionTime")))
+    });
+    let newest = *ready.first()?;
+    let evictions = recurring::earlier_evictions(cluster, newest, pods).await;
+    let evicted = recurring::explain_evictions(cluster, newest, &evictions);
+    if let Some(finding) = decide(cluster, newest, Vec::from_iter(evicted)) {
+        return Some(finding.with_link(newest, "replaces an evicted pod"));
+    }
+    let restarts = |pod: &Value| {
+        containers(pod).iter().filter_map(|it| it.status["restartCount"].as_i64()).max()
+    };
+    // The oldest pod is the most likely one to have stale configuration.
+    let oldest = ready.iter().copied().min_by_key(|it| meta::creation_timestamp(it));
+    let restarted =
+        ready.iter().copied().max_by_key(|it| restarts(it)).filter(|it| restarts(it) > Some(0));
+    let mut examined: Vec<&Value> = oldest.into_iter().chain(restarted).collect();
+    examined.dedup();
+    ready.retain(|it| !examined.contains(it));
+    let mut findings = Vec::new();
+    for pod in examined {
+        findings.push(super::explain(cluster, pod).await);
+    }
+    for pod in ready.into_iter().take(SAMPLE_MAX) {
+        let facts = cluster.facts(pod).await.unwrap_or_default();
+        let finding = decide(cluster, pod, explain_facts(cluster, pod, &facts).await);
+        findings.extend(finding.map(|it| it.with_link(pod, "Running")));
+    }
+    findings
+        .into_iter()
+        .min_by_key(|it| Reverse(it.verdict))
+        .filter(|it| it.verdict != HealthVerdict::Healthy)
+}
 
 pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
-    let subject = title(pod);
+    let (subject, node) = (title(pod), json::text(pod, "spec.nodeName"));
     if let Some(resize) = condition(pod, "PodResizePending", "True") {
-        return Finding::problem(
-            format!("{subject} is ready, but its resize is pending: {}.", message(resize)),
-            "Request less, or free resources on its node.",
-        );
+        return RESIZE_PENDING
+            .proved(format!("{subject} is ready, but its resize is pending: {}.", message(resize)))
+            .with_fix("Request less, or free resources on its node.");
     }
-    let node = json::text(pod, "spec.nodeName");
     let mut healthy =
         Finding::healthy(format!("{subject} is running and ready on the node {node}."));
     let mut running = containers(pod);
-    running.retain(|it| it.status["state"]["running"].is_object());
+    running.retain(|it| it.is_running());
     if let Some(skipped) = running.get(CONTAINERS_MAX..).filter(|it| !it.is_empty())
         && !cluster.reader.is_simulated()
     {
@@ -36,6 +86,9 @@ pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
         cluster.add_failed_read(format!("{gap}: only {CONTAINERS_MAX} containers are examined"));
         cluster.add_gap(&gap);
     }
+    let facts = cluster.facts(pod).await.unwrap_or_default();
+    let has_ports = running.iter().any(|it| !declared_ports(it.spec).is_empty());
+    let listeners = if has_ports { cluster.listeners(pod).await } else { None };
     let mut findings = Vec::new();
     for container in running.iter().take(CONTAINERS_MAX) {
         if let Some(exit) = container.last_exit() {
@@ -47,69 +100,109 @@ pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
                 json::text(exit, "finishedAt"),
             );
         }
-        if let Some(mut finding) = explain_restart(cluster, container).await {
-            // One crash, such as before a database was up, need not happen again.
-            if container.status["restartCount"] == 1
-                && container.last_exit().is_some_and(|it| it["reason"] != "OOMKilled")
-            {
-                finding.verdict = HealthVerdict::Unknown;
-                finding.cause += " It is ready now.";
-            }
-            findings.push(finding);
-        }
-        findings.extend(explain_output(cluster, container).await);
-        if !probes::declared_ports(container.spec).is_empty()
-            && let Some(listeners) = cluster.listeners(pod).await
-        {
-            findings.extend(explain_ports(cluster, container, &listeners));
-        }
-        if let Some(it) = variables::find_mistake(cluster, container).await {
-            let cause = format!("{} is ready, but {}.", container.title(), it.reason);
-            findings.push(Finding::unknown(cause).with_fix(it.fix));
-        }
+        findings.extend(explain_crash(cluster, container).await);
+        findings.extend(explain_container(cluster, container, &facts, listeners.as_deref()).await);
     }
+    findings.extend(explain_facts(cluster, pod, &facts).await);
     findings.extend(rbac::explain_denials(cluster, pod).await);
-    findings.extend(dns::explain_blocked_lookup(cluster, pod).await);
+    findings.extend(dns::explain_blocked_lookup(cluster, pod).await.map(as_note));
     findings.extend(history::explain_stale_config(cluster, pod).await);
-    // The first of the worst findings with a fix is the answer, and the others remain visible.
-    findings.sort_by_key(|it| (std::cmp::Reverse(it.verdict), it.fix.is_none()));
-    let mut findings = findings.into_iter();
-    let mut answer = findings.next().unwrap_or(healthy);
-    for other in findings {
-        if !answer.cause.contains(&other.cause) {
-            answer = answer.with_evidence(format!("Also: {}", other.cause));
+    decide(cluster, pod, findings).unwrap_or(healthy)
+}
+
+/// Returns the first of the worst findings. The others remain visible, as its evidence or as notes.
+fn decide(cluster: &Cluster<'_>, pod: &Value, mut findings: Vec<Finding>) -> Option<Finding> {
+    findings.sort_by_key(|it| (it.confidence == Confidence::Note, Reverse(it.verdict)));
+    let mut answer: Option<Finding> = None;
+    for finding in findings {
+        match &mut answer {
+            Some(answer) if answer.code == finding.code => {}
+            _ if finding.confidence == Confidence::Note => cluster.add_note(pod, finding),
+            Some(answer) => answer.evidence.push(format!("Also: {}", finding.cause)),
+            None => answer = Some(finding),
         }
     }
     answer
 }
 
-async fn explain_output(cluster: &Cluster<'_>, container: &ContainerView<'_>) -> Option<Finding> {
-    let output = Output::new(cluster.output(container.pod, container.name(), Run::Current).await?)
-        .tail(RECENT_LINES);
-    let line = *output.errors().first()?;
-    let is_repeated = output.count_errors() > 1;
-    if output.has_recovered() || !is_repeated && output.last() != Some(line) {
-        return None;
-    }
-    let symptom = format!("{} is ready, but prints errors", container.title());
-    match output.explain(cluster, container, &symptom).await {
-        // A web server logs a missing file for any wrong URL.
-        Some(finding) if is_repeated && !line.contains("No such file") => Some(finding),
-        Some(finding) => Some(Finding { verdict: HealthVerdict::Unknown, ..finding }),
-        None if line.to_lowercase().contains("waiting for") => None,
-        None => Some(output.attach(Finding::unknown(format!(
-            "{symptom} whose cause is unknown: {}.",
-            quote(line)
-        )))),
-    }
+/// What the node's facts show without any further evidence.
+async fn explain_facts(cluster: &Cluster<'_>, pod: &Value, facts: &PodFacts) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(recurring::explain_evictions(cluster, pod, &facts.evictions));
+    findings.extend(recurring::explain_flapping(cluster, pod, facts).await);
+    findings.extend(
+        containers(pod).iter().flat_map(|it| recurring::explain_resources(cluster, it, facts)),
+    );
+    // To turn clients away is what a policy is for.
+    let dropped = facts.failed_connections.iter().flatten().filter(|it| {
+        it.failure == ConnectionFailure::IngressDenied
+            && cluster.age(it.last_seen) <= Some(FAILURE_AGE_MAX)
+    });
+    findings.extend(dropped.max_by_key(|it| it.count).map(|it| {
+        let (peer, port, count) = (it.peer, it.port, it.count);
+        CONNECTIONS_FAILED
+            .note(format!("A NetworkPolicy drops what {peer} sends to port {port} of {} (packets: {count}).", title(pod)))
+            .with_fix("If that client should get through, `kactor why pod/CLIENT --to pod/NAME:PORT` names the policy.")
+    }));
+    findings
 }
 
-fn explain_ports(
+/// One crash, or several before a database was up, need not happen again.
+async fn explain_crash(cluster: &Cluster<'_>, container: &ContainerView<'_>) -> Option<Finding> {
+    let exit = recent_exit(cluster, container, START_TIME)?;
+    let is_repeated = container.status["restartCount"].as_i64() > Some(1)
+        && recent_exit(cluster, container, START_TIME / 6).is_some();
+    let finding = explain_restart(cluster, container, exit).await;
+    Some(if is_repeated || exit["reason"] == "OOMKilled" { finding } else { as_note(finding) })
+}
+
+async fn explain_container(
+    cluster: &Cluster<'_>,
+    container: &ContainerView<'_>,
+    facts: &PodFacts,
+    listeners: Option<&[Listener]>,
+) -> Vec<Finding> {
+    let has_failures = facts.failed_lookups.iter().flatten().count()
+        + facts.failed_connections.iter().flatten().count()
+        > 0;
+    let run = &container.status["state"]["running"];
+    let case = Case::new(cluster, container, run, facts.clone(), has_failures).await;
+    let settled = json::time(run, "startedAt").map(|it| it.plus(START_TIME));
+    let mut suspects = Vec::new();
+    for it in peers::observed(&case).await {
+        let is_harm = it.suspect.finding.confidence == Confidence::Proved
+            && it.count >= FAILURES_MIN
+            && Some(it.last_seen) > settled;
+        if cluster.age(it.last_seen) <= Some(FAILURE_AGE_MAX) {
+            suspects.push(it.suspect.guess_unless(is_harm));
+        }
+    }
+    let mut guesses = variables::mistakes(&case);
+    guesses.extend(files::missing_sub_path(&case.config));
+    guesses.extend(listeners.and_then(|it| unused_port(cluster, container, it)));
+    // The node does not see a policy on another node drop a packet.
+    if case.output.is_repeating() || case.output.error().is_some() {
+        guesses.extend(peers::suspects(&case).await);
+    }
+    suspects.extend(guesses.into_iter().map(|it| it.guess_unless(false)));
+    let this = container.title();
+    let mut findings: Vec<Finding> = suspects.into_iter().map(|it| it.finding).collect();
+    for finding in &mut findings {
+        finding.cause = format!("{this} is ready, but {}", finding.cause);
+    }
+    if case.output.error().is_some() && case.output.error() == case.output.last() {
+        findings.push(case.quote_output(
+            PRINTS_ERRORS.note(format!("{this} is ready, but its output ends with an error.")),
+        ));
+    }
+    findings
+}
+
+fn unused_port(
     cluster: &Cluster<'_>,
     container: &ContainerView<'_>,
     listeners: &[Listener],
-) -> Option<Finding> {
-    let (this, ports) = (container.title(), probes::declared_ports(container.spec));
+) -> Option<Suspect> {
+    let ports = declared_ports(container.spec);
     let open: Vec<u16> =
         listeners.iter().filter(|it| it.protocol == Transport::Tcp).map(|it| it.port).collect();
     // One reachable port is enough: images often declare ports that are unused or meant for port-forward.
@@ -119,18 +212,16 @@ fn explain_ports(
     {
         return None;
     }
-    if let Some(it) = ports.iter().find_map(|it| probes::diagnose_loopback(listeners, *it)) {
-        return Some(Finding::problem(format!("{this} is ready, but {}.", it.reason), it.fix));
-    }
     let port = ports.first()?;
-    let cause = format!("{this} is ready, but nothing listens on its containerPort {port}");
-    match open.first() {
-        Some(other) => Some(Finding::unknown(format!("{cause}; the pod listens on {other}.")).with_fix(format!(
-            "Use {other} as containerPort and as the Service's targetPort, or make the program listen on {port}."
-        ))),
-        None => (container.uptime(cluster)? > probes::START_TIME).then(|| {
-            Finding::unknown(format!("{cause}, or on any other TCP port."))
-                .with_fix("Check that its command starts the server; command replaces the image's entrypoint.")
-        }),
-    }
+    let other = match open.first() {
+        Some(other) => format!("; the pod listens on {other}"),
+        None if container.uptime(cluster)? > START_TIME => ", or on any other TCP port".to_owned(),
+        None => return None,
+    };
+    let unused = Suspect::new(
+        CONTAINER_PORT_UNUSED,
+        format!("nothing listens on its containerPort {port}{other}"),
+        "If clients need that port, make the program listen on it, or correct containerPort and the Service's targetPort.",
+    );
+    Some(ports.iter().find_map(|it| probes::diagnose_loopback(listeners, *it)).unwrap_or(unused))
 }

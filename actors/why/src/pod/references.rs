@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use kactor_json::Value;
 use kactor_model::{json, meta};
 
-use super::view::{ContainerView, Diagnosis, VARIABLE_SOURCES_MAX, keys, mentions, words};
+use super::view::keys;
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
+use crate::code::POD_REFERENCE_MISSING;
 use crate::finding::Finding;
 use crate::near_miss::closest;
 use crate::object::{condition, join_truncated, message, title};
@@ -30,26 +31,20 @@ pub(super) async fn explain_claim_problem(cluster: &Cluster<'_>, pod: &Value) ->
     let is_unmatched = unscheduled.is_some_and(|it| it.contains("available persistent volumes"));
     for name in claim_names(pod).iter().take(REFERENCES_MAX) {
         let finding = match cluster.get(ApiResourceType::CLAIMS, namespace, name).await {
-            Lookup::Found(claim) if meta::is_terminating(&claim) => Finding::problem(
-                format!("{pod_title} uses {}, which is being deleted.", title(&claim)),
-                format!(
+            Lookup::Found(claim) if meta::is_terminating(&claim) => POD_REFERENCE_MISSING.proved(format!("{pod_title} uses {}, which is being deleted.", title(&claim))).with_fix(format!(
                     "{} For an empty volume, create the claim again once it is gone.",
                     storage::undo_advice(&claim)
-                ),
-            )
+                ))
             .with_link(&claim, "Terminating"),
             Lookup::Found(claim) if is_unmatched && claim["status"]["phase"] == "Pending" => {
                 storage::explain_unmatched_claim(cluster, &claim).await
             }
             Lookup::Found(claim) => storage::explain_claim(cluster, &claim).await,
-            Lookup::Missing => Finding::problem(
-                format!("{pod_title} uses PersistentVolumeClaim {name}, which does not exist."),
-                format!(
+            Lookup::Missing => POD_REFERENCE_MISSING.proved(format!("{pod_title} uses PersistentVolumeClaim {name}, which does not exist.")).with_fix(format!(
                     "{}If it was deleted, `kactor undo pvc/NAME` can bring it back with its data. Otherwise create the \
                      claim in the namespace {namespace}, or correct claimName.",
                     describe_near_miss(cluster, ApiResourceType::CLAIMS, namespace, name).await
-                ),
-            )
+                ))
             .with_path_link(format!("persistentvolumeclaim/{namespace}/{name}"), "does not exist"),
             Lookup::Unreadable => continue,
         };
@@ -101,9 +96,7 @@ pub(super) async fn explain_missing_configuration(
         };
         match cluster.get(resource, namespace, name).await {
             Lookup::Found(object) => {
-                let entries =
-                    json::entries(&object, "data").chain(json::entries(&object, "binaryData"));
-                let present: BTreeSet<&str> = entries.map(|(key, _)| key).collect();
+                let present = BTreeSet::from_iter(keys(&object));
                 if let Some(key) = needed.difference(&present).next() {
                     let fix = match closest(key, present.iter().copied()) {
                         Some(similar) => {
@@ -116,7 +109,9 @@ pub(super) async fn explain_missing_configuration(
                     };
                     let cause = format!("{kind} {name} has no key {key}, which {pod_title} needs.");
                     return Some(
-                        Finding::problem(cause, fix)
+                        POD_REFERENCE_MISSING
+                            .proved(cause)
+                            .with_fix(fix)
                             .with_link(&object, format!("has no key {key}")),
                     );
                 }
@@ -134,62 +129,14 @@ pub(super) async fn explain_missing_configuration(
                     }
                 }
                 let create = if hint.is_empty() { "Create" } else { "Otherwise create" };
-                let finding = Finding::problem(
-                    format!("{kind} {name} does not exist, so {pod_title} cannot start."),
-                    format!("{hint}{create} {name} in the namespace {namespace}."),
-                );
+                let finding = POD_REFERENCE_MISSING
+                    .proved(format!("{kind} {name} does not exist, so {pod_title} cannot start."))
+                    .with_fix(format!("{hint}{create} {name} in the namespace {namespace}."));
                 let path = format!("{}/{namespace}/{name}", kind.to_lowercase());
                 return Some(finding.with_path_link(path, "does not exist"));
             }
             Lookup::Unreadable => {}
         }
-    }
-    None
-}
-
-/// Finds an optional reference to nothing that would have provided the variable or file that the line names.
-pub(super) async fn diagnose_optional(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-    line: &str,
-) -> Option<Diagnosis> {
-    let (named, mut references) = (words(line), Vec::new());
-    for it in json::list(container.spec, "env")
-        .iter()
-        .filter(|it| named.contains(&json::text(it, "name")))
-    {
-        references.push([&it["valueFrom"]["configMapKeyRef"], &it["valueFrom"]["secretKeyRef"]]);
-    }
-    if mentions(line, &["variable", "not set", "keyerror"]) {
-        let sources = json::list(container.spec, "envFrom").iter();
-        references.extend(sources.map(|it| [&it["configMapRef"], &it["secretRef"]]));
-    }
-    let mounts = named.iter().filter_map(|it| container.mount_of(it));
-    references.extend(mounts.map(|it| [&it.volume["configMap"], &it.volume["secret"]]));
-    for [config, secret] in references.into_iter().take(VARIABLE_SOURCES_MAX) {
-        let (reference, resource, kind) = match config.is_object() {
-            true => (config, ApiResourceType::CONFIG_MAPS, "ConfigMap"),
-            false => (secret, ApiResourceType::SECRETS, "Secret"),
-        };
-        if !json::is_true(reference, "optional") {
-            continue;
-        }
-        let name = json::opt_text(reference, "name").unwrap_or(json::text(reference, "secretName"));
-        let (namespace, key) = (meta::namespace(container.pod), json::text(reference, "key"));
-        let (fault, hint) = match cluster.get(resource, namespace, name).await {
-            Lookup::Missing => (
-                "does not exist".to_owned(),
-                describe_near_miss(cluster, resource, namespace, name).await,
-            ),
-            Lookup::Found(it) if !key.is_empty() && !keys(&it).contains(&key) => {
-                (format!("has no key {key}"), format!("It has: {}. ", join_truncated(keys(&it))))
-            }
-            _ => continue,
-        };
-        return Some(Diagnosis::new(
-            format!("{kind} {name} {fault}, and optional: true lets it start without it"),
-            format!("{hint}Create what is missing or correct the reference, and restart the pod."),
-        ));
     }
     None
 }

@@ -5,6 +5,7 @@ use kactor_model::json;
 
 use super::{placement, references};
 use crate::cluster::Cluster;
+use crate::code::{POD_FITS_NO_NODE, POD_NOT_SCHEDULED, POD_STARTING};
 use crate::finding::Finding;
 use crate::object::{condition, join_truncated, message, title};
 
@@ -62,16 +63,13 @@ pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     let gates = json::list(pod, "spec.schedulingGates");
     if !gates.is_empty() {
         let gates = join_truncated(gates.iter().map(|it| json::text(it, "name")));
-        return Finding::problem(
-            format!("{this} is not scheduled while it has the scheduling gate {gates}."),
-            "Check the controller that removes the gate, or remove it from spec.schedulingGates.",
-        );
+        return POD_NOT_SCHEDULED.proved(format!("{this} is not scheduled while it has the scheduling gate {gates}.")).with_fix("Check the controller that removes the gate, or remove it from spec.schedulingGates.");
     }
     if let Some(finding) = references::explain_claim_problem(cluster, pod).await {
         return finding;
     }
     if let Some(node) = json::opt_text(pod, "status.nominatedNodeName") {
-        return Finding::waiting(format!(
+        return POD_STARTING.waiting(format!(
             "{this} will run on the node {node} once its volumes are ready and any preempted pods have stopped."
         ));
     }
@@ -80,19 +78,22 @@ pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
             message(unscheduled).split_once(" preemption: ").unwrap_or((message(unscheduled), ""));
         let cause = format!("{this} fits on no node: {}.", filters.trim_end_matches('.'));
         let Some((part, fix)) = FIXES.iter().find(|(part, _)| filters.contains(part)) else {
-            return Finding::problem_without_fix(cause);
+            return POD_FITS_NO_NODE.proved(cause);
         };
         return match placement::diagnose(cluster, pod, part, filters).await {
-            Some(it) => Finding::problem(format!("{this} fits on no node: {}.", it.reason), it.fix)
+            Some(it) => POD_FITS_NO_NODE
+                .proved(format!("{this} fits on no node: {}.", it.reason))
+                .with_fix(it.fix)
                 .with_evidence(format!("The scheduler reports: {filters}")),
-            None => Finding::problem(cause, *fix),
+            None => POD_FITS_NO_NODE.proved(cause).with_fix(*fix),
         };
     }
     match json::opt_text(pod, "spec.schedulerName").unwrap_or(DEFAULT_SCHEDULER) {
-        DEFAULT_SCHEDULER => Finding::waiting(format!("{this} is waiting for the scheduler.")),
-        scheduler => Finding::problem(
-            format!("{this} asks for the scheduler {scheduler}, which has not processed it."),
-            "Start that scheduler, or recreate the pod without spec.schedulerName.",
-        ),
+        DEFAULT_SCHEDULER => POD_STARTING.waiting(format!("{this} is waiting for the scheduler.")),
+        scheduler => POD_NOT_SCHEDULED
+            .proved(format!(
+                "{this} asks for the scheduler {scheduler}, which has not processed it."
+            ))
+            .with_fix("Start that scheduler, or recreate the pod without spec.schedulerName."),
     }
 }

@@ -1,39 +1,29 @@
-//! Finds mistakes in a container's environment variables and in the references to them.
+//! Suspects among a container's environment variables and arguments.
 
 use kactor_model::{json, meta};
 
-use super::view::{
-    ContainerView, Diagnosis, VARIABLE_SOURCES_MAX, decode_base64, keys, mentions, words,
-};
-use super::{files, peers};
-use crate::cluster::{ApiResourceType, Cluster, Lookup};
-use crate::finding::Finding;
+use super::case::{Case, Suspect};
+use super::output::{names, quote};
+use super::view::keys;
+use crate::cluster::ApiResourceType;
+use crate::code::{BAD_COMMAND, BAD_VARIABLE, POD_REFERENCE_MISSING};
 use crate::near_miss::closest;
 use crate::object::title;
 
-const UNSET: [&str; 13] = [
-    "not set",
-    "unset",
-    "missing",
-    "required",
-    "must be set",
-    "must specify",
-    "keyerror",
-    "not defined",
-    "undefined",
-    "unbound variable",
-    "empty",
-    "not specified",
-    "need to specify",
-];
+const NAMES_MAX: usize = 16;
+/// Variables that the shell or the runtime sets.
+const BUILT_IN: [&str; 9] =
+    ["PATH", "HOME", "HOSTNAME", "PWD", "RANDOM", "SECONDS", "UID", "USER", "BASH_REMATCH"];
 
 fn is_variable_name(word: &str) -> bool {
     word.len() >= 3
         && word.starts_with(|it: char| it.is_ascii_uppercase())
         && word.chars().all(|it| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_')
-        && !["ERROR", "FATAL", "CRITICAL", "PANIC", "ERR", "URL", "API", "UTC"].contains(&word)
-        && !["ERR_", "ER_", "E_"].iter().any(|it| word.starts_with(it))
-        && !word.ends_with("_ERROR")
+}
+
+/// Whether the node sets the variable for a Service.
+fn is_injected(name: &str) -> bool {
+    name.contains("_SERVICE_") || name.contains("_PORT_")
 }
 
 /// A variable's name may be a whole sentence.
@@ -44,113 +34,48 @@ fn quote_name(name: &str) -> String {
     }
 }
 
-/// Explains a line of output that complains about a variable or its value.
-pub(super) async fn diagnose_line(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-    line: &str,
-) -> Option<Diagnosis> {
-    if let Some(address) = words(line).iter().find_map(|it| it.strip_prefix("tcp://"))
-        && !peers::is_connection_error(line)
-    {
-        let services =
-            cluster.list(ApiResourceType::SERVICES, meta::namespace(container.pod)).await?;
-        let ip = address.split(':').next()?;
-        let service = meta::name(services.iter().find(|it| it["spec"]["clusterIP"] == ip)?);
-        let variable = format!("{}_PORT", service.to_uppercase().replace('-', "_"));
-        return Some(Diagnosis::new(
-            format!(
-                "Kubernetes sets {variable}=tcp://{address} for Service {service}, and the program reads it"
-            ),
-            format!("Set enableServiceLinks: false in the pod's spec, or set {variable} in env."),
-        ));
-    }
-    if !mentions(line, &UNSET) || mentions(line, &["symbol", "header", "constant", "default"]) {
-        return None;
-    }
-    let names: Vec<&str> = words(line).iter().map(|it| it.trim_start_matches('$')).collect();
-    let names: Vec<&str> = names.into_iter().filter(|it| is_variable_name(it)).collect();
-    let is_certain = mentions(line, &["variable", "not set", "keyerror"]);
-    let name =
-        *names.iter().find(|it| it.contains('_')).or(names.first().filter(|_| is_certain))?;
-    let variables = container.variables(cluster).await;
-    if variables.iter().any(|it| it.0 == name) {
-        return None;
-    }
-    let reason = format!("its spec does not set the variable {name}");
-    let is_assignment =
-        |line: &str| line.trim_start_matches("export ").starts_with(&format!("{name}="));
-    if let Some((file, _)) = variables.iter().find(|it| it.1.lines().any(is_assignment)) {
-        return Some(Diagnosis::new(
-            format!(
-                "{name} is only a line in the value of {}, and each key becomes one variable",
-                quote_name(file)
-            ),
-            "Give each variable its own key, as `kubectl create configmap --from-env-file` does.",
-        ));
-    }
-    for mount in container.mounts().iter().take(VARIABLE_SOURCES_MAX) {
-        if let Some(source) =
-            mount.source(cluster, container.pod).await.filter(|it| keys(it).contains(&name))
-        {
-            return Some(Diagnosis::new(
-                format!("{reason}; {} has that key, but is mounted as files", title(&source)),
-                format!("Add {} to the container's envFrom.", title(&source)),
-            ));
-        }
-    }
-    let set = || variables.iter().map(|it| it.0.as_str());
-    // DB_URL abbreviates DATABASE_URL.
-    let is_alike = |it: &&str| {
-        it.get(..1) == name.get(..1) && it.rsplit('_').next() == name.rsplit('_').next()
-    };
-    Some(match closest(name, set()).or(set().find(is_alike)).map(quote_name) {
-        Some(similar) => Diagnosis::new(
-            format!("{reason}, but it sets {similar}"),
-            format!("Add {name} to the container's env, or rename {similar} if that was meant."),
-        ),
-        None => Diagnosis::new(
-            reason,
-            format!("Add {name} to the container's env, with a value or from a Secret."),
-        ),
+/// Returns the name in each `$NAME`, `${NAME}` and `$(NAME)`, and all that follows its `$`.
+fn references(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.split('$').skip(1).filter_map(|rest| {
+        let start = rest.trim_start_matches(['(', '{']);
+        let name = start.split(|it: char| !it.is_alphanumeric() && it != '_').next()?;
+        is_variable_name(name).then_some((name, rest))
     })
 }
 
-/// Finds a reference to a variable that reaches the program unexpanded. With a line of output, only one that it shows.
-async fn diagnose_references(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-    line: Option<&str>,
-) -> Option<Diagnosis> {
-    let (command, env) = (container.command_line(), json::list(container.spec, "env"));
+/// Mistakes that Kubernetes accepts, and that the program may or may not notice.
+pub(super) fn mistakes(case: &Case<'_>) -> Vec<Suspect> {
+    // Values with several lines, such as keys, end with a newline by design.
+    let newline = case.config.variables.iter().find(|it| {
+        it.is_secret && it.value.strip_suffix('\n').is_some_and(|it| !it.contains('\n'))
+    });
+    let newline = newline.map(|it| {
+        Suspect::new(
+            BAD_VARIABLE,
+            format!("{} ends with a newline, which becomes part of the variable", it.place),
+            "Encode the value with `printf %s VALUE | base64`, or use stringData. Then restart the pod.",
+        )
+        .about(&it.name)
+    });
+    [lost_arguments(case), unexpanded(case), newline].into_iter().flatten().collect()
+}
+
+/// Finds a reference to a variable that reaches the program unexpanded.
+fn unexpanded(case: &Case<'_>) -> Option<Suspect> {
+    let (command, env) = (case.container.command_line(), json::list(case.container.spec, "env"));
+    let has_shell = command.iter().any(|it| it.ends_with("sh"));
     // A shell expands its own script, and the image's entrypoint may be a shell.
-    let is_literal =
-        container.spec["command"].is_array() && !command.iter().any(|it| it.ends_with("sh"));
-    let mut texts: Vec<(usize, &str)> =
-        env.iter().map(|it| json::text(it, "value")).enumerate().collect();
-    texts.extend(command.iter().filter(|_| is_literal).map(|it| (env.len(), it.as_str())));
-    texts.retain(|it| it.1.contains('$') && !it.1.contains("$$"));
-    if texts.is_empty() {
-        return None;
-    }
-    let variables = container.variables(cluster).await;
-    for (index, text) in texts {
+    let is_literal = case.container.spec["command"].is_array() && !has_shell;
+    let values = env.iter().map(|it| json::text(it, "value"));
+    let texts = values.chain([case.command.as_str()]).enumerate();
+    for (index, text) in texts.filter(|it| !it.1.contains("$$")) {
         let place = env.get(index).map(|it| quote_name(json::text(it, "name")));
+        let is_literal = is_literal || place.is_some();
         let place = place.as_deref().unwrap_or("its command line");
-        for rest in text.split('$').skip(1) {
-            let mut parts = rest
-                .trim_start_matches(['(', '{'])
-                .split(|it: char| !it.is_alphanumeric() && it != '_');
-            let Some(name) = parts.next().filter(|it| is_variable_name(it)) else { continue };
-            if line.is_some_and(|it| {
-                !it.contains(['$', '%']) || !mentions(it, &[&name.to_lowercase()])
-            }) {
-                continue;
-            }
-            let is_set = variables.iter().any(|it| it.0 == name);
-            let is_injected = ["_SERVICE_", "_PORT_"].iter().any(|it| name.contains(it));
+        for (name, rest) in references(text) {
+            let is_set = case.config.variable(name).is_some();
             let (why, fix) = match rest.starts_with('(') {
-                false if is_set || name == "PATH" => (
+                false if is_literal && (is_set || name == "PATH") => (
                     "Kubernetes expands only the form $(NAME), and only the spec's variables",
                     format!(
                         "Write $({name}) and define it earlier in env, or let `sh -c` expand it."
@@ -159,114 +84,137 @@ async fn diagnose_references(
                 true if env.iter().skip(index + 1).any(|it| it["name"] == name) => {
                     ("it is defined later in env", format!("Move {name} above {place} in env."))
                 }
-                true if !is_set && !is_injected => (
+                true if !is_set && !is_injected(name) && !case.config.is_partial => (
                     "the spec does not define it",
                     format!("Define {name} earlier in env, or correct the name."),
                 ),
                 _ => continue,
             };
-            return Some(Diagnosis::new(
-                format!("the reference to {name} in {place} is not expanded: {why}"),
-                fix,
-            ));
+            let reason = format!("the reference to {name} in {place} is not expanded: {why}");
+            return Some(Suspect::new(BAD_VARIABLE, reason, fix).about(name));
         }
     }
     None
 }
 
-/// Finds arguments after `sh -c SCRIPT` that the script does not pass on. With a line of output, only one that it names.
-fn diagnose_lost_arguments(container: &ContainerView<'_>, line: Option<&str>) -> Option<Diagnosis> {
-    let command = container.command_line();
-    let [shell, flag, script, rest @ ..] = &command[..] else { return None };
+/// Finds list items after `sh -c SCRIPT` that the script does not pass on.
+fn lost_arguments(case: &Case<'_>) -> Option<Suspect> {
+    let command = case.container.command_line();
+    let [shell, flag, script, first, rest @ ..] = &command[..] else { return None };
     let uses = |names: &[char]| {
         script.split('$').skip(1).any(|it| it.trim_start_matches('{').starts_with(names))
     };
-    let is_script = flag.starts_with('-') && flag.ends_with('c') && script.contains([' ', '\n']);
-    if !shell.ends_with("sh") || !is_script || uses(&['0']) {
+    if !shell.ends_with("sh") || !flag.starts_with('-') || !flag.ends_with('c') || uses(&['0']) {
         return None;
     }
+    if !script.contains([' ', '$', '\n']) {
+        let reason = format!(
+            "`sh -c` runs only the next list item, {}, and ignores the rest",
+            quote(script)
+        );
+        return Some(Suspect::new(BAD_COMMAND, reason, "Put the whole script into one list item."));
+    }
     let passes_on = uses(&['@', '*', '1', '2']);
-    let lost = if passes_on { rest.get(..1)? } else { rest };
-    let mut flags = lost.iter().filter_map(|it| it.split('=').next());
-    let lost = flags.find(|it| {
-        it.starts_with('-') && *it != "--" && line.is_none_or(|line| words(line).contains(it))
-    })?;
-    Some(Diagnosis::new(
-        format!(
-            "the items after the script of `sh -c` become its $0, $1 and so on, so {lost} never reaches the program"
-        ),
-        match passes_on {
-            true => "Insert the item sh right after the script, to fill $0.",
-            false => {
-                "Move these arguments into the script, after the program's name. Or write \"$@\" there, and insert the item sh right after the script, to fill $0."
-            }
-        },
-    ))
+    let lost = [first].into_iter().chain(rest.iter().filter(|_| !passes_on));
+    let lost =
+        lost.filter_map(|it| it.split('=').next()).find(|it| it.starts_with('-') && *it != "--")?;
+    let reason = format!(
+        "the items after the script of `sh -c` become its $0, $1 and so on, so {lost} never reaches the program"
+    );
+    let fix = "Move these arguments into the script. Or write \"$@\" there, and insert the item sh right after the \
+               script, to fill $0.";
+    Some(Suspect::new(BAD_COMMAND, reason, fix).about(lost))
 }
 
-/// Finds a mistake in the spec. With a line of output, only one that the line confirms.
-pub(super) async fn diagnose_spec(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-    line: Option<&str>,
-) -> Option<Diagnosis> {
-    match files::diagnose_sub_paths(cluster, container, line).await {
-        None => diagnose_references(cluster, container, line)
-            .await
-            .or_else(|| diagnose_lost_arguments(container, line)),
-        found => found,
+/// Variables and files that the script or the output names, and that the spec does not provide.
+pub(super) async fn missing(case: &Case<'_>) -> Vec<Suspect> {
+    let mut suspects = Vec::from_iter(service_link(case).await);
+    for (fault, provides) in &case.config.absent {
+        let suspect = Suspect::new(
+            POD_REFERENCE_MISSING,
+            format!("{fault}, and optional: true lets it start without it"),
+            "Create what is missing or correct the reference, and restart the pod.",
+        );
+        let is_needed = names(&case.command, provides) || case.output.names(provides);
+        suspects.push(suspect.about(*provides).guess_unless(is_needed));
     }
+    if case.config.is_partial {
+        return suspects;
+    }
+    let script = &case.command;
+    // A script can also get variables from its own statements, from a file, or from a default.
+    let reads_file = names(script, "source") || script.contains(". /");
+    let needed = references(script).filter(|(name, rest)| {
+        let count = |text: &str| script.matches(text).count();
+        let is_own = count(&format!("{name}="))
+            + count(&format!(" {name} in "))
+            + count(&format!("read {name}"))
+            > 0;
+        !is_own && !reads_file && !rest.contains(&format!("{name}:-")) && !name.ends_with("_OPTS")
+    });
+    let printed = case.output.words().into_iter().map(|it| it.trim_start_matches('$'));
+    let printed = printed.filter(|it| is_variable_name(it) && it.contains('_'));
+    let all = needed.map(|it| (it.0, true)).chain(printed.map(|it| (it, false)));
+    let all = all.filter(|(name, _)| {
+        !BUILT_IN.contains(name) && !is_injected(name) && case.config.variable(name).is_none()
+    });
+    suspects.extend(
+        all.take(NAMES_MAX).map(|(name, is_needed)| unset(case, name, is_needed).about(name)),
+    );
+    suspects
 }
 
-/// Offers a mistake in the spec as the cause of a failure that nothing else explains.
-pub(super) async fn add_likely_mistake(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-    finding: Finding,
-) -> Finding {
-    let Some(Diagnosis { reason, fix }) = find_mistake(cluster, container).await else {
-        return finding;
+/// A name that is only printed may be any constant, so it counts only if the spec nearly sets it.
+fn unset(case: &Case<'_>, name: &str, is_needed: bool) -> Suspect {
+    let (variables, reason) =
+        (&case.config.variables, format!("its spec does not set the variable {name}"));
+    let assigns = |line: &str| line.trim_start_matches("export ").starts_with(&format!("{name}="));
+    if let Some(file) = variables.iter().find(|it| it.value.lines().any(assigns)) {
+        return Suspect::new(
+            BAD_VARIABLE,
+            format!("{name} is only a line in {}, and each key becomes one variable", file.place),
+            "Give each variable its own key, as `kubectl create configmap --from-env-file` does.",
+        );
+    }
+    if let Some((_, source)) = case.config.volumes.iter().find(|it| keys(&it.1).contains(&name)) {
+        return Suspect::new(
+            BAD_VARIABLE,
+            format!("{reason}; {} has that key, but is mounted as files", title(source)),
+            format!("Add {} to the container's envFrom.", title(source)),
+        );
+    }
+    let set = || variables.iter().map(|it| it.name.as_str());
+    // DB_URL abbreviates DATABASE_URL.
+    let is_alike = |it: &&str| {
+        it.get(..1) == name.get(..1) && it.rsplit('_').next() == name.rsplit('_').next()
     };
-    Finding { cause: format!("{} A likely cause: {reason}.", finding.cause), ..finding }
-        .with_fix(fix)
+    let add = format!("Add {name} to the container's env");
+    match closest(name, set()).or(set().find(is_alike)).map(quote_name) {
+        Some(similar) => Suspect::new(
+            BAD_VARIABLE,
+            format!("{reason}, but it sets {similar}"),
+            format!("{add}, or rename {similar} if that was meant."),
+        ),
+        None => Suspect::new(BAD_VARIABLE, reason, format!("{add}, unless the image sets it."))
+            .guess_unless(is_needed),
+    }
 }
 
-/// Finds a mistake that Kubernetes accepts, and that the program may or may not notice.
-pub(super) async fn find_mistake(
-    cluster: &Cluster<'_>,
-    container: &ContainerView<'_>,
-) -> Option<Diagnosis> {
-    if let Some(diagnosis) = diagnose_spec(cluster, container, None).await {
-        return Some(diagnosis);
-    }
-    let by_key =
-        json::list(container.spec, "env").iter().map(|it| &it["valueFrom"]["secretKeyRef"]);
-    let whole = json::list(container.spec, "envFrom").iter().map(|it| &it["secretRef"]);
-    let references: Vec<_> =
-        by_key.chain(whole).filter(|it| it.is_object()).take(VARIABLE_SOURCES_MAX).collect();
-    for reference in references {
-        let name = json::text(reference, "name");
-        let Lookup::Found(secret) =
-            cluster.get(ApiResourceType::SECRETS, meta::namespace(container.pod), name).await
-        else {
-            continue;
-        };
-        let used = json::opt_text(reference, "key").map_or(keys(&secret), |it| vec![it]);
-        if let Some(key) =
-            used.iter().find(|it| secret["data"][**it].as_str().is_some_and(is_line_with_newline))
-        {
-            return Some(Diagnosis::new(
-                format!(
-                    "the value of {key} in Secret {name} ends with a newline, which becomes part of the variable"
-                ),
-                "Encode the value with `printf %s VALUE | base64`, or use stringData. Then restart the pod.",
-            ));
-        }
-    }
-    None
-}
-
-/// Whether base64 text is one line that ends with a newline. Values with several lines, such as keys, end so by design.
-fn is_line_with_newline(encoded: &str) -> bool {
-    decode_base64(encoded).strip_suffix('\n').is_some_and(|it| !it.contains('\n'))
+/// Finds the value in the output that the node gives the variable `NAME_PORT` of a Service.
+async fn service_link(case: &Case<'_>) -> Option<Suspect> {
+    let address = case.output.words().into_iter().find_map(|it| it.strip_prefix("tcp://"))?;
+    let (pod, ip) = (case.container.pod, address.split(':').next()?);
+    let services = case.cluster.list(ApiResourceType::SERVICES, meta::namespace(pod)).await?;
+    let service = meta::name(services.iter().find(|it| it["spec"]["clusterIP"] == ip)?);
+    let name = format!("{}_PORT", service.to_uppercase().replace('-', "_"));
+    let is_set =
+        pod["spec"]["enableServiceLinks"] != false && case.config.variable(&name).is_none();
+    let suspect = Suspect::new(
+        BAD_VARIABLE,
+        format!(
+            "Kubernetes sets {name}=tcp://{address} for Service {service}, and the program reads it"
+        ),
+        format!("Set enableServiceLinks: false in the pod's spec, or set {name} in env."),
+    );
+    is_set.then(|| suspect.about(address))
 }

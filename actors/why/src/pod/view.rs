@@ -3,21 +3,21 @@
 use std::time::Duration;
 
 use kactor_json::Value;
-use kactor_model::{json, meta};
+use kactor_model::json;
 
-use crate::cluster::{ApiResourceType, Cluster};
+use crate::cluster::Cluster;
 use crate::object::{kubectl_name, title};
 
-pub(super) const FREE_DISK_SPACE: &str = "The node's disk is full. Free space on that host; \
-    `kactor volume list` and `kactor image list` show what uses it.";
-/// The most ConfigMaps and Secrets that are read for one container's variables.
-pub(super) const VARIABLE_SOURCES_MAX: usize = 8;
+const IMAGE_PORTS: [(&str, u16); 6] = [
+    ("nginx", 80),
+    ("httpd", 80),
+    ("nginx-unprivileged", 8080),
+    ("postgres", 5432),
+    ("redis", 6379),
+    ("mysql", 3306),
+];
 
-pub(super) fn is_disk_full(error: &str) -> bool {
-    mentions(error, &["the disk is full", "no space left on device"])
-}
-
-/// Whether the text contains one of the phrases, which are in lower case.
+/// Whether an error of the node or the runtime contains one of the phrases, which are in lower case.
 pub(super) fn mentions(text: &str, phrases: &[&str]) -> bool {
     let text = text.to_lowercase();
     phrases.iter().any(|it| text.contains(it))
@@ -30,19 +30,12 @@ pub(super) fn words(text: &str) -> Vec<&str> {
     words.map(|it| it.trim_end_matches([':', '.'])).filter(|it| !it.is_empty()).collect()
 }
 
-/// Decodes a Secret's value for comparisons. It must never be printed.
-pub(super) fn decode_base64(encoded: &str) -> String {
-    const ALPHABET: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let (mut bits, mut n_bits, mut bytes) = (0, 0, Vec::new());
-    for digit in encoded.chars().filter_map(|it| ALPHABET.find(it)) {
-        bits = ((bits << 6) | digit) & 0xffff;
-        n_bits += 6;
-        if n_bits >= 8 {
-            n_bits -= 8;
-            bytes.push((bits >> n_bits).to_le_bytes()[0]);
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+/// Returns the container's declared TCP ports.
+pub(super) fn declared_ports(spec: &Value) -> Vec<u16> {
+    let ports = json::list(spec, "ports")
+        .iter()
+        .filter(|it| json::opt_text(it, "protocol").is_none_or(|it| it == "TCP"));
+    ports.filter_map(|it| u16::try_from(it["containerPort"].as_i64()?).ok()).collect()
 }
 
 /// The reason for a failure, as a clause that can follow "because", and its fix.
@@ -95,28 +88,43 @@ impl<'a> MountView<'a> {
         json::text(self.mount, "mountPath").trim_end_matches('/')
     }
 
-    /// Whether the node writes the volume's files from API objects.
-    pub fn is_projected(&self) -> bool {
-        ["configMap", "secret", "projected", "downwardAPI"]
-            .iter()
-            .any(|it| self.volume[*it].is_object())
+    /// The settings of a volume whose files the node writes from API objects.
+    fn projection(&self) -> Option<&'a Value> {
+        let kinds = ["configMap", "secret", "projected", "downwardAPI"];
+        kinds.into_iter().map(|it| &self.volume[it]).find(|it| it.is_object())
     }
 
-    /// Returns the ConfigMap or Secret whose keys are the volume's file names.
-    pub async fn source(&self, cluster: &Cluster<'_>, pod: &Value) -> Option<Value> {
-        let (resource, name) = match json::opt_text(self.volume, "configMap.name") {
-            Some(name) => (ApiResourceType::CONFIG_MAPS, name),
-            None => (ApiResourceType::SECRETS, json::opt_text(self.volume, "secret.secretName")?),
-        };
-        cluster.get(resource, meta::namespace(pod), name).await.found()
+    pub fn is_projected(&self) -> bool {
+        self.projection().is_some()
+    }
+
+    /// The modes of such a volume's files.
+    pub fn modes(&self) -> Vec<i64> {
+        let Some(volume) = self.projection() else { return Vec::new() };
+        let default = volume["defaultMode"].as_i64().unwrap_or(0o644);
+        match json::list(volume, "items") {
+            [] => vec![default],
+            items => items.iter().map(|it| it["mode"].as_i64().unwrap_or(default)).collect(),
+        }
     }
 
     /// Returns the names of the files in a ConfigMap or Secret volume.
     pub fn files(&self, source: &'a Value) -> Vec<&'a str> {
-        let items = ["configMap.items", "secret.items"].map(|it| json::list(self.volume, it));
-        let paths: Vec<&str> =
-            items.into_iter().flatten().map(|it| json::text(it, "path")).collect();
-        if paths.is_empty() { keys(source) } else { paths }
+        match self.projection().map_or(&[][..], |it| json::list(it, "items")) {
+            [] => keys(source),
+            items => items.iter().map(|it| json::text(it, "path")).collect(),
+        }
+    }
+
+    /// Whether such a volume has this file or directory.
+    pub fn has_file(&self, source: &'a Value, file: &str) -> bool {
+        self.files(source).iter().any(|it| *it == file || it.starts_with(&format!("{file}/")))
+    }
+
+    /// Returns the name within the volume of a path in the container.
+    pub fn file_at(&self, path: &'a str) -> Option<&'a str> {
+        let rest = path.strip_prefix(self.path())?.trim_matches('/');
+        json::opt_text(self.mount, "subPath").or(Some(rest)).filter(|it| !it.is_empty())
     }
 }
 
@@ -143,8 +151,12 @@ impl<'a> ContainerView<'a> {
         self.is_init && self.spec["restartPolicy"] != "Always"
     }
 
+    pub fn is_running(&self) -> bool {
+        self.status["state"]["running"].is_object()
+    }
+
     pub fn logs_command(&self) -> String {
-        let is_previous = self.status["state"]["running"].is_object() && self.last_exit().is_some();
+        let is_previous = self.is_running() && self.last_exit().is_some();
         let flag = if is_previous { " --previous" } else { "" };
         format!("`kubectl logs {} -c {}{flag}`", kubectl_name(self.pod), self.name())
     }
@@ -200,50 +212,30 @@ impl<'a> ContainerView<'a> {
         self.mounts().into_iter().filter(contains).max_by_key(|it| it.path().len())
     }
 
-    pub fn user(&self) -> Option<i64> {
-        json::integer(self.spec, "securityContext.runAsUser")
-            .or(json::integer(self.pod, "spec.securityContext.runAsUser"))
+    /// A field of the container's securityContext, or else of the pod's.
+    pub fn security(&self, field: &str) -> &'a Value {
+        match &self.spec["securityContext"][field] {
+            Value::Null => &self.pod["spec"]["securityContext"][field],
+            own => own,
+        }
     }
 
-    /// Returns the variables that the spec and its ConfigMaps set. Those from Secrets have an empty value.
-    pub async fn variables(&self, cluster: &Cluster<'_>) -> Vec<(String, String)> {
-        let (namespace, mut variables) = (meta::namespace(self.pod), Vec::new());
-        for source in json::list(self.spec, "envFrom").iter().take(VARIABLE_SOURCES_MAX) {
-            let config = json::opt_text(source, "configMapRef.name");
-            let resource = if config.is_some() {
-                ApiResourceType::CONFIG_MAPS
-            } else {
-                ApiResourceType::SECRETS
-            };
-            let name = config.unwrap_or(json::text(source, "secretRef.name"));
-            let object = cluster.get(resource, namespace, name).await.found().unwrap_or_default();
-            for (key, value) in json::entries(&object, "data") {
-                let value = config.and(value.as_str()).unwrap_or_default();
-                variables
-                    .push((format!("{}{key}", json::text(source, "prefix")), value.to_owned()));
-            }
+    /// The TCP ports on which it should listen: by its command line, by its image, or as declared.
+    pub fn expected_ports(&self) -> Vec<u16> {
+        let (command, flags) =
+            (self.command_line().join(" "), ["-p", "--port", "http.server", "-b", "--bind"]);
+        // A client is given a port too, but also a host.
+        let command = Some(words(&command))
+            .filter(|it| !it.contains(&"-h") || it.contains(&"httpd"))
+            .unwrap_or_default();
+        let values = command.windows(2).filter(|it| flags.contains(&it[0]));
+        let mut ports: Vec<u16> =
+            values.filter_map(|it| it[1].rsplit(':').next()?.parse().ok()).collect();
+        if self.command_line().is_empty()
+            && !self.mounts().iter().any(|it| it.path().starts_with("/etc"))
+        {
+            ports.extend(IMAGE_PORTS.iter().filter(|it| it.0 == self.image_name()).map(|it| it.1));
         }
-        let mut n_reads = 0;
-        for variable in json::list(self.spec, "env") {
-            let (name, mut value) =
-                (json::text(variable, "name"), json::text(variable, "value").to_owned());
-            let reference = &variable["valueFrom"]["configMapKeyRef"];
-            if reference.is_object() && n_reads < VARIABLE_SOURCES_MAX {
-                n_reads += 1;
-                let object = cluster.get(
-                    ApiResourceType::CONFIG_MAPS,
-                    namespace,
-                    json::text(reference, "name"),
-                );
-                let object = object.await.found().unwrap_or_default();
-                value = object["data"][json::text(reference, "key")]
-                    .as_str()
-                    .unwrap_or_default()
-                    .to_owned();
-            }
-            variables.retain(|it| it.0 != name);
-            variables.push((name.to_owned(), value));
-        }
-        variables
+        if ports.is_empty() { declared_ports(self.spec) } else { ports }
     }
 }

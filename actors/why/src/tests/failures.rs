@@ -1,8 +1,11 @@
 //! Failures of nodes, containers and volumes.
 
+use futures::executor::block_on;
+
 use super::FakeApi;
-use crate::HealthVerdict;
+use crate::cluster::Cluster;
 use crate::object::shell_word;
+use crate::{HealthVerdict, code, pod};
 
 const POD: &str = "//pods/default/a";
 const READY_NODE: &str =
@@ -126,77 +129,72 @@ fn common_pod_failures_get_their_cause_and_fix() {
     super::workloads::check_cases(include_str!("pods.txt"));
 }
 
-/// The fix for a container with these fields that exits after it prints the line.
-fn fix_for_output(fields: &str, line: &str, objects: &str) -> String {
-    let pod = pod_with(
-        "state: {waiting: {reason: CrashLoopBackOff}}, lastState: {terminated: {exitCode: 1}}",
-    )
-    .replace("image:", &format!("{fields} image:"));
-    let api =
-        FakeApi::new(&format!("{pod}\n- {{kind: Output, name: a, text: {line:?}}}\n{objects}"));
-    api.why(POD).finding.fix.unwrap_or_default()
-}
-
-#[test]
-fn no_other_rule_hides_an_exact_error() {
-    let rows = super::exact_error_rows().filter_map(|(expected, line)| Some((expected?, line)));
-    let mut fixes: Vec<_> =
-        rows.map(|(expected, line)| (line, expected, fix_for_output("", line, ""))).collect();
-    fixes.retain(|(_, expected, fix)| !fix.contains(expected));
-    assert!(fixes.is_empty(), "{fixes:#?}");
-}
-
-#[test]
-fn calls_to_a_service_through_a_proxy_are_found() {
-    let services = "- {kind: Service, name: api, spec: {ports: [{port: 80}]}}
-- {kind: Service, name: kubernetes, spec: {clusterIP: 10.43.0.1}}";
-    let unresolved = "curl: (5) Could not resolve proxy: squid.example";
-    let status = "wget: server returned error: HTTP/1.1 503 Service Unavailable";
-    let go = r#"Get "https://10.43.0.1:443/api": proxyconnect tcp: dial tcp 192.0.2.1:3128: i/o timeout"#;
-    let python = "urllib.error.URLError: <urlopen error [Errno -2] Name or service not known>";
-    let secret = "valueFrom: {secretKeyRef: {name: s, key: k}}";
-    for (proxy, no_proxy, urls, line, expected) in [
-        ("http_proxy", "value: localhost", "http://api/", unresolved, Some("Add api,.svc")),
-        ("http_proxy", "value: .svc", "http://api:80", status, Some("-Y off")),
-        ("HTTP_PROXY", "value: ''", "http://api.default.svc", python, Some("Add api.default.svc,")),
-        ("HTTPS_PROXY", "value: .svc", "", go, Some("Add 10.43.0.1,")),
-        ("HTTPS_PROXY", "value: 10.43.0.0/16", "", go, None),
-        ("http_proxy", "value: 'a, .svc'", "http://api.default.svc", unresolved, None),
-        ("http_proxy", "value: '*'", "http://api", unresolved, None),
-        ("http_proxy", secret, "http://api", unresolved, None),
-        ("http_proxy", "value: a", "http://api https://www.example.com", unresolved, None),
-        ("http_proxy", "value: a", "http://missing", unresolved, None),
-        ("HTTP_PROXY", "value: a", "http://api", status, None),
-        ("https_proxy", "value: a", "http://api", status, None),
-        (
-            "http_proxy",
-            "value: a",
-            "http://api",
-            "curl: (7) Failed to connect to api port 80",
-            None,
-        ),
-        (
-            "http_proxy",
-            "value: a",
-            "http://api",
-            "Error: Request failed with status code 503",
-            None,
-        ),
-    ] {
-        let fields = format!(
-            "args: ['{urls}'], env: [{{name: {proxy}, value: 'http://u:p@squid.example:3128'}}, {{name: no_proxy, {no_proxy}}}],"
-        );
-        let fix = fix_for_output(&fields, line, services);
-        assert_eq!(fix.contains("NO_PROXY"), expected.is_some(), "{fields} {line}: {fix}");
-        assert!(fix.contains(expected.unwrap_or_default()), "{fields} {line}: {fix}");
-    }
-}
-
-#[test]
-fn errors_are_traced_to_the_spec() {
+fn check_pod_cases(cases: &str) {
     let abbreviations: Vec<&str> = include_str!("pods.txt").split("\n\n").take(2).collect();
-    let cases = format!("{}\n\n{}", abbreviations.join("\n\n"), include_str!("origins.txt"));
-    super::workloads::check_cases(&cases);
+    super::workloads::check_cases(&format!("{}\n\n{cases}", abbreviations.join("\n\n")));
+}
+
+#[test]
+fn causes_come_from_facts_and_objects() {
+    check_pod_cases(include_str!("causes.txt"));
+}
+
+#[test]
+fn a_ready_pod_has_a_problem_only_if_harm_goes_on() {
+    check_pod_cases(include_str!("ready.txt"));
+}
+
+#[test]
+fn a_group_of_ready_pods_is_judged_by_its_ended_and_newer_pods_too() {
+    let condition = |status: &str, time: &str| {
+        format!(
+            "conditions: [{{type: Ready, status: '{status}', lastTransitionTime: '2026-01-01T00:{time}Z'}}]"
+        )
+    };
+    let pod = |name: &str, status: String| {
+        let prefix = &name[..4];
+        format!(
+            "- {{kind: Pod, metadata: {{name: {name}, generateName: {prefix}}}, spec: {{nodeName: n1}}, status: {{{status}}}}}\n"
+        )
+    };
+    let ready = |name, time| pod(name, format!("phase: Running, {}", condition("True", time)));
+    let message =
+        r#"reason: Evicted, message: 'Usage of EmptyDir volume "v" exceeds the limit "2Mi".'"#;
+    let evicted =
+        |name, time| pod(name, format!("phase: Failed, {message}, {}", condition("False", time)));
+    let event = |name: &str, time: &str| {
+        format!(
+            "- {{kind: Event, name: e, involvedObject: {{name: {name}}}, lastTimestamp: '2026-01-01T00:{time}Z', {message}}}\n"
+        )
+    };
+    let losses = ["18:20", "18:57", "19:34"]
+        .map(|it| format!("{{time: '2026-01-01T00:{it}Z', ready: false}}"));
+    let flaps =
+        format!("- {{kind: Facts, name: web-b, readinessChanges: [{}]}}", losses.join(", "));
+    for (objects, expected) in [
+        (
+            evicted("web-b", "18:00") + &evicted("web-c", "19:00"),
+            Some((
+                code::EVICTED,
+                "2 times in 2 minutes, last 60 seconds ago, because the volume v",
+            )),
+        ),
+        (event("web-b", "18:00") + &event("web-c", "19:00"), Some((code::EVICTED, "the volume v"))),
+        (evicted("web-b", "19:00") + &event("web-b", "19:00"), None),
+        (evicted("web-b", "01:00") + &evicted("web-c", "02:00"), None),
+        (evicted("old-b", "18:00") + &evicted("old-c", "19:00"), None),
+        (ready("web-b", "19:46") + &flaps, Some((code::READINESS_FLAPS, "Pod web-b"))),
+    ] {
+        let clock = "- {kind: Clock, time: '2026-01-01T00:20:00Z'}";
+        let api =
+            FakeApi::new(&format!("{clock}\n{READY_NODE}\n{}{objects}", ready("web-a", "19:05")));
+        let pods: Vec<_> = api.objects.iter().filter(|it| it["kind"] == "Pod").cloned().collect();
+        let finding = block_on(pod::explain_ready(&Cluster::new(&api), &pods));
+        assert_eq!(finding.as_ref().map(|it| it.code), expected.map(|it| it.0), "{objects}");
+        if let Some((finding, (_, cause))) = finding.zip(expected) {
+            assert!(finding.is_problem() && finding.cause.contains(cause), "{finding:?}");
+        }
+    }
 }
 
 #[test]

@@ -4,13 +4,14 @@
 //! - {kind: Clock, time: "2026-01-01T00:20:00Z"}
 //! - {kind: Output, name: POD, container: app, previous: true, text: "a\nb"} # without container or previous: all
 //! - {kind: Listeners, name: POD, listeners: [{protocol: TCP, address: 0.0.0.0, port: 80}]}
+//! - {kind: Facts, name: POD, failedLookups: […]} # with the fields of `PodFacts`
 //! - {kind: Denial, name: ACCOUNT, denial: {verb: list, resource: pods, namespace: default, time: "2026-…"}}
 //! - {kind: Change, name: web, resource: deployments, operation: update, user: jane, revision: 7, time: "2026-…",
 //!    fields: [spec.replicas]}
 //! ```
 //!
-//! Denials and changes are listed newest first. Without an entry, output, denials and changes are empty, and listeners
-//! are not checked. `forbidden` may be `log`, `listeners`, `denials` or `history`.
+//! Denials and changes are listed newest first. Without an entry, output, facts, denials and changes are empty, and
+//! listeners are not checked. `forbidden` may be `log`, `listeners`, `facts`, `denials` or `history`.
 
 use kactor_json::{Value, json};
 use kactor_model::meta;
@@ -51,6 +52,9 @@ impl FakeApi {
         let (route, name) = (path.rsplit('/').next().unwrap(), parameter(query, "name"));
         Ok(match route {
             "listeners" => self.entries(route, "Listeners", &name)?.pop().cloned(),
+            "facts" => {
+                Some(self.entries(route, "Facts", &name)?.pop().cloned().unwrap_or(json!({})))
+            }
             "denials" => {
                 let entries = self.entries(route, "Denial", &name)?;
                 let denials: Vec<Value> = entries.iter().map(|it| it["denial"].clone()).collect();

@@ -322,7 +322,7 @@ fn backends_that_serve_no_request_are_not_healthy() {
             (SERVICE, &[&log([502; 3])], "got 502", "upstream"),
         ],
     );
-    check(HealthVerdict::Unknown, &[(INGRESS, &[&log([403; 3])], "got 403", "index file")]);
+    check(Healthy, &[(INGRESS, &[&log([403; 3])], "backends are ready", "")]);
     check(Healthy, &[(SERVICE, &[&log([200, 404, 404])], "1 of 1 pods ready", "")]);
 }
 

@@ -1,6 +1,7 @@
 //! An answer claims only what was checked, and foreign text neither forges commands nor shows passwords.
 
 use futures::executor::block_on;
+use kactor_json::json;
 
 use super::FakeApi;
 use crate::foreign_text::mask_passwords;
@@ -67,7 +68,13 @@ fn foreign_text_forges_no_command_and_shows_no_password() {
         ("image: a", denial("resource: 'x`id`'"), "(command omitted"),
         ("image: a", denial("resource: secrets, name: pw"), "=secrets --resource-name=pw &&"),
     ] {
-        let api = ready(&["c"], spec, &more);
+        let mut api = ready(&["c"], spec, &more);
+        if let Some(pod) =
+            api.objects.iter_mut().find(|it| it["kind"] == "Pod" && !more.contains("Denial"))
+        {
+            let exited = json!({ "name": "c", "state": { "terminated": { "exitCode": 1 } } });
+            kactor_model::json::set(pod, "status", json!({ "containerStatuses": [exited] }));
+        }
         let list = block_on(find_problems(&api, None));
         for text in [api.why(POD).lines().join("\n"), list.lines("here").join("\n")] {
             assert!(text.contains(expected), "{text}");

@@ -12,6 +12,8 @@ fn names_cause_and_fix() {
     check_cases(include_str!("constraints.txt"));
 }
 
+/// A check can name the finding's `[code]`. Each case must get the same code with empty logs, unless it has a comment
+/// that starts with "Needs the log".
 pub(super) fn check_cases(cases: &str) {
     let mut paragraphs = cases.split("\n\n").skip(1);
     let abbreviations: Vec<(&str, &str)> =
@@ -25,14 +27,18 @@ pub(super) fn check_cases(cases: &str) {
         let (checks, objects): (Vec<&str>, Vec<&str>) =
             case.lines().partition(|it| it.starts_with('/'));
         assert!(!checks.is_empty(), "{case}");
-        let api = FakeApi::new(&format!(
-            "- {{kind: Clock, time: '2026-01-01T00:20:00Z'}}\n{}",
-            objects.join("\n")
-        ));
+        let yaml =
+            format!("- {{kind: Clock, time: '2026-01-01T00:20:00Z'}}\n{}", objects.join("\n"));
+        let (api, mut silent) = (FakeApi::new(&yaml), FakeApi::new(&yaml));
+        silent.objects.retain(|it| it["kind"] != "Output" || case.contains("# Needs the log"));
         for check in checks {
             let parts: Vec<&str> = check.split(" | ").collect();
             let explanation = api.why(parts[0]);
-            let text = explanation.lines().join("\n");
+            let (code, without_log) = (explanation.finding.code, silent.why(parts[0]).finding);
+            let text = format!("{}\n[{}]", explanation.lines().join("\n"), code.name);
+            if (without_log.code, without_log.verdict) != (code, explanation.finding.verdict) {
+                failures.push(format!("expected {check}\ngot without the log: {without_log:?}"));
+            }
             let verdicts: [HealthVerdict; 4] = [Healthy, Unknown, Waiting, Problem];
             let verdict = verdicts.into_iter().find(|it| format!("{it:?}") == parts[1]).unwrap();
             let is_met =

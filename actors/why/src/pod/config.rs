@@ -1,0 +1,156 @@
+//! What a container is given: its variables, and the files of its ConfigMap and Secret volumes.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use kactor_json::Value;
+use kactor_model::{json, meta};
+
+use super::view::{ContainerView, MountView, keys};
+use crate::cluster::{ApiResourceType, Cluster, Lookup};
+use crate::object::title;
+
+/// The most ConfigMaps and Secrets that are read for one container.
+const SOURCES_MAX: usize = 12;
+
+pub(super) struct Variable {
+    pub name: String,
+    /// It must never be printed if it `is_secret`.
+    pub value: String,
+    pub is_secret: bool,
+    /// Such as `the key a of Secret b`.
+    pub place: String,
+}
+
+#[derive(Default)]
+pub(super) struct Config<'a> {
+    pub variables: Vec<Variable>,
+    /// Each with its ConfigMap or Secret.
+    pub volumes: Vec<(MountView<'a>, Value)>,
+    /// Optional references to nothing: what is missing, and the variable or path that it would provide.
+    pub absent: Vec<(String, &'a str)>,
+    /// Whether a ConfigMap or Secret was not read, so that more variables may be set.
+    pub is_partial: bool,
+    sources: BTreeMap<String, Lookup>,
+}
+
+impl<'a> Config<'a> {
+    /// Without `reads_files`, only the volumes that are mounted with a subPath are read.
+    pub async fn read(
+        cluster: &Cluster<'_>,
+        container: &ContainerView<'a>,
+        reads_files: bool,
+    ) -> Self {
+        let (mut this, pod) = (Self::default(), container.pod);
+        for item in json::list(container.spec, "envFrom") {
+            let references = [&item["configMapRef"], &item["secretRef"]];
+            let source = this.source(cluster, pod, references, "").await;
+            for key in keys(&source) {
+                this.set(&format!("{}{key}", json::text(item, "prefix")), &source, key);
+            }
+        }
+        for item in json::list(container.spec, "env") {
+            let (name, from) = (json::text(item, "name"), &item["valueFrom"]);
+            let references = [&from["configMapKeyRef"], &from["secretKeyRef"]];
+            let key = json::opt_text(references[0], "key");
+            match key.or(json::opt_text(references[1], "key")) {
+                Some(key) => {
+                    let source = this.source(cluster, pod, references, name).await;
+                    this.set(name, &source, key);
+                }
+                None => this.push(Variable {
+                    name: name.to_owned(),
+                    value: json::text(item, "value").to_owned(),
+                    is_secret: false,
+                    place: format!("the variable {name} in env"),
+                }),
+            }
+        }
+        for mount in container.mounts() {
+            if reads_files || mount.mount["subPath"].is_string() {
+                let references = [&mount.volume["configMap"], &mount.volume["secret"]];
+                let source = this.source(cluster, pod, references, mount.path()).await;
+                this.volumes.extend(source.is_object().then_some((mount, source)));
+            }
+        }
+        this
+    }
+
+    /// Returns `Null` unless the ConfigMap or the Secret of the two references can be read.
+    async fn source(
+        &mut self,
+        cluster: &Cluster<'_>,
+        pod: &Value,
+        [config, secret]: [&Value; 2],
+        provides: &'a str,
+    ) -> Value {
+        let (reference, resource, kind) = match (config.is_object(), secret.is_object()) {
+            (true, _) => (config, ApiResourceType::CONFIG_MAPS, "ConfigMap"),
+            (_, true) => (secret, ApiResourceType::SECRETS, "Secret"),
+            _ => return Value::Null,
+        };
+        let name = json::opt_text(reference, "name").unwrap_or(json::text(reference, "secretName"));
+        let (source, key) = (format!("{kind} {name}"), json::text(reference, "key"));
+        if !self.sources.contains_key(&source) && self.sources.len() < SOURCES_MAX {
+            let lookup = cluster.get(resource, meta::namespace(pod), name).await;
+            self.sources.insert(source.clone(), lookup);
+        }
+        let fault = match self.sources.get(&source) {
+            Some(Lookup::Found(it)) if key.is_empty() || keys(it).contains(&key) => {
+                return it.clone();
+            }
+            Some(Lookup::Found(_)) => format!("{source} has no key {key}"),
+            Some(Lookup::Missing) => format!("{source} does not exist"),
+            Some(Lookup::Unreadable) | None => {
+                self.is_partial = true;
+                return Value::Null;
+            }
+        };
+        self.absent.extend(json::is_true(reference, "optional").then_some((fault, provides)));
+        Value::Null
+    }
+
+    fn set(&mut self, name: &str, source: &Value, key: &str) {
+        let (text, is_secret) = (json::text(&source["data"][key], ""), source["kind"] == "Secret");
+        let value = match is_secret {
+            true => String::from_utf8_lossy(&STANDARD.decode(text).unwrap_or_default()).into(),
+            false => text.to_owned(),
+        };
+        let place = format!("the key {key} of {}", title(source));
+        self.push(Variable { name: name.to_owned(), value, is_secret, place });
+    }
+
+    fn push(&mut self, variable: Variable) {
+        self.variables.retain(|it| it.name != variable.name);
+        self.variables.push(variable);
+    }
+
+    pub fn variable(&self, name: &str) -> Option<&Variable> {
+        self.variables.iter().find(|it| it.name == name)
+    }
+
+    pub fn source_of(&self, mount: &MountView<'_>) -> Option<&Value> {
+        self.volumes.iter().find(|it| it.0.path() == mount.path()).map(|it| &it.1)
+    }
+
+    /// The ConfigMap, the key and the text of each mounted file.
+    pub fn files(&self) -> Vec<(&Value, &str, &str)> {
+        let sources = self.volumes.iter().map(|it| &it.1).filter(|it| it["kind"] == "ConfigMap");
+        let files = sources.flat_map(|source| {
+            json::entries(source, "data").map(move |(key, it)| (source, key, json::text(it, "")))
+        });
+        files.collect()
+    }
+
+    /// Says where a value is set.
+    pub fn place_of(&self, value: &str) -> Option<String> {
+        let variable = self.variables.iter().find(|it| it.value.trim() == value);
+        variable.map(|it| it.place.clone()).or_else(|| {
+            self.files().into_iter().find_map(|(source, key, text)| {
+                let index = text.lines().position(|it| super::output::names(it, value))?;
+                Some(format!("line {} of {key} in {}", index + 1, title(source)))
+            })
+        })
+    }
+}

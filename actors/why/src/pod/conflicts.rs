@@ -1,0 +1,127 @@
+//! Suspects among what a container cannot have: a port or a claim that another holds, or a privilege.
+
+use kactor_json::Value;
+use kactor_model::{json, meta};
+
+use super::case::{Case, Suspect};
+use super::references::claim_names;
+use super::view::containers;
+use crate::cluster::ApiResourceType;
+use crate::code::{CANNOT_LISTEN, CLAIM_SHARED, USER_LACKS_PERMISSION};
+use crate::evidence::Transport;
+use crate::object::{join_truncated, title};
+use crate::service::selector::workload_title;
+
+pub(super) async fn suspects(case: &Case<'_>) -> Vec<Suspect> {
+    let mut suspects = Vec::new();
+    if case.has_exited() && case.run["exitCode"] != 0 {
+        suspects.extend(taken_port(case).await);
+        suspects.extend(missing_privilege(case));
+    }
+    suspects.extend(shared_claim(case).await);
+    suspects
+}
+
+/// A socket that listens while the container is down belongs to another one.
+async fn taken_port(case: &Case<'_>) -> Option<Suspect> {
+    let (this, mut running) = (case.container, containers(case.container.pod));
+    running.retain(|it| it.is_running());
+    if running.is_empty() || this.is_running() {
+        return None;
+    }
+    let is_twin = running.iter().any(|it| {
+        it.spec["image"] == this.spec["image"] && it.command_line() == this.command_line()
+    });
+    let (own, listeners) = (this.expected_ports(), case.cluster.listeners(this.pod).await?);
+    let mut open = listeners.iter().filter(|it| it.protocol == Transport::Tcp);
+    let port = open.find(|it| own.contains(&it.port) || is_twin && own.is_empty())?.port;
+    let suspect = Suspect::new(
+        CANNOT_LISTEN,
+        format!(
+            "another container listens on its port {port}, and all containers of a pod share their ports"
+        ),
+        "Configure one of the two programs to listen on another port; containerPort does not change that.",
+    );
+    Some(suspect.about(port.to_string()))
+}
+
+fn missing_privilege(case: &Case<'_>) -> Option<Suspect> {
+    let (spec, pod) = (case.container.spec, case.container.pod);
+    let [added, dropped] =
+        ["add", "drop"].map(|it| json::texts(&spec["securityContext"]["capabilities"], it));
+    let has = |list: &[String], name: &str| list.iter().any(|it| it == name || it == "ALL");
+    let Some(user) = case.user() else {
+        let lacks =
+            ["CHOWN", "SETUID", "SETGID"].iter().any(|it| has(&dropped, it) && !has(&added, it));
+        let suspect = Suspect::new(
+            USER_LACKS_PERMISSION,
+            format!(
+                "it starts as root, but cannot change owners or users, as capabilities.drop has {}",
+                join_truncated(&dropped)
+            ),
+            "Add CHOWN, SETUID, SETGID, FOWNER and DAC_OVERRIDE to securityContext.capabilities.add, or use an \
+             image that runs without root.",
+        );
+        // An image's entrypoint often does that, and a command replaces it.
+        return (lacks && *case.container.security("runAsNonRoot") != true)
+            .then(|| suspect.guess_unless(spec["command"].is_null()));
+    };
+    // kactor opens all ports to all users, except in the node's own network.
+    let is_allowed = has(&added, "NET_BIND_SERVICE") || pod["spec"]["hostNetwork"] != true;
+    let port = case.container.expected_ports().into_iter().find(|it| *it < 1024 && !is_allowed)?;
+    let suspect = Suspect::new(
+        CANNOT_LISTEN,
+        format!("its user {user} may not listen on port {port} of the node, which is below 1024"),
+        "Listen on a port such as 8080, or replace hostNetwork with a hostPort.",
+    );
+    Some(suspect.about(port.to_string()))
+}
+
+/// ReadWriteOnce admits all pods of one node, but a program that keeps data usually locks it.
+async fn shared_claim(case: &Case<'_>) -> Option<Suspect> {
+    let (pod, namespace) = (case.container.pod, meta::namespace(case.container.pod));
+    let mut mounts = case.container.mounts();
+    mounts.retain(|it| {
+        it.volume["persistentVolumeClaim"].is_object() && it.mount["readOnly"] != true
+    });
+    mounts.first()?;
+    let pods = case.cluster.list(ApiResourceType::PODS, namespace).await?;
+    let (path, name, other) = mounts.iter().find_map(|mount| {
+        let name = json::text(mount.volume, "persistentVolumeClaim.claimName");
+        let holds = |it: &&Value| {
+            meta::name(it) != meta::name(pod)
+                && super::is_ready(it)
+                && claim_names(it).iter().any(|it| it == name)
+        };
+        Some((mount.path(), name, pods.iter().find(holds)?))
+    })?;
+    let claim = case.cluster.get(ApiResourceType::CLAIMS, namespace, name).await.found()?;
+    let is_exclusive = json::texts(&claim, "spec.accessModes") == ["ReadWriteOnce"];
+    let is_rollout = workload_title(other) == workload_title(pod)
+        && meta::generate_name(other) != meta::generate_name(pod);
+    let (which, fix) = match is_rollout {
+        true => (
+            "the old ",
+            format!(
+                "Stop the old pod before the new one starts: set strategy: {{type: Recreate, rollingUpdate: null}} in {}. \
+                 Each rollout then has a short outage.",
+                workload_title(pod)
+            ),
+        ),
+        false => (
+            "",
+            "Run one pod per claim: one replica, or a StatefulSet with volumeClaimTemplates."
+                .to_owned(),
+        ),
+    };
+    let reason = format!(
+        "{which}{} still runs on the same claim {name}, and may lock the data in {path}",
+        title(other)
+    );
+    // If the same program runs well in the other pod, little else sets the two apart.
+    let is_same_program = json::list(other, "spec.containers").iter().any(|it| {
+        ["image", "command", "args"].iter().all(|field| it[*field] == case.container.spec[*field])
+    });
+    let is_supported = is_exclusive && (is_same_program || case.output.names(path));
+    Some(Suspect::new(CLAIM_SHARED, reason, fix).about(path).guess_unless(is_supported))
+}
