@@ -13,3 +13,4 @@ mod whatif;
 mod whatif_apply;
 mod why;
 mod why_evidence;
+mod why_facts;
