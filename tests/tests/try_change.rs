@@ -8,6 +8,7 @@ use kactor_tests::harness::{NodeRuntime, TestCluster, binary, process, skip};
 use kactor_tests::tidy::root;
 use serde_json::{Value, json};
 
+use crate::containers::container_cluster;
 use crate::helm::helm_binary;
 
 /// A rollout of this would take hours if the copy waited for its delays.
@@ -123,4 +124,100 @@ fn judges_commands_on_a_copy_and_leaves_the_cluster_alone() {
         limited.stdout.contains("service/web configured") && limited.stdout.contains("no verdict")
     );
     assert_eq!(state(), before);
+}
+
+/// Runs `kactor try FLAGS -- sh -c SCRIPT` among the inputs, and checks its exit code and a part of its output.
+#[track_caller]
+fn assert_try(cluster: &TestCluster, flags: &[&str], script: &str, code: i32, expected: &str) {
+    let mut command = cluster.command(&["try", "--data-dir"]);
+    command.arg(cluster.data_dir()).args(flags).args(["--", "sh", "-c", script]);
+    command.current_dir(root().join("tests/data/try"));
+    let output = process::run(command.env("KUBECTL", kubectl_binaries().pop().unwrap()), "");
+    let printed = output.combined();
+    assert!(
+        output.code == code && printed.contains(expected),
+        "{script}: {}\n{printed}",
+        output.code
+    );
+}
+
+fn input(name: &str) -> String {
+    std::fs::read_to_string(root().join("tests/data/try").join(name)).unwrap()
+}
+
+#[test]
+fn what_waits_for_a_job_is_incomplete_and_can_be_accepted() {
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
+    let Some(_) = newest_kubectl(&cluster) else { return };
+    let apply = "$KUBECTL apply -f hook.yaml";
+    assert_try(&cluster, &[], apply, 2, "verdict: incomplete");
+    // Helm deletes the Job of a hook.
+    let hook = format!(
+        "{apply} && $KUBECTL wait --for=condition=Complete job/make-cert && $KUBECTL delete job/make-cert"
+    );
+    let accept = ["--accept", "missing-reference", "--accept", "no-endpoints"];
+    assert_try(&cluster, &accept, &hook, 0, "may depend on job/default/make-cert");
+    assert_try(&cluster, &["--accept", "no-endpoint"], apply, 2, "the nearest is no-endpoints");
+}
+
+#[test]
+fn the_fix_of_a_rollout_that_a_quota_blocks_is_no_worse() {
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let kubectl = kubectl.with_namespace("default");
+    kubectl.apply(&input("quota.yaml"));
+    kubectl
+        .wait_for(&["get", "deploy/web", "-o", "jsonpath={.status.readyReplicas}"], |it| it == "2");
+    kubectl.ok(&["set", "env", "deploy/web", "V=2"]);
+    kubectl.wait_for(&["get", "deploy/web", "-o", "jsonpath={.status.conditions}"], |it| {
+        it.contains("exceeded quota")
+    });
+    // Each write makes the copy's controller fail again, and so doubles its backoff.
+    let fix = r#"for n in 1 2 3 4 5; do $KUBECTL annotate rs --all --overwrite n=$n; done
+        $KUBECTL patch deploy/web -p '{"spec": {"strategy": {"rollingUpdate": {"maxUnavailable": 1}}}}'"#;
+    assert_try(&cluster, &[], fix, 0, "verdict: no worse");
+}
+
+#[test]
+fn compares_a_change_with_what_real_containers_use() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let kubectl = kubectl.with_namespace("default");
+    kubectl.apply(&input("cache.yaml"));
+    kubectl.wait_for(&["get", "deploy/cache", "-o", "jsonpath={.status.readyReplicas}"], |it| {
+        it == "1"
+    });
+    kubectl.ok(&["expose", "deploy/cache", "--port=8080", "--protocol=UDP"]);
+    let pod = kubectl.ok(&["get", "pods", "-o", "jsonpath={.items[0].metadata.name}"]);
+    // The program listens once it has filled its memory.
+    let listeners = format!("/kactor/v1/evidence/listeners?namespace=default&name={pod}");
+    kubectl.wait_for(&["get", "--raw", &listeners], |it| it.contains("8080"));
+
+    let patch = |container: Value| {
+        format!(
+            "$KUBECTL patch deploy/cache -p '{}'",
+            json!({"spec": {"template": {"spec": {"containers": [container]}}}})
+        )
+    };
+    let probe = |port: u16| json!({"tcpSocket": {"port": port}});
+    let limit = |size: &str| json!({"limits": {"memory": size}});
+    let protocol = r#"[{"op": "replace", "path": "/spec/ports/0/protocol", "value": "TCP"}]"#;
+    let harmless =
+        json!({"name": "app", "resources": limit("256Mi"), "livenessProbe": probe(8080)});
+    for (script, code, expected) in [
+        (patch(json!({"name": "app", "resources": limit("24Mi")})), 1, "[limit-too-low, likely]"),
+        (patch(json!({"name": "app", "livenessProbe": probe(80)})), 1, "listens only on 8080/TCP"),
+        (
+            patch(json!({"name": "app", "securityContext": {"runAsNonRoot": true}})),
+            1,
+            "its image runs as root",
+        ),
+        (
+            format!("{} && $KUBECTL patch svc/cache --type=json -p '{protocol}'", patch(harmless)),
+            0,
+            "verdict: no worse",
+        ),
+    ] {
+        assert_try(&cluster, &[], &script, code, expected);
+    }
 }

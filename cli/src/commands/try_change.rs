@@ -3,22 +3,25 @@
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener};
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
 use kactor_client::ApiClient;
 use kactor_client::blocking::block_on;
 use kactor_fork::change::{ChangeVerdict, ClusterObjects};
-use kactor_fork::{Fork, SourceCluster, Trial, TrialResult, forbid_connections};
+use kactor_fork::{Fork, SourceCluster, Trial, TrialResult, forbid_connections_in_new_threads};
 use kactor_json::{Value, json};
 use kactor_model::{json, meta};
-use kactor_runtime::env::HostRuntime;
+use kactor_runtime::env::{Env, Executor, HostRuntime};
 use kactor_text::format::error_chain;
 use kactor_text::terminal::{escape, escape_json};
+use kactor_why::{ApiReadError, ApiReader};
 use nix::sys::signal::Signal;
 use serde::Serialize;
 
 use self::child::{WaitingCommand, restore_default_action};
 use super::snapshot::source;
+use super::why::ClientReader;
 use crate::flags::OutputFormat;
 use crate::flags::fork::TryArgs;
 
@@ -29,6 +32,23 @@ pub(super) mod isolation;
 pub const NO_VERDICT: u8 = 2;
 /// The most objects whose diff is printed. The others are only named.
 const DIFFS_MAX: usize = 200;
+
+/// The one executor that is started before the seccomp filter, and so can reach the real cluster.
+const UNFILTERED: Executor = Executor::Node;
+
+/// Reads from the real cluster with the user's rights. Only the judge of the change has it, and the fork does not.
+struct LiveReader {
+    outside: Env,
+    client: Arc<ApiClient>,
+}
+
+#[async_trait::async_trait]
+impl ApiReader for LiveReader {
+    async fn get(&self, path: &str) -> Result<Option<Value>, ApiReadError> {
+        let (client, path) = (self.client.clone(), path.to_owned());
+        self.outside.run_on(UNFILTERED, async move { ClientReader(&client).get(&path).await }).await
+    }
+}
 
 #[derive(Serialize)]
 struct ObjectDiff {
@@ -58,18 +78,20 @@ fn try_command(args: &TryArgs) -> anyhow::Result<ChangeVerdict> {
     let client = args.remote.client(args.data_dir.as_deref())?;
     // A process that is started later would inherit the fork's seccomp filter.
     let command = WaitingCommand::start(&args.command, args.remote.namespace.as_deref())?;
-    let result = with_trial(&client, async |trial| {
+    let namespace = client.namespace.clone();
+    let mut result = with_trial(client, async |trial| {
         let mut kubeconfig = trial.kubeconfig.clone();
-        kubeconfig["contexts"][0]["context"]["namespace"] = client.namespace.as_str().into();
+        kubeconfig["contexts"][0]["context"]["namespace"] = namespace.as_str().into();
         command.run(&kubeconfig).await
     })?;
+    result.report.accept(&args.accept);
     // The fork no longer writes to sockets, and a closed pipe must not cause a panic.
     restore_default_action(Signal::SIGPIPE);
     let (report, changes) = (&result.report, diff(&result));
     let text = match args.output {
-        OutputFormat::Json => {
-            format_json(&json!({"verdict": report.verdict(), "changes": changes, "report": report}))
-        }
+        OutputFormat::Json => format_json(
+            &json!({"verdict": report.verdict(), "changes": changes, "report": report.to_json()}),
+        ),
         OutputFormat::Text => format_text(&result, &changes),
     };
     write_stdout(&text).context("failed to write the report")?;
@@ -106,26 +128,30 @@ pub(super) fn write_stdout(text: &str) -> std::io::Result<()> {
     stdout.flush()
 }
 
-/// Forks the cluster, lets `change` act on the fork, and judges the result. This process cannot connect afterwards.
+/// Forks the cluster, lets `change` act on the fork, and judges the result. This thread cannot connect afterwards.
 pub(super) fn with_trial(
-    client: &ApiClient,
+    client: ApiClient,
     change: impl AsyncFnOnce(&Trial) -> anyhow::Result<()>,
 ) -> anyhow::Result<TrialResult> {
-    let runtime = HostRuntime::start();
-    let env = runtime.env();
-    let (snapshot, state) = source::download(client)
+    let outside = HostRuntime::start();
+    let (snapshot, state) = source::download(&client)
         .context("failed to copy the cluster, which needs the permission to save a snapshot")?;
-    let source = block_on(SourceCluster::from_snapshot(env, &snapshot.header, &state))?;
+    let source = block_on(SourceCluster::from_snapshot(outside.env(), &snapshot.header, &state))?;
     drop(state);
     let socket =
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot listen on 127.0.0.1")?;
-    forbid_connections().context("failed to isolate the fork; it needs a kernel with seccomp")?;
+    futures::executor::block_on(outside.env().run_on(UNFILTERED, async {}));
+    let live = LiveReader { outside: outside.env().clone(), client: Arc::new(client) };
+    forbid_connections_in_new_threads()
+        .context("failed to isolate the fork; it needs a kernel with seccomp")?;
+    let runtime = HostRuntime::start();
+    let env = runtime.env();
     let judged = runtime.block_on(async {
         let fork = Fork::start(env, &source, socket).await?;
         let judge = async {
             let trial = Trial::begin(&fork).await?;
             change(&trial).await?;
-            trial.finish(&source).await
+            trial.finish(&source, &live).await
         };
         // Nothing of a fork outlives the runtime, so it needs no orderly stop.
         tokio::select! {
@@ -137,11 +163,13 @@ pub(super) fn with_trial(
     runtime.stop();
     let mut result = judged.context("failed to start the async runtime")??;
     if let Err(error) = result.simulate_host_losses() {
-        result.report.unverified.insert(format!("failed to simulate a host failure: {error:#}"));
+        result
+            .report
+            .not_checked("", format!("The simulation of a host failure failed: {error:#}"));
     }
     if !snapshot.header.is_current {
-        let reason = "no leader confirmed the copied state, so the latest writes may be missing";
-        result.report.unverified.insert(reason.to_owned());
+        let reason = "No leader confirmed the copied state, so the latest writes may be missing.";
+        result.report.not_checked("", reason);
     }
     Ok(result)
 }

@@ -48,12 +48,12 @@ pub fn run(args: &WhatIfArgs) -> anyhow::Result<ExitCode> {
         let judged = match (args.no_verdict, is_fine) {
             (true, _) => Err(anyhow!("--no-verdict was passed")),
             (false, false) => Err(anyhow!("not all objects were accepted")),
-            (false, true) => judge(&client, query),
+            (false, true) => judge(client, query),
         };
         match judged {
             Ok(report) => {
                 is_fine = report.verdict() == ChangeVerdict::NoWorse;
-                (json["verdict"], json["report"]) = (json!(report.verdict()), json!(report));
+                (json["verdict"], json["report"]) = (json!(report.verdict()), report.to_json());
                 text.extend(report.lines().iter().map(|it| format!("{}\n", escape(it))));
             }
             Err(error) => {
@@ -74,7 +74,7 @@ pub fn run(args: &WhatIfArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Applies the objects to a fork. The server's own simulation cannot judge them, because it runs only some controllers.
-fn judge(client: &ApiClient, query: ApplyQuery) -> anyhow::Result<ChangeReport> {
+fn judge(client: ApiClient, query: ApplyQuery) -> anyhow::Result<ChangeReport> {
     let result = with_trial(client, async |trial| trial.apply(query).await)?;
     Ok(result.report)
 }

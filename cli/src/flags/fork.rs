@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use kactor_fork::change::parse_code;
+use kactor_why::Code;
 
 use super::output::OutputFormat;
 use super::remote::RemoteArgs;
@@ -38,6 +40,9 @@ pub struct TryArgs {
     /// Output format. The command's own output always goes to stderr.
     #[arg(short, long, value_enum, default_value = "text")]
     pub output: OutputFormat,
+    /// Accept the findings with this code, so that they do not count for the verdict. Can be repeated.
+    #[arg(long, value_name = "CODE", value_delimiter = ',', value_parser = parse_code)]
+    pub accept: Vec<Code>,
     /// The command and its arguments.
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<String>,

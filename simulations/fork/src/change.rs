@@ -4,14 +4,17 @@
 //! have it. A *regression* needs both states, such as a claim that is gone. Both are about workloads rather than pods,
 //! so that the names of pods do not matter.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_protocol::Timestamp;
-use kactor_why::{HealthVerdict, find_problems};
+use kactor_why::object::path;
+use kactor_why::{ApiReader, Confidence, HealthVerdict, find_problems};
 
 mod availability;
+mod awaited;
 mod certificates;
 mod client_ports;
+mod codes;
 mod configuration;
 mod containers;
 mod custom_resources;
@@ -19,9 +22,11 @@ mod data;
 mod dependencies;
 mod extensions;
 mod gateways;
+mod live;
 mod new_backends;
 mod pod_settings;
 mod policies;
+mod ports;
 mod reader;
 mod report;
 mod retirement;
@@ -36,13 +41,18 @@ mod state;
 mod tests;
 mod values;
 
+use awaited::Need;
+pub use codes::parse_code;
+use codes::{BROKEN_CODES, NEW_PROBLEM, TRAFFIC_CODES};
+use live::LiveCluster;
 use reader::StateReader;
-use report::Category;
+use report::Finding;
 pub use report::{ChangeReport, ChangeVerdict, HostOutage};
 pub use state::ClusterObjects;
 
 /// The kinds whose status on a copy says nothing about the real cluster, or is checked by a more exact rule here.
-const KINDS_NOT_COMPARED: [&str; 10] = [
+const KINDS_NOT_COMPARED: [&str; 11] = [
+    "service",
     "apiservice",
     "horizontalpodautoscaler",
     "poddisruptionbudget",
@@ -58,7 +68,8 @@ const KINDS_NOT_COMPARED: [&str; 10] = [
 type DefectCheck = fn(&ClusterObjects, &mut ChangeReport);
 type RegressionCheck = fn(&ClusterObjects, &ClusterObjects, &mut ChangeReport);
 
-const DEFECT_CHECKS: [DefectCheck; 8] = [
+const DEFECT_CHECKS: [DefectCheck; 9] = [
+    ports::find_defects,
     configuration::find_defects,
     containers::find_defects,
     services::find_defects,
@@ -89,10 +100,12 @@ const REGRESSION_CHECKS: [RegressionCheck; 17] = [
     availability::compare,
 ];
 
-/// Both states are examined as of `now`, so that nothing counts as new only because time has passed.
+/// Both states are examined as of `now`, so that nothing counts as new only because time has passed. `live` reads from
+/// the real cluster what its nodes have observed of the pods in `before`.
 pub async fn judge_change(
     before: &ClusterObjects,
     after: &ClusterObjects,
+    live: &dyn ApiReader,
     now: Timestamp,
 ) -> ChangeReport {
     let (mut old, mut report) = (ChangeReport::default(), ChangeReport::default());
@@ -100,12 +113,28 @@ pub async fn judge_change(
         check(before, &mut old);
         check(after, &mut report);
     }
-    report.harms.retain(|it| !old.harms.contains(it));
+    for (object, known) in old.findings {
+        report.findings.entry(object).or_default().retain(|it| !known.contains(it));
+    }
+    report.findings.retain(|_, it| !it.is_empty());
     REGRESSION_CHECKS.iter().for_each(|check| check(before, after, &mut report));
+    std::mem::take(&mut report.unverified).into_iter().for_each(|it| report.not_checked("", it));
+    let mut live = LiveCluster::new(live);
+    containers::compare_with_running([before, after], &mut live, &mut report).await;
+    ports::compare([before, after], &mut live, &mut report).await;
     for namespace in changed_namespaces(before, after) {
         add_new_problems([before, after], namespace, now, &mut report).await;
     }
+    awaited::defer(before, after, &mut report);
+    accept_annotated([before, after], &mut report);
     report
+}
+
+/// An object that the change deletes is judged by its last annotation.
+fn accept_annotated(states: [&ClusterObjects; 2], report: &mut ChangeReport) {
+    let objects = states.into_iter().flat_map(|it| it.all.values()).map(|it| (path(it), it));
+    let objects = BTreeMap::from_iter(objects.filter(|it| report.findings.contains_key(&it.0)));
+    report.accept_if(|object, code| objects.get(object).is_some_and(|it| code.is_accepted_by(it)));
 }
 
 /// `None` stands for the whole cluster.
@@ -129,9 +158,11 @@ async fn add_new_problems(
 ) {
     let new = find_problems(&StateReader { state: after, now }, namespace).await;
     if new.truncated {
-        report.unverified.insert("`why` reached its limit before it had checked everything".into());
+        report.not_checked("", "`why` reached its limit before it had checked everything.");
     }
-    report.unverified.extend(new.unreadable.iter().map(|it| format!("`why` failed to read {it}")));
+    new.unreadable
+        .iter()
+        .for_each(|it| report.not_checked("", format!("`why` failed to read {it}")));
     if new.groups.is_empty() {
         return;
     }
@@ -139,17 +170,19 @@ async fn add_new_problems(
     let broken = old.groups.iter().filter(|it| it.verdict == HealthVerdict::Problem);
     let broken: BTreeSet<&str> =
         broken.flat_map(|it| &it.objects).map(|it| before.workload_path(it)).collect();
+    let causes = [BROKEN_CODES, TRAFFIC_CODES].concat();
     for group in new.groups.iter().filter(|it| it.verdict == HealthVerdict::Problem) {
-        for object in group.objects.iter().map(|it| after.workload_path(it)) {
-            let kind = object.split(['/', '.']).next().unwrap_or_default();
-            if !broken.contains(object)
-                && !KINDS_NOT_COMPARED.contains(&kind)
-                && !report.has_harm(object)
-                && !after.depends_on_driver(object)
-            {
-                let fix = group.fix.as_ref().map(|it| format!(" {it}")).unwrap_or_default();
-                let category = if kind == "ingress" { Category::Traffic } else { Category::Broken };
-                report.harm(category, object, format!("{}{fix}", group.cause));
+        let objects = BTreeSet::from_iter(group.objects.iter().map(|it| after.workload_path(it)));
+        // The objects of a group have one cause, which a rule here may have found already.
+        if objects.iter().any(|it| report.has(it, &causes)) {
+            continue;
+        }
+        let fix = group.fix.as_ref().map(|it| format!(" {it}")).unwrap_or_default();
+        for object in objects.into_iter().filter(|it| !broken.contains(it)) {
+            if !KINDS_NOT_COMPARED.contains(&object.split(['/', '.']).next().unwrap_or_default()) {
+                let finding =
+                    Finding::new(NEW_PROBLEM, Confidence::Likely, format!("{}{fix}", group.cause));
+                report.add(object, finding.needing(Need::Object(object.to_owned())));
             }
         }
     }

@@ -208,7 +208,7 @@ impl SourceCluster {
         let store = Store::in_memory(env.clone());
         let key_records = Key::resource_prefix(INTERNAL_GROUP, "cluster");
         for stored in objects.iter().filter(|it| it.key.as_str().starts_with(&key_records)) {
-            put(&store, stored.clone()).await?;
+            put(&store, stored.clone(), Precondition::None).await?;
         }
         let config = self.api_config(&pki, EncryptionKey { id: 1, secret });
         let options = ApiOptions { keyring_key: Some(pki.keyring_key()), ..ApiOptions::default() };
@@ -244,7 +244,7 @@ impl SourceCluster {
                 secret["data"]["ca.crt"] = STANDARD.encode(ca_pem).into();
                 stored.value.body = secret.to_string().into();
             }
-            put(store, stored).await?;
+            put(store, stored, Precondition::None).await?;
         }
         Ok(())
     }
@@ -355,10 +355,13 @@ fn remove_token(secret: &mut Value) {
     }
 }
 
-async fn put(store: &Store, stored: StoredObject) -> anyhow::Result<()> {
+pub(crate) async fn put(
+    store: &Store,
+    stored: StoredObject,
+    precondition: Precondition,
+) -> anyhow::Result<()> {
     let StoredObject { key, value, expires_at, .. } = stored;
-    let write =
-        Write::Put { key: key.clone(), precondition: Precondition::None, value, expires_at };
+    let write = Write::Put { key: key.clone(), precondition, value, expires_at };
     let deadline = Deadline::after(store.env().monotonic(), Duration::from_secs(60));
     let written = store.propose(Propose::single_write(write), deadline).await;
     written.map(drop).with_context(|| format!("failed to copy {key}"))

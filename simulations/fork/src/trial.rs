@@ -12,13 +12,15 @@ use kactor_images::{ImageError, ImageReference};
 use kactor_json::Value;
 use kactor_model::meta;
 use kactor_protocol::ids::Revision;
+use kactor_protocol::store::Precondition;
 use kactor_protocol::{Deadline, TraceId};
 use kactor_text::format::format_duration;
+use kactor_why::ApiReader;
 
 use crate::change::{ChangeReport, ClusterObjects, judge_change};
 use crate::host_loss::{HostLossSimulation, Impact};
 use crate::server::Fork;
-use crate::source::{SourceCluster, parse};
+use crate::source::{SourceCluster, parse, put};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long there must be no writes before the controllers' conditions are checked.
@@ -85,13 +87,17 @@ impl Trial {
         Ok(())
     }
 
-    /// `source` is the cluster that the fork was started from.
-    pub async fn finish(mut self, source: &SourceCluster) -> anyhow::Result<TrialResult> {
+    /// `source` is the cluster that the fork was started from, and `live` reads from it.
+    pub async fn finish(
+        mut self,
+        source: &SourceCluster,
+        live: &dyn ApiReader,
+    ) -> anyhow::Result<TrialResult> {
         let after = self.settle(STUCK_TIME).await?;
-        let mut report = judge_change(&self.before, &after, self.api.env().wall()).await;
+        let mut report = judge_change(&self.before, &after, live, self.api.env().wall()).await;
         if self.before.is_still_changing || after.is_still_changing {
             let limit = SETTLE_TIME_MAX.as_secs();
-            report.unverified.insert(format!("the copy did not settle within {limit} s"));
+            report.not_checked("", format!("The copy did not settle within {limit} s."));
         }
         let changed_cluster = source.with_objects_of(&self.api)?;
         let skipped = changed_cluster.external_servers();
@@ -105,12 +111,17 @@ impl Trial {
         let stuck_before: BTreeSet<_> = self.before.unfinished();
         let (started_at, mut revision) = (env.monotonic(), store.revision());
         let (mut written_at, mut quiet_time) = (started_at, QUIET_TIME);
+        let mut may_have_room = true;
         let mut state = loop {
             env.sleep(POLL_INTERVAL).await;
             let (now, latest) = (env.monotonic(), store.revision());
             let changes = store.shared_state().read().changes_after(revision, usize::MAX);
             let is_routine =
                 |key: &str| ClusterObjects::is_routine(key) || key.starts_with("//nodes/");
+            let frees_room =
+                |key: &str| key.starts_with("//pods/") || key.starts_with("//resourcequotas/");
+            may_have_room |=
+                changes.as_ref().is_ok_and(|all| all.iter().any(|it| frees_room(it.key.as_str())));
             if !changes.is_ok_and(|all| all.iter().all(|it| is_routine(it.key.as_str()))) {
                 (written_at, quiet_time) = (now, QUIET_TIME);
             }
@@ -120,6 +131,10 @@ impl Trial {
                 continue;
             }
             let mut state = self.read_objects()?;
+            if std::mem::take(&mut may_have_room) && !is_late && self.retry_rejected(&state).await?
+            {
+                continue;
+            }
             if is_late || quiet_time == stuck_time || state.unfinished().is_subset(&stuck_before) {
                 state.is_still_changing = is_late;
                 break state;
@@ -137,6 +152,20 @@ impl Trial {
             });
         state.invalid_images = invalid_images.collect();
         Ok(state)
+    }
+
+    /// Wakes the controllers whose pods were rejected, by writing their objects again unchanged. Their backoff can be
+    /// longer than `STUCK_TIME`, so a rejection that no longer holds would look final. Returns whether there were any.
+    async fn retry_rejected(&self, state: &ClusterObjects) -> anyhow::Result<bool> {
+        let (store, keys) = (self.api.store(), state.with_rejected_pods());
+        for key in &keys {
+            for stored in store.range(key, None, 1, None)?.items {
+                // This fails if the object has changed meanwhile, which wakes its controller too.
+                let unchanged = Precondition::Revision(stored.modified);
+                let _ = put(store, stored, unchanged).await;
+            }
+        }
+        Ok(!keys.is_empty())
     }
 
     fn read_objects(&mut self) -> anyhow::Result<ClusterObjects> {

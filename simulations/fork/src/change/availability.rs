@@ -8,9 +8,15 @@ use kactor_model::node_affinity::pod_matches_node;
 use kactor_model::pod_resources::{ResourceSource, pod_requests};
 use kactor_model::taints::tolerates;
 use kactor_model::{ResourceList, json, meta, resource_list};
+use kactor_why::Confidence;
 use kactor_why::object::{condition, join_truncated, message, path};
 
-use super::report::{Category, ChangeReport};
+use super::awaited::Need;
+use super::codes::{
+    AUTOSCALER_BROKEN, DRAIN_BLOCKED, FEWER_PODS, INVALID_IMAGE, MISSING_REFERENCE, NO_NODE_FITS,
+    NOT_CHECKED, POD_CANNOT_START, POD_REJECTED, REDUNDANCY_LOST, RETIRED, WORKLOAD_STOPPED,
+};
+use super::report::{ChangeReport, Finding};
 use super::retirement;
 use super::services::{SERVICES, n_endpoints};
 use super::state::{ClusterObjects, Workload};
@@ -103,8 +109,7 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
         let mut covered = state.active_in(meta::namespace(budget));
         covered.retain(|it| !it.is_batch() && selector.matches(meta::labels(&it.pod)));
         let total: i64 = covered.iter().map(|it| it.replicas).sum();
-        let mut harm =
-            |message: String| report.harm(Category::Availability, &path(budget), message);
+        let mut harm = |message: String| report.proved(DRAIN_BLOCKED, &path(budget), message);
         let is_blocking = scaled(&budget["spec"]["maxUnavailable"], total) == Some(0)
             || scaled(&budget["spec"]["minAvailable"], total).is_some_and(|it| it >= total);
         if total > 0 && is_blocking {
@@ -124,12 +129,16 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
     }
     for autoscaler in state.list(AUTOSCALERS, "") {
         let target = scale_target(autoscaler);
-        let mut harm = |message: String| report.harm(Category::Broken, &path(autoscaler), message);
         let Some(workload) = state.workloads.get(&target) else {
             if !state.all.values().any(|it| {
                 it["kind"] == autoscaler["spec"]["scaleTargetRef"]["kind"] && path(it) == target
             }) {
-                harm(format!("Its target {target} does not exist."));
+                let finding = Finding::new(
+                    AUTOSCALER_BROKEN,
+                    Confidence::Proved,
+                    format!("Its target {target} does not exist."),
+                );
+                report.add(&path(autoscaler), finding.needing(Need::Object(target)));
             }
             continue;
         };
@@ -143,9 +152,10 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
             };
             let pod = state.admitted(workload);
             if lacks(&pod["spec"]) && json::list(pod, "spec.containers").iter().any(lacks) {
-                harm(format!(
+                let message = format!(
                     "It cannot compute a utilization, because a container of {target} requests no {name}."
-                ));
+                );
+                report.proved(AUTOSCALER_BROKEN, &path(autoscaler), message);
             }
         }
     }
@@ -177,7 +187,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
             && new.kind() == "CronJob"
             && possible_nodes(after, &nodes[1], new).is_empty()
         {
-            report.harm(Category::Broken, &new.path, describe_no_node(after, new));
+            report.proved(NO_NODE_FITS, &new.path, describe_no_node(after, new));
         }
         let known = old.map(|it| obstacles(before, it)).unwrap_or_default();
         let mut current = obstacles(after, new);
@@ -186,25 +196,19 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
         let is_worse = !current.is_empty()
             || new.n_missing() > old.map_or(0, Workload::n_missing)
             || (new.is_unfinished() && !old.is_some_and(Workload::is_unfinished));
-        if !is_worse || after.is_still_changing || report.has_harm(&new.path) {
+        let causes = [MISSING_REFERENCE, POD_REJECTED, NO_NODE_FITS, INVALID_IMAGE];
+        if !is_worse || after.is_still_changing || report.has(&new.path, &causes) {
             continue;
         }
-        match current.first().copied().or(first).map(message) {
-            _ if after.depends_on_driver(&new.path) => {
-                report.unverified.insert(format!(
-                    "{}: it waits for a CSI driver, which does not run on a copy",
-                    new.path
-                ));
-            }
-            Some(obstacle) => {
-                report.harm(Category::Broken, &new.path, format!("A pod cannot start: {obstacle}."))
-            }
-            None => {
-                report
-                    .unverified
-                    .insert(format!("{}: its rollout did not finish on the copy", new.path));
-            }
-        }
+        let finding = match current.first().copied().or(first).map(message) {
+            Some(obstacle) => Finding::new(
+                POD_CANNOT_START,
+                Confidence::Proved,
+                format!("A pod cannot start: {obstacle}."),
+            ),
+            None => Finding::incomplete(NOT_CHECKED, "Its rollout did not finish on the copy."),
+        };
+        report.add(&new.path, finding.needing(Need::Volumes(new.path.clone())));
     }
 }
 
@@ -263,13 +267,13 @@ fn report_stopped(
     report: &mut ChangeReport,
 ) {
     if old.kind() == "CronJob" {
-        return report.warn(&old.path, "it no longer runs.");
+        return report.note(RETIRED, &old.path, "It no longer runs.");
     }
     if old.ready.is_empty() || old.is_batch() {
         return;
     }
     if retirement::is_workload_retired([before, after], old) {
-        return report.warn(&old.path, retirement::WARNING);
+        return report.note(RETIRED, &old.path, retirement::WARNING);
     }
     let services = before.list(SERVICES, old.namespace());
     let services = Vec::from_iter(
@@ -284,10 +288,10 @@ fn report_stopped(
     });
     if old.kind() == "Pod" || is_renamed || (!services.is_empty() && services.iter().all(is_served))
     {
-        return report.warn(&old.path, "it no longer runs.");
+        return report.note(RETIRED, &old.path, "It no longer runs.");
     }
     let message = format!("It has ready pods ({}), and would have none.", old.ready.len());
-    report.harm(Category::Availability, &old.path, message);
+    report.proved(WORKLOAD_STOPPED, &old.path, message);
 }
 
 fn compare_redundancy(
@@ -296,11 +300,11 @@ fn compare_redundancy(
     [could, can]: &[Vec<&str>; 2],
     report: &mut ChangeReport,
 ) {
-    if can.is_empty() && !could.is_empty() && new.kind() != "Pod" && !report.has_harm(&new.path) {
+    if can.is_empty() && !could.is_empty() && new.kind() != "Pod" {
         let text =
             obstacles(after, new).first().map(|it| format!("A pod cannot start: {}.", message(it)));
-        return report.harm(
-            Category::Broken,
+        return report.proved(
+            NO_NODE_FITS,
             &new.path,
             text.unwrap_or_else(|| describe_no_node(after, new)),
         );
@@ -321,7 +325,7 @@ fn compare_redundancy(
     )
     .is_some();
     // The scheduler may put two replicas on one host by chance, so that alone is reported but is no harm.
-    let harm = if n_before > 1 && n_after == 1 {
+    let harm = if n_before > 1 && n_after == 1 && old.ready.len() > 1 {
         let is_of_helm = meta::annotation(&new.object, "meta.helm.sh/release-name").is_some();
         let hint = if is_of_helm {
             " A Helm rollback also restores the replica count of its revision."
@@ -330,10 +334,6 @@ fn compare_redundancy(
         };
         Some(format!(
             "It goes from {n_before} replicas to 1, so one failure or restart takes it down.{hint}"
-        ))
-    } else if n_after <= n_before / 4 || (new.kind() == "StatefulSet" && n_after * 2 < n_before) {
-        Some(format!(
-            "It goes from {n_before} replicas to {n_after}, which may be too few for its load or quorum."
         ))
     } else if (is_pinned && (is_gathered || placement(old) != placement(new)))
         || (is_gathered && has_pod_affinity)
@@ -356,17 +356,23 @@ fn compare_redundancy(
         && (n_kept as i64) < n_after.min(old.pods.len() as i64)
         && n_autoscalers(after, new) > 0;
     match harm {
-        Some(message) => report.harm(Category::Availability, &new.path, message),
+        Some(message) => report.proved(REDUNDANCY_LOST, &new.path, message),
+        None if n_after <= n_before / 2 => {
+            let message = format!(
+                "It goes from {n_before} replicas to {n_after}, which may be too few for its load or quorum."
+            );
+            report.note(FEWER_PODS, &new.path, message)
+        }
         None if stops_all(new) && old.pod != new.pod => {
-            report.warn(&new.path, "it is down while its pods restart.")
+            report.note(FEWER_PODS, &new.path, "It is down while its pods restart.")
         }
         None if has_dip => {
             let message = format!(
-                "it drops from {} pods to {n_kept} until its autoscaler scales it up, as when `replicas` is \
+                "It drops from {} pods to {n_kept} until its autoscaler scales it up, as when `replicas` is \
                  removed from a manifest.",
                 old.pods.len()
             );
-            report.warn(&new.path, &message)
+            report.note(FEWER_PODS, &new.path, message)
         }
         None => {}
     }

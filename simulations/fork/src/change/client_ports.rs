@@ -10,8 +10,9 @@ use kactor_model::{json, meta};
 use kactor_why::object::join_truncated;
 use kactor_why::service::target_port;
 
-use super::containers::declared_ports;
-use super::report::{Category, ChangeReport};
+use super::codes::UNKNOWN_ADDRESS;
+use super::ports::declared_ports;
+use super::report::ChangeReport;
 use super::services::{SERVICES, parse_addresses, variables};
 use super::state::{ClusterObjects, Workload, mentions};
 
@@ -76,9 +77,9 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
         let earlier = check_ports(before, old);
         for (key, problem) in check_ports(after, new) {
             if let (Some(None), Some(message)) = (earlier.get(&key), problem)
-                && !report.has_harm(&new.path)
+                && !report.has(&new.path, &[UNKNOWN_ADDRESS])
             {
-                report.harm(Category::Traffic, &new.path, message);
+                report.likely(UNKNOWN_ADDRESS, &new.path, message);
             }
         }
     }

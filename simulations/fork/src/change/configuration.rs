@@ -1,14 +1,16 @@
 //! Checks the objects that a workload's next pod needs: ConfigMaps, Secrets, their keys, and claims.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_why::Confidence;
 use kactor_why::object::join_truncated;
 
-use super::report::{Category, ChangeReport};
-use super::slips::{ADDRESSES, has_any};
-use super::state::{ClusterObjects, Workload, containers, mentions, settings};
+use super::awaited::Need;
+use super::codes::{INPUT_REMOVED, MISSING_INPUT, MISSING_REFERENCE, TAKES_EFFECT_LATER};
+use super::report::{ChangeReport, Finding};
+use super::state::{ClusterObjects, Workload, containers, mounts, settings};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Usage<'a> {
@@ -102,16 +104,9 @@ fn variables(state: &ClusterObjects, pod: &Value) -> BTreeSet<String> {
     names
 }
 
-/// A variable or file that a container gets.
-struct Input {
-    /// Such as `Secret api`. It is empty for what the template names itself.
-    source: String,
-    is_required: bool,
-}
-
 /// Returns the container's variables by name, and its files from ConfigMaps and Secrets by path.
-fn inputs(state: &ClusterObjects, pod: &Value, container: &Value) -> BTreeMap<String, Input> {
-    let mut found = BTreeMap::new();
+fn inputs(state: &ClusterObjects, pod: &Value, container: &Value) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
     let mut add = |kind: &'static str, source: &Value, prefix: &str| {
         let Some(name) = json::opt_text(source, "name").or(json::opt_text(source, "secretName"))
         else {
@@ -122,10 +117,7 @@ fn inputs(state: &ClusterObjects, pod: &Value, container: &Value) -> BTreeMap<St
             [] => Reference { kind, name, namespace, usage: Usage::Files, is_optional }.keys(state),
             items => items.iter().map(|it| json::text(it, "path")).collect(),
         };
-        for key in keys {
-            let input = Input { source: format!("{kind} {name}"), is_required: false };
-            found.entry(format!("{prefix}{key}")).or_insert(input).is_required |= !is_optional;
-        }
+        found.extend(keys.into_iter().map(|key| format!("{prefix}{key}")));
     };
     for source in json::list(container, "envFrom") {
         add("ConfigMap", &source["configMapRef"], json::text(source, "prefix"));
@@ -148,68 +140,57 @@ fn inputs(state: &ClusterObjects, pod: &Value, container: &Value) -> BTreeMap<St
             }
         }
     }
-    for name in named {
-        found.entry(name.to_owned()).or_insert(Input { source: String::new(), is_required: false });
-    }
+    found.extend(named.into_iter().map(str::to_owned));
     found
 }
 
-/// Reports the variables and files that a container loses. The objects do not show which of them a program reads, so
-/// the same image is taken to need all of them.
+/// Whether the container's settings have the file's path, or expand the variable in a shell without a default.
+/// `find_defects` covers `$(NAME)`.
+fn uses(container: &Value, input: &str) -> bool {
+    let forms = match input.starts_with('/') {
+        true => vec![input.to_owned()],
+        false => vec![format!("${input}"), format!("${{{input}}}")],
+    };
+    let continues =
+        |rest: &str| rest.starts_with(|it: char| it.is_ascii_alphanumeric() || "_.-".contains(it));
+    settings(container).any(|text| {
+        forms.iter().any(|it| text.split(it.as_str()).skip(1).any(|rest| !continues(rest)))
+    })
+}
+
+/// Reports the variables and files that a container loses. Only its own settings show that it needs one.
 fn compare_inputs(
     (before, old): (&ClusterObjects, &Workload),
     (after, new): (&ClusterObjects, &Workload),
     report: &mut ChangeReport,
 ) {
-    let mut lost_variables = &variables(before, &old.pod) - &variables(after, &new.pod);
     for earlier in containers(&old.pod) {
         let same = |field: &str| containers(&new.pod).find(|it| it[field] == earlier[field]);
         let Some(later) = same("name").or_else(|| same("image")) else { continue };
-        let kept = inputs(after, &new.pod, later);
-        // A file may move if the container's settings name its new directory.
-        let is_moved = |path: &str, source: &str| {
-            let Some((_, file)) = path.rsplit_once('/') else { return false };
-            let places = kept.iter().filter(|it| it.1.source == source);
-            places.filter_map(|it| it.0.rsplit_once('/')).any(|(directory, name)| {
-                name == file && settings(later).any(|it| it.contains(directory))
+        let lost = &inputs(before, &old.pod, earlier) - &inputs(after, &new.pod, later);
+        // Another volume may now have the file.
+        let is_mounted = |file: &str| {
+            mounts(&new.pod, later).iter().any(|(mount, volume)| {
+                let directory =
+                    format!("{}/", json::text(mount, "mountPath").trim_end_matches('/'));
+                file.starts_with(&directory)
+                    && ["configMap", "secret", "projected"].iter().all(|it| volume[*it].is_null())
             })
         };
-        let mut losses: BTreeMap<_, Vec<String>> = BTreeMap::new();
-        for (name, input) in inputs(before, &old.pod, earlier) {
-            if kept.contains_key(&name) || input.source.is_empty() || is_moved(&name, &input.source)
-            {
-                continue;
-            }
-            if input.is_required && earlier["image"] == later["image"] {
-                lost_variables.remove(&name);
-                losses.entry(input.source).or_default().push(name);
-            } else if name.contains('/') {
-                report.warn(&new.path, &format!("new pods no longer get the file {name}."));
-            }
+        let (used, others): (Vec<_>, Vec<_>) =
+            lost.into_iter().partition(|it| uses(later, it) && !is_mounted(it));
+        let loss = |names: Vec<String>| {
+            format!(
+                "Container {} no longer gets {}",
+                json::text(later, "name"),
+                join_truncated(names)
+            )
+        };
+        if !used.is_empty() {
+            report.likely(MISSING_INPUT, &new.path, format!("{}, which it uses.", loss(used)));
         }
-        for (source, names) in losses {
-            let (container, names) = (json::text(later, "name"), join_truncated(names));
-            let message = format!(
-                "Container {container} keeps its image but no longer gets {names} from {source}."
-            );
-            report.harm(Category::Broken, &new.path, message);
-        }
-    }
-    for name in lost_variables {
-        let is_needed = (has_any(&name, ADDRESSES) || has_any(&name, "PASSWORD|SECRET|TOKEN|_KEY"))
-            && !has_any(&name, "LEGACY|OLD|DEPRECATED|UNUSED|FEATURE|ABLE|OTEL|JAEGER")
-            && containers(&old.pod)
-                .map(|it| &it["image"])
-                .eq(containers(&new.pod).map(|it| &it["image"]));
-        if is_needed {
-            let message =
-                format!("It keeps its images, but new pods no longer get the variable {name}.");
-            report.harm(Category::Broken, &new.path, message);
-        } else if !mentions(&new.pod, &name) {
-            report.warn(&new.path, &format!("new pods no longer get the variable {name}."));
-        } else if !report.has_harm(&new.path) {
-            let message = format!("New pods no longer get the variable {name}, which they use.");
-            report.harm(Category::Broken, &new.path, message);
+        if !others.is_empty() {
+            report.note(INPUT_REMOVED, &new.path, format!("{}.", loss(others)));
         }
     }
 }
@@ -217,15 +198,30 @@ fn compare_inputs(
 pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
     for workload in state.active() {
         let pod = &workload.pod;
-        let mut harm = |message| report.harm(Category::Broken, &workload.path, message);
+        let mut miss = |kind: &str, name: &str, key: Option<&str>| {
+            let (name, message) = match key {
+                Some(key) => (
+                    format!("{name}/{key}"),
+                    format!("{kind} {name} has no key {key}, which a new pod needs."),
+                ),
+                None => (
+                    name.to_owned(),
+                    format!("{kind} {name} does not exist, so a new pod cannot start."),
+                ),
+            };
+            let finding = Finding::new(MISSING_REFERENCE, Confidence::Proved, message);
+            report.add(
+                &workload.path,
+                finding.needing(Need::object(kind, workload.namespace(), &name)),
+            );
+        };
         for it in references(pod).iter().filter(|it| !it.is_optional) {
-            let (kind, name) = (it.kind, it.name);
             if it.object(state).is_none() {
-                harm(format!("{kind} {name} does not exist, so a new pod cannot start."));
+                miss(it.kind, it.name, None);
             } else if let Usage::Key(key) = it.usage
                 && !it.keys(state).contains(key)
             {
-                harm(format!("{kind} {name} has no key {key}, which a new pod needs."));
+                miss(it.kind, it.name, Some(key));
             }
         }
         // A StatefulSet creates the claims of its templates again.
@@ -236,12 +232,16 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
         for claim in volumes.filter_map(|it| json::opt_text(it, "persistentVolumeClaim.claimName"))
         {
             if state.get("//persistentvolumeclaims/", workload.namespace(), claim).is_none() {
-                harm(format!(
-                    "PersistentVolumeClaim {claim} does not exist, so a new pod cannot start."
-                ));
+                miss("PersistentVolumeClaim", claim, None);
             }
         }
-        let expansions = containers(pod).flat_map(settings).flat_map(|it| it.split("$(").skip(1));
+        // A source that is missing may yet bring the variable.
+        let is_missing = |it: &Reference<'_>| !it.is_optional && it.object(state).is_none();
+        if references(pod).iter().any(is_missing) {
+            continue;
+        }
+        let texts = containers(pod).flat_map(settings).flat_map(|it| it.split("$$"));
+        let expansions = texts.flat_map(|it| it.split("$(").skip(1));
         for (name, _) in expansions.filter_map(|it| it.split_once(')')) {
             // A shell's `$(date)` looks the same, and the node adds variables for Services.
             let is_variable = name.starts_with(|it: char| it.is_ascii_uppercase())
@@ -249,7 +249,11 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
                     .chars()
                     .all(|it| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_');
             if is_variable && !name.contains("_SERVICE_") && !variables(state, pod).contains(name) {
-                harm(format!("$({name}) is not expanded, because no variable has that name."));
+                report.likely(
+                    MISSING_INPUT,
+                    &workload.path,
+                    format!("$({name}) is not expanded, because no variable has that name."),
+                );
             }
         }
     }
@@ -269,8 +273,8 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                 && new.kind() != "CronJob"
             {
                 let message =
-                    format!("its pods see the change of {kind} {name} only after a restart.");
-                report.warn(&new.path, &message);
+                    format!("Its pods see the change of {kind} {name} only after a restart.");
+                report.note(TAKES_EFFECT_LATER, &new.path, message);
             }
         }
         for name in
@@ -282,7 +286,9 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                 old.pod["spec"]["imagePullSecrets"] != new.pod["spec"]["imagePullSecrets"];
             if !exists(after) && (exists(before) || is_replaced) {
                 let message = format!("The image pull Secret {name} does not exist.");
-                report.harm(Category::Broken, &new.path, message);
+                let finding = Finding::new(MISSING_REFERENCE, Confidence::Likely, message);
+                report
+                    .add(&new.path, finding.needing(Need::object("Secret", new.namespace(), name)));
             }
         }
     }

@@ -1,93 +1,58 @@
-//! Checks a workload's next pod for what a simulated node does not notice, and for rejection by admission.
+//! Checks that a workload's next pod is admitted, and that its containers fit their images, users and limits. A
+//! simulated node notices none of that.
 
 use std::collections::BTreeSet;
 
+use kactor_facts::{ContainerFacts, PodFacts};
 use kactor_json::Value;
 use kactor_model::{Quantity, json, quantity};
-use kactor_why::network_policy::{container_ports, named_port};
+use kactor_why::Confidence;
 use kactor_why::object::join_truncated;
 
-use super::report::{Category, ChangeReport};
-use super::state::{ClusterObjects, containers, mentions, security};
+use super::codes::{INVALID_IMAGE, LIMIT_TOO_LOW, POD_REJECTED, RUNS_AS_ROOT, TAKES_EFFECT_LATER};
+use super::live::{LiveCluster, Unread, is_same_program};
+use super::report::{ChangeReport, Finding};
+use super::state::{ClusterObjects, Workload, containers, is_init, security};
 
-/// A container runtime needs about half of this to start a container at all.
-const MEMORY_LIMIT_MIN: i64 = 12 << 20;
-/// A limit is implausible if the same container had this many times as much.
-const MEMORY_CUT_FACTOR: i64 = 8;
-/// Scheduling and starting a pod can take this long.
-const DEADLINE_SECONDS_MIN: i64 = 10;
+/// No container starts with less. Such a limit has lost its unit, or has `m` for `Mi`.
+const LIMIT_BYTES_MIN: i64 = 1 << 20;
 
-pub(super) fn declared_ports(pod: &Value) -> BTreeSet<i64> {
-    container_ports(pod).filter_map(|it| it["containerPort"].as_i64()).collect()
-}
-
-/// Describes a port number that contradicts those that the pod declares. Declaring ports is optional.
-pub(super) fn describe_undeclared(pod: &Value, port: i64) -> Option<String> {
-    let declared = declared_ports(pod);
-    (!declared.is_empty() && !declared.contains(&port) && !mentions(pod, &port.to_string())).then(
-        || format!("the pods declare only {}", join_truncated(declared.iter().map(i64::to_string))),
-    )
+fn limit(container: &Value, resource: &str) -> Option<Quantity> {
+    quantity::from_json(&container["resources"]["limits"][resource]).ok().filter(|it| !it.is_zero())
 }
 
 pub(super) fn memory_limit(container: &Value) -> Option<Quantity> {
-    quantity::from_json(&container["resources"]["limits"]["memory"]).ok().filter(|it| !it.is_zero())
-}
-
-/// Whether the liveness probe gives up before the readiness probe begins. `None` without a liveness probe.
-fn is_killed_early(container: &Value) -> Option<bool> {
-    let probe = json::find(container, "livenessProbe")?;
-    let number = |field: &str, default| probe[field].as_i64().unwrap_or(default);
-    let failing = number("periodSeconds", 10).saturating_mul(number("failureThreshold", 3));
-    let delay = json::integer(container, "readinessProbe.initialDelaySeconds").unwrap_or(0);
-    Some(
-        container["startupProbe"].is_null()
-            && number("initialDelaySeconds", 0).saturating_add(failing) < delay,
-    )
-}
-
-fn short_deadline(object: &Value) -> Option<i64> {
-    let job = json::find(object, "spec.jobTemplate").unwrap_or(object);
-    json::integer(job, "spec.activeDeadlineSeconds").filter(|it| *it < DEADLINE_SECONDS_MIN)
+    limit(container, "memory")
 }
 
 pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
     for workload in state.active() {
         let pod = state.admitted(workload);
         for container in containers(pod) {
-            let name = json::text(container, "name");
-            let mut harm = |problem: String| {
-                report.harm(
-                    Category::Broken,
-                    &workload.path,
-                    format!("Container {name} {problem}."),
-                );
-            };
-            if let Some(limit) = memory_limit(container).filter(|it| it.value() < MEMORY_LIMIT_MIN)
-            {
-                harm(format!("has the memory limit {limit}, which is too little to run"));
+            let (name, image) = (json::text(container, "name"), json::text(container, "image"));
+            for resource in ["memory", "ephemeral-storage"] {
+                if let Some(limit) =
+                    limit(container, resource).filter(|it| it.value() < LIMIT_BYTES_MIN)
+                {
+                    let message = format!(
+                        "Container {name} has the {resource} limit {limit}, which is under 1Mi."
+                    );
+                    report.likely(LIMIT_TOO_LOW, &workload.path, message);
+                }
             }
-            let image = json::text(container, "image");
             if let Some(reason) = state.invalid_images.get(image) {
                 let reason = if image.ends_with(':') { "the tag is empty" } else { reason };
-                harm(format!("has the invalid image name {image:?}: {reason}"));
+                let message =
+                    format!("Container {name} has the invalid image name {image:?}: {reason}.");
+                report.proved(INVALID_IMAGE, &workload.path, message);
             }
-            let security = |field| security(pod, container, field);
-            if security("runAsNonRoot") == true && security("runAsUser") == 0 {
-                harm("has runAsNonRoot and runAsUser 0, so it cannot start".to_owned());
-            }
-            for probe in ["startupProbe", "readinessProbe", "livenessProbe"] {
-                for port in ["httpGet", "tcpSocket", "grpc"].map(|it| &container[probe][it]["port"])
-                {
-                    let problem = match port {
-                        Value::String(name) if named_port(pod, name, "TCP").is_none() => {
-                            Some("no port has that name".to_owned())
-                        }
-                        _ => port.as_i64().and_then(|it| describe_undeclared(pod, it)),
-                    };
-                    if let Some(problem) = problem {
-                        harm(format!("has a {probe} on port {port}, but {problem}"));
-                    }
-                }
+            if security(pod, container, "runAsNonRoot") == true
+                && security(pod, container, "runAsUser") == 0
+            {
+                let message = format!(
+                    "Container {name} has runAsNonRoot and runAsUser 0, so it cannot start."
+                );
+                report.proved(RUNS_AS_ROOT, &workload.path, message);
             }
         }
     }
@@ -101,51 +66,25 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
         {
             let error = error.split_once(" is forbidden: ").map_or(error.as_str(), |it| it.1);
             let message = format!("The API rejects its next pod: {}.", error.trim_end_matches('.'));
-            report.harm(Category::Broken, path, message);
+            report.proved(POD_REJECTED, path, message);
         }
     }
     for (old, new) in before.kept(after) {
-        if let (None, Some(seconds)) = (short_deadline(&old.object), short_deadline(&new.object)) {
-            let message = format!("activeDeadlineSeconds now ends each run after {seconds}s.");
-            report.harm(Category::Broken, &new.path, message);
-        }
         if json::is_true(&new.object, "spec.paused") && old.pod != new.pod {
-            report.warn(
-                &new.path,
-                "it is paused, so its pods change only after `kubectl rollout resume`.",
-            );
+            let message = "It is paused, so its pods change only after `kubectl rollout resume`.";
+            report.note(TAKES_EFFECT_LATER, &new.path, message);
         }
     }
     let mut images = BTreeSet::new();
     for new in after.active() {
         let old = before.workloads.get(&new.path).map(|it| before.admitted(it)).unwrap_or_default();
-        for container in containers(after.admitted(new)) {
-            let earlier =
-                containers(old).find(|it| it["name"] == container["name"]).unwrap_or_default();
-            let image = json::text(container, "image");
-            if earlier["image"] != container["image"] && !after.invalid_images.contains_key(image) {
-                images.insert(image);
-            }
-            if is_killed_early(earlier) != Some(true)
-                && is_killed_early(container) == Some(true)
-                && earlier["readinessProbe"] == container["readinessProbe"]
-            {
-                let name = json::text(container, "name");
-                let message = format!(
-                    "The livenessProbe of container {name} now gives up before its readinessProbe begins."
-                );
-                report.harm(Category::Broken, &new.path, message);
-            }
-            if let (Some(from), Some(to)) = (memory_limit(earlier), memory_limit(container))
-                && to.value() >= MEMORY_LIMIT_MIN
-                && to.value() <= from.value() / MEMORY_CUT_FACTOR
-            {
-                let name = json::text(container, "name");
-                let message =
-                    format!("The memory limit of container {name} drops from {from} to {to}.");
-                report.harm(Category::Broken, &new.path, message);
-            }
-        }
+        let added = containers(after.admitted(new))
+            .filter(|new| !containers(old).any(|it| it["image"] == new["image"]));
+        images.extend(
+            added
+                .map(|it| json::text(it, "image"))
+                .filter(|it| !after.invalid_images.contains_key(*it)),
+        );
     }
     if !images.is_empty() {
         report
@@ -154,4 +93,83 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
     }
     let programs = "whether programs start, pass their probes and accept their configuration: no container ran";
     report.cannot_know.push(programs.to_owned());
+}
+
+/// Compares new limits and security contexts with what the running containers use.
+pub(super) async fn compare_with_running(
+    states: [&ClusterObjects; 2],
+    live: &mut LiveCluster<'_>,
+    report: &mut ChangeReport,
+) {
+    let [before, after] = states;
+    let checks_image_user = |pod: &Value, container: &Value| {
+        security(pod, container, "runAsNonRoot") == true
+            && security(pod, container, "runAsUser").is_null()
+    };
+    for (old, new) in before.kept(after) {
+        let (from, to) = (before.admitted(old), after.admitted(new));
+        for later in containers(to) {
+            let name = json::text(later, "name");
+            let earlier =
+                containers(from).find(|it| it["name"] == name && it["image"] == later["image"]);
+            let Some(earlier) = earlier else { continue };
+            let mut findings = Vec::new();
+            if checks_image_user(to, later) && !checks_image_user(from, earlier) {
+                findings
+                    .extend(check_user(name, observe(live, old, name, |it| it.image_user).await));
+            }
+            if let Some(limit) = memory_limit(later)
+                && memory_limit(earlier).is_none_or(|it| limit.value() < it.value())
+                && !is_init(to, later)
+                && is_same_program(states, [old, new], name)
+            {
+                let used = observe(live, old, name, |it| it.unreclaimable_memory_bytes).await;
+                findings.extend(check_memory(name, &limit, used));
+            }
+            findings.into_iter().for_each(|it| report.add(&new.path, it));
+        }
+    }
+}
+
+/// Returns the greatest value of a container's fact among the workload's pods.
+async fn observe<T: Ord>(
+    live: &mut LiveCluster<'_>,
+    workload: &Workload,
+    name: &str,
+    fact: fn(ContainerFacts) -> Option<T>,
+) -> Result<T, Unread> {
+    let all =
+        live.observe::<PodFacts>("facts", workload).await?.into_iter().flat_map(|it| it.containers);
+    let greatest = all.filter(|it| it.name == name).filter_map(fact).max();
+    greatest.ok_or_else(|| Unread::Failed("its node does not report that".to_owned()))
+}
+
+fn check_user(name: &str, user: Result<String, Unread>) -> Option<Finding> {
+    let user = match &user {
+        Ok(user) => user.split(':').next().unwrap_or_default(),
+        Err(unread) => {
+            return Some(unread.finding(&format!("which user the image of container {name} has")));
+        }
+    };
+    let problem = match (user, user.parse::<u64>()) {
+        ("" | "root", _) | (_, Ok(0)) => "its image runs as root".to_owned(),
+        (_, Err(_)) => format!("its image names the user {user:?}, which is no number"),
+        (_, Ok(_)) => return None,
+    };
+    let message = format!(
+        "Container {name} cannot start with runAsNonRoot and without runAsUser: {problem}."
+    );
+    Some(Finding::new(RUNS_AS_ROOT, Confidence::Proved, message))
+}
+
+fn check_memory(name: &str, limit: &Quantity, used: Result<u64, Unread>) -> Option<Finding> {
+    match used {
+        Err(unread) => Some(unread.finding(&format!("whether container {name} uses less memory than {limit}"))),
+        // It is not proved, because some runtimes size their heap by the limit.
+        Ok(used) => u64::try_from(limit.value()).is_ok_and(|it| used >= it).then(|| {
+            let used = used >> 20;
+            let message = format!("Container {name} gets the memory limit {limit}, but the same program uses {used}Mi now.");
+            Finding::new(LIMIT_TOO_LOW, Confidence::Likely, message)
+        }),
+    }
 }

@@ -6,8 +6,9 @@ use kactor_json::Value;
 use kactor_model::{json, meta};
 use kactor_why::object::{join_truncated, path};
 
+use super::codes::{CRD_INCOMPATIBLE, FIELD_DROPPED, RETIRED, TAKES_EFFECT_LATER};
 use super::gateways;
-use super::report::{Category, ChangeReport};
+use super::report::ChangeReport;
 use super::state::ClusterObjects;
 
 pub(super) const CRDS: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
@@ -118,11 +119,13 @@ fn compare_versions([old, new]: [&Value; 2], objects: &[&Value], report: &mut Ch
                 objects.iter().filter(|it| is_last || is_written_with(it, name)).map(|it| path(it)),
             );
             match users.is_empty() {
-                true => {
-                    report.warn(&subject, &format!("clients can no longer use version {name}."))
-                }
-                false => report.harm(
-                    Category::Broken,
+                true => report.note(
+                    RETIRED,
+                    &subject,
+                    format!("Clients can no longer use version {name}."),
+                ),
+                false => report.proved(
+                    CRD_INCOMPATIBLE,
                     &subject,
                     format!("Version {name} is no longer served, but is used for {users}."),
                 ),
@@ -135,9 +138,10 @@ fn compare_versions([old, new]: [&Value; 2], objects: &[&Value], report: &mut Ch
         for to in kept.into_iter().chain(storage).filter(|it| it["schema"] != from["schema"]) {
             for object in objects {
                 if is_converted && meta::api_version(object).rsplit('/').next() != Some(name) {
-                    report.unverified.insert(format!(
-                        "{subject}: a copy cannot convert its objects to the changed version {name}"
-                    ));
+                    report.not_checked(
+                        &subject,
+                        format!("A copy cannot convert its objects to the changed version {name}."),
+                    );
                     continue;
                 }
                 let [earlier, later] = [from, to].map(|it| {
@@ -147,9 +151,9 @@ fn compare_versions([old, new]: [&Value; 2], objects: &[&Value], report: &mut Ch
                 });
                 for (field, mismatch) in later.difference(&earlier) {
                     match mismatch {
-                        Mismatch::Pruned => report.harm(Category::Data, &path(object), format!("Its field {field} is dropped, because the CRD no longer has it.")),
-                        Mismatch::Invalid(rule) => report.harm(Category::Broken, &path(object), format!("Its field {field} violates the CRD's new rule `{rule}`.")),
-                        Mismatch::Unchecked(_) => report.unverified.extend([format!("{subject}: existing objects were not checked against the new rule for {field}")]),
+                        Mismatch::Pruned => report.proved(FIELD_DROPPED, &path(object), format!("Its field {field} is dropped, because the CRD no longer has it.")),
+                        Mismatch::Invalid(rule) => report.proved(CRD_INCOMPATIBLE, &path(object), format!("Its field {field} violates the CRD's new rule `{rule}`.")),
+                        Mismatch::Unchecked(_) => report.not_checked(&subject, format!("Existing objects were not checked against the new rule for {field}.")),
                     }
                 }
             }
@@ -165,11 +169,16 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
         }
         for old in before.list(&prefix, "").filter(|_| old["spec"]["group"] != gateways::GROUP) {
             match after.find(&prefix, old) {
-                None => report
-                    .warn(&path(old), "it is deleted; its operator may delete what it manages."),
-                Some(new) if new["spec"] != old["spec"] => {
-                    report.warn(&path(old), "its operator did not run on the copy.")
-                }
+                None => report.note(
+                    RETIRED,
+                    &path(old),
+                    "It is deleted; its operator may delete what it manages.",
+                ),
+                Some(new) if new["spec"] != old["spec"] => report.note(
+                    TAKES_EFFECT_LATER,
+                    &path(old),
+                    "Its operator did not run on the copy.",
+                ),
                 Some(_) => {}
             }
         }

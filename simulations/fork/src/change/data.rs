@@ -6,8 +6,9 @@ use kactor_json::Value;
 use kactor_model::{json, meta};
 use kactor_why::object::{join_truncated, path};
 
+use super::codes::{DATA_DELETED, DATA_DETACHED, DATA_UNPROTECTED, RETIRED};
 use super::custom_resources::{CRDS, key_prefix};
-use super::report::{Category, ChangeReport};
+use super::report::ChangeReport;
 use super::state::{ClusterObjects, containers};
 
 const CLAIMS: &str = "//persistentvolumeclaims/";
@@ -48,7 +49,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
             }
             _ => format!("It is deleted, and with it the volume {name}."),
         };
-        report.harm(Category::Data, &path(claim), message);
+        report.proved(DATA_DELETED, &path(claim), message);
     }
     for volume in before.list(VOLUMES, "").filter(|it| it["status"]["phase"] == "Bound") {
         let (namespace, name) = (
@@ -63,12 +64,12 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
             {
                 let message =
                     format!("It is deleted, although the claim {namespace}/{name} uses it.");
-                report.harm(Category::Data, &path(volume), message);
+                report.proved(DATA_DELETED, &path(volume), message);
             }
             Some(new) if retains(volume) && !retains(new) => {
                 let message =
                     "Its reclaim policy is no longer Retain, so its data goes with its claim.";
-                report.harm(Category::Data, &path(volume), message.to_owned());
+                report.proved(DATA_UNPROTECTED, &path(volume), message);
             }
             _ => {}
         }
@@ -79,8 +80,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
             && after.find(VOLUMES, volume).is_none_or(|it| policy(it) != "Retain")
         {
             // A volume that is gone may have been deleted with or without its data.
-            let text = "it was retained, and its data may now be deleted";
-            report.unverified.insert(format!("{}: {text}", path(volume)));
+            report.not_checked(&path(volume), "It was retained, and its data may now be deleted.");
         }
     }
     for (old, new) in before.kept(after) {
@@ -91,7 +91,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                 let message = format!(
                     "Its pods no longer find the data of the claim {claim} at {directory}."
                 );
-                report.harm(Category::Data, &new.path, message);
+                report.proved(DATA_DETACHED, &new.path, message);
             }
         }
         for when in ["whenDeleted", "whenScaled"] {
@@ -104,7 +104,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                 let message = format!(
                     "Its retention policy {when} becomes Delete, which deletes claims with their data."
                 );
-                report.harm(Category::Data, &new.path, message);
+                report.proved(DATA_UNPROTECTED, &new.path, message);
             }
         }
     }
@@ -125,9 +125,9 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
         let users = join_truncated(after.list(CLAIMS, "").filter(|it| names_class(it)).map(path));
         if !users.is_empty() {
             let message = format!(
-                "it is deleted, but named by {users}. Bound claims keep their volumes; new claims get none."
+                "It is deleted, but named by {users}. Bound claims keep their volumes; new claims get none."
             );
-            report.warn(&path(class), &message);
+            report.note(RETIRED, &path(class), message);
         }
     }
     for crd in before.list(CRDS, "").filter(|it| is_gone(CRDS, it)) {
@@ -138,6 +138,6 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
 fn report_content(container: &Value, content: Vec<String>, report: &mut ChangeReport) {
     if !content.is_empty() {
         let message = format!("It is deleted, and with it {}.", join_truncated(content));
-        report.harm(Category::Data, &path(container), message);
+        report.proved(DATA_DELETED, &path(container), message);
     }
 }

@@ -12,7 +12,8 @@ use kactor_model::{json, meta};
 use kactor_why::object::path;
 use kactor_why::pod::claim_names;
 
-use super::report::{Category, ChangeReport};
+use super::codes::{FEWER_PODS, MISSING_REFERENCE, NO_NODE_FITS, RETIRED, ROUTE_BROKEN};
+use super::report::ChangeReport;
 use super::route_table::INGRESSES;
 use super::state::{ClusterObjects, Workload, containers};
 
@@ -88,7 +89,6 @@ fn compare_workload(
     [old, new]: [&Workload; 2],
     report: &mut ChangeReport,
 ) {
-    let mut problems = Vec::new();
     let is_lost = |prefix: &str, namespace: &str, name: &str| {
         before.get(prefix, namespace, name).is_some()
             && after.get(prefix, namespace, name).is_none()
@@ -105,7 +105,11 @@ fn compare_workload(
             let class = name
                 .as_str()
                 .map_or("default StorageClass".to_owned(), |it| format!("StorageClass {it}"));
-            problems.push(format!("Its next claim gets no volume, because there is no {class}."));
+            report.proved(
+                MISSING_REFERENCE,
+                &new.path,
+                format!("Its next claim gets no volume, because there is no {class}."),
+            );
         }
     }
     let mut needed = vec![
@@ -123,10 +127,14 @@ fn compare_workload(
         needed.push(("CSIDriver", driver, "", &volume["spec"]["csi"]["driver"]));
         let earlier = before.find("//persistentvolumes/", volume);
         if earlier.is_some_and(|it| can_reach(before, old, it)) && !can_reach(after, new, volume) {
-            problems.push(format!(
-                "No node that can reach the volume {} accepts its next pod.",
-                meta::name(volume)
-            ));
+            report.proved(
+                NO_NODE_FITS,
+                &new.path,
+                format!(
+                    "No node that can reach the volume {} accepts its next pod.",
+                    meta::name(volume)
+                ),
+            );
         }
     }
     for it in json::list(&new.pod, "spec.resourceClaims") {
@@ -146,28 +154,33 @@ fn compare_workload(
     for (kind, prefix, namespace, name) in needed {
         let Some(name) = name.as_str() else { continue };
         if is_lost(prefix, namespace, name) {
-            problems.push(format!("{kind} {name} is deleted, but its next pod needs it."));
+            report.proved(
+                MISSING_REFERENCE,
+                &new.path,
+                format!("{kind} {name} is deleted, but its next pod needs it."),
+            );
         } else if let [Some(from), Some(to)] =
             [before, after].map(|it| it.get(prefix, namespace, name))
             && from["handler"] != to["handler"]
         {
-            report.unverified.insert(format!("{}: the nodes may lack its new handler", path(to)));
+            report.not_checked(&path(to), "The nodes may lack its new handler.");
         }
     }
     let (had, has) = (registries(before, old), registries(after, new));
     for host in containers(&new.pod).map(|it| registry(json::text(it, "image"))) {
         if had.contains(host) && !has.contains(host) {
-            problems
-                .push(format!("Its next pod no longer has credentials for the registry {host}."));
+            report.likely(
+                MISSING_REFERENCE,
+                &new.path,
+                format!("Its next pod no longer has credentials for the registry {host}."),
+            );
         }
     }
-    if !report.has_harm(&new.path) {
-        problems.into_iter().for_each(|it| report.harm(Category::Broken, &new.path, it));
-    }
     if new.kind() == "DaemonSet" && new.replicas < old.replicas {
-        report.warn(
+        report.note(
+            FEWER_PODS,
             &new.path,
-            &format!("it runs on {} nodes instead of {}.", new.replicas, old.replicas),
+            format!("It runs on {} nodes instead of {}.", new.replicas, old.replicas),
         );
     }
 }
@@ -177,9 +190,10 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
     if let Some(class) = find_class(before, STORAGE_CLASSES, &Value::Null)
         && find_class(after, STORAGE_CLASSES, &Value::Null).is_none()
     {
-        report.warn(
+        report.note(
+            RETIRED,
             &path(class),
-            "no StorageClass is the default, so new claims without a class get no volume.",
+            "No StorageClass is the default, so new claims without a class get no volume.",
         );
     }
     for old in before.list(INGRESSES, "") {
@@ -188,8 +202,11 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
             find_class(state, "/networking.k8s.io/ingressclasses/", &it["spec"]["ingressClassName"])
                 .map(|it| &it["spec"]["controller"])
         });
-        if from.is_some() && from != to && !report.has_harm(&path(new)) {
-            report.unverified.insert(format!("{}: its IngressClass no longer names the same controller, and no other may serve it", path(new)));
+        if from.is_some() && from != to && !report.has(&path(new), &[ROUTE_BROKEN]) {
+            report.not_checked(
+                &path(new),
+                "Its IngressClass no longer names the same controller, and no other may serve it.",
+            );
         }
     }
 }

@@ -3,11 +3,14 @@
 use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_why::Confidence;
 use kactor_why::object::path;
 
+use super::awaited::Need;
 use super::certificates::pem_blocks;
+use super::codes::{EXTENSION_FAILS, WEBHOOK_DEADLOCK};
 use super::custom_resources::CRDS;
-use super::report::{Category, ChangeReport};
+use super::report::{ChangeReport, Finding};
 use super::services::{SERVICES, describe_dead_backend};
 use super::state::{ClusterObjects, Workload};
 
@@ -103,19 +106,22 @@ fn intercepts(state: &ClusterObjects, webhook: &Value, workload: &Workload) -> b
 
 pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
     for Extension { object, webhook, client, effect } in extensions(state) {
-        let mut harm = |problem: &str| {
-            report.harm(Category::Broken, &path(object), format!("{effect}: {problem}."))
+        let mut harm = |problem: &str, need: Option<Need>| {
+            let finding =
+                Finding::new(EXTENSION_FAILS, Confidence::Proved, format!("{effect}: {problem}."));
+            report.add(&path(object), finding.needing(need));
         };
         // Charts have a blank placeholder until an injector writes the bundle.
         if !["", "Cg=="].contains(&json::text(client, "caBundle"))
             && pem_blocks(&client["caBundle"], "CERTIFICATE").is_empty()
         {
-            harm("its caBundle has no PEM certificate");
+            harm("its caBundle has no PEM certificate", None);
         }
         let Some(it) = json::find(client, "service") else { continue };
         let (namespace, name) = (json::text(it, "namespace"), json::text(it, "name"));
-        if let Some(problem) = describe_dead_backend(state, (namespace, name), &it["port"]) {
-            harm(&problem);
+        if let Some((problem, need)) = describe_dead_backend(state, (namespace, name), &it["port"])
+        {
+            harm(&problem, need);
         }
         let backends =
             state.get(SERVICES, namespace, name).map(|it| state.backends(it)).unwrap_or_default();
@@ -124,7 +130,7 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
                 "The webhook {} must admit its own pods, so they cannot return once all are down. Exclude the namespace {namespace}.",
                 json::text(webhook, "name")
             );
-            report.harm(Category::Availability, &path(object), message);
+            report.proved(WEBHOOK_DEADLOCK, &path(object), message);
         }
     }
 }
@@ -153,11 +159,8 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
         } else {
             continue;
         };
-        if !report.has_harm(&subject) {
-            report.unverified.insert(format!(
-                "{subject}: {}, unless {condition}, which a copy cannot check",
-                new.effect
-            ));
+        if !report.has(&subject, &[EXTENSION_FAILS]) {
+            report.not_checked(&subject, format!("{}, unless {condition}.", new.effect));
         }
     }
     for old in before.list(API_SERVICES, "") {
@@ -166,8 +169,8 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
         if describe_dead_backend(before, service, &it["port"]).is_none()
             && after.find(API_SERVICES, old).is_none_or(|it| it["spec"]["service"].is_null())
         {
-            report.harm(
-                Category::Broken,
+            report.proved(
+                EXTENSION_FAILS,
                 &path(old),
                 format!("Service {} no longer serves its API.", service.1),
             );

@@ -5,7 +5,9 @@ use kactor_model::json;
 use kactor_why::object::path;
 use kactor_why::service::target_port;
 
-use super::report::{Category, ChangeReport};
+use super::codes::{BACKENDS_CHANGED, TARGET_PORT_CLOSED};
+use super::live::{are_same_programs, witnesses};
+use super::report::ChangeReport;
 use super::services::SERVICES;
 use super::state::{ClusterObjects, Workload, containers, image_name};
 
@@ -53,7 +55,12 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
         }
         let present = if kept.is_empty() { &earlier } else { &kept };
         for workload in joined {
-            for port in json::list(new, "spec.ports") {
+            // `ports` checks a program that already runs.
+            let is_observed = before.workloads.get(&workload.path).is_some_and(|old| {
+                witnesses(old).next().is_some()
+                    && are_same_programs([before, after], [old, workload])
+            });
+            for port in json::list(new, "spec.ports").iter().filter(|_| !is_observed) {
                 check_port(&path(new), port, present, workload, report);
             }
         }
@@ -72,8 +79,7 @@ fn check_port(
         let mut own = json::list(&joined.pod, "spec.containers").iter();
         main.is_some_and(|main| own.any(|it| program(it) == program(main)))
     };
-    if server(joined, port).is_some() || present.iter().any(is_copy_of) || report.has_harm(service)
-    {
+    if server(joined, port).is_some() || present.iter().any(is_copy_of) {
         return;
     }
     let gain = format!(
@@ -90,8 +96,8 @@ fn check_port(
                  fail. Narrow the selector, or give those pods other labels.",
                 other.path
             );
-            report.harm(Category::Traffic, service, message);
+            report.likely(TARGET_PORT_CLOSED, service, message);
         }
-        _ => report.warn(service, &format!("it {gain}.")),
+        _ => report.note(BACKENDS_CHANGED, service, format!("It {gain}.")),
     }
 }

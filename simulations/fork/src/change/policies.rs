@@ -9,13 +9,15 @@ use kactor_json::{Value, json};
 use kactor_model::built_in_pods::BuiltInPod;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_why::code::POLICY_BLOCKS_TRAFFIC;
 use kactor_why::network_policy::{
     Connection, Direction, Peer, allows_port, blocking, isolating, protocol_of,
 };
 use kactor_why::object::{join_truncated, path};
 use kactor_why::service::target_port;
 
-use super::report::{Category, ChangeReport};
+use super::codes::RETIRED;
+use super::report::ChangeReport;
 use super::services::{SERVICES, addresses};
 use super::slips::has_any;
 use super::state::{ClusterObjects, Workload, containers};
@@ -162,7 +164,7 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
         if let Some(names) = network.blockers(&client, &[&dns], &[Direction::Egress]) {
             let message =
                 format!("NetworkPolicy {names} blocks its DNS lookups (port 53 to kube-system).");
-            report.harm(Category::Traffic, &workload.path, message);
+            report.likely(POLICY_BLOCKS_TRAFFIC, &workload.path, message);
         }
         for address in addresses(state, workload) {
             let Some(service) = state.get(SERVICES, address.namespace, address.name) else {
@@ -181,7 +183,7 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
                     workload.path,
                     network.port_hint(&Vec::from_iter(&targets))
                 );
-                report.harm(Category::Traffic, &path(service), message);
+                report.likely(POLICY_BLOCKS_TRAFFIC, &path(service), message);
             }
         }
     }
@@ -227,7 +229,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                 let message = format!(
                     "No egress rule lets it reach the server outside the cluster that {name} names."
                 );
-                report.harm(Category::Traffic, &workload.path, message);
+                report.likely(POLICY_BLOCKS_TRAFFIC, &workload.path, message);
             }
         }
     }
@@ -247,7 +249,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                 .iter()
                 .zip(&new_targets)
                 .all(|(a, b)| a.port == b.port && is_same(&a.peer, &b.peer));
-        if (are_rules_same && are_targets_same) || report.has_harm(&subject) {
+        if (are_rules_same && are_targets_same) || report.has(&subject, &[POLICY_BLOCKS_TRAFFIC]) {
             continue;
         }
         for port in json::list(service, "spec.ports").iter().map(|it| &it["port"]) {
@@ -264,7 +266,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                     "NetworkPolicy {names} cuts off {who} from its port {port}.{}",
                     new.port_hint(&to)
                 );
-                report.harm(Category::Traffic, &subject, message);
+                report.proved(POLICY_BLOCKS_TRAFFIC, &subject, message);
             };
             let mut lost = Vec::new();
             let mut last_blockers = loses([&outside, &outside], BOTH);
@@ -290,9 +292,10 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
             {
                 harm(&names, "all other pods");
             } else if !lost.is_empty() {
-                report.warn(
+                report.note(
+                    RETIRED,
                     &subject,
-                    &format!("port {port} is no longer open to {}.", join_truncated(lost)),
+                    format!("Port {port} is no longer open to {}.", join_truncated(lost)),
                 );
             }
         }

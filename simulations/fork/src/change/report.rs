@@ -1,11 +1,18 @@
-//! The verdict on a change with its reasons, as JSON and as text.
+//! The findings about a change and the verdict that follows from them, as JSON and as text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_json::{Value, json};
+use kactor_why::object::join_truncated;
+use kactor_why::{Code, Confidence};
 use serde::Serialize;
 
-/// The most lines in one section of the text. The JSON has all entries.
-const SECTION_LINES_MAX: usize = 20;
+use super::awaited::Need;
+pub(super) use super::codes::Category;
+use super::codes::{NOT_CHECKED, PERMISSION_LOST, ROUTE_BROKEN};
+
+/// The most entries in one section of the text. The JSON has all of them.
+const SECTION_ENTRIES_MAX: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -16,21 +23,27 @@ pub enum ChangeVerdict {
     Incomplete,
 }
 
+/// What a finding does to the verdict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) enum Category {
-    Data,
-    Broken,
-    Traffic,
-    Availability,
+pub(super) enum Effect {
+    Worse,
+    Incomplete,
+    None,
+    Accepted,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(super) struct Harm {
-    /// Such as `deployment/default/web`.
-    pub object: String,
-    pub category: Category,
+pub(super) struct Finding {
+    #[serde(flatten)]
+    pub code: Code,
+    pub confidence: Confidence,
+    /// The evidence.
     pub message: String,
+    pub effect: Effect,
+    /// Set if the only harm is that this is absent.
+    #[serde(skip)]
+    pub need: Option<Need>,
 }
 
 /// What the failure of one host would take down after the change, and would not have before.
@@ -41,80 +54,222 @@ pub struct HostOutage {
     pub simulated: Vec<String>,
 }
 
-#[derive(Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Default)]
 pub struct ChangeReport {
-    pub(super) harms: BTreeSet<Harm>,
+    /// By object, such as `deployment/default/web`. That is empty for the whole cluster.
+    pub(super) findings: BTreeMap<String, BTreeSet<Finding>>,
     /// The names of the pods that are replaced or removed, by workload.
     pub(super) restarts: BTreeMap<String, Vec<String>>,
     pub host_outages: BTreeMap<String, HostOutage>,
-    /// Consequences that do not make the verdict worse.
-    pub(super) warnings: BTreeSet<String>,
-    /// Why the verdict is incomplete.
-    pub unverified: BTreeSet<String>,
     /// What a copy cannot tell about this change.
     pub cannot_know: Vec<String>,
+    /// From `gateways`.
+    pub(super) unverified: BTreeSet<String>,
+}
+
+impl Finding {
+    pub fn new(code: Code, confidence: Confidence, message: impl Into<String>) -> Self {
+        let effect = if confidence == Confidence::Note { Effect::None } else { Effect::Worse };
+        Self { code, confidence, message: message.into(), effect, need: None }
+    }
+
+    pub fn incomplete(code: Code, message: impl Into<String>) -> Self {
+        Self { effect: Effect::Incomplete, ..Self::new(code, Confidence::Note, message) }
+    }
+
+    pub fn needing(self, need: impl Into<Option<Need>>) -> Self {
+        Self { need: need.into(), ..self }
+    }
+
+    fn sentence(&self, object: &str) -> String {
+        if object.is_empty() { self.message.clone() } else { format!("{object}: {}", self.message) }
+    }
 }
 
 impl ChangeReport {
+    pub(super) fn add(&mut self, object: &str, finding: Finding) {
+        self.findings.entry(object.to_owned()).or_default().insert(finding);
+    }
+
+    /// For `rights` and `gateways`.
     pub(super) fn harm(&mut self, category: Category, object: &str, message: String) {
-        self.harms.insert(Harm { object: object.to_owned(), category, message });
+        self.proved(
+            if category == Category::Traffic { ROUTE_BROKEN } else { PERMISSION_LOST },
+            object,
+            message,
+        );
     }
 
     pub(super) fn has_harm(&self, object: &str) -> bool {
-        let first =
-            Harm { object: object.to_owned(), category: Category::Data, message: String::new() };
-        self.harms.range(first..).next().is_some_and(|it| it.object == object)
+        self.has(object, &[ROUTE_BROKEN])
     }
 
-    pub(super) fn warn(&mut self, object: &str, message: &str) {
-        self.warnings.insert(format!("{object}: {message}"));
+    pub(super) fn proved(&mut self, code: Code, object: &str, message: impl Into<String>) {
+        self.add(object, Finding::new(code, Confidence::Proved, message));
+    }
+
+    pub(super) fn likely(&mut self, code: Code, object: &str, message: impl Into<String>) {
+        self.add(object, Finding::new(code, Confidence::Likely, message));
+    }
+
+    pub(super) fn note(&mut self, code: Code, object: &str, message: impl Into<String>) {
+        self.add(object, Finding::new(code, Confidence::Note, message));
+    }
+
+    /// Makes the verdict incomplete. `object` is empty for the whole cluster.
+    pub fn not_checked(&mut self, object: &str, message: impl Into<String>) {
+        self.add(object, Finding::incomplete(NOT_CHECKED, message));
+    }
+
+    /// Lets a rule leave out what another has found. It names the codes, so that accepting a finding hides no other.
+    pub(super) fn has(&self, object: &str, codes: &[Code]) -> bool {
+        let mut findings = self.findings.get(object).into_iter().flatten();
+        findings.any(|it| it.effect != Effect::None && codes.contains(&it.code))
+    }
+
+    pub(super) fn update(&mut self, mut edit: impl FnMut(&str, &mut Finding)) {
+        for (object, findings) in &mut self.findings {
+            let mut edited = Vec::from_iter(std::mem::take(findings));
+            edited.iter_mut().for_each(|it| edit(object, it));
+            findings.extend(edited);
+        }
+    }
+
+    pub(super) fn accept_if(&mut self, is_accepted: impl Fn(&str, Code) -> bool) {
+        self.update(|object, finding| {
+            if is_accepted(object, finding.code) {
+                finding.effect = Effect::Accepted;
+            }
+        });
+    }
+
+    /// The findings stay in the report, but no longer count for the verdict.
+    pub fn accept(&mut self, codes: &[Code]) {
+        self.accept_if(|_, code| codes.iter().any(|it| it.name == code.name));
+    }
+
+    pub(super) fn with_effect(&self, effect: Effect) -> impl Iterator<Item = (&str, &Finding)> {
+        let all = self
+            .findings
+            .iter()
+            .flat_map(|(object, all)| all.iter().map(move |it| (object.as_str(), it)));
+        all.filter(move |it| it.1.effect == effect)
     }
 
     pub fn verdict(&self) -> ChangeVerdict {
-        match (self.harms.is_empty(), self.unverified.is_empty()) {
-            (false, _) => ChangeVerdict::Worse,
-            (true, false) => ChangeVerdict::Incomplete,
-            (true, true) => ChangeVerdict::NoWorse,
+        match [Effect::Worse, Effect::Incomplete].map(|it| self.with_effect(it).next().is_some()) {
+            [true, _] => ChangeVerdict::Worse,
+            [false, true] => ChangeVerdict::Incomplete,
+            [false, false] => ChangeVerdict::NoWorse,
         }
+    }
+
+    pub fn to_json(&self) -> Value {
+        let entries = |effect| {
+            self.with_effect(effect).map(|(object, finding)| {
+                let mut entry = json!(finding);
+                entry["object"] = object.into();
+                if finding.effect == Effect::Worse {
+                    entry["category"] = json!(Category::of(finding.code));
+                }
+                entry
+            })
+        };
+        let sentences =
+            |effect| Vec::from_iter(self.with_effect(effect).map(|it| it.1.sentence(it.0)));
+        let effects = [Effect::Worse, Effect::Incomplete, Effect::None, Effect::Accepted];
+        let findings: Value = effects.into_iter().flat_map(entries).collect();
+        let harms: Value = entries(Effect::Worse).collect();
+        json!({
+            "findings": findings,
+            "harms": harms,
+            "restarts": self.restarts,
+            "hostOutages": self.host_outages,
+            "warnings": sentences(Effect::None),
+            "unverified": sentences(Effect::Incomplete),
+            "cannotKnow": self.cannot_know,
+        })
     }
 
     /// Returns the text, which is not yet escaped for a terminal. The verdict is the last line.
     pub fn lines(&self) -> Vec<String> {
-        let mut lines = Vec::new();
-        let mut section = |title: &str, entries: Vec<String>| {
-            lines.extend((!entries.is_empty()).then(|| format!("{title}:")));
-            lines.extend(entries.iter().take(SECTION_LINES_MAX).map(|it| format!("  {it}")));
-            if let Some(more @ 1..) = entries.len().checked_sub(SECTION_LINES_MAX) {
-                lines.push(format!("  and {more} more; see -o json"));
-            }
-        };
-        let restarts = self.restarts.iter();
-        let restarts =
-            restarts.map(|it| format!("{}: {}", it.0, kactor_why::object::join_truncated(it.1)));
-        section("pods that would restart or stop", restarts.collect());
+        let mut text = Text::default();
+        let restarts = self.restarts.iter().map(|it| format!("{}: {}", it.0, join_truncated(it.1)));
+        text.sentences("pods that would restart or stop", restarts);
         for (category, title) in [
             (Category::Data, "data that would be lost"),
             (Category::Broken, "newly broken"),
             (Category::Traffic, "traffic that would fail"),
             (Category::Availability, "less available"),
         ] {
-            let harms = self.harms.iter().filter(|it| it.category == category);
-            section(title, harms.map(|it| format!("{}: {}", it.object, it.message)).collect());
+            let harms = self.with_effect(Effect::Worse);
+            text.findings(title, harms.filter(|it| Category::of(it.1.code) == category));
         }
         for (host, outage) in &self.host_outages {
             let entries =
                 if outage.simulated.is_empty() { &outage.workloads } else { &outage.simulated };
-            section(&format!("the failure of host {host} would now take down"), entries.clone());
+            text.sentences(
+                &format!("the failure of host {host} would now take down"),
+                entries.iter().cloned(),
+            );
         }
-        section("warnings", self.warnings.iter().cloned().collect());
-        section("not verified", self.unverified.iter().cloned().collect());
-        section("a copy cannot know", self.cannot_know.clone());
-        lines.push(match self.verdict() {
+        text.findings("notes", self.with_effect(Effect::None));
+        text.findings("accepted", self.with_effect(Effect::Accepted));
+        text.findings("not verified", self.with_effect(Effect::Incomplete));
+        text.sentences("a copy cannot know", self.cannot_know.iter().cloned());
+        let harms = BTreeSet::from_iter(self.with_effect(Effect::Worse).map(|it| it.1.code.name));
+        if !harms.is_empty() {
+            text.0.push(format!(
+                "if this is intended: kactor try --accept {}",
+                Vec::from_iter(harms).join(",")
+            ));
+        }
+        text.0.push(match self.verdict() {
             ChangeVerdict::NoWorse => "verdict: no worse, as far as the objects show".to_owned(),
             ChangeVerdict::Worse => "verdict: worse".to_owned(),
             ChangeVerdict::Incomplete => "verdict: incomplete; see \"not verified\"".to_owned(),
         });
-        lines
+        text.0
+    }
+}
+
+#[derive(Default)]
+struct Text(Vec<String>);
+
+impl Text {
+    fn section(&mut self, title: &str, entries: Vec<Vec<String>>) {
+        let n_left_out = entries.len().saturating_sub(SECTION_ENTRIES_MAX);
+        self.0.extend((!entries.is_empty()).then(|| format!("{title}:")));
+        self.0.extend(
+            entries.into_iter().take(SECTION_ENTRIES_MAX).flatten().map(|it| format!("  {it}")),
+        );
+        self.0.extend((n_left_out > 0).then(|| format!("  and {n_left_out} more; see -o json")));
+    }
+
+    fn sentences(&mut self, title: &str, sentences: impl Iterator<Item = String>) {
+        self.section(title, sentences.map(|it| vec![it]).collect());
+    }
+
+    /// Findings with the same code and confidence share a heading.
+    fn findings<'a>(
+        &mut self,
+        title: &str,
+        findings: impl Iterator<Item = (&'a str, &'a Finding)>,
+    ) {
+        let mut findings = Vec::from_iter(findings);
+        findings.sort_by_key(|it| (it.1.code, it.1.confidence));
+        let mut previous = None;
+        let entries = findings.into_iter().map(|(object, finding)| {
+            let Finding { code, confidence, .. } = *finding;
+            let is_first = previous.replace((code, confidence)) != Some((code, confidence));
+            let confidence = match confidence {
+                Confidence::Proved => ", proved",
+                Confidence::Likely => ", likely",
+                Confidence::Note => "",
+            };
+            let heading = is_first.then(|| format!("{} [{}{confidence}]", code.title, code.name));
+            heading.into_iter().chain([format!("  {}", finding.sentence(object))]).collect()
+        });
+        self.section(title, entries.collect());
     }
 }

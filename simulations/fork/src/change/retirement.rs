@@ -14,7 +14,7 @@ use super::state::{ClusterObjects, Workload, containers, settings};
 use super::{extensions, policies};
 
 pub(super) const WARNING: &str =
-    "it is deleted with its application, which no remaining object is seen to use.";
+    "It is deleted with its application, which no remaining object is seen to use.";
 
 pub(super) fn is_service_retired(states: [&ClusterObjects; 2], service: &Value) -> bool {
     let backends = states[0].backends(service);

@@ -1,23 +1,28 @@
 //! Checks that the hosts and paths of Ingresses and Gateway API routes are still served.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_why::Confidence;
 use kactor_why::ingress::tls::has_wrong_key;
 use kactor_why::object::path;
 
 use super::certificates::has_private_key;
-use super::report::{Category, ChangeReport};
+use super::codes::{ROUTE_BROKEN, ROUTE_REMOVED, TLS_BROKEN};
+use super::report::{ChangeReport, Finding};
 use super::route_table::{INGRESSES, Route, all_routes};
-use super::services::{SERVICES, describe_dead_backend};
-use super::state::{ClusterObjects, Workload};
+use super::services::describe_dead_backend;
+use super::state::ClusterObjects;
 
 pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
     for route in all_routes(state) {
-        if let Some(problem) = describe_dead_backend(state, route.service, route.port) {
+        if let Some((problem, need)) = describe_dead_backend(state, route.service, route.port) {
             let message = format!("Requests for {}{} fail: {problem}.", route.host, route.path);
-            report.harm(Category::Traffic, &path(route.object), message);
+            report.add(
+                &path(route.object),
+                Finding::new(ROUTE_BROKEN, Confidence::Proved, message).needing(need),
+            );
         }
     }
 }
@@ -38,27 +43,7 @@ fn covers(new: &Route<'_>, old: &Route<'_>) -> bool {
 pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &mut ChangeReport) {
     let mut by_host = BTreeMap::<&str, Vec<Route<'_>>>::new();
     all_routes(after).into_iter().for_each(|it| by_host.entry(it.host).or_default().push(it));
-    let routed = BTreeSet::from_iter(all_routes(before).iter().map(|it| it.service));
-    let still_routed = BTreeSet::from_iter(by_host.values().flatten().map(|it| it.service));
-    let programs = |(namespace, name): (&str, &str)| {
-        let backends = after.backends(after.get(SERVICES, namespace, name).unwrap_or_default());
-        BTreeSet::from_iter(backends.into_iter().flat_map(Workload::programs))
-    };
     for old in all_routes(before) {
-        // A switch to a Service without other routes may be meant, as for a maintenance page.
-        if !still_routed.contains(&old.service)
-            && let Some(new) =
-                by_host.get(old.host).into_iter().flatten().find(|it| it.path == old.path)
-            && routed.contains(&new.service)
-            && !programs(old.service).is_empty()
-            && programs(old.service).is_disjoint(&programs(new.service))
-        {
-            let message = format!(
-                "{}{} now leads to Service {}, which runs other images, and no route is left for Service {}.",
-                old.host, old.path, new.service.1, old.service.1
-            );
-            report.harm(Category::Traffic, &path(new.object), message);
-        }
         let wildcard = format!("*.{}", old.host.split_once('.').unwrap_or_default().1);
         let broader =
             [wildcard.as_str(), ""].into_iter().filter_map(|it| by_host.get(it)).flatten();
@@ -78,36 +63,45 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                 ),
                 false => format!("{address} is no longer routed to Service {service}."),
             };
-            report.harm(Category::Traffic, &path(old.object), message);
+            report.proved(ROUTE_REMOVED, &path(old.object), message);
         }
     }
     for old in before.list(INGRESSES, "") {
         let Some(new) = after.find(INGRESSES, old) else { continue };
-        let mut harm = |message: String| report.harm(Category::Traffic, &path(new), message);
+        let mut harm = |code, message: String| report.proved(code, &path(new), message);
         let has_class = |state: &ClusterObjects, it: &Value| {
             let class = json::opt_text(it, "spec.ingressClassName");
             class.is_none_or(|it| state.get("/networking.k8s.io/ingressclasses/", "", it).is_some())
         };
         if has_class(before, old) && !has_class(after, new) {
-            harm(format!(
-                "IngressClass {} does not exist.",
-                json::text(new, "spec.ingressClassName")
-            ));
+            harm(
+                ROUTE_BROKEN,
+                format!(
+                    "IngressClass {} does not exist.",
+                    json::text(new, "spec.ingressClassName")
+                ),
+            );
         }
         for name in json::list(new, "spec.tls").iter().map(|it| json::text(it, "secretName")) {
             let secrets =
                 [before, after].map(|it| it.get("//secrets/", meta::namespace(new), name));
             if secrets.map(|it| it.map(has_private_key)) == [Some(true), Some(false)] {
-                harm(format!("Secret {name} no longer has a PEM private key in tls.key."));
+                harm(
+                    TLS_BROKEN,
+                    format!("Secret {name} no longer has a PEM private key in tls.key."),
+                );
             }
             // `why` would not get this far for an Ingress that has another problem.
             if secrets.map(|it| it.is_some_and(has_wrong_key)) == [false, true] {
-                harm(format!("The tls.key of Secret {name} does not belong to the certificate."));
+                harm(
+                    TLS_BROKEN,
+                    format!("The tls.key of Secret {name} does not belong to the certificate."),
+                );
             }
         }
         let kept = secured_hosts(after, new);
         for host in secured_hosts(before, old).iter().filter(|it| !kept.contains(it)) {
-            harm(format!("The host {host} loses its TLS certificate."));
+            harm(TLS_BROKEN, format!("The host {host} loses its TLS certificate."));
         }
     }
 }

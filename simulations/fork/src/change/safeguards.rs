@@ -1,5 +1,5 @@
 //! Checks for settings and objects that protect a running application and vanish, as when a chart loses its values, and
-//! for objects that land in the wrong namespace.
+//! for objects that land in the wrong namespace. Nearly all of that may be intended, and is only noted.
 
 use std::collections::BTreeSet;
 
@@ -9,20 +9,19 @@ use kactor_model::{json, meta};
 use kactor_why::ingress::rules::annotation;
 use kactor_why::object::path;
 
-use super::availability::{AUTOSCALERS, n_autoscalers, scale_target};
-use super::report::{Category, ChangeReport};
+use super::availability::n_autoscalers;
+use super::codes::{AUTOSCALER_BROKEN, OPEN_TO_EVERYBODY, SAFEGUARD_REMOVED, WRONG_NAMESPACE};
+use super::report::ChangeReport;
 use super::slips::{has_any, is_any};
 use super::state::{ClusterObjects, Workload, containers, writes_claim};
-use super::values::values;
 
 /// A kind, a field, the value that protects or nothing for any value, and the consequence of losing it.
-const FIELDS: [[&str; 4]; 8] = [
+const FIELDS: [[&str; 4]; 7] = [
     ["Service", "/spec/clusterIP", "None", "its pods lose their own DNS names"],
     ["Service", "/spec/sessionAffinity", "ClientIP", "clients no longer stay with one pod"],
     ["Service", "/spec/publishNotReadyAddresses", "", "starting pods cannot find each other"],
     ["Service", "/spec/loadBalancerSourceRanges", "", "it is open to every address"],
     ["Service", "/spec/loadBalancerIP", "", "its address can change"],
-    ["Service", "/spec/externalIPs", "", "clients of those addresses fail"],
     ["CronJob", "/spec/concurrencyPolicy", "Forbid", "its runs can overlap or end each other"],
     ["CronJob", "/spec/timeZone", "", "it runs at other times"],
 ];
@@ -41,8 +40,15 @@ const ANNOTATIONS: [[&str; 2]; 3] = [
 ];
 const DATABASE_PORTS: [i64; 6] = [3306, 5432, 6379, 9200, 11211, 27017];
 
-fn compare_object(old: &Value, new: &Value, problems: &mut Vec<String>) {
-    let kind = meta::kind(new);
+fn is_public(binding: &Value) -> bool {
+    let everybody =
+        "system:anonymous|system:unauthenticated|system:authenticated|system:serviceaccounts";
+    json::list(binding, "subjects").iter().any(|it| is_any(json::text(it, "name"), everybody))
+        && is_any(json::text(binding, "roleRef.name"), "cluster-admin|admin|edit")
+}
+
+fn lost_settings(old: &Value, new: &Value) -> Vec<String> {
+    let (kind, mut problems) = (meta::kind(new), Vec::new());
     for [_, pointer, value, consequence] in FIELDS.iter().filter(|it| it[0] == kind) {
         let has = |it: &Value| {
             it.pointer(pointer)
@@ -87,35 +93,12 @@ fn compare_object(old: &Value, new: &Value, problems: &mut Vec<String>) {
                 .iter()
                 .any(|it| it["port"].as_i64().is_some_and(|it| DATABASE_PORTS.contains(&it)))
     };
-    let is_public = |it: &Value| {
-        json::list(it, "subjects").iter().any(|it| {
-            is_any(
-                json::text(it, "name"),
-                "system:anonymous|system:unauthenticated|system:authenticated|system:serviceaccounts",
-            )
-        }) && is_any(json::text(it, "roleRef.name"), "cluster-admin|admin|edit")
-    };
-    let bound = |it: &Value| it["spec"]["maxReplicas"].as_i64();
-    let is_eager = |it: &Value| {
-        json::list(it, "spec.metrics").iter().any(|it| {
-            it["resource"]["target"]["averageUtilization"].as_i64().is_some_and(|it| it < 10)
-        })
-    };
     let is_balancer =
         |it: &Value| it["spec"]["type"] == "LoadBalancer" && it["spec"]["loadBalancerIP"].is_null();
     let others = [
         (
             kind == "Service" && is_exposed(new) && !is_exposed(old),
             "It opens a database's port to clients outside the cluster.",
-        ),
-        (is_public(new) && !is_public(old), "It lets everybody change objects."),
-        (
-            bound(old).zip(bound(new)).is_some_and(|(a, b)| b <= a / 3),
-            "Its maxReplicas drops to a third or less.",
-        ),
-        (
-            is_eager(new) && !is_eager(old),
-            "Its target utilization is under 10%, so it scales to maxReplicas.",
         ),
         (
             is_balancer(old) && is_balancer(new) && meta::uid(old) != meta::uid(new),
@@ -129,6 +112,7 @@ fn compare_object(old: &Value, new: &Value, problems: &mut Vec<String>) {
         ),
     ];
     problems.extend(others.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+    problems
 }
 
 fn has_budget(state: &ClusterObjects, workload: &Workload) -> bool {
@@ -159,34 +143,30 @@ fn meant_namespace<'a>(states: [&'a ClusterObjects; 2], key: &str, new: &Value) 
 pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &mut ChangeReport) {
     for (key, old, new) in before.changes(after) {
         let Some(new) = new else { continue };
-        let mut problems = Vec::new();
-        match old {
-            Some(old) => compare_object(old, new, &mut problems),
-            None if meta::kind(new).ends_with("RoleBinding") => {
-                compare_object(&Value::Null, new, &mut problems)
-            }
-            None => problems.extend(meant_namespace([before, after], key, new).map(|it| {
-                format!("It is created in the namespace default, and the one in {it} stays as it is. Is `-n {it}` \
-                 missing?")
-            })),
+        if is_public(new) && !old.is_some_and(is_public) {
+            let message =
+                format!("It gives the role {} to everybody.", json::text(new, "roleRef.name"));
+            report.proved(OPEN_TO_EVERYBODY, &path(new), message);
         }
-        problems.into_iter().for_each(|it| report.harm(Category::Broken, &path(new), it));
+        if let Some(old) = old {
+            lost_settings(old, new)
+                .into_iter()
+                .for_each(|it| report.note(SAFEGUARD_REMOVED, &path(new), it));
+        } else if let Some(it) = meant_namespace([before, after], key, new) {
+            let message = format!(
+                "It is created in the namespace default, and the one in {it} stays as it is. Is `-n {it}` missing?"
+            );
+            report.note(WRONG_NAMESPACE, &path(new), message);
+        }
     }
     for (old, new) in before.kept(after) {
         let scalers = (n_autoscalers(before, old), n_autoscalers(after, new));
-        let loses_scaler = scalers.0 > 0 && scalers.1 == 0;
-        // Deleting an autoscaler is the way to hold a count. One that now has another target was likely copied.
-        let is_held = loses_scaler
-            && new.replicas >= old.replicas
-            && before
-                .list(AUTOSCALERS, old.namespace())
-                .all(|it| scale_target(it) != old.path || after.find(AUTOSCALERS, it).is_none());
-        if is_held {
-            let message = format!(
-                "no autoscaler scales it any more, so its replicas stay at {}.",
-                new.replicas
+        if scalers.1 > scalers.0.max(1) {
+            report.proved(
+                AUTOSCALER_BROKEN,
+                &new.path,
+                "Several autoscalers now compete for its replicas.",
             );
-            report.warn(&new.path, &message);
         }
         let (from, to) = (&old.pod["spec"], &new.pod["spec"]);
         let recreates = |it: &Workload| it.object["spec"]["strategy"]["type"] == "Recreate";
@@ -194,25 +174,12 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
             !json::is_empty(&it["topologySpreadConstraints"])
                 || !json::is_empty(&it["affinity"]["podAntiAffinity"])
         };
-        let has_proxy = |it: &Workload| {
-            it.programs().iter().any(|it| has_any(it, "sql-proxy|cloudsql|pgbouncer"))
-        };
-        let calls_itself = || {
-            containers(&new.pod)
-                .flat_map(|it| values(after, &new.pod, it))
-                .any(|it| has_any(&it.1.1, "localhost|127.0.0.1"))
-        };
         let problems = [
             (
                 new.replicas > 1 && spreads(from) && !spreads(to),
                 "Nothing spreads its pods over hosts any more.",
             ),
-            (
-                has_proxy(old) && !has_proxy(new) && calls_itself(),
-                "It loses its database proxy, but still names localhost.",
-            ),
-            (loses_scaler && !is_held, "No autoscaler scales it any more."),
-            (scalers.1 > scalers.0.max(1), "Several autoscalers now compete for its replicas."),
+            (scalers.0 > 0 && scalers.1 == 0, "No autoscaler scales it any more."),
             (
                 new.replicas > 1 && has_budget(before, old) && !has_budget(after, new),
                 "No PodDisruptionBudget covers it any more, so a drain can stop all of its pods.",
@@ -233,20 +200,9 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                     && containers(&new.pod).any(|it| writes_claim(&new.pod, it)),
                 "Without the strategy Recreate, an old and a new pod need its claim at once.",
             ),
-            (
-                new.kind() == "DaemonSet"
-                    && new.replicas < old.replicas
-                    && from["tolerations"] != to["tolerations"],
-                "With its new tolerations, it leaves some nodes.",
-            ),
-            (
-                new.object["spec"]["schedule"] == "* * * * *"
-                    && json::text(&old.object, "spec.schedule").starts_with(|it: char| it != '*'),
-                "It now runs every minute.",
-            ),
         ];
         for (_, problem) in problems.iter().filter(|it| it.0) {
-            report.harm(Category::Availability, &new.path, (*problem).to_owned());
+            report.note(SAFEGUARD_REMOVED, &new.path, *problem);
         }
     }
 }

@@ -5,17 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_why::Confidence;
 use kactor_why::network_policy::protocol_of;
 use kactor_why::object::{join_truncated, path};
+use kactor_why::service::is_port;
 use kactor_why::service::names::ready_endpoints;
-use kactor_why::service::{is_port, target_port};
 
+use super::awaited::Need;
+use super::codes::{
+    ADDRESS_REMOVED, BACKENDS_CHANGED, NO_ENDPOINTS, RETIRED, SERVICE_DELETED, UNKNOWN_ADDRESS,
+};
 use super::configuration::references;
-use super::containers::{declared_ports, describe_undeclared};
-use super::report::{Category, ChangeReport};
+use super::report::{ChangeReport, Finding};
 use super::retirement;
-use super::route_table::all_routes;
-use super::state::{ClusterObjects, Workload, containers, mentions, settings};
+use super::state::{ClusterObjects, Workload, containers, settings};
 
 pub(super) const SERVICES: &str = "//services/";
 
@@ -42,22 +45,23 @@ pub(super) fn n_endpoints(state: &ClusterObjects, service: &Value) -> usize {
     pods.filter(|it| selector.matches(meta::labels(it))).count()
 }
 
-/// Says why a reference to a Service leads nowhere. `port` is a number, a name, or `Null` for any port.
+/// Says why a reference to a Service leads nowhere, and what it waits for. `port` is a number, a name, or `Null` for any.
 pub(super) fn describe_dead_backend(
     state: &ClusterObjects,
     (namespace, name): (&str, &str),
     port: &Value,
-) -> Option<String> {
+) -> Option<(String, Option<Need>)> {
+    let need = Some(Need::endpoints(namespace, name));
     let Some(service) = state.get(SERVICES, namespace, name) else {
-        return Some(format!("Service {name} does not exist"));
+        return Some((format!("Service {name} does not exist"), need));
     };
     let has_port = |it: &Value| is_port(it, port);
     let needs_port = !port.is_null() && service["spec"]["type"] != "ExternalName";
     if needs_port && !json::list(service, "spec.ports").iter().any(has_port) {
-        return Some(format!("Service {name} has no port {port}"));
+        return Some((format!("Service {name} has no port {port}"), None));
     }
-    (n_endpoints(state, service) == 0 && !state.depends_on_driver(&path(service)))
-        .then(|| format!("Service {name} has no ready endpoint"))
+    (n_endpoints(state, service) == 0)
+        .then(|| (format!("Service {name} has no ready endpoint"), need))
 }
 
 /// A word of a pod's settings that has the form of a Service's address.
@@ -108,25 +112,8 @@ pub(super) fn addresses<'a>(
 
 pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
     for service in state.list(SERVICES, "") {
-        if let Some(message) = describe_dead_end(state, service) {
-            report.harm(Category::Traffic, &path(service), message);
-        }
-        let backends = state.backends(service);
-        for port in json::list(service, "spec.ports") {
-            let target = &port["targetPort"];
-            // A pod without a named port gets no traffic for it, which is harmless as long as another pod has it.
-            let has_target = backends.iter().any(|it| target_port(port, &it.pod).is_some());
-            for backend in &backends {
-                let problem = match target_port(port, &backend.pod) {
-                    Some(number) => describe_undeclared(&backend.pod, number),
-                    None => (!has_target).then(|| "no port has that name".to_owned()),
-                };
-                if let Some(problem) = problem {
-                    let message =
-                        format!("Its targetPort is {target}, but in {} {problem}.", backend.path);
-                    report.harm(Category::Traffic, &path(service), message);
-                }
-            }
+        if let Some(finding) = check_dead_end(state, service) {
+            report.add(&path(service), finding);
         }
     }
     for workload in state.active() {
@@ -144,19 +131,25 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
                 _ => continue,
             };
             let message = format!("It is configured to use Service {namespace}/{name}, {problem}.");
-            report.harm(Category::Traffic, &workload.path, message);
+            let finding = Finding::new(UNKNOWN_ADDRESS, Confidence::Likely, message);
+            let is_missing = state.get(SERVICES, namespace, name).is_none();
+            report.add(
+                &workload.path,
+                finding.needing(is_missing.then(|| Need::object("Service", namespace, name))),
+            );
         }
     }
 }
 
 /// Says why a Service that has endpoints does not lead to them.
-fn describe_dead_end(state: &ClusterObjects, service: &Value) -> Option<String> {
+fn check_dead_end(state: &ClusterObjects, service: &Value) -> Option<Finding> {
     if service["spec"]["type"] == "ExternalName" {
         let it = parse_addresses(json::text(service, "spec.externalName"), "")
             .pop()
             .filter(|it| it.is_qualified)?;
-        let problem = describe_dead_backend(state, (it.namespace, it.name), &Value::Null)?;
-        return Some(format!("Its externalName leads nowhere: {problem}."));
+        let (problem, need) = describe_dead_backend(state, (it.namespace, it.name), &Value::Null)?;
+        let message = format!("Its externalName leads nowhere: {problem}.");
+        return Some(Finding::new(UNKNOWN_ADDRESS, Confidence::Proved, message).needing(need));
     }
     if !selector(service).is_everything() || service["spec"]["clusterIP"] == "None" {
         return None;
@@ -174,79 +167,101 @@ fn describe_dead_end(state: &ClusterObjects, service: &Value) -> Option<String> 
         n_endpoints(state, service) > 0
             && !offered.contains(&(json::text(it, "name"), protocol_of(it)))
     })?;
-    Some(format!(
+    let message = format!(
         "Its endpoints have no port with the name and protocol of its port {}.",
         port["port"]
-    ))
+    );
+    Some(Finding::new(NO_ENDPOINTS, Confidence::Proved, message))
 }
 
 pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &mut ChangeReport) {
-    let routed: BTreeSet<_> = all_routes(before).iter().map(|it| it.service).collect();
     for old in before.list(SERVICES, "") {
         let (n_before, subject) = (n_endpoints(before, old), path(old));
-        let problem = match after.find(SERVICES, old) {
-            _ if n_before == 0 => continue,
+        match after.find(SERVICES, old) {
+            _ if n_before == 0 => {}
             None if retirement::is_service_retired([before, after], old) => {
-                report.warn(&subject, retirement::WARNING);
-                continue;
+                report.note(RETIRED, &subject, retirement::WARNING)
             }
             None => {
-                let clients = retirement::clients([before, after], old);
+                let clients = join_truncated(retirement::clients([before, after], old));
                 let users = if clients.is_empty() {
-                    String::new()
+                    clients
                 } else {
-                    format!(" and is still named by {}", join_truncated(clients))
+                    format!(" and is still named by {clients}")
                 };
-                Some(format!("It is deleted, although it has ready endpoints ({n_before}){users}."))
+                let message =
+                    format!("It is deleted, although it has ready endpoints ({n_before}){users}.");
+                report.proved(SERVICE_DELETED, &subject, message);
             }
-            Some(new) => {
-                let is_routed = routed.contains(&(meta::namespace(old), meta::name(old)));
-                describe_lost_endpoints([before, after], [old, new])
-                    .or_else(|| describe_lost_port([before, after], [old, new], is_routed))
-            }
-        };
-        if let Some(message) = problem.filter(|_| !report.has_harm(&subject)) {
-            report.harm(Category::Traffic, &subject, message);
-        }
-        if let Some(new) = after.find(SERVICES, old) {
-            report_switch([before, after], [old, new], report);
-            if old["spec"]["externalName"] != new["spec"]["externalName"]
-                && !report.has_harm(&subject)
-            {
-                report.warn(&subject, "its clients now reach another server.");
-            }
-            let is_local = |it: &Value| it["spec"]["internalTrafficPolicy"] == "Local";
-            if is_local(new) && !is_local(old) {
-                let pods = after.backends(new).into_iter().flat_map(|it| &it.ready);
-                let hosts = BTreeSet::from_iter(pods.map(|it| json::text(it, "spec.nodeName")));
-                if let Some(node) =
-                    after.list("//nodes/", "").map(meta::name).find(|it| !hosts.contains(it))
-                {
-                    let message = format!(
-                        "With internalTrafficPolicy Local, clients on the node {node} reach no pod."
-                    );
-                    report.harm(Category::Traffic, &subject, message);
-                }
-            }
+            Some(new) => compare_service([before, after], [old, new], report),
         }
     }
-    for (old, new) in before.kept(after) {
-        let earlier = variables(before, old);
-        for (name, text) in variables(after, new).into_iter().filter(|it| is_address(it.0)) {
-            let names_service = |state: &ClusterObjects, text: &str| {
-                let addresses = parse_addresses(text, new.namespace());
-                addresses.iter().any(|it| state.get(SERVICES, it.namespace, it.name).is_some())
-            };
-            if earlier.get(name).is_some_and(|it| *it != text && names_service(before, it))
-                && !names_service(after, text)
-                && !(report.has_harm(&new.path)
-                    || text.is_empty()
-                    || text.contains(['.', '$'])
-                    || text.contains("localhost"))
-            {
-                let message = format!("{name} named a Service, and now names none that exists.");
-                report.harm(Category::Traffic, &new.path, message);
-            }
+    for new in after.list(SERVICES, "").filter(|it| before.find(SERVICES, it).is_none()) {
+        check_new_service(after, new).into_iter().for_each(|it| report.add(&path(new), it));
+    }
+}
+
+fn check_new_service(state: &ClusterObjects, service: &Value) -> Option<Finding> {
+    let (selector, namespace) = (selector(service), meta::namespace(service));
+    let selects =
+        |it: &Workload| it.namespace() == namespace && selector.matches(meta::labels(&it.pod));
+    if selector.is_everything()
+        || n_endpoints(state, service) > 0
+        || state.workloads.values().any(selects)
+    {
+        return None;
+    }
+    // A headless Service often only lists whatever pods there are, as for monitoring.
+    let confidence =
+        if service["spec"]["clusterIP"] == "None" { Confidence::Note } else { Confidence::Likely };
+    let finding =
+        Finding::new(NO_ENDPOINTS, confidence, format!("Its selector {selector} matches no pod."));
+    Some(finding.needing(Need::endpoints(namespace, meta::name(service))))
+}
+
+fn compare_service(
+    [before, after]: [&ClusterObjects; 2],
+    [old, new]: [&Value; 2],
+    report: &mut ChangeReport,
+) {
+    let subject = path(new);
+    if let Some(message) = describe_lost_endpoints([before, after], [old, new]) {
+        let finding = Finding::new(NO_ENDPOINTS, Confidence::Proved, message);
+        report
+            .add(&subject, finding.needing(Need::endpoints(meta::namespace(new), meta::name(new))));
+    }
+    if let Some(message) = describe_lost_address(old, new) {
+        report.proved(ADDRESS_REMOVED, &subject, message);
+    }
+    if old["spec"]["externalName"] != new["spec"]["externalName"] {
+        report.note(BACKENDS_CHANGED, &subject, "Its clients now reach another server.");
+    }
+    if old["spec"]["selector"] != new["spec"]["selector"] {
+        let programs =
+            BTreeSet::from_iter(before.backends(old).into_iter().flat_map(Workload::programs));
+        let backends = after.backends(new);
+        if !backends.is_empty()
+            && !backends.iter().flat_map(|it| it.programs()).any(|it| programs.contains(it))
+        {
+            let names = join_truncated(backends.iter().map(|it| &it.path));
+            report.note(
+                BACKENDS_CHANGED,
+                &subject,
+                format!("It now leads to {names}, with other images."),
+            );
+        }
+    }
+    let is_local = |it: &Value| it["spec"]["internalTrafficPolicy"] == "Local";
+    if is_local(new) && !is_local(old) {
+        let pods = after.backends(new).into_iter().flat_map(|it| &it.ready);
+        let hosts = BTreeSet::from_iter(pods.map(|it| json::text(it, "spec.nodeName")));
+        if let Some(node) =
+            after.list("//nodes/", "").map(meta::name).find(|it| !hosts.contains(it))
+        {
+            let message = format!(
+                "With internalTrafficPolicy Local, clients on the node {node} reach no pod."
+            );
+            report.proved(NO_ENDPOINTS, &subject, message);
         }
     }
 }
@@ -261,61 +276,6 @@ pub(super) fn variables<'a>(
     let variables = containers(&workload.pod).flat_map(|it| json::list(it, "env"));
     let all = entries.chain(variables.map(|it| (json::text(it, "name"), &it["value"])));
     all.filter_map(|it| Some((it.0, it.1.as_str()?))).collect()
-}
-
-/// Whether a variable's name says that it holds an address.
-fn is_address(name: &str) -> bool {
-    ["HOST", "URL", "URI", "ADDR", "SERVER", "ENDPOINT"]
-        .iter()
-        .any(|it| name.to_uppercase().contains(it))
-}
-
-/// Reports a Service whose pods are replaced by those of another program. That may be intended, as for a maintenance
-/// page, so it is a harm only if the objects show that the new pods have another job.
-fn report_switch(
-    [before, after]: [&ClusterObjects; 2],
-    [old, new]: [&Value; 2],
-    report: &mut ChangeReport,
-) {
-    if old["spec"]["selector"] == new["spec"]["selector"] {
-        return;
-    }
-    let (earlier, later, subject) = (before.backends(old), after.backends(new), path(new));
-    let Some(from) = earlier.first() else { return };
-    let is_related = |to: &Workload| {
-        earlier.iter().any(|it| {
-            it.path == to.path || it.programs().iter().any(|it| to.programs().contains(it))
-        })
-    };
-    for to in later.iter().filter(|it| !is_related(it)) {
-        let targets = |service: &Value| {
-            Vec::from_iter(
-                json::list(service, "spec.ports").iter().filter_map(|it| target_port(it, &to.pod)),
-            )
-        };
-        let services = before.list(SERVICES, to.namespace());
-        let services =
-            services.filter(|it| before.backends(it).iter().any(|it| it.path == to.path));
-        let served: Vec<i64> = services.flat_map(targets).collect();
-        let listens = targets(new).iter().any(|it| {
-            served.contains(it)
-                || declared_ports(&to.pod).contains(it)
-                || mentions(&to.pod, &it.to_string())
-        });
-        let has_other_job = before.workloads.contains_key(&to.path)
-            && (!served.is_empty()
-                || to.is_batch()
-                || (to.kind() == "DaemonSet" && from.kind() != "DaemonSet"));
-        let switch =
-            format!("now leads to {}, which runs other images than {}", to.path, from.path);
-        if listens || !has_other_job {
-            report.warn(&subject, &format!("it {switch}."));
-        } else if !report.has_harm(&subject) {
-            let message =
-                format!("It {switch}, and nothing shows that it listens on the targetPort.");
-            report.harm(Category::Traffic, &subject, message);
-        }
-    }
 }
 
 fn describe_lost_endpoints(
@@ -348,12 +308,8 @@ fn describe_lost_endpoints(
     Some(format!("It loses all of its endpoints: {cause}."))
 }
 
-/// The ports of a Service behind an Ingress may change together with that Ingress, which is checked separately.
-fn describe_lost_port(
-    [before, after]: [&ClusterObjects; 2],
-    [old, new]: [&Value; 2],
-    is_routed: bool,
-) -> Option<String> {
+/// `ports` covers the ports that are removed.
+fn describe_lost_address(old: &Value, new: &Value) -> Option<String> {
     let exposure = |it: &Value| {
         ["NodePort", "LoadBalancer"].iter().position(|kind| it["spec"]["type"] == *kind)
     };
@@ -363,52 +319,22 @@ fn describe_lost_port(
             "It is no longer of type {kind}, so clients outside the cluster lose it."
         ));
     }
-    if new["spec"]["type"] == "ExternalName" {
-        return (old["spec"]["type"] != "ExternalName")
-            .then(|| "It becomes a DNS alias and no longer leads to its pods.".to_owned());
+    if let Some(address) = json::list(old, "spec.externalIPs")
+        .iter()
+        .find(|it| !json::list(new, "spec.externalIPs").contains(it))
+    {
+        return Some(format!("It loses the external IP {address}."));
     }
-    for port in json::list(old, "spec.ports") {
-        let (number, protocol) = (&port["port"], protocol_of(port));
-        let mut ports =
-            json::list(new, "spec.ports").iter().filter(|it| protocol_of(it) == protocol);
-        let Some(kept) = ports.clone().find(|it| it["port"] == *number) else {
-            if is_routed && ports.any(|it| it["targetPort"] == port["targetPort"]) {
-                continue;
-            }
-            return Some(format!(
-                "Its port {number}/{protocol} is removed, so clients that use it fail."
-            ));
-        };
-        if !port["nodePort"].is_null() && port["nodePort"] != kept["nodePort"] {
-            return Some(format!("Its node port {} is no longer served.", port["nodePort"]));
-        }
-        for backend in after.backends(new) {
-            let Some(earlier) = before.workloads.get(&backend.path) else { continue };
-            let (Some(from), Some(to)) =
-                (target_port(port, &earlier.pod), target_port(kept, &backend.pod))
-            else {
-                continue;
-            };
-            let is_declared = declared_ports(&backend.pod).contains(&to);
-            if !is_declared && declared_ports(&earlier.pod).contains(&to) {
-                return Some(format!(
-                    "Its targetPort is {to}, which {} no longer declares.",
-                    backend.path
-                ));
-            }
-            let is_same_program =
-                earlier.pod["spec"]["containers"] == backend.pod["spec"]["containers"];
-            if from != to
-                && is_same_program
-                && !is_declared
-                && !mentions(&backend.pod, &to.to_string())
-            {
-                return Some(format!(
-                    "Its targetPort moves from {from} to {to}, but nothing shows that {} listens there.",
-                    backend.path
-                ));
-            }
-        }
-    }
-    None
+    let is_moved = |port: &&Value| {
+        json::list(new, "spec.ports").iter().any(|it| {
+            it["port"] == port["port"]
+                && protocol_of(it) == protocol_of(port)
+                && it["nodePort"] != port["nodePort"]
+        })
+    };
+    let port = json::list(old, "spec.ports")
+        .iter()
+        .filter(is_moved)
+        .find(|it| !it["nodePort"].is_null())?;
+    Some(format!("Its node port {} is no longer served.", port["nodePort"]))
 }

@@ -5,7 +5,11 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_why::near_miss::edit_distance;
+use kactor_why::{Code, Confidence};
 use serde::de::IgnoredAny;
+
+use super::codes::{BROKEN_VALUE, SUSPICIOUS_VALUE};
+use super::report::Finding;
 
 /// By variable name or absolute file path: the origin, such as ` (Secret db)`, and the text.
 pub(super) type Values = BTreeMap<String, (String, String)>;
@@ -14,7 +18,7 @@ pub(super) type Values = BTreeMap<String, (String, String)>;
 pub(super) const COMMAND_LINE: &str = "the command line";
 /// The API's limit for a ConfigMap or Secret. The YAML parser bounds depth and aliases itself.
 const PARSED_BYTES_MAX: usize = 1 << 20;
-/// A bare `{{` is common in files, such as alert rules and dashboards.
+/// What a tool leaves behind when it fails to render a value. A bare `{{` is common in programs' own templates.
 const UNRENDERED: &str = "<no value>|%!s(|{{ .Values.|{{.Values.|{{- .Values.|{{ .Release.|{{ .Chart.|[object \
  Object]|ENC[AES256_GCM";
 /// These count only in place of another value, because a new password may really be `changeme`.
@@ -28,6 +32,38 @@ const EXPANDED: &str = "TEMPLATE|FORMAT|PATTERN|OPTS|SCRIPT|COMMAND|CMD|PS1";
 const PEERS: &str =
     "DB_|DATABASE|PG|POSTGRES|MYSQL|MONGO|REDIS|KAFKA|AMQP|BROKER|UPSTREAM|BACKEND|API_URL";
 pub(super) const ADDRESSES: &str = "HOST|URL|URI|ADDR|DSN|SERVER|ENDPOINT";
+
+/// A row of a table of rules, whose condition holds.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Observation {
+    code: Code,
+    confidence: Confidence,
+    pub text: &'static str,
+}
+
+impl Observation {
+    pub fn finding(self, message: String) -> Finding {
+        Finding::new(self.code, self.confidence, message)
+    }
+}
+
+pub(super) fn likely(
+    code: Code,
+    rows: &[(bool, &'static str)],
+) -> impl Iterator<Item = Observation> {
+    rows.iter().filter(|it| it.0).map(move |it| Observation {
+        code,
+        confidence: Confidence::Likely,
+        text: it.1,
+    })
+}
+
+pub(super) fn noted(
+    code: Code,
+    rows: &[(bool, &'static str)],
+) -> impl Iterator<Item = Observation> {
+    likely(code, rows).map(|it| Observation { confidence: Confidence::Note, ..it })
+}
 
 /// `parts` are separated by `|`.
 pub(super) fn has_any(text: &str, parts: &str) -> bool {
@@ -68,15 +104,6 @@ fn is_variable_name(text: &str) -> bool {
         && text.chars().all(|it| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_')
 }
 
-/// Whether the text names production or another environment. `.dev` and `/dev` mean other things.
-fn is_production(text: &str) -> Option<bool> {
-    let text = format!("{text}/").replace(".dev/", "").replace(".dev:", "").replace("/dev/", "");
-    match has_word(&text, "staging|stage|stg|dev|development|qa|uat|sandbox") {
-        true => Some(false),
-        false => has_word(&text, "prod|production").then_some(true),
-    }
-}
-
 /// Whether a Service's address ends one typing error away from the usual domain. `cluster2.local` is another cluster.
 fn has_mistyped_domain(text: &str) -> bool {
     const DOMAIN: &str = "cluster.local";
@@ -92,7 +119,6 @@ fn has_mistyped_domain(text: &str) -> bool {
 /// What is known about the container that gets a value.
 pub(super) struct Receiver<'a> {
     pub values: &'a Values,
-    pub namespace: &'a str,
     /// Nothing else can listen in its network.
     pub is_alone: bool,
 }
@@ -102,7 +128,7 @@ pub(super) fn describe_slip(
     name: &str,
     [old, new]: [&str; 2],
     receiver: &Receiver<'_>,
-) -> Option<&'static str> {
+) -> Option<Observation> {
     let (is_file, upper) = (name.starts_with('/'), name.to_ascii_uppercase());
     let is_variable = !is_file && name != COMMAND_LINE;
     let is_named = |words: &str| is_variable && has_any(&upper, words);
@@ -110,8 +136,8 @@ pub(super) fn describe_slip(
     let (old_core, new_core) = (old.trim(), new.trim());
     let is_replaced = !old_core.is_empty();
     if new_core.is_empty() {
-        return (is_replaced && name != COMMAND_LINE && !is_named(OPTIONAL))
-            .then_some("becomes empty");
+        let is_emptied = is_replaced && name != COMMAND_LINE && !is_named(OPTIONAL);
+        return noted(SUSPICIOUS_VALUE, &[(is_emptied, "becomes empty")]).next();
     }
     let is_word = is_variable && !new_core.contains(char::is_whitespace);
     let is_number = |text: &str| text.parse::<u64>().is_ok();
@@ -133,7 +159,6 @@ pub(super) fn describe_slip(
         !is_script
             && !is_named(EXPANDED)
             && ((gains("${") && references.next().is_some())
-                || (is_variable && gains("{{"))
                 || (is_bare(new_core) && !is_bare(old_core)))
     };
     let is_stand_in = |text: &str| {
@@ -146,19 +171,41 @@ pub(super) fn describe_slip(
     let is_quoted =
         |text: &str| ['"', '\''].iter().any(|it| text.starts_with(*it) && text.ends_with(*it));
     let is_local = receiver.is_alone && gains("localhost|127.0.0.1");
-    let environment = is_production(new_core);
-    let slips = [
+    let is_encoded_again = STANDARD
+        .decode(new_core.replace('\n', ""))
+        .is_ok_and(|it| it.trim_ascii() == old_core.as_bytes());
+    let broken = [
+        // A new file may be a template or a dashboard that has such a mark on purpose.
         (
-            is_unexpanded || gains(UNRENDERED),
-            "now has a placeholder or template expression that was not rendered",
-        ),
-        (
-            is_replaced && !is_file && is_stand_in(new_core) && !is_stand_in(old_core),
-            "is replaced by a placeholder",
+            gains(UNRENDERED) && (is_replaced || !is_file),
+            "now has a template expression that was not rendered",
         ),
         (
             is_replaced && parses(name, new) == Some(false) && parses(name, old) == Some(true),
             "no longer parses",
+        ),
+        (is_replaced && is_encoded_again, "is its old value, base64-encoded once more"),
+        (
+            is_word
+                && upper.ends_with("_PORT")
+                && is_number(old)
+                && new.parse::<u16>().is_err()
+                && !new.contains('$'),
+            "is no longer a port number",
+        ),
+        (
+            has_mistyped_domain(new) && !has_mistyped_domain(old),
+            "now names a Service with a misspelling of the domain cluster.local",
+        ),
+    ];
+    let suspicious = [
+        (
+            is_unexpanded || gains(UNRENDERED),
+            "now has a placeholder that may not have been rendered",
+        ),
+        (
+            is_replaced && !is_file && is_stand_in(new_core) && !is_stand_in(old_core),
+            "is replaced by a placeholder",
         ),
         (
             is_word && new.ends_with('\n') && !old.ends_with('\n') && !new.starts_with(['{', '[']),
@@ -171,13 +218,6 @@ pub(super) fn describe_slip(
         (
             is_word && is_replaced && is_quoted(new) && !is_quoted(old),
             "now includes its quotation marks",
-        ),
-        (
-            is_replaced
-                && STANDARD
-                    .decode(new_core.replace('\n', ""))
-                    .is_ok_and(|it| it.trim_ascii() == old_core.as_bytes()),
-            "is its old value, base64-encoded once more",
         ),
         (
             is_word && gains("e+0|e+1") && new.parse::<f64>().is_ok(),
@@ -195,29 +235,12 @@ pub(super) fn describe_slip(
             "loses its unit",
         ),
         (
-            is_word && upper.ends_with("PORT") && is_number(old) && new.parse::<u16>().is_err(),
-            "is no longer a port number",
-        ),
-        (
             is_word
                 && is_named("URL|URI")
                 && old.contains("://")
                 && !has_any(new, "://|$(")
                 && !new.starts_with('/'),
             "is no longer a URL",
-        ),
-        (
-            is_word
-                && is_replaced
-                && (is_named(ADDRESSES)
-                    || is_named("BUCKET|_ENV|ENVIRONMENT|PROFILE|DATABASE|DB_NAME"))
-                && environment.is_some_and(|it| it != is_production(old_core).unwrap_or(true))
-                && environment != is_production(receiver.namespace),
-            "now names another environment, such as staging instead of production",
-        ),
-        (
-            has_mistyped_domain(new) && !has_mistyped_domain(old),
-            "now names a Service with a misspelling of the domain cluster.local",
         ),
         (
             is_local && old.contains("0.0.0.0") && !new.contains("0.0.0.0"),
@@ -236,5 +259,5 @@ pub(super) fn describe_slip(
             "now points to localhost, but the pod has no other container",
         ),
     ];
-    slips.iter().find(|it| it.0).map(|it| it.1)
+    likely(BROKEN_VALUE, &broken).chain(noted(SUSPICIOUS_VALUE, &suspicious)).next()
 }

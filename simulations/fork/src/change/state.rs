@@ -5,11 +5,9 @@ use std::ops::Bound;
 
 use kactor_json::{Value, json};
 use kactor_model::labels::LabelSelector;
-use kactor_model::well_known::NO_PROVISIONER;
 use kactor_model::{json, meta};
-use kactor_protocol::node::LOCAL_PV_PROVISIONER;
 use kactor_why::object::{condition, path};
-use kactor_why::pod::{claim_names, has_finished, is_ready};
+use kactor_why::pod::{has_finished, is_ready};
 
 /// Owners come before what they own.
 const WORKLOAD_PREFIXES: [(&str, &str); 8] = [
@@ -339,28 +337,21 @@ impl ClusterObjects {
         self.active().filter(|it| it.namespace() == namespace).collect()
     }
 
-    /// Whether the object waits for a volume of a CSI driver, which does not run on a copy.
-    pub(super) fn depends_on_driver(&self, object: &str) -> bool {
-        let claims = self.list("//persistentvolumeclaims/", "");
-        let mut claims = claims.filter(|claim| {
-            let class = json::text(claim, "spec.storageClassName");
-            let class = self.get("/storage.k8s.io/storageclasses/", "", class);
-            let driver = class.map(|it| json::text(it, "provisioner"));
-            json::text(claim, "spec.volumeName").is_empty()
-                && driver.is_some_and(|it| ![LOCAL_PV_PROVISIONER, NO_PROVISIONER].contains(&it))
+    /// Returns the store keys of the objects whose controllers have failed to create a pod.
+    pub fn with_rejected_pods(&self) -> Vec<&str> {
+        let events = self.list("//events/", "").filter(|it| it["reason"] == "FailedCreate");
+        let uids = BTreeSet::from_iter(events.map(|it| json::text(it, "involvedObject.uid")));
+        let rejected = self.all.iter().filter(|(_, it)| {
+            uids.contains(meta::uid(it)) || condition(it, "ReplicaFailure", "True").is_some()
         });
-        claims.any(|claim| {
-            let uses_claim = |workload: &Workload| {
-                workload.namespace() == meta::namespace(claim)
-                    && workload.pods.iter().flat_map(claim_names).any(|it| it == meta::name(claim))
-            };
-            let mut services = self.list("//services/", meta::namespace(claim));
-            path(claim) == object
-                || self.workloads.get(object).is_some_and(uses_claim)
-                || services
-                    .any(|it| path(it) == object && self.backends(it).into_iter().any(uses_claim))
-        })
+        rejected.map(|it| it.0.as_str()).collect()
     }
+}
+
+/// Whether the container must end before the pod starts, which a sidecar need not.
+pub(super) fn is_init(pod: &Value, container: &Value) -> bool {
+    json::list(pod, "spec.initContainers").contains(container)
+        && container["restartPolicy"] != "Always"
 }
 
 /// Returns a pod's init containers and containers.

@@ -2,16 +2,17 @@
 //!
 //! Values are matched by variable name or file path, so a renamed ConfigMap is compared too. No message has a value.
 
-use std::collections::BTreeMap;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_why::Confidence;
 use kactor_why::near_miss::closest;
 
-use super::containers::{declared_ports, memory_limit};
-use super::report::{Category, ChangeReport};
+use super::codes::{BROKEN_VALUE, RISKY_SETTING, SUSPICIOUS_VALUE, UNKNOWN_ADDRESS};
+use super::containers::memory_limit;
+use super::ports::declared_ports;
+use super::report::{ChangeReport, Finding};
 use super::services::{SERVICES, parse_addresses};
 use super::slips::{
     ADDRESSES, COMMAND_LINE, Receiver, Values, describe_slip, has_any, has_word, is_any,
@@ -120,6 +121,7 @@ fn oversized(container: &Value, values: &Values) -> Vec<&'static str> {
 
 /// Whether an address that named a Service now has the form of a Service's address, but names none.
 fn loses_service(states: [&ClusterObjects; 2], namespace: &str, [old, new]: [&str; 2]) -> bool {
+    let is_bare_host = !new.contains(['.', '$']) && !new.contains("localhost");
     let (old, new) = (parse_addresses(old, namespace), parse_addresses(new, namespace));
     let Some(from) =
         old.iter().rfind(|it| states[0].get(SERVICES, it.namespace, it.name).is_some())
@@ -132,6 +134,7 @@ fn loses_service(states: [&ClusterObjects; 2], namespace: &str, [old, new]: [&st
         && added.clone().all(|it| states[1].get(SERVICES, it.namespace, it.name).is_none())
         && added.any(|it| {
             it.is_qualified
+                || is_bare_host
                 || (it.name == from.name
                     && states[1].get("//namespaces/", "", it.namespace).is_some())
                 || (it.namespace == from.namespace
@@ -162,8 +165,6 @@ fn is_stored(
 }
 
 pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &mut ChangeReport) {
-    // The passwords that servers keep, and those that containers give up, each with its workload.
-    let (mut stored, mut dropped) = (BTreeMap::new(), Vec::new());
     for new in after.active() {
         let old = before.workloads.get(&new.path);
         let (old_pod, new_pod) =
@@ -175,25 +176,14 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
             let same = |field: &str| containers(old_pod).find(|it| it[field] == later[field]);
             let earlier = same("name").or_else(|| same("image")).unwrap_or_default();
             let container = json::text(later, "name");
-            let mut harm = |problem: String| {
-                report.harm(
-                    Category::Broken,
-                    &new.path,
-                    format!("In container {container}, {problem}."),
-                );
-            };
+            let sentence = |problem: &str| format!("In container {container}, {problem}.");
             let from = values(before, old.map(|it| &it.pod).unwrap_or_default(), earlier);
             let to = values(after, &new.pod, later);
-            let receiver = Receiver { values: &to, namespace: new.namespace(), is_alone };
+            let receiver = Receiver { values: &to, is_alone };
             for (name, (origin, text)) in &to {
                 let was = from.get(name).map_or("", |it| it.1.as_str());
                 let upper = name.to_ascii_uppercase();
-                let is_stored = !was.is_empty()
-                    && is_stored(name, &new.pod, later, &to, new.kind() == "StatefulSet");
                 if was == text {
-                    if is_stored && upper.contains("PASS") {
-                        stored.insert((new.namespace(), text.clone()), &new.path);
-                    }
                     continue;
                 }
                 let leaves_port = |port: &i64| {
@@ -205,53 +195,48 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                             || has_any(&upper, "LISTEN|BIND")
                             || has_any(text, "listen|--port|--bind|0.0.0.0:|server.port"))
                 };
+                let about = |problem: &str| sentence(&format!("{name}{origin} {problem}"));
                 if let Some(slip) = describe_slip(name, [was, text], &receiver) {
-                    harm(format!("{name}{origin} {slip}"));
-                } else if is_stored {
-                    harm(format!(
-                        "{name}{origin} changes, but the data on its volume was set up with the old value, and a \
-                         restart does not change that"
-                    ));
-                } else if !was.is_empty()
-                    && has_any(&upper, "ENCRYPTION_KEY|FERNET_KEY")
-                    && !text.contains(was)
-                {
-                    harm(format!(
-                        "{name}{origin} changes, so what the old key encrypted cannot be read"
-                    ));
+                    report.add(&new.path, slip.finding(about(slip.text)));
+                } else if was.is_empty() {
+                    continue;
+                } else if is_stored(name, &new.pod, later, &to, new.kind() == "StatefulSet") {
+                    let problem = "changes, but the data on its volume was set up with the old value, and a restart \
+                                   does not change that";
+                    report.note(SUSPICIOUS_VALUE, &new.path, about(problem));
+                } else if has_any(&upper, "ENCRYPTION_KEY|FERNET_KEY") && !text.contains(was) {
+                    let problem = "changes, so what the old key encrypted cannot be read";
+                    report.note(SUSPICIOUS_VALUE, &new.path, about(problem));
                 } else if let Some(port) = declared_ports(new_pod).into_iter().find(leaves_port) {
-                    harm(format!(
-                        "{name}{origin} no longer sets the port {port}, which the pod still declares"
-                    ));
-                } else if has_any(&upper, ADDRESSES)
+                    let problem =
+                        format!("no longer sets the port {port}, which the pod still declares");
+                    // A file or a command line may have the number for another reason.
+                    let confidence = if was.trim() == port.to_string() {
+                        Confidence::Likely
+                    } else {
+                        Confidence::Note
+                    };
+                    report.add(&new.path, Finding::new(BROKEN_VALUE, confidence, about(&problem)));
+                }
+                if has_any(&upper, ADDRESSES)
                     && loses_service([before, after], new.namespace(), [was, text])
+                    && !report.has(&new.path, &[UNKNOWN_ADDRESS])
                 {
-                    harm(format!("{name}{origin} named a Service, and now names none that exists"));
-                } else if upper.contains("PASS")
-                    && !to.iter().any(|(key, it)| from.get(key) != Some(it) && key.contains("USER"))
-                {
-                    dropped.push((
-                        (new.namespace(), was.to_owned()),
+                    report.likely(
+                        UNKNOWN_ADDRESS,
                         &new.path,
-                        format!("{name}{origin}"),
-                    ));
+                        about("named a Service, and now names none that exists"),
+                    );
                 }
             }
             if let (Some(setting), Some(limit)) =
                 (oversized(later, &to).first(), memory_limit(later))
                 && oversized(earlier, &from).is_empty()
             {
-                harm(format!("the size that {setting} sets now reaches the memory limit {limit}"));
+                let problem =
+                    format!("the size that {setting} sets now reaches the memory limit {limit}");
+                report.note(RISKY_SETTING, &new.path, sentence(&problem));
             }
-        }
-    }
-    for (password, client, name) in dropped {
-        if let Some(server) = stored.get(&password) {
-            report.harm(
-                Category::Broken,
-                client,
-                format!("{name} changes, but {server} keeps the old password."),
-            );
         }
     }
 }

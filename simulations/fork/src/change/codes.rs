@@ -1,0 +1,107 @@
+//! The codes of the findings about a change. `docs/try.md` describes each.
+
+use kactor_why::code::POLICY_BLOCKS_TRAFFIC;
+use kactor_why::near_miss::edit_distance;
+use kactor_why::{Code, codes};
+use serde::Serialize;
+
+codes! { DATA_CODES:
+    DATA_DELETED "data-deleted" "Data is deleted"
+    DATA_DETACHED "data-detached" "Pods no longer find their data"
+    DATA_UNPROTECTED "data-unprotected" "Data is no longer retained"
+    FIELD_DROPPED "field-dropped" "A CRD drops a stored field"
+}
+
+codes! { BROKEN_CODES:
+    MISSING_REFERENCE "missing-reference" "A needed object or key is missing"
+    MISSING_INPUT "missing-input" "A used variable or file is missing"
+    POD_REJECTED "pod-rejected" "The API rejects the next pod"
+    NO_NODE_FITS "no-node-fits" "No node fits the next pod"
+    POD_CANNOT_START "pod-cannot-start" "A pod cannot start"
+    INVALID_IMAGE "invalid-image" "An image name is invalid"
+    RUNS_AS_ROOT "runs-as-root" "runAsNonRoot stops a container"
+    LIMIT_TOO_LOW "limit-too-low" "A limit is below what is used"
+    PROBE_PORT_CLOSED "probe-port-closed" "A probe's port is closed"
+    BROKEN_SETTING "broken-setting" "A setting cannot work"
+    BROKEN_VALUE "broken-value" "A variable or file is broken"
+    DATA_INCOMPATIBLE "data-incompatible" "A database cannot open its data"
+    PERMISSION_LOST "permission-lost" "Pods lose a permission"
+    OPEN_TO_EVERYBODY "open-to-everybody" "Everybody may change objects"
+    EXTENSION_FAILS "extension-fails" "A webhook or APIService fails"
+    CRD_INCOMPATIBLE "crd-incompatible" "A CRD no longer fits its objects"
+    AUTOSCALER_BROKEN "autoscaler-broken" "An autoscaler cannot work"
+    NEW_PROBLEM "new-problem" "`why` finds a new problem"
+}
+
+codes! { TRAFFIC_CODES:
+    NO_ENDPOINTS "no-endpoints" "A Service has no endpoints"
+    SERVICE_DELETED "service-deleted" "A working Service is deleted"
+    ADDRESS_REMOVED "address-removed" "A port or address is removed"
+    TARGET_PORT_CLOSED "target-port-closed" "A Service's targetPort is closed"
+    UNKNOWN_ADDRESS "unknown-address" "An address leads nowhere"
+    ROUTE_BROKEN "route-broken" "A route's requests fail"
+    ROUTE_REMOVED "route-removed" "A host or path is no longer served"
+    TLS_BROKEN "tls-broken" "TLS fails"
+}
+
+codes! { AVAILABILITY_CODES:
+    WORKLOAD_STOPPED "workload-stopped" "A running workload stops"
+    REDUNDANCY_LOST "redundancy-lost" "One failure now causes an outage"
+    DRAIN_BLOCKED "drain-blocked" "A budget blocks every drain"
+    WEBHOOK_DEADLOCK "webhook-deadlock" "A webhook must admit its own pods"
+}
+
+// These never make a verdict worse.
+codes! { OTHER_CODES:
+    NOT_CHECKED "not-checked" "A copy cannot check this"
+    FACTS_UNREAD "facts-unread" "The running pods were not checked"
+    INPUT_REMOVED "input-removed" "A variable or file is removed"
+    SUSPICIOUS_VALUE "suspicious-value" "A value may be a mistake"
+    RISKY_SETTING "risky-setting" "A setting may be a mistake"
+    SAFEGUARD_REMOVED "safeguard-removed" "A safeguard is removed"
+    WRONG_NAMESPACE "wrong-namespace" "The namespace may be wrong"
+    BACKENDS_CHANGED "backends-changed" "A Service leads to other programs"
+    FEWER_PODS "fewer-pods" "Fewer pods run"
+    RETIRED "retired" "Something is no longer offered"
+    TAKES_EFFECT_LATER "takes-effect-later" "The change takes effect later"
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Category {
+    Data,
+    Broken,
+    Traffic,
+    Availability,
+}
+
+impl Category {
+    pub fn of(code: Code) -> Self {
+        match code {
+            _ if DATA_CODES.contains(&code) => Self::Data,
+            _ if TRAFFIC_CODES.contains(&code) || code == POLICY_BLOCKS_TRAFFIC => Self::Traffic,
+            _ if AVAILABILITY_CODES.contains(&code) => Self::Availability,
+            _ => Self::Broken,
+        }
+    }
+}
+
+/// The codes that the rules of this module use.
+pub(super) fn own() -> impl Iterator<Item = Code> {
+    let lists = [DATA_CODES, BROKEN_CODES, TRAFFIC_CODES, AVAILABILITY_CODES, OTHER_CODES];
+    lists.into_iter().flatten().copied().chain([POLICY_BLOCKS_TRAFFIC])
+}
+
+/// Finds a code of `try` or `why` by its name. The error has the nearest name.
+pub fn parse_code(name: &str) -> Result<Code, String> {
+    let name = name.trim().to_ascii_lowercase();
+    let distance = |it: &Code| edit_distance(name.as_bytes(), it.name.as_bytes());
+    let codes = own().chain(kactor_why::code::all());
+    match codes.min_by_key(|it| (!it.name.contains(&name), distance(it))) {
+        Some(code) if code.name == name => Ok(code),
+        nearest => {
+            let nearest = nearest.map_or("", |it| it.name);
+            Err(format!("no finding has this code; the nearest is {nearest}"))
+        }
+    }
+}
