@@ -125,4 +125,3 @@ impl ApiReader for FakeApi {
         Ok(Some(json!({ "kind": "List", "items": objects })))
     }
 }
-

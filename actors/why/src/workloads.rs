@@ -108,19 +108,20 @@ pub(crate) async fn explain_replicas(cluster: &Cluster<'_>, workload: &Value) ->
         }
         return finding;
     }
-    let Some(mut pods) = pods_of(cluster, workload).await else {
+    let Some(pods) = pods_of(cluster, workload).await else {
         return code::UNREADABLE
             .unknown(format!("{this} reports {state}, but its pods cannot be listed."));
     };
-    pods.retain(|it| !pod::has_finished(it));
+    let (ended, pods): (Vec<Value>, Vec<Value>) = pods.into_iter().partition(pod::has_finished);
     let has_own = pods.iter().any(|it| is_own_pod(workload, it));
     let (pods, foreign): (Vec<Value>, Vec<Value>) = pods.into_iter().partition(|it| {
         is_own_pod(workload, it) || !has_own && it["metadata"]["ownerReferences"].is_null()
     });
     let revision = latest_revision(cluster, workload).await;
-    let (new, old): (Vec<Value>, Vec<Value>) = pods.into_iter().partition(|it| {
+    let is_new = |it: &Value| {
         revision.as_ref().is_none_or(|(label, hash)| meta::label(it, label) == Some(hash))
-    });
+    };
+    let (new, old): (Vec<Value>, Vec<Value>) = pods.into_iter().partition(is_new);
     let is_paused = json::is_true(workload, "spec.paused");
     let resume = format!("Run `kubectl rollout resume deployment {}`.", kubectl_name(workload));
 
@@ -183,7 +184,10 @@ pub(crate) async fn explain_replicas(cluster: &Cluster<'_>, workload: &Value) ->
             if is_late { finding.into_problem() } else { finding }.with_link(workload, state)
         }
         _ if ready >= desired && updated >= desired => {
-            let finding = explain_ready(cluster, workload, &new, &foreign, &state).await;
+            // What ended the pods of an earlier template may be corrected already.
+            let ended = ended.into_iter().filter(|it| is_own_pod(workload, it) && is_new(it));
+            let pods: Vec<Value> = new.into_iter().chain(ended).collect();
+            let finding = explain_ready(cluster, workload, &pods, &foreign, &state).await;
             missed.filter(|_| finding.verdict == HealthVerdict::Healthy).unwrap_or(finding)
         }
         _ => explain_stalled_update(
@@ -327,26 +331,15 @@ async fn explain_ready(
     state: &str,
 ) -> Finding {
     let this = title(workload);
-    let ready = || pods.iter().filter(|it| pod::is_ready(it));
-    let restarts = |pod: &&Value| {
-        json::list(pod, "status.containerStatuses").iter().map(|it| count(it, "restartCount")).max()
-    };
-    // The oldest pod is the most likely one to have stale configuration.
-    let oldest = ready().min_by_key(|it| meta::creation_timestamp(it));
-    let restarted =
-        ready().max_by_key(restarts).filter(|it| restarts(it) > Some(0) && Some(*it) != oldest);
+    let doubt =
+        match pod::explain_ready(cluster, pods).await.map(|it| it.with_link(workload, state)) {
+            Some(finding) if finding.is_problem() => return finding,
+            doubt => doubt,
+        };
     let mut healthy = Finding::healthy(format!("{this} has {state}."));
-    let mut doubt = None;
-    for pod in oldest.into_iter().chain(restarted) {
-        let finding = pod::explain(cluster, pod).await;
-        match finding.verdict {
-            HealthVerdict::Problem => return finding.with_link(workload, state),
-            HealthVerdict::Healthy => {
-                healthy.evidence.push(finding.cause);
-                healthy.evidence.extend(finding.evidence);
-            }
-            _ => doubt = Some(finding.with_link(workload, state)),
-        }
+    if let Some(pod) = pods.iter().find(|it| pod::is_ready(it)) {
+        let node = json::text(pod, "spec.nodeName");
+        healthy.evidence.push(format!("{} is running and ready on the node {node}.", title(pod)));
     }
     if !foreign.is_empty() {
         let plural = format!("{}s", meta::kind(workload).to_lowercase());
