@@ -44,13 +44,8 @@ pub fn read_machine_info(
         serves_dns: false,
         eviction_memory_bytes: None,
         huge_pages: huge_pages(Path::new("/sys/kernel/mm/hugepages")),
-        is_in_user_namespace: is_user_namespace(&read_file("/proc/self/uid_map")),
+        is_in_user_namespace: kactor_drivers::features::is_in_user_namespace(),
     }
-}
-
-/// The initial namespace maps every ID to itself. A kernel without user namespaces has no map.
-fn is_user_namespace(uid_map: &str) -> bool {
-    !uid_map.is_empty() && !uid_map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
 /// Returns the bytes reserved for huge pages, by page size.
@@ -260,18 +255,6 @@ fe800000000000000000000000000001 02 40 20 80     eth0
             "Debian GNU/Linux 12"
         );
         assert_eq!(architecture("x86_64"), "amd64");
-    }
-
-    #[test]
-    fn detects_user_namespace() {
-        for (uid_map, expected) in [
-            ("         0          0 4294967295\n", false),
-            ("", false),
-            ("0 1000 1\n1 100000 65536\n", true),
-            ("0 0 65536\n", true),
-        ] {
-            assert_eq!(is_user_namespace(uid_map), expected, "{uid_map}");
-        }
     }
 
     #[test]

@@ -12,11 +12,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::cpu_set::CpuSet;
+use crate::features::is_in_user_namespace;
 use crate::spec::{CgroupLimits, QosCgroup, SandboxId};
 use crate::status::ContainerStats;
 use crate::usage_counters::{IoUnit, UsageCounters};
 
 mod container;
+mod delegation;
 pub mod freezer;
 
 pub use container::tracking_dirs;
@@ -31,6 +33,8 @@ pub enum Hierarchy {
 
 /// Controllers that the pod cgroup uses.
 const POD_CONTROLLERS: [&str; 4] = ["cpu", "cpuacct", "memory", "pids"];
+/// Controllers without which a pod's limits cannot be enforced.
+pub const LIMIT_CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 /// The v1 controllers in which each container has a cgroup.
 const CONTAINER_CONTROLLERS: [&str; 12] = [
     "blkio",
@@ -57,9 +61,11 @@ pub enum SwapAccounting {
 }
 
 impl Hierarchy {
-    /// Detects this host's hierarchy. Returns `None` if no cgroups are mounted.
+    /// Detects this host's hierarchy. Returns `None` if no cgroups are mounted. In a user namespace, the result has
+    /// only what was delegated, which may be [nothing](Self::is_empty).
     pub fn detect() -> io::Result<Option<Self>> {
-        Ok(Self::from_mountinfo(&fs::read_to_string("/proc/self/mountinfo")?))
+        let mounted = Self::from_mountinfo(&fs::read_to_string("/proc/self/mountinfo")?);
+        Ok(if is_in_user_namespace() { Some(delegation::usable_part(mounted)) } else { mounted })
     }
 
     /// Prefers v1 if both versions are mounted (hybrid mode), because the controllers are attached to v1.
@@ -376,21 +382,21 @@ fn v2_limit_files(limits: &CgroupLimits) -> Vec<(&'static str, &'static str, Str
 /// the disk metrics, when it creates a container.
 fn enable_subtree_controllers(root: &Path, path: &str) -> io::Result<()> {
     let available = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
-    let controllers = ["cpu", "memory", "pids"].into_iter();
+    let controllers = LIMIT_CONTROLLERS.into_iter();
     let controllers = controllers.filter(|it| available.split_whitespace().any(|name| name == *it));
     let text: Vec<String> = controllers.map(|it| format!("+{it}")).collect();
     if text.is_empty() {
         return Ok(());
     }
+    delegation::enable_in_root(root, &text.join(" "))?;
     let mut dir = root.to_owned();
+    // This includes the pod cgroup itself, for its containers' cgroups.
     for component in Path::new(path.trim_start_matches('/')).iter() {
+        dir.push(component);
         let file = dir.join("cgroup.subtree_control");
         fs::write(&file, text.join(" ")).map_err(|it| error_with_path(&file, it))?;
-        dir.push(component);
     }
-    // The pod cgroup itself must enable the controllers for its containers' cgroups.
-    let file = dir.join("cgroup.subtree_control");
-    fs::write(&file, text.join(" ")).map_err(|it| error_with_path(&file, it))
+    Ok(())
 }
 
 fn pids_below(dir: &Path) -> Vec<i32> {

@@ -1,5 +1,7 @@
 //! Optional driver features on this host, which a node reports in `runtimeHandlers` and `features`.
 
+use std::sync::OnceLock;
+
 use crate::error::DriverError;
 use crate::spec::ContainerSpec;
 
@@ -46,6 +48,18 @@ pub fn has_apparmor() -> bool {
         && enabled.is_ok_and(|it| it.starts_with(b"Y"))
 }
 
+/// Whether this process is root of a user namespace at most, as in a system container or without root.
+pub fn is_in_user_namespace() -> bool {
+    static RESULT: OnceLock<bool> = OnceLock::new();
+    let read = || std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+    *RESULT.get_or_init(|| is_user_namespace(&read()))
+}
+
+/// The initial namespace maps every ID to itself. A kernel without user namespaces has no map.
+fn is_user_namespace(uid_map: &str) -> bool {
+    !uid_map.is_empty() && !uid_map.split_whitespace().eq(["0", "0", "4294967295"])
+}
+
 /// Returns the kernel's major and minor version, or zeros if unknown.
 pub fn kernel_version() -> (u32, u32) {
     parse_kernel_version(&std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default())
@@ -60,6 +74,18 @@ fn parse_kernel_version(release: &str) -> (u32, u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn detects_user_namespace() {
+        for (uid_map, expected) in [
+            ("         0          0 4294967295\n", false),
+            ("", false),
+            ("0 1000 1\n1 100000 65536\n", true),
+            ("0 0 65536\n", true),
+        ] {
+            assert_eq!(is_user_namespace(uid_map), expected, "{uid_map}");
+        }
+    }
 
     #[test]
     fn compares_kernel_releases_numerically() {

@@ -9,6 +9,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use kactor_drivers::features::is_in_user_namespace;
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
 
@@ -153,7 +154,8 @@ fn mount_layers(target: &Path, layers: &[PathBuf], upper: &Path, work: &Path) ->
 fn overlay_options(layers: &[PathBuf], upper: &Path, work: &Path) -> String {
     let text = |path: &Path| escape(&path.display().to_string());
     let lower: Vec<String> = layers.iter().rev().map(|it| text(it)).collect();
-    format!("lowerdir={},upperdir={},workdir={}", lower.join(":"), text(upper), text(work))
+    let xattrs = if is_in_user_namespace() { ",userxattr" } else { "" };
+    format!("lowerdir={},upperdir={},workdir={}{xattrs}", lower.join(":"), text(upper), text(work))
 }
 
 /// Idmapped mounts of the layers, unmounted on drop. overlayfs keeps its own references to them.

@@ -1,5 +1,6 @@
 //! Prepares the directories, cgroups and launch files of sandboxes and containers before the shim is involved.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -9,7 +10,7 @@ use kactor_drivers::{
     ContainerSpec, DriverError, IpcMode, NetworkMode, PidMode, SandboxSpec, Seccomp, Security,
     Stdin, Terminal,
 };
-use kactor_drivers::{devices, validation};
+use kactor_drivers::{devices, features, validation};
 use kactor_images::error::driver_error;
 use kactor_images::rooted_dir::clean_path;
 use kactor_images::{command, store};
@@ -110,7 +111,7 @@ impl EmbeddedDriverInner {
                 PidMode::Pod => PidScope::Pod,
                 PidMode::Host => PidScope::Host,
             },
-            sysctls: spec.sysctls.clone(),
+            sysctls: applicable_sysctls(spec),
             cgroups: self.hierarchy.managed_dirs(&shim_cgroup),
             userns_host_id_base,
             revision: SHIM_REVISION,
@@ -275,7 +276,8 @@ impl EmbeddedDriverInner {
         let mount_points_dir =
             matches!(self.hierarchy, Hierarchy::V1(_)).then(|| pod.cgroup_mount_points());
         if let Some(mount_points_dir) = &mount_points_dir {
-            for (name, _) in &mounts {
+            // A host without cgroups has only the directory itself.
+            for name in mounts.iter().map(|it| it.0.as_str()).chain([""]) {
                 let mount_point = mount_points_dir.join(name);
                 run_dir::create_traversable(&mount_point)
                     .map_err(io_error(format!("creating {}", mount_point.display())))?;
@@ -326,6 +328,16 @@ impl EmbeddedDriverInner {
             has_cpuset: spec.cpus.is_some(),
         }
     }
+}
+
+/// The default that lets every group ping names IDs that a user namespace does not have, so the kernel rejects it there.
+fn applicable_sysctls(spec: &SandboxSpec) -> BTreeMap<String, String> {
+    let mut sysctls = spec.sysctls.clone();
+    if features::is_in_user_namespace() {
+        sysctls
+            .retain(|name, value| name != "net.ipv4.ping_group_range" || value != "0 2147483647");
+    }
+    sysctls
 }
 
 /// Reads the container's `Localhost` seccomp profile, if it has one.

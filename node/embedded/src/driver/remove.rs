@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use kactor_images::rootfs;
 use kactor_runtime::env::tree;
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
+use rustix::net::sockopt::socket_peercred;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::EmbeddedDriverInner;
@@ -21,6 +23,7 @@ use super::status::is_shim_alive;
 use super::user_namespace::unmount_tree;
 use crate::cgroups::{Hierarchy, instance_path, pod_path};
 use crate::layout::{ContainerLayout, NodeLayout, PINNED_PROCFS, PodLayout, container_dir_name};
+use crate::sealed_executable::path_of;
 
 /// How many times to poll for killed processes to exit. A process that is still alive after that is stuck in the
 /// kernel.
@@ -101,7 +104,7 @@ fn remove_pod(
     for class in QOS_CLASSES {
         destroy_cgroup(hierarchy, &pod_path(node_id, class, id))?;
     }
-    if !wait_for_shim_exit(pod) {
+    if !wait_for_shim_exit(pod, hierarchy) {
         let limit_ms = (POLL_INTERVAL * POLLS_MAX).as_millis() as u64;
         return Err(DriverError::Timeout {
             operation: format!("stopping the shim of pod {id}"),
@@ -142,14 +145,24 @@ fn remove_pod(
 
 /// Returns `false` on timeout. A shim that was still starting may take its lock afterwards, but it exits without
 /// creating any namespace or mount, because its cgroup is gone.
-fn wait_for_shim_exit(pod: &PodLayout) -> bool {
+fn wait_for_shim_exit(pod: &PodLayout, hierarchy: &Hierarchy) -> bool {
     for _ in 0..POLLS_MAX {
         if !is_shim_alive(pod) {
             return true;
         }
+        if hierarchy.is_empty() {
+            let _ = kill_shim(pod); // It may not listen yet.
+        }
         std::thread::sleep(POLL_INTERVAL);
     }
     false
+}
+
+/// Without a cgroup, only its socket identifies a shim. The containers and the pause process die with it.
+fn kill_shim(pod: &PodLayout) -> io::Result<()> {
+    let dir = fs::File::open(&pod.run_dir)?;
+    let socket = UnixStream::connect(Path::new(&path_of(&dir)).join("shim.sock"))?;
+    Ok(kill_process(socket_peercred(&socket)?.pid, Signal::KILL)?)
 }
 
 /// Kills all processes in a cgroup until it is empty, then removes it.

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use kactor_drivers::CgroupLimits;
+use kactor_drivers::features::is_in_user_namespace;
 use kactor_protocol::ErrorChain;
 use rustix::process::Pid;
 
@@ -25,8 +26,11 @@ pub fn create(linux: &OciLinux) -> io::Result<Vec<PathBuf>> {
         fs::write(&file, &text)
             .map_err(with_context(format_args!("failed to write {text} to {}", file.display())))?;
     }
-    device_filter::enforce(&dirs, &linux.resources.devices)
-        .map_err(|it| io::Error::other(ErrorChain(&it).to_string()))?;
+    // A user namespace may not filter devices. It cannot create one either, and opens the host's only as its owner can.
+    if !is_in_user_namespace() {
+        device_filter::enforce(&dirs, &linux.resources.devices)
+            .map_err(|it| io::Error::other(ErrorChain(&it).to_string()))?;
+    }
     Ok(dirs)
 }
 
@@ -67,6 +71,9 @@ fn limit_files(
 
 /// Joins the cgroup `path` of a running container. `dirs` has its directory in each hierarchy with a controller.
 pub fn join_running(dirs: &[PathBuf], path: &str, init: Pid) -> io::Result<()> {
+    if dirs.is_empty() {
+        return Ok(()); // The host has no cgroups to use.
+    }
     let mut dirs = [dirs, &tracking_dirs(path)].concat();
     dirs.retain(|it| it.exists());
     let Some(first) = dirs.first() else {

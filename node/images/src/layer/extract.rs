@@ -203,10 +203,10 @@ pub(super) fn create_whiteout(root: &RootedDir, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Sets the overlayfs xattr `trusted.overlay.opaque`, which hides the directory's contents in lower layers.
+/// Sets the overlayfs xattr that hides the directory's contents in lower layers.
 pub(super) fn mark_opaque(root: &RootedDir, path: &Path) -> io::Result<()> {
     let dir = root.open_dir(path)?;
-    Ok(setxattr(descriptor_path(&dir), c"trusted.overlay.opaque", b"y", XattrFlags::empty())?)
+    Ok(setxattr(descriptor_path(&dir), super::xattrs::opaque_name(), b"y", XattrFlags::empty())?)
 }
 
 fn create_file(dir: &OwnedFd, name: &CStr) -> io::Result<File> {

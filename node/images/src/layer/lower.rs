@@ -40,8 +40,7 @@ pub(super) fn find(layers: &[PathBuf], path: &Path) -> io::Result<Option<LowerEn
         let mut is_opaque = false;
         let mut components = path.iter().peekable();
         while let Some(component) = components.next() {
-            is_opaque |=
-                get_xattr(&current, c"trusted.overlay.opaque")?.is_some_and(|it| it == b"y");
+            is_opaque |= get_xattr(&current, xattrs::opaque_name())?.is_some_and(|it| it == b"y");
             current.push(component);
             let metadata = match fs::symlink_metadata(&current) {
                 Ok(it) => it,

@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use kactor_drivers::features::is_in_user_namespace;
 use rustix::fs::{XattrFlags, getxattr, lgetxattr, llistxattr, lsetxattr};
 use rustix::io::Errno;
 
@@ -16,8 +17,16 @@ const ACL_NAMES: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_de
 /// The kernel's limit for a value, and for a list of names.
 const XATTR_BYTES_MAX: usize = 64 << 10;
 
-/// A layer must not set `trusted.*`, which controls overlayfs, or choose its labels for the host's security module.
+/// A user namespace cannot set `trusted.*`, so overlayfs is mounted with `userxattr` there.
+pub(super) fn opaque_name() -> &'static CStr {
+    if is_in_user_namespace() { c"user.overlay.opaque" } else { c"trusted.overlay.opaque" }
+}
+
+/// A layer must not set the attributes that control overlayfs, or choose its labels for the host's security module.
 fn is_allowed(name: &[u8]) -> bool {
+    if name.starts_with(b"user.overlay.") && is_in_user_namespace() {
+        return false;
+    }
     match name.strip_prefix(b"security.") {
         Some(name) => name != b"selinux" && !name.starts_with(b"SMACK"),
         None => name.starts_with(b"user.") || ACL_NAMES.contains(&name),
