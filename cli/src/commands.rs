@@ -5,10 +5,11 @@ use std::process::ExitCode;
 use clap::CommandFactory;
 
 use crate::command_line::add_locations;
-use crate::flags::{Cli, CliCommand, InspectCommand};
+use crate::flags::{Cli, CliCommand, ImageCommand, InspectCommand};
 
 pub mod chaos;
 mod checksum;
+mod cluster;
 mod config;
 mod demo;
 mod doctor;
@@ -54,11 +55,13 @@ pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
             | CliCommand::Try(_)
             | CliCommand::Chaos(_)
             | CliCommand::DemoServer(_)
+            | CliCommand::Image(ImageCommand::Import { .. })
     ) {
         restore_default_sigpipe();
     }
     match command {
         CliCommand::Up(args) => up::run(&args).map_err(|it| add_locations(it, &args.settings)),
+        CliCommand::Cluster(command) => cluster::run(&command),
         CliCommand::Config(args) => config::run(&args),
         CliCommand::Down(args) => down::run(&args),
         CliCommand::Token(command) => token::run(&command),

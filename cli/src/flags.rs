@@ -12,6 +12,7 @@ pub mod access;
 mod acme;
 pub mod backup;
 pub mod chaos;
+pub mod cluster;
 pub mod components;
 mod cpu;
 pub mod export;
@@ -28,7 +29,7 @@ mod node;
 mod output;
 #[cfg(test)]
 mod reference;
-mod remote;
+pub mod remote;
 pub mod rotate;
 mod shutdown;
 pub mod sim;
@@ -71,6 +72,9 @@ pub enum CliCommand {
         after_help = "Examples:\n  kactor up --demo\n  kactor up --runtime hollow --listen 127.0.0.1:7443 --data-dir /tmp/k --kubeconfig /tmp/k.yaml\n  kactor up --pod-cidr 10.42.0.0/16 --service-cidr 10.43.0.0/16\n  kactor up --join 192.0.2.1:6443 --token …    add this host to an existing cluster\n  kactor up --peer 192.0.2.9:6443              reconnect after the addresses of all hosts changed"
     )]
     Up(UpArgs),
+    /// Run local clusters on this machine, in the background. Needs neither root nor Docker.
+    #[command(subcommand)]
+    Cluster(cluster::ClusterCommand),
     /// Print the effective settings and where each came from, or check a configuration file.
     #[command(
         after_help = "Examples:\n  kactor config                       the running host's settings\n  kactor config --config new.yaml     check a file before you install it"
@@ -101,8 +105,8 @@ pub enum CliCommand {
         after_help = "Examples:\n  kactor kubeconfig > admin.yaml\n  kactor kubeconfig --merge ~/.kube/config"
     )]
     Kubeconfig(KubeconfigArgs),
-    /// Check that this host can run kactor: kernel, cgroups, disk, ports, networks and clock. Exits with 1 if a check
-    /// fails.
+    /// Check that this host can run kactor: kernel, cgroups, a real container, disk, ports, networks and clock. Exits
+    /// with 1 if a check fails.
     #[command(
         after_help = "Examples:\n  kactor doctor\n  kactor doctor --data-dir /mnt/fast/kactor -o json"
     )]
@@ -339,17 +343,19 @@ pub struct StatusArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImageCommand {
-    /// Import the images in a `docker save` or OCI layout tarball.
+    /// Import the images in a `docker save` or OCI layout tarball. A local cluster gets them on all nodes.
     #[command(
-        after_help = "Example: docker save busybox -o busybox.tar && kactor image import busybox.tar"
+        after_help = "Examples:\n  kactor image import busybox.tar\n  docker save app:1 | kactor image import --context kactor-dev -"
     )]
     Import {
-        /// The file to import.
+        /// The file to import, or `-` for standard input.
         #[arg(value_name = "TARBALL")]
         file: PathBuf,
         /// This host's data directory.
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
+        #[command(flatten)]
+        remote: RemoteArgs,
         /// Output format.
         #[arg(short, long, value_enum, default_value = "text")]
         output: OutputFormat,
@@ -468,6 +474,7 @@ mod tests {
                             after_help.replace(" image ", " ").replace(" snapshot ", " ");
                         let after_help = after_help.replace(" token ", " ").replace(" sim ", " ");
                         let after_help = after_help.replace("kactor volume ", "kactor ");
+                        let after_help = after_help.replace("kactor cluster ", "kactor ");
                         let after_help =
                             after_help.replace(" whatif ", " ").replace(" rotate ", " ");
                         assert!(

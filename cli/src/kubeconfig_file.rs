@@ -16,8 +16,12 @@ use kactor_runtime::env::durable;
 use kactor_text::format::error_chain;
 use kactor_text::yaml_source::YamlSource;
 
+use crate::sudo;
+
+mod contexts;
 mod renewal;
 
+pub use contexts::{KubeContext, cluster_ca, use_context};
 pub use renewal::renew;
 
 const ENTRY_LISTS: [&str; 3] = ["clusters", "users", "contexts"];
@@ -316,21 +320,32 @@ pub fn write(file: &Path, kubeconfig: &Value) -> anyhow::Result<()> {
     replace_file(file, kactor_apiserver::kubeconfig::to_yaml(kubeconfig).as_bytes())
 }
 
+fn create_dirs(dir: &Path) -> std::io::Result<()> {
+    let missing = dir.ancestors().take_while(|it| !it.as_os_str().is_empty() && !it.exists());
+    let missing: Vec<&Path> = missing.collect();
+    durable::create_dir_all(dir)?;
+    for dir in missing.into_iter().rev() {
+        if let Some((uid, gid)) = sudo::owner_in(&dir.join("..")) {
+            std::os::unix::fs::lchown(dir, Some(uid), Some(gid))?;
+        }
+    }
+    Ok(())
+}
+
 fn replace_file(file: &Path, content: &[u8]) -> anyhow::Result<()> {
     let file = &std::fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
-    if let Some(dir) = file.parent().filter(|it| !it.as_os_str().is_empty()) {
-        durable::create_dir_all(dir)
-            .with_context(|| format!("failed to create {}", dir.display()))?;
-    }
+    let dir = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    create_dirs(dir).with_context(|| format!("failed to create {}", dir.display()))?;
     let mut temp_path = file.clone().into_os_string();
     temp_path.push(format!(".kactor-{}", std::process::id()));
     let result = (|| {
         let mut options = std::fs::OpenOptions::new();
-        let mut temp_file =
-            options.write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
-        if let Ok(old) = std::fs::metadata(file) {
+        let _ = std::fs::remove_file(&temp_path); // It may be a link that leads root to another file.
+        let mut temp_file = options.write(true).create_new(true).mode(0o600).open(&temp_path)?;
+        let old_owner = std::fs::metadata(file).ok().map(|it| (it.uid(), it.gid()));
+        if let Some((uid, gid)) = old_owner.or_else(|| sudo::owner_in(dir)) {
             // When running as root, do not lock the user out of their own file.
-            let _ = std::os::unix::fs::fchown(&temp_file, Some(old.uid()), Some(old.gid()));
+            let _ = std::os::unix::fs::fchown(&temp_file, Some(uid), Some(gid));
         }
         temp_file.write_all(content)?;
         durable::publish_file(Path::new(&temp_path), file)

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use kactor_embedded::driver::start_check;
 use kactor_host::upgrade::installer::CHECK_COMMAND;
 use kactor_text::format::error_chain;
 use kactor_text::terminal;
@@ -11,6 +12,8 @@ use crate::flags::{Cli, CliCommand};
 
 mod command_line;
 mod commands;
+mod container_check;
+mod current_context;
 mod dataplane;
 mod envtest;
 mod flags;
@@ -22,6 +25,7 @@ mod progress;
 mod prompt;
 mod shell;
 mod signals;
+mod sudo;
 mod upgrade_trial;
 
 fn main() -> ExitCode {
@@ -42,6 +46,8 @@ fn main() -> ExitCode {
         Some(upgrade_trial::COMMAND) => return upgrade_trial::supervisor_main(&argv[1..]),
         Some(child::COMMAND) => return child::launcher_main(&argv[1..]),
         Some(kactor_chaos::WORKER_COMMAND) => return commands::chaos::worker_main(&argv[1..]),
+        Some(start_check::COMMAND) => return container_check::main(&argv[1..]),
+        Some(kactor_local::STEP_COMMAND) => return kactor_local::step_main(&argv[1..]),
         Some(CHECK_COMMAND) => return upgrade_trial::check_main(&argv[1..]),
         _ => {}
     }

@@ -37,6 +37,7 @@ mod inspection;
 mod kube_rs;
 mod kubectl;
 mod kubelet;
+mod local_clusters;
 mod markdown;
 mod monitoring;
 mod node_agent;

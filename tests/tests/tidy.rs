@@ -112,6 +112,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("simulations/fork", &["simulations", "node", "actors", "raft", "wire"]),
     ("cli/allocator", &[]),
     ("cli/demo", &[]),
+    ("cli/lan", &[]),
+    ("cli/local", &["cli/lan", "node", "actors", "wire"]),
     (
         "actors/why",
         &["wire/facts", "wire/json", "wire/model", "wire/protocol", "wire/volume-model"],
@@ -122,7 +124,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cli/logging", &["actors/apiserver", "actors/runtime", "wire"]),
     ("cli/host", &["cli/logging", "node", "actors", "raft", "wire"]),
     ("cli", &["cli", "simulations", "node", "actors", "raft", "wire"]),
-    ("tests", &["simulations", "node", "actors", "raft", "wire", "tests/skip"]),
+    ("tests", &["simulations", "node", "actors", "raft", "wire", "tests/skip", "cli/lan"]),
 ];
 
 /// These use real files and sockets, so the simulator and the tests must not use them.

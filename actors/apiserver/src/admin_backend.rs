@@ -22,6 +22,16 @@ pub enum ImageRequest {
     Import {
         path: std::path::PathBuf,
     },
+    /// Adds a part, in base64, to a tarball that the client sends. The client chooses `id` at random.
+    Upload {
+        id: u64,
+        offset: u64,
+        content: String,
+    },
+    /// Imports the images from a tarball that was sent, and removes it.
+    ImportUpload {
+        id: u64,
+    },
     List,
     Remove {
         reference: String,

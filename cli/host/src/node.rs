@@ -42,7 +42,8 @@ pub(crate) async fn create_node_dependencies(
         RuntimeKind::Embedded => {
             let registries = config.images.registry_hosts(&config.dir, config.listen)?;
             let handlers = config.runtime_handlers.clone();
-            components::build_embedded(env, dirs, registries, handlers, (node, services, domain))?
+            components::build_embedded(env, dirs, registries, handlers, (node, services, domain))
+                .await?
         }
         RuntimeKind::Docker => components::build_docker(env, dirs, node, services, domain).await?,
         RuntimeKind::Cri => {

@@ -242,6 +242,7 @@ impl WorkerHost {
         let proxy = Arc::new(proxy);
         let admin_handler = WorkerAdminHandler {
             system: system.clone(),
+            dir: config.dir.clone(),
             config: config_summary(config),
             connections: local_host.connections.clone(),
             membership: membership.clone(),

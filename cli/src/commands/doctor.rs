@@ -8,6 +8,8 @@ use kactor_client::blocking::block_on;
 use kactor_control::cidrs;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::{DataDir, LockHolder, data_dir_id};
+use kactor_drivers::cgroups::Hierarchy;
+use kactor_drivers::features::is_in_user_namespace;
 use kactor_host::network::{attached, chosen_parts, pod_network};
 use kactor_host::node::components;
 use kactor_host::node::kubelet::{self, KUBELET_PORT};
@@ -16,10 +18,14 @@ use kactor_network::nft::foreign;
 use kactor_runtime::env::{Env, OpenMode};
 use serde::Serialize;
 
+use crate::container_check;
 use crate::flags::{DoctorArgs, OutputFormat, UpArgs};
 use crate::print::table;
 
 pub mod leftovers;
+
+pub const NO_LIMITS: &str =
+    "no cgroups are delegated, so CPU, memory and process limits are not enforced";
 
 /// Number of syncs to measure.
 const SYNC_SAMPLES: usize = 20;
@@ -51,16 +57,20 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     }
     let env = Env::host();
     let lock_holder = dir.lock_holder()?;
-    let results = vec![
+    let mut results = vec![
         check_root(),
         check_kernel(&kernel_release(), kactor_embedded::LINUX_MIN),
         check_cgroups(),
         check_device_bpf_programs(
-            Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
+            Path::new("/sys/fs/cgroup/cgroup.controllers").exists() && !is_in_user_namespace(),
             nix::unistd::geteuid().is_root(),
             kactor_embedded::check_device_filter_support,
         ),
         check_kernel_features(),
+    ];
+    let has_failed = results.iter().any(|it| it.verdict == CheckVerdict::Fail);
+    results.extend((!has_failed).then(check_container));
+    results.extend([
         block_on(async { Ok(check_disk_sync(&env, dir.root()).await) })?,
         check_disk_space(&env, dir.root()),
         block_on(async { Ok(check_docker().await) })?,
@@ -75,7 +85,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
         block_on(async { Ok(check_firewall(&env, &dir).await) })?,
         check_leftovers(&dir),
         check_clock(&env),
-    ];
+    ]);
     match args.output {
         OutputFormat::Json => println!("{}", serde_json::to_string_pretty(&results)?),
         OutputFormat::Text => {
@@ -107,6 +117,35 @@ pub fn containers_unsupported_reason() -> Option<String> {
     ))
 }
 
+/// Like `containers_unsupported_reason`, but also runs a container.
+pub fn check_containers_can_run() -> anyhow::Result<()> {
+    let result = containers_unsupported_reason()
+        .map_or_else(container_check::run, |it| Err(anyhow::anyhow!(it)));
+    result.map_err(|it| anyhow::anyhow!("{it:#}; {CONTAINER_REMEDY}"))
+}
+
+const CONTAINER_REMEDY: &str =
+    "in a container, kactor needs --privileged with Docker, and nesting with LXC";
+
+/// Whether this is a user namespace whose pods run without cgroups.
+pub fn lacks_cgroups() -> bool {
+    Hierarchy::detect().is_ok_and(|it| it.is_some_and(|it| it.is_empty()))
+}
+
+/// Without root, containers are optional, and need what a local cluster needs.
+fn check_container() -> CheckResult {
+    let (check, is_root) = ("container", nix::unistd::geteuid().is_root());
+    let result = match is_root {
+        true => check_containers_can_run(),
+        false => kactor_local::check_requirements().and_then(|()| container_check::run()),
+    };
+    match result {
+        Ok(()) => check_result(check, CheckVerdict::Pass, "a test container ran"),
+        Err(error) if is_root => check_result(check, CheckVerdict::Fail, format!("{error:#}")),
+        Err(error) => check_result(check, CheckVerdict::Warn, format!("{error:#}")),
+    }
+}
+
 fn check_result(
     check: &'static str,
     verdict: CheckVerdict,
@@ -122,7 +161,7 @@ fn check_root() -> CheckResult {
         check_result(
             "user",
             CheckVerdict::Warn,
-            "not root: only --runtime hollow and --runtime none work; run as root to use containers",
+            "not root: `up` needs --runtime hollow or none; `kactor cluster create` runs real pods",
         )
     }
 }
@@ -164,6 +203,9 @@ fn parse_version(release: &str) -> Option<(u32, u32)> {
 /// controller (v1).
 fn check_cgroups() -> CheckResult {
     const REQUIRED: [&str; 3] = ["cpu", "memory", "pids"];
+    if lacks_cgroups() {
+        return check_result("cgroups", CheckVerdict::Warn, NO_LIMITS);
+    }
     let root = Path::new("/sys/fs/cgroup");
     let unified = std::fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
     let has = |name: &str| unified.split_whitespace().any(|it| it == name);
@@ -209,7 +251,11 @@ fn check_device_bpf_programs(
 ) -> CheckResult {
     let check = "device programs";
     if !is_v2 {
-        return check_result(check, CheckVerdict::Pass, "not needed with cgroup v1");
+        return check_result(
+            check,
+            CheckVerdict::Pass,
+            "not needed with cgroup v1 or in a user namespace",
+        );
     }
     if !is_root {
         return check_result(check, CheckVerdict::Warn, "this check requires root: run it as root");

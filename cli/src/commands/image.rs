@@ -1,12 +1,10 @@
 //! `kactor image`: manages the node's local images, which need no registry.
 //!
-//! The running kactor owns its images, so every command is sent to it. A tarball is passed by path and read by the
-//! server.
+//! The running kactor owns its images, so every command is sent to it.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context;
 use kactor_apiserver::ImageRequest;
 use kactor_client::ApiClient;
 use kactor_client::admin_api::parse;
@@ -19,11 +17,13 @@ use crate::flags::{ImageCommand, OutputFormat};
 use crate::print::table;
 use crate::progress::Progress;
 
+mod import;
+
 /// Importing may hash several gigabytes and write them to a slow disk.
-const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub fn run(command: &ImageCommand) -> anyhow::Result<ExitCode> {
-    let images = send(command)?;
+    let images = execute(command)?;
     match command {
         ImageCommand::Import { output: OutputFormat::Json, .. }
         | ImageCommand::List { output: OutputFormat::Json, .. } => {
@@ -45,35 +45,35 @@ pub fn run(command: &ImageCommand) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Sends the command to the running kactor and returns the affected images.
-fn send(command: &ImageCommand) -> anyhow::Result<Vec<Image>> {
-    let (dir_arg, request, activity) = match command {
-        ImageCommand::Import { file, data_dir, .. } => {
-            let path = std::fs::canonicalize(file)
-                .with_context(|| format!("failed to open the tarball {}", file.display()))?;
-            let size = path.metadata().map_or(0, |it| it.len());
-            let activity = format!("importing {}, {}", file.display(), megabytes(size));
-            (data_dir, ImageRequest::Import { path }, activity)
+/// Returns the affected images.
+fn execute(command: &ImageCommand) -> anyhow::Result<Vec<Image>> {
+    let env = Env::host();
+    match command {
+        ImageCommand::Import { file, data_dir, remote, .. } => {
+            import::run(&env, file, data_dir.as_deref(), remote)
         }
-        ImageCommand::List { data_dir, .. } => {
-            (data_dir, ImageRequest::List, "listing images".to_owned())
+        ImageCommand::List { data_dir, remote, .. } => {
+            let client = remote.client(data_dir.as_deref())?.with_timeout(TIMEOUT);
+            block_on(
+                Progress::new(&env).during("listing images", send(&client, &ImageRequest::List)),
+            )
         }
         ImageCommand::Rm { reference, data_dir } => {
-            let request = ImageRequest::Remove { reference: reference.clone() };
-            (data_dir, request, format!("removing {reference}"))
+            let client = ApiClient::for_data_dir(&DataDir::find(data_dir.as_deref())?)?;
+            let (client, request) = (
+                client.with_timeout(TIMEOUT),
+                ImageRequest::Remove { reference: reference.clone() },
+            );
+            block_on(
+                Progress::new(&env)
+                    .during(&format!("removing {reference}"), send(&client, &request)),
+            )
         }
-    };
-    block_on(async {
-        let client = match command {
-            ImageCommand::List { remote, .. } => remote.client(dir_arg.as_deref())?,
-            _ => ApiClient::for_data_dir(&DataDir::find(dir_arg.as_deref())?)?,
-        };
-        let client = client.with_timeout(IMPORT_TIMEOUT);
-        let request = kactor_json::to_value(&request)?;
-        let response = client.post("/kactor/v1/images", &request);
-        let response = Progress::new(&Env::host()).during(&activity, response).await?;
-        parse(&response.json()?)
-    })
+    }
+}
+
+async fn send(client: &ApiClient, request: &ImageRequest) -> anyhow::Result<Vec<Image>> {
+    parse(&client.post("/kactor/v1/images", &kactor_json::to_value(request)?).await?.json()?)
 }
 
 fn megabytes(bytes: u64) -> String {

@@ -1,5 +1,6 @@
 //! `kactor kubeconfig`: prints the admin kubeconfig, or merges it into a file.
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
@@ -12,7 +13,6 @@ use crate::kubeconfig_file::{add_context, parse};
 
 pub fn run(args: &KubeconfigArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
-    let path = dir.kubeconfig();
     if HostIdentity::read(&dir)?.is_some_and(|it| it.role == HostRole::Worker) {
         bail!(
             "{} belongs to a worker, which has no admin kubeconfig; run `kactor kubeconfig` on a control \
@@ -20,15 +20,21 @@ pub fn run(args: &KubeconfigArgs) -> anyhow::Result<ExitCode> {
             dir.root().display()
         );
     }
+    print_or_merge(&dir, args.merge.as_deref())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub fn print_or_merge(dir: &DataDir, merge: Option<&Path>) -> anyhow::Result<()> {
+    let path = dir.kubeconfig();
     let text = std::fs::read_to_string(&path)
         .with_context(|| format!("failed to read {}; `kactor up` creates it", path.display()))?;
-    match &args.merge {
+    match merge {
         None => print!("{text}"),
         Some(file) => {
             let admin_kubeconfig = parse(&path, &text)?;
-            let merged = add_context(&dir, std::slice::from_ref(file), &admin_kubeconfig)?;
+            let merged = add_context(dir, &[file.to_owned()], &admin_kubeconfig)?;
             println!("merged context {} into {}", merged.context, merged.file.display());
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

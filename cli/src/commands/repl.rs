@@ -31,7 +31,7 @@ mod names;
 const MENU: &str = "completions";
 
 pub fn run(args: &ConnectArgs) -> anyhow::Result<ExitCode> {
-    let (node, process) = if args.remote.is_remote() {
+    let (node, process) = if args.remote.uses_kubeconfig(args.data_dir.as_deref()) {
         let client = args.client()?;
         let node = block_on(client.status())?.host.node;
         (escape(&node).into_owned(), format!("at {}", escape(client.address())))

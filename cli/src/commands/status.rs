@@ -199,7 +199,7 @@ fn remote_leader(status: &HostStatus) -> Option<(String, SocketAddr)> {
 
 /// Waits until `/readyz` returns 200 and the node has started, and returns the report that showed this.
 async fn wait_until_ready(connect: &ConnectArgs, seconds: u64) -> anyhow::Result<StatusReport> {
-    let target = match connect.remote.is_remote() {
+    let target = match connect.remote.uses_kubeconfig(connect.data_dir.as_deref()) {
         true => "the cluster".to_owned(),
         false => {
             format!("kactor in {}", DataDir::find(connect.data_dir.as_deref())?.root().display())

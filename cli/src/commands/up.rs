@@ -10,6 +10,7 @@ use kactor_cluster::host::HostRole;
 use kactor_cluster::join::JoinPreview;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::identity::given_keys;
+use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_data_dir::{DataDir, LockHolder, integrity, quarantine, reserved_space};
 use kactor_host::join::{self, JoinOptions, JoinTarget};
 use kactor_host::network::pod_encryption::{self, PodEncryption};
@@ -25,6 +26,7 @@ use nix::unistd::Pid;
 
 use self::checks::{check_ports, preflight};
 use self::cluster_checks::{check_against_cluster, check_before_join};
+use self::demo_choice::DemoChoice;
 use self::report::{POLL_INTERVAL, print_line};
 use self::settings::{host_config, join_options, with_peers};
 use crate::flags::UpArgs;
@@ -35,6 +37,7 @@ mod admin_renewal;
 pub(super) mod checks;
 mod cluster_checks;
 mod control;
+mod demo_choice;
 mod effective_settings;
 mod kubeconfig_access;
 mod report;
@@ -48,6 +51,19 @@ const INHERITED_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
+    match demo_choice::choose(args, &dir) {
+        DemoChoice::AsRequested => run_this_host(args, dir),
+        DemoChoice::Local(cluster) => demo_choice::attend(&cluster, args),
+        DemoChoice::Simulated { reason } => {
+            let reason = kactor_text::format::error_chain(&reason);
+            print_line("The demo's pods are only simulated: no container runs.");
+            print_line(&format!("Real pods are not possible here: {reason}"));
+            run_this_host(&UpArgs { runtime: Some(RuntimeKind::Hollow), ..args.clone() }, dir)
+        }
+    }
+}
+
+fn run_this_host(args: &UpArgs, dir: DataDir) -> anyhow::Result<ExitCode> {
     data_disk::check_mounted(&dir)?;
     wait_for_inherited_lock(&dir);
     dir.check_not_interrupted()?;

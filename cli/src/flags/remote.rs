@@ -7,8 +7,10 @@ use clap::Args;
 use kactor_client::ApiClient;
 use kactor_client::kubeconfig::Kubeconfig;
 use kactor_data_dir::DataDir;
+use kactor_local::LocalCluster;
 
-use crate::kubeconfig_file;
+use crate::current_context;
+use crate::kubeconfig_file::{self, KubeContext};
 
 #[derive(Debug, Clone, Args)]
 pub struct RemoteArgs {
@@ -31,15 +33,36 @@ fn parse_namespace(text: &str) -> anyhow::Result<String> {
 }
 
 impl RemoteArgs {
-    /// Whether the command uses a kubeconfig. `$KUBECONFIG` alone never selects one: `up` followed by `status --wait`
-    /// would then report on whichever cluster was current before.
+    /// Whether the flags name a kubeconfig or a context.
     pub fn is_remote(&self) -> bool {
         self.kubeconfig.is_some() || self.context.is_some()
     }
 
+    fn context(&self, data_dir: Option<&Path>) -> Option<&str> {
+        match self.is_remote() || data_dir.is_some() {
+            true => self.context.as_deref(),
+            false => current_context::fallback(),
+        }
+    }
+
+    /// Whether `client` uses a kubeconfig, which it may also do without flags.
+    pub fn uses_kubeconfig(&self, data_dir: Option<&Path>) -> bool {
+        self.is_remote() || self.context(data_dir).is_some()
+    }
+
+    /// Returns the cluster of `client` if it is one of this user's local clusters.
+    pub fn local_cluster(&self, data_dir: Option<&Path>) -> Option<LocalCluster> {
+        let files = match &self.kubeconfig {
+            Some(file) => vec![file.clone()],
+            None if self.uses_kubeconfig(data_dir) => kubeconfig_file::default_files().ok()?,
+            None => return None,
+        };
+        current_context::local_cluster(&KubeContext::find(&files, self.context(data_dir))?)
+    }
+
     /// Returns a client for the kubeconfig, or else for the kactor process of the data directory.
     pub fn client(&self, data_dir: Option<&Path>) -> anyhow::Result<ApiClient> {
-        let mut client = match (&self.kubeconfig, self.context.as_deref()) {
+        let mut client = match (&self.kubeconfig, self.context(data_dir)) {
             (Some(file), context) => Kubeconfig::read(file)?.into_client(context)?,
             (None, Some(context)) => client_for_context(context)?,
             (None, None) => ApiClient::for_data_dir(&DataDir::find(data_dir)?)?,

@@ -29,7 +29,8 @@ const CONTROL_PLANE_HEADING: &str = "Control plane (the same on each control hos
 
 #[derive(Debug, Clone, Args)]
 pub struct UpArgs {
-    /// Also run three sample pods and a Service, using an image built from the kactor binary.
+    /// Also run three sample pods and a Service, using an image built from the kactor binary. Without root, they run
+    /// in a local cluster. Where no container can run, they are simulated.
     #[arg(long)]
     pub demo: bool,
     /// Join the cluster of this control host instead of creating a new one. `kactor token create` prints the full

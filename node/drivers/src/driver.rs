@@ -63,6 +63,11 @@ pub trait Driver: Send + Sync {
         Vec::new()
     }
 
+    /// Why no container can start on this host, if that is known.
+    fn not_ready_reason(&self) -> Option<String> {
+        None
+    }
+
     /// Whether its containers can be confined by AppArmor on this host.
     fn enforces_apparmor(&self) -> bool {
         false

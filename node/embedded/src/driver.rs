@@ -56,6 +56,7 @@ mod remove;
 mod resize;
 mod run_dir;
 mod sessions;
+pub mod start_check;
 mod startup;
 mod status;
 mod unsaved_exits;
@@ -143,6 +144,8 @@ struct EmbeddedDriverInner {
     unsafe_pods: Mutex<BTreeMap<SandboxId, String>>,
     apparmor_update: tokio::sync::OnceCell<()>,
     freeze_gate: FreezeGate,
+    /// Why the last `start_check` failed.
+    start_problem: Mutex<Option<String>>,
 }
 
 impl EmbeddedDriver {
@@ -250,7 +253,8 @@ fn host_features() -> Features {
     let linux = features::kernel_version();
     Features {
         recursive_read_only: linux >= LINUX_RECURSIVE_READ_ONLY,
-        user_namespaces: linux >= LINUX_USER_NAMESPACES,
+        // The pods' ranges of IDs lie beyond those that a user namespace gets.
+        user_namespaces: linux >= LINUX_USER_NAMESPACES && !features::is_in_user_namespace(),
         strict_groups: true,
     }
 }
@@ -356,6 +360,10 @@ impl Driver for EmbeddedDriver {
 
     fn pods_with_unsafe_shims(&self) -> Vec<String> {
         self.inner.unsafe_pods.lock().values().cloned().collect()
+    }
+
+    fn not_ready_reason(&self) -> Option<String> {
+        self.inner.start_problem.lock().clone()
     }
 
     fn enforces_apparmor(&self) -> bool {

@@ -27,6 +27,7 @@ mod challenge;
 mod client;
 pub mod hosts;
 mod redirect;
+pub mod upstream;
 
 use client::{CONNECT_TIMEOUT, RegistryClient, RegistryRequestError};
 use hosts::{RegistryEndpoint, RegistryHosts};

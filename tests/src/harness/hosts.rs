@@ -15,7 +15,6 @@ mod netns;
 mod relay;
 mod tun;
 
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, unshare};
@@ -31,9 +30,6 @@ use self::relay::PacketRelay;
 use super::process::ProcessOutput;
 use super::skip::skip;
 use super::wait::{PollTimeout, WAIT_TIMEOUT, wait_until};
-
-/// The address of the client namespace.
-const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 203, 0, 254);
 
 /// The RNG seed of `PacketRelay`, which emulates slow or lossy links. Runs also depend on timing, so any seed will do.
 const RELAY_SEED: u64 = 0x6b61_6374_6f72;
@@ -63,21 +59,13 @@ impl TestHosts {
         let dir = dir.expect("failed to create a temporary directory");
         unshare(CloneFlags::CLONE_NEWNET).expect("root can create network namespaces");
         let client_namespace = TestNetns::of_this_thread();
-        client_namespace.ip("link set lo up");
-        client_namespace.ip("link add hosts address 02:00:0a:cb:00:fe type bridge");
-        client_namespace.ip(&format!("addr add {CLIENT_ADDRESS}/24 dev hosts"));
-        client_namespace.ip("link set hosts up");
+        kactor_lan::set_up_switch().iter().for_each(|it| client_namespace.ip(it));
         let hosts = (1..=n).map(|index| {
-            let namespace = TestNetns::new();
-            let address = Ipv4Addr::new(10, 203, 0, index);
-            let netns = namespace.path().display();
-            client_namespace
-                .ip(&format!("link add h{index} type veth peer name eth0 netns {netns}"));
-            client_namespace.ip(&format!("link set h{index} master hosts up"));
-            namespace.ip("link set lo up");
-            namespace.ip(&format!("addr add {address}/24 dev eth0"));
-            namespace.ip("link set eth0 up");
-            namespace.ip(&format!("route add default via {CLIENT_ADDRESS}"));
+            let (namespace, address) = (TestNetns::new(), kactor_lan::address(index));
+            kactor_lan::set_up_host(index, client_namespace.path())
+                .iter()
+                .for_each(|it| namespace.ip(it));
+            client_namespace.ip(&kactor_lan::plug(index));
             namespace.nft(
                 "table inet kactor_test {
                     set blocked { type ipv4_addr; }
@@ -85,8 +73,8 @@ impl TestHosts {
                 }",
             );
             namespace.wait_link_up("eth0");
-            client_namespace.wait_link_up(&format!("h{index}"));
-            client_namespace.wait_link_up("hosts");
+            client_namespace.wait_link_up(&kactor_lan::port(index));
+            client_namespace.wait_link_up(kactor_lan::BRIDGE);
             TestHost::new(format!("host-{index}"), address, namespace, dir.path())
         });
         Some(Self { hosts: hosts.collect(), relay: None, _dir: dir })

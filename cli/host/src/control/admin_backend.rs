@@ -110,7 +110,7 @@ impl AdminBackend for ControlAdminBackend {
                 .container_runtime
                 .as_ref()
                 .ok_or_else(|| Status::bad_request("this host has no node, so it has no images"))?;
-            run_image_command(runtime, command).await
+            run_image_command(self.system.env(), &self.dir, runtime, command).await
         })
     }
 

@@ -45,7 +45,7 @@ pub struct NodeDirs<'a> {
 }
 
 /// Builds a node that runs real containers without a daemon.
-pub fn build_embedded(
+pub async fn build_embedded(
     env: &Env,
     dirs: NodeDirs<'_>,
     registries: RegistryHosts,
@@ -66,7 +66,9 @@ pub fn build_embedded(
         registries: Arc::new(registries),
         shim: ShimProgram::current_exe(),
     };
-    let runtime: Arc<dyn Driver> = Arc::new(EmbeddedDriver::start(config, env.clone())?);
+    let driver = EmbeddedDriver::start(config, env.clone())?;
+    driver.check_that_containers_start().await;
+    let runtime: Arc<dyn Driver> = Arc::new(driver);
     with_host_services(
         env,
         dirs,

@@ -24,6 +24,7 @@ use kactor_client::admin_api::problems::{NodeCondition, ProblemKind, Problems};
 use kactor_client::admin_api::status::{
     ApiProxyStatus, HostStatus, HostSummary, RoleStatus, WorkerStatus, WorkerTag,
 };
+use kactor_data_dir::DataDir;
 use kactor_data_dir::file_monitor::FileMonitor;
 use kactor_data_dir::quarantine;
 use kactor_dataplane::Dataplane;
@@ -47,6 +48,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub struct WorkerAdminHandler {
     pub system: ActorSystem,
+    pub dir: DataDir,
     pub config: HostSummary,
     pub connections: Arc<HostTransport>,
     pub membership: Arc<WorkerMembership>,
@@ -96,7 +98,9 @@ impl WorkerAdminHandler {
             ("/kactor/v1/insight", &Method::POST) => self.inspect(host, request).await,
             ("/kactor/v1/images", &Method::POST) => {
                 let command: ImageRequest = read_json_body(request).await?;
-                run_image_command(&self.runtime, command).await.map_err(|it| (it.code, it.message))
+                let result =
+                    run_image_command(self.system.env(), &self.dir, &self.runtime, command);
+                result.await.map_err(|it| (it.code, it.message))
             }
             _ => Err((
                 501,

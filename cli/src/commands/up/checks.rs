@@ -40,8 +40,8 @@ pub(super) fn preflight(args: &UpArgs, dir: &DataDir, options: &JoinOptions) -> 
     };
     if let Some(runtime) = container_runtime.filter(|_| !nix::unistd::geteuid().is_root()) {
         bail!(
-            "--runtime {runtime} runs containers and requires root; run as root, or use --runtime hollow \
-             (simulated pods) or none (control plane only)"
+            "--runtime {runtime} runs containers and requires root; run as root, run `kactor cluster create` \
+             for real pods without root, or use --runtime hollow (simulated pods) or none (control plane only)"
         );
     }
     if container_runtime.is_some()

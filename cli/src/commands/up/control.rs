@@ -17,6 +17,7 @@ use kactor_text::terminal::escape;
 
 use super::report::{StartupReporter, print_line, print_stopping};
 use super::{DRAIN_TIMEOUT, ExitAction, admin_renewal};
+use crate::commands::doctor;
 use crate::flags::UpArgs;
 use crate::kubeconfig_file::{self, MergeOutcome};
 use crate::signals::StopSignals;
@@ -53,6 +54,9 @@ pub(super) async fn serve(
         reporter.line("note", &format!("controllers: {selected}{scheduler}"));
     }
     let runs_containers = !matches!(config.runtime, RuntimeKind::Hollow | RuntimeKind::None);
+    if runs_containers && doctor::lacks_cgroups() {
+        reporter.line("note", doctor::NO_LIMITS);
+    }
     if address.ip().is_loopback() && runs_containers {
         reporter.line(
             "note",

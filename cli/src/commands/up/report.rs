@@ -16,6 +16,7 @@ use kactor_text::format::error_chain;
 use crate::commands::demo::Demo;
 use crate::flags::UpArgs;
 use crate::kubeconfig_file::{self, MergeOutcome};
+use crate::sudo;
 
 /// How often the node's readiness is checked during startup.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -145,6 +146,11 @@ impl StartupReporter<'_> {
             false => format!("curl http://{address}"),
         };
         print_line("Try next, in another terminal:");
+        if sudo::is_foreign(&merged.file) {
+            print_line(&format!(
+                "  {kactor_binary} kubeconfig --merge ~/.kube/config{data_dir_flag}"
+            ));
+        }
         print_line(&format!("  {kubectl} get pods -o wide"));
         print_line(&format!("  {second_command}"));
         print_line(&format!("  {} why deployment/hello{}", kactor_binary, data_dir_flag));
@@ -154,6 +160,9 @@ impl StartupReporter<'_> {
 /// Returns the kubectl command with the flags that select this cluster.
 fn kubectl_command(args: &UpArgs, merged: &MergeOutcome) -> String {
     let mut command = "kubectl".to_owned();
+    if sudo::is_foreign(&merged.file) {
+        return format!("{command} --context {}", merged.context); // The user's own file may have a current context.
+    }
     let is_default = args.kubeconfig.is_none()
         && kubeconfig_file::default_files().is_ok_and(|it| it.contains(&merged.file));
     if !is_default {
@@ -167,9 +176,8 @@ fn kubectl_command(args: &UpArgs, merged: &MergeOutcome) -> String {
 
 /// Returns the kactor command as the user invoked it, and the flag that selects this data directory.
 fn kactor_command(args: &UpArgs) -> (String, String) {
-    let binary = std::env::args().next().unwrap_or_else(|| "kactor".to_owned());
     let dir = args.data_dir.as_ref().map(|it| format!(" --data-dir {}", it.display()));
-    (binary, dir.unwrap_or_default())
+    (sudo::kactor(), dir.unwrap_or_default())
 }
 
 fn ready_message(config: &HostConfig) -> String {

@@ -61,7 +61,9 @@ impl AgentActor {
             }
             None => self.node_state.not_ready_reason.clone(),
             Some(Err(error)) => Some(ErrorChain(error).to_string()),
-            Some(Ok(())) => self.deps.pod_network.not_ready_reason(),
+            Some(Ok(())) => {
+                self.deps.driver.not_ready_reason().or(self.deps.pod_network.not_ready_reason())
+            }
         }
     }
 }

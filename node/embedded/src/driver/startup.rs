@@ -74,6 +74,7 @@ impl EmbeddedDriver {
                 image_uses: ImageUses::default(),
                 unsafe_pods: Mutex::default(),
                 apparmor_update: Default::default(),
+                start_problem: Mutex::default(),
             }),
         };
         driver.inner.remove_unrecorded_pods()?;

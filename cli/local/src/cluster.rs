@@ -1,0 +1,279 @@
+//! The directories of a user's local clusters, and the state that they show.
+
+use std::fs::{self, DirBuilder, File};
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use kactor_data_dir::{DataDir, stored_file};
+use kactor_runtime::env::Env;
+use nix::unistd::geteuid;
+
+use crate::process::LockedProcess;
+use crate::spec::{ClusterName, ClusterSpec, NODES_MAX};
+
+const SPEC_FILE: &str = "cluster.json";
+
+/// The directory with one user's clusters.
+pub struct ClusterStore {
+    root: PathBuf,
+}
+
+impl ClusterStore {
+    /// `$KACTOR_CLUSTERS_DIR`, or a directory beside the default data directory.
+    pub fn of_this_user() -> anyhow::Result<Self> {
+        let root = match std::env::var_os("KACTOR_CLUSTERS_DIR").filter(|it| !it.is_empty()) {
+            Some(dir) => std::path::absolute(dir)?,
+            None => DataDir::find(None)?.root().with_file_name("kactor-clusters"),
+        };
+        Ok(Self { root })
+    }
+
+    pub fn find(&self, name: &ClusterName) -> anyhow::Result<Option<LocalCluster>> {
+        LocalCluster::open(&self.root.join(name.to_string()))
+    }
+
+    pub fn get(&self, name: &ClusterName) -> anyhow::Result<LocalCluster> {
+        self.find(name)?.with_context(|| {
+            format!("there is no local cluster {name}; `kactor cluster list` shows yours")
+        })
+    }
+
+    /// Sorted by name, with an error for each cluster that cannot be read.
+    pub fn list(&self) -> Vec<anyhow::Result<LocalCluster>> {
+        let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
+        let mut names: Vec<ClusterName> =
+            entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
+        names.sort();
+        names.iter().filter_map(|it| self.find(it).transpose()).collect()
+    }
+
+    /// Finds the cluster and the number of a node such as `dev-2`.
+    pub fn get_node(&self, name: &str) -> anyhow::Result<(LocalCluster, u8)> {
+        let parts =
+            name.rsplit_once('-').and_then(|it| Some((it.0.parse().ok()?, it.1.parse().ok()?)));
+        if let Some((cluster, number)) = parts
+            && let Some(cluster) = self.find(&cluster)?
+            && (1..=cluster.spec.nodes).contains(&number)
+        {
+            return Ok((cluster, number));
+        }
+        bail!("there is no node {name:?}; `kactor cluster list` shows the names")
+    }
+
+    /// Records a new cluster without starting it. Its ports avoid those of stopped clusters too.
+    pub fn create(
+        &self,
+        name: &ClusterName,
+        mut spec: ClusterSpec,
+    ) -> anyhow::Result<LocalCluster> {
+        assert!((1..=NODES_MAX).contains(&spec.nodes));
+        let dir = self.root.join(name.to_string());
+        let context = || format!("failed to create {}", dir.display());
+        fs::create_dir_all(&self.root).with_context(context)?;
+        let lock = File::open(&self.root).with_context(context)?;
+        lock.lock().with_context(context)?;
+        ensure!(
+            self.find(name)?.is_none(),
+            "the local cluster {name} exists already; run `kactor cluster start {name}`, or delete it first"
+        );
+        let taken: Vec<u16> =
+            self.list().into_iter().flatten().flat_map(|it| it.spec.host_ports()).collect();
+        let can_bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+        spec.choose_ports(|it| !taken.contains(&it) && can_bind(it))?;
+        spec.id = Env::host().random_u64() as u32;
+        // `delete` removes the whole directory, so one that has content is never taken over.
+        let _ = fs::remove_dir(&dir);
+        DirBuilder::new().mode(0o700).create(&dir).with_context(context)?;
+        if let Err(error) = stored_file::write(&dir.join(SPEC_FILE), &spec) {
+            let _ = fs::remove_dir(&dir);
+            return Err(error);
+        }
+        Ok(LocalCluster { name: name.clone(), spec, dir })
+    }
+}
+
+#[derive(Debug)]
+pub struct LocalCluster {
+    pub name: ClusterName,
+    pub spec: ClusterSpec,
+    pub(crate) dir: PathBuf,
+}
+
+impl LocalCluster {
+    pub(crate) fn open(dir: &Path) -> anyhow::Result<Option<Self>> {
+        let Some(metadata) = dir.metadata().ok().filter(|it| it.is_dir()) else { return Ok(None) };
+        let advice = "restart the machine to end the cluster's processes, and remove its directory";
+        let Some(spec) = stored_file::read(&dir.join(SPEC_FILE), advice)? else { return Ok(None) };
+        // Whoever can change the files decides what the commands mount, run and kill.
+        ensure!(
+            metadata.uid() == geteuid().as_raw() && metadata.mode() & 0o022 == 0,
+            "{} belongs to another user, or others may write to it",
+            dir.display()
+        );
+        let name = dir.file_name().unwrap_or_default().to_string_lossy().parse()?;
+        Ok(Some(Self { name, spec, dir: dir.to_owned() }))
+    }
+
+    pub fn node(&self, number: u8) -> LocalNode<'_> {
+        assert!((1..=self.spec.nodes).contains(&number));
+        LocalNode { cluster: self, number }
+    }
+
+    pub fn nodes(&self) -> impl Iterator<Item = LocalNode<'_>> {
+        (1..=self.spec.nodes).map(|it| self.node(it))
+    }
+
+    /// Like a data directory, it has the admin kubeconfig and the list of files that this was merged into.
+    pub fn files(&self) -> anyhow::Result<DataDir> {
+        DataDir::find(Some(&self.dir))
+    }
+
+    pub fn context_name(&self) -> String {
+        format!("kactor-{}", self.name)
+    }
+
+    pub(crate) fn spec_file(&self) -> PathBuf {
+        self.dir.join(SPEC_FILE)
+    }
+
+    /// The nodes see this directory, read-only, as `/kactor`.
+    pub(crate) fn shared_dir(&self) -> PathBuf {
+        self.dir.join("shared")
+    }
+
+    /// It exists only while nodes join.
+    pub(crate) fn token_file(&self) -> PathBuf {
+        self.shared_dir().join("token")
+    }
+
+    pub(crate) fn keeper_lock(&self) -> PathBuf {
+        self.dir.join("keeper.lock")
+    }
+
+    pub(crate) fn switch_lock(&self) -> PathBuf {
+        self.dir.join("switch.lock")
+    }
+
+    /// The log of the network and the registry.
+    pub fn keeper_log(&self) -> PathBuf {
+        self.dir.join("network.log")
+    }
+
+    /// All clusters share it, and it outlives them. No cluster can have its name.
+    pub(crate) fn image_cache_dir(&self) -> PathBuf {
+        self.dir.with_file_name("_image-cache")
+    }
+
+    pub(crate) fn switch(&self) -> anyhow::Result<LockedProcess> {
+        LockedProcess::find(&self.switch_lock())?.with_context(|| {
+            format!("the cluster is stopped; run `kactor cluster start {}`", self.name)
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeState {
+    On,
+    CutOff,
+    Off,
+}
+
+impl NodeState {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::On => "on",
+            Self::CutOff => "cut-off",
+            Self::Off => "off",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct LocalNode<'a> {
+    pub(crate) cluster: &'a LocalCluster,
+    pub(crate) number: u8,
+}
+
+impl LocalNode<'_> {
+    pub fn name(&self) -> String {
+        format!("{}-{}", self.cluster.name, self.number)
+    }
+
+    pub fn log(&self) -> PathBuf {
+        self.dir().join("kactor.log")
+    }
+
+    pub fn state(&self) -> anyhow::Result<NodeState> {
+        Ok(match self.init()? {
+            None => NodeState::Off,
+            Some(_) if self.cut_off_marker().exists() => NodeState::CutOff,
+            Some(_) => NodeState::On,
+        })
+    }
+
+    /// Whether the running node has cgroups, without which it enforces no limits.
+    pub fn has_cgroups(&self) -> anyhow::Result<bool> {
+        let has = |it: LockedProcess| {
+            fs::read_dir(it.proc_path("root/sys/fs/cgroup")).is_ok_and(|mut it| it.next().is_some())
+        };
+        Ok(self.init()?.is_some_and(has))
+    }
+
+    pub(crate) fn init(&self) -> anyhow::Result<Option<LockedProcess>> {
+        LockedProcess::find(&self.init_lock())
+    }
+
+    pub(crate) fn dir(&self) -> PathBuf {
+        self.cluster.dir.join("nodes").join(self.number.to_string())
+    }
+
+    /// The node's `/`.
+    pub(crate) fn root(&self) -> PathBuf {
+        self.dir().join("root")
+    }
+
+    pub(crate) fn data_dir(&self) -> anyhow::Result<DataDir> {
+        DataDir::find(Some(&self.root().join("var/lib/kactor")))
+    }
+
+    pub(crate) fn init_lock(&self) -> PathBuf {
+        self.dir().join("init.lock")
+    }
+
+    pub(crate) fn cut_off_marker(&self) -> PathBuf {
+        self.dir().join("cut-off")
+    }
+
+    /// Holds a new ID for each boot, which the node then reports as the kernel's.
+    pub(crate) fn boot_id_file(&self) -> PathBuf {
+        self.dir().join("boot-id")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn clusters_get_their_own_ports_and_private_directories() {
+        let temp = tempfile::tempdir().unwrap();
+        let store = ClusterStore { root: temp.path().to_owned() };
+        let create = |name: &str| store.create(&name.parse().unwrap(), ClusterSpec::new(2));
+        let (first, second) = (create("a").unwrap(), create("a-1").unwrap());
+        assert!(first.spec.host_ports().iter().all(|it| !second.spec.host_ports().contains(it)));
+        assert_eq!(first.dir.metadata().unwrap().mode() & 0o777, 0o700);
+        assert!(create("a").unwrap_err().to_string().contains("exists already"));
+        assert_eq!(store.get_node("a-1-2").unwrap().0.spec, second.spec);
+        assert!(["a", "a-0", "a-3", "b-1", "../a-1"].iter().all(|it| store.get_node(it).is_err()));
+
+        fs::create_dir_all(temp.path().join("photos/2020")).unwrap();
+        assert!(create("photos").is_err(), "a directory with content is not taken over");
+        assert_eq!(store.list().len(), 2);
+        fs::set_permissions(&first.dir, fs::Permissions::from_mode(0o777)).unwrap();
+        assert!(store.get(&first.name).is_err());
+    }
+}

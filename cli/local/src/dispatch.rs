@@ -1,0 +1,37 @@
+//! The entry point of the hidden command that runs a `Step`.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context;
+
+use crate::cluster::LocalCluster;
+use crate::step::Step;
+use crate::{keeper, lifecycle, network, node, requirements, user_namespace};
+
+/// The process must have no other thread yet.
+pub fn step_main(args: &[String]) -> ExitCode {
+    dispatch(args).unwrap_or_else(|error| {
+        eprintln!("{error:#}");
+        ExitCode::FAILURE
+    })
+}
+
+fn dispatch(args: &[String]) -> anyhow::Result<ExitCode> {
+    let [step, dir, rest @ ..] = args else { anyhow::bail!("this command is internal to kactor") };
+    let _ = rustix::thread::set_name(c"kactor-local");
+    let cluster = || LocalCluster::open(Path::new(dir))?.context("the cluster has been deleted");
+    match serde_json::from_str(step)? {
+        Step::MapIds => user_namespace::map_ids_of_parent()?,
+        Step::TryNamespaces => requirements::try_namespaces()?,
+        Step::Keeper => keeper::main(&cluster()?)?,
+        Step::Switch => network::switch_main(&cluster()?)?,
+        Step::Uplink => network::uplink_main(&cluster()?)?,
+        Step::Rewire => network::rewire(&cluster()?)?,
+        Step::Boot { node, has_scope } => node::boot(cluster()?.node(node), has_scope)?,
+        Step::Init { node, cgroup } => node::init_main(cluster()?.node(node), cgroup.as_deref())?,
+        Step::Exec { node } => return node::exec(cluster()?.node(node), rest),
+        Step::RemoveNodes => lifecycle::remove_nodes_as_root(&cluster()?)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,27 @@
+//! Local clusters: real hosts in namespaces of one machine, for root and for an ordinary user alike.
+//!
+//! The README describes the processes and why they are arranged in this way.
+
+#![forbid(unsafe_code)]
+
+mod cgroups;
+mod cluster;
+mod dispatch;
+mod keeper;
+mod lifecycle;
+mod network;
+mod node;
+mod node_root;
+mod process;
+mod readiness;
+mod registry;
+mod requirements;
+pub mod spec;
+mod step;
+pub mod user_namespace;
+
+pub use cluster::{ClusterStore, LocalCluster, LocalNode, NodeState};
+pub use dispatch::step_main;
+pub use lifecycle::ClusterLock;
+pub use requirements::check_requirements;
+pub use step::STEP_COMMAND;

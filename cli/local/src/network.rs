@@ -1,0 +1,196 @@
+//! A cluster's network: the switch between its nodes, and the uplink through pasta.
+//!
+//! pasta turns packets into ordinary sockets of the machine, so no link, route or firewall rule is added to it.
+
+use std::fs::{self, File};
+use std::io::{self, IoSlice, IoSliceMut, Read};
+use std::mem::MaybeUninit;
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+
+use anyhow::Context;
+use kactor_lan::{BRIDGE, SWITCH_ADDRESS};
+use nix::sched::{CloneFlags, setns, unshare};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
+use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
+
+use crate::cluster::{LocalCluster, LocalNode, NodeState};
+use crate::spec::PublishedPort;
+use crate::{process, user_namespace};
+
+pub const UPLINK: &str = "uplink";
+const UPLINK_ADDRESS: &str = "10.203.1.2";
+const UPLINK_GATEWAY: &str = "10.203.1.1";
+/// pasta passes queries for this address to the machine's first name server.
+const DNS_FORWARDER: &str = "10.203.1.53";
+/// The port of the switch on which nodes reach the registry.
+pub const REGISTRY_PORT: u16 = 5000;
+
+fn ip(commands: &[String]) -> anyhow::Result<()> {
+    process::run(process::program("ip").args(["-batch", "-"]), &(commands.join("\n") + "\n"))
+        .context("failed to configure the cluster's network with `ip`")
+}
+
+/// Holds the cluster's user and network namespace until the keeper closes its stdin, which is a socket.
+pub fn switch_main(cluster: &LocalCluster) -> anyhow::Result<()> {
+    let _lock = process::report_start(set_up_switch(cluster))?;
+    io::stdin().read_to_end(&mut Vec::new())?;
+    Ok(())
+}
+
+fn set_up_switch(cluster: &LocalCluster) -> anyhow::Result<File> {
+    user_namespace::become_root()?;
+    unshare(CloneFlags::CLONE_NEWNET).context("failed to create a network namespace")?;
+    ip(&kactor_lan::set_up_switch())?;
+    // A published port's connections come from the switch's loopback.
+    for setting in ["ip_forward".to_owned(), format!("conf/{BRIDGE}/route_localnet")] {
+        fs::write(format!("/proc/sys/net/ipv4/{setting}"), "1")
+            .with_context(|| format!("failed to set {setting} in the cluster's network"))?;
+    }
+    send_listener(&TcpListener::bind((SWITCH_ADDRESS, REGISTRY_PORT))?)?;
+    // pasta drops most capabilities, and can then open only the namespaces of a process that has no others.
+    let none = CapabilitySet::empty();
+    set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })?;
+    process::hold_lock(&cluster.switch_lock())
+}
+
+fn send_listener(listener: &TcpListener) -> io::Result<()> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let fds = [listener.as_fd()];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    assert!(control.push(SendAncillaryMessage::ScmRights(&fds)));
+    sendmsg(io::stdin(), &[IoSlice::new(b"l")], &mut control, SendFlags::empty())?;
+    Ok(())
+}
+
+/// Returns the registry's socket in the switch, whose namespace an ordinary user's keeper could not leave again.
+pub fn receive_listener(switch: &UnixStream) -> anyhow::Result<TcpListener> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(switch, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+    let listener = control.drain().find_map(|it| match it {
+        RecvAncillaryMessage::ScmRights(mut fds) => fds.next(),
+        _ => None,
+    });
+    Ok(listener.context("the switch has sent no socket")?.into())
+}
+
+/// Becomes pasta.
+pub fn uplink_main(cluster: &LocalCluster) -> anyhow::Result<()> {
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    let switch = cluster.switch()?;
+    let mut pasta = process::program("pasta");
+    match nix::unistd::geteuid().is_root() {
+        true => pasta.args(["--runas", "0:0"]),
+        false => pasta.arg("--userns").arg(switch.proc_path("ns/user")),
+    };
+    pasta.arg("--netns").arg(switch.proc_path("ns/net"));
+    pasta.args(["--foreground", "--quiet", "--config-net", "--ipv4-only", "--no-netns-quit"]);
+    // With everything given, pasta copies nothing from the machine's default route, and works without one.
+    pasta.args(["-i", "lo", "-I", UPLINK, "-M", "02:00:0a:cb:01:01", "-n", "24"]);
+    pasta.args(["-a", UPLINK_ADDRESS, "-g", UPLINK_GATEWAY, "--dns-forward", DNS_FORWARDER]);
+    // Pods must not reach what listens on the machine's loopback.
+    pasta.args(["--no-map-gw", "-T", "none", "-U", "none", "-u", "none"]);
+    for port in cluster.spec.forwarded_ports() {
+        pasta.args(["-t", &format!("127.0.0.1/{}", port.host)]);
+    }
+    Err(pasta.exec()).context("failed to run pasta")
+}
+
+/// Moves this process from the switch into a new network namespace for the node.
+pub fn enter_new_node_namespace(node: LocalNode<'_>) -> anyhow::Result<()> {
+    let switch_path = node.cluster.switch()?.proc_path("ns/net");
+    let switch = File::open("/proc/self/ns/net")?;
+    // The kernel removes the link of the previous boot only after a while.
+    let _ = ip(&[format!("link del {}", kactor_lan::port(node.number))]);
+    unshare(CloneFlags::CLONE_NEWNET).context("failed to create a network namespace")?;
+    let own = File::open("/proc/self/ns/net")?;
+    ip(&kactor_lan::set_up_host(node.number, &switch_path))?;
+    setns(switch, CloneFlags::CLONE_NEWNET)?;
+    ip(&[kactor_lan::plug(node.number)])?;
+    Ok(setns(own, CloneFlags::CLONE_NEWNET)?)
+}
+
+/// Plugs in the nodes that are not cut off, and leads the published ports to the first of them.
+pub fn rewire(cluster: &LocalCluster) -> anyhow::Result<()> {
+    cluster.switch()?.enter(CloneFlags::CLONE_NEWNET)?;
+    let (mut commands, mut target) = (Vec::new(), None);
+    for node in cluster.nodes() {
+        match node.state()? {
+            NodeState::On => {
+                commands.push(kactor_lan::plug(node.number));
+                target.get_or_insert(kactor_lan::address(node.number));
+            }
+            NodeState::CutOff => commands.push(kactor_lan::unplug(node.number)),
+            NodeState::Off => {}
+        }
+    }
+    ip(&commands)?;
+    let rules = rules(&cluster.spec.forwarded_ports(), target);
+    process::run(process::program("nft").args(["-f", "-"]), &rules)
+        .context("failed to configure the cluster's network with `nft`")
+}
+
+/// Depending on its version, pasta connects to the switch's loopback or to the uplink's address.
+fn rules(ports: &[PublishedPort], target: Option<Ipv4Addr>) -> String {
+    let forward = |it: &PublishedPort| {
+        Some(format!("tcp dport {} dnat to {}:{};", it.host, target?, it.node))
+    };
+    let published: String = ports.iter().filter_map(forward).collect();
+    format!(
+        "table ip kactor_local
+        delete table ip kactor_local
+        table ip kactor_local {{
+            chain published {{ {published} }}
+            chain prerouting {{ type nat hook prerouting priority -100; iifname {UPLINK} jump published; }}
+            chain output {{
+                type nat hook output priority -100; ip daddr {{ 127.0.0.1, {UPLINK_ADDRESS} }} jump published;
+            }}
+            chain postrouting {{
+                type nat hook postrouting priority 100; oifname {UPLINK} masquerade; ct status dnat masquerade;
+            }}
+        }}\n"
+    )
+}
+
+/// Returns a node's resolv.conf. A name server on the machine's loopback, or with IPv6, is out of the node's reach.
+pub fn resolv_conf(of_machine: &str) -> String {
+    let (mut servers, mut others) = (Vec::new(), String::new());
+    for line in of_machine.lines() {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["nameserver", address, ..] => servers.extend(address.parse::<Ipv4Addr>()),
+            ["search" | "domain" | "options", ..] => others += &format!("{line}\n"),
+            _ => {}
+        }
+    }
+    if servers.first().is_none_or(Ipv4Addr::is_loopback) {
+        return format!("nameserver {DNS_FORWARDER}\n{others}");
+    }
+    servers.retain(|it| !it.is_loopback());
+    servers.iter().map(|it| format!("nameserver {it}\n")).chain([others]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_get_name_servers_that_they_can_reach() {
+        for (machine, node) in [
+            ("nameserver 127.0.0.53\nsearch lan\n", "nameserver 10.203.1.53\nsearch lan\n"),
+            (
+                "# a\nnameserver fe80::1\nnameserver 192.0.2.1\nnameserver 127.0.0.1\n",
+                "nameserver 192.0.2.1\n",
+            ),
+            ("", "nameserver 10.203.1.53\n"),
+        ] {
+            assert_eq!(resolv_conf(machine), node);
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! A cluster's registry: it takes pushes on the machine's loopback, and is the nodes' mirror for public registries.
+//!
+//! It speaks the part of the OCI distribution API that pushes and pulls use. Nodes can only read.
+
+use std::convert::Infallible;
+use std::io::{self, Read};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use kactor_images::{Digest, ImageReference};
+use kactor_json::{Value, json};
+use kactor_runtime::env::Env;
+use tokio::net::{TcpListener, TcpStream};
+
+use self::cache::ImageCache;
+use self::content::ContentStore;
+use self::route::Route;
+use crate::cluster::LocalCluster;
+use crate::network::REGISTRY_PORT;
+use crate::spec::ClusterSpec;
+
+mod cache;
+mod content;
+mod peer;
+mod push;
+mod route;
+
+/// The cache contacts no host that a pod chooses, because it runs outside the cluster's network.
+const PUBLIC_REGISTRIES: [&str; 7] = [
+    "docker.io",
+    "gcr.io",
+    "ghcr.io",
+    "mcr.microsoft.com",
+    "public.ecr.aws",
+    "quay.io",
+    "registry.k8s.io",
+];
+const CONNECTIONS_MAX: usize = 256;
+const CHUNK_BYTES: usize = 256 << 10;
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Client {
+    /// The cluster's owner, or root, as whom Docker's daemon pushes.
+    Owner,
+    OtherUser,
+    Node,
+}
+
+/// Returns the nodes' registries file.
+pub fn mirrors(spec: &ClusterSpec) -> String {
+    let endpoint = format!("http://{}:{REGISTRY_PORT}", kactor_lan::SWITCH_ADDRESS);
+    let names = own_names(spec).into_iter().chain(cached_names(spec));
+    let names = std::collections::BTreeSet::from_iter(names);
+    let entries = names.iter().map(|it| format!("  \"{it}\": {{endpoint: [\"{endpoint}\"]}}\n"));
+    format!("mirrors:\n{}", String::from_iter(entries))
+}
+
+fn own_names(spec: &ClusterSpec) -> [String; 2] {
+    ["localhost", "127.0.0.1"].map(|it| format!("{it}:{}", spec.ports.registry))
+}
+
+fn cached_names(spec: &ClusterSpec) -> Vec<String> {
+    PUBLIC_REGISTRIES.map(str::to_owned).into_iter().chain(spec.cached_registries.clone()).collect()
+}
+
+pub struct Registry {
+    env: Env,
+    own_names: [String; 2],
+    cached_names: Vec<String>,
+    pushed: ContentStore,
+    cache: ImageCache,
+}
+
+impl Registry {
+    pub fn new(env: &Env, cluster: &LocalCluster) -> Self {
+        Self {
+            env: env.clone(),
+            own_names: own_names(&cluster.spec),
+            cached_names: cached_names(&cluster.spec),
+            pushed: ContentStore::new(env, cluster.dir.join("registry")),
+            cache: ImageCache::new(ContentStore::new(env, cluster.image_cache_dir())),
+        }
+    }
+
+    /// Serves the socket on the machine and the one in the switch.
+    pub async fn serve(
+        &self,
+        machine: std::net::TcpListener,
+        switch: std::net::TcpListener,
+    ) -> anyhow::Result<()> {
+        let identify = |server, client| match peer::is_owner_or_root(server, client) {
+            true => Client::Owner,
+            false => Client::OtherUser,
+        };
+        let (machine, switch) =
+            (self.accept(machine, identify), self.accept(switch, |_, _| Client::Node));
+        Ok(futures::future::try_join(machine, switch).await.map(drop)?)
+    }
+
+    async fn accept(
+        &self,
+        listener: std::net::TcpListener,
+        identify: impl Fn(SocketAddr, SocketAddr) -> Client,
+    ) -> io::Result<()> {
+        listener.set_nonblocking(true)?;
+        let (address, listener) = (listener.local_addr()?, TcpListener::from_std(listener)?);
+        let mut connections = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                biased;
+                Some(()) = connections.next() => {}
+                accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                    Ok((stream, peer)) => connections.push(self.converse(stream, identify(address, peer))),
+                    Err(_) => self.env.sleep(ACCEPT_RETRY_DELAY).await,
+                },
+            }
+        }
+    }
+
+    async fn converse(&self, stream: TcpStream, client: Client) {
+        if client == Client::OtherUser {
+            // Without waiting for a request, so that another user cannot occupy the connections.
+            let _ = stream.writable().await;
+            let _ = stream.try_write(
+                b"HTTP/1.1 403 Forbidden\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
+            );
+            return;
+        }
+        let service = hyper::service::service_fn(|request| async move {
+            Ok::<_, Infallible>(
+                self.respond(request, client).await.unwrap_or_else(|it| error_reply(&it)),
+            )
+        });
+        // The client sees a broken connection itself.
+        let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+    }
+
+    async fn respond(&self, request: Request<Incoming>, client: Client) -> io::Result<Reply> {
+        let host = request.headers().get(http::header::HOST);
+        // A web page can make the owner's browser connect to loopback, but only under the page's own name.
+        if client == Client::Owner
+            && !self.own_names.iter().any(|name| host.is_some_and(|it| it == name))
+        {
+            return Err(denied(&format!("use the name {}", self.own_names[0])));
+        }
+        let registry = query_value(&request, "ns").unwrap_or_else(|| self.own_names[0].clone());
+        let is_own = self.own_names.contains(&registry);
+        if !is_own && !self.cached_names.contains(&registry) {
+            return Err(denied("this registry is not cached"));
+        }
+        let name = if is_own { "localhost" } else { &registry };
+        let route = Route::parse(name, request.uri().path()).ok_or(io::ErrorKind::NotFound)?;
+        if !matches!(*request.method(), Method::GET | Method::HEAD) {
+            return match client == Client::Owner && is_own {
+                true => push::respond(&self.pushed, route, request).await,
+                false => Err(denied("only the cluster's owner may push, from the machine")),
+            };
+        }
+        let store = if is_own { &self.pushed } else { self.cache.store() };
+        match route {
+            Route::Version => Ok(reply(StatusCode::OK, &[], Bytes::from_static(b"{}"))),
+            Route::Manifest(image) if is_own => manifest_reply(store, &store.resolve(&image)?),
+            Route::Manifest(image) => manifest_reply(store, &self.cache.manifest(&image).await?),
+            Route::Blob(image, digest) => {
+                self.blob_reply(store, (!is_own).then_some(&image), &digest).await
+            }
+            Route::NewUpload(_) | Route::Upload(..) => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
+
+    async fn blob_reply(
+        &self,
+        store: &ContentStore,
+        upstream: Option<&ImageReference>,
+        digest: &Digest,
+    ) -> io::Result<Reply> {
+        if let Some(image) = upstream {
+            self.cache.fetch_blob(image, digest).await?;
+        }
+        let mut file = store.open(digest)?;
+        let length = file.metadata()?.len().to_string();
+        let chunks = std::iter::from_fn(move || {
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            match file.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk) {
+                Ok(0) => None,
+                result => Some(result.map(|_| Frame::data(Bytes::from(chunk)))),
+            }
+        });
+        let headers =
+            [("content-length", length.as_str()), ("docker-content-digest", digest.as_str())];
+        let body = StreamBody::new(futures::stream::iter(chunks)).boxed_unsync();
+        Ok(reply(StatusCode::OK, &headers, Bytes::new()).map(|_| body))
+    }
+}
+
+fn manifest_reply(store: &ContentStore, digest: &Digest) -> io::Result<Reply> {
+    let bytes = store.read_manifest(digest)?;
+    let manifest: Value = serde_json::from_slice(&bytes)?;
+    let media_type =
+        manifest["mediaType"].as_str().unwrap_or(match manifest["manifests"].is_array() {
+            true => "application/vnd.oci.image.index.v1+json",
+            false => "application/vnd.oci.image.manifest.v1+json",
+        });
+    let length = bytes.len().to_string();
+    let headers = [
+        ("content-type", media_type),
+        ("content-length", length.as_str()),
+        ("docker-content-digest", digest.as_str()),
+    ];
+    Ok(reply(StatusCode::OK, &headers, bytes.into()))
+}
+
+fn query_value(request: &Request<Incoming>, name: &str) -> Option<String> {
+    let mut pairs = form_urlencoded::parse(request.uri().query()?.as_bytes());
+    pairs.find(|it| it.0 == name).map(|it| it.1.into_owned())
+}
+
+fn denied(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, reason)
+}
+
+fn error_reply(error: &io::Error) -> Reply {
+    let (status, code) = match error.kind() {
+        io::ErrorKind::NotFound => (StatusCode::NOT_FOUND, "MANIFEST_UNKNOWN"),
+        io::ErrorKind::PermissionDenied => (StatusCode::FORBIDDEN, "DENIED"),
+        io::ErrorKind::InvalidData => (StatusCode::BAD_REQUEST, "DIGEST_INVALID"),
+        _ => (StatusCode::INTERNAL_SERVER_ERROR, "UNKNOWN"),
+    };
+    let body = json!({ "errors": [{ "code": code, "message": error.to_string() }] });
+    reply(status, &[("content-type", "application/json")], body.to_string().into())
+}
+
+/// Leaves out a header whose value is not valid.
+fn reply(status: StatusCode, headers: &[(&'static str, &str)], body: Bytes) -> Reply {
+    let mut reply = Response::new(Full::new(body).map_err(|it| match it {}).boxed_unsync());
+    *reply.status_mut() = status;
+    for (name, value) in
+        headers.iter().chain(&[("docker-distribution-api-version", "registry/2.0")])
+    {
+        if let Ok(value) = value.parse() {
+            reply.headers_mut().insert(*name, value);
+        }
+    }
+    reply
+}

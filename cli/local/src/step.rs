@@ -1,0 +1,54 @@
+//! The work that changes a process's namespaces, and so runs as a hidden command in a process of its own.
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde::{Deserialize, Serialize};
+
+use crate::process;
+
+/// `kactor local-cluster STEP DIR [ARG...]`, where `STEP` is JSON.
+pub const STEP_COMMAND: &str = "local-cluster";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Step {
+    /// Maps the IDs of the parent's new user namespace.
+    MapIds,
+    TryNamespaces,
+    Keeper,
+    Switch,
+    Uplink,
+    /// Makes the switch agree with the nodes' states.
+    Rewire,
+    Boot {
+        node: u8,
+        has_scope: bool,
+    },
+    Init {
+        node: u8,
+        cgroup: Option<String>,
+    },
+    Exec {
+        node: u8,
+    },
+    RemoveNodes,
+}
+
+impl Step {
+    pub fn args(&self, dir: &Path) -> [PathBuf; 3] {
+        let step = serde_json::to_string(self).expect("a step is plain data");
+        [STEP_COMMAND.into(), step.into(), dir.to_owned()]
+    }
+
+    pub fn command(&self, dir: &Path) -> Command {
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("kactor").args(self.args(dir));
+        command
+    }
+
+    pub fn run(&self, dir: &Path) -> anyhow::Result<()> {
+        process::run(&mut self.command(dir), "")
+    }
+}

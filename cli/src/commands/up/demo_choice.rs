@@ -1,0 +1,117 @@
+//! Makes `kactor up --demo` work for any user: with real pods where that is possible, and otherwise with simulated ones.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::ensure;
+use kactor_client::admin_api::settings::SettingSource;
+use kactor_client::blocking::block_on;
+use kactor_client::kubeconfig::Kubeconfig;
+use kactor_data_dir::DataDir;
+use kactor_local::spec::ClusterSpec;
+use kactor_local::{ClusterStore, LocalCluster};
+use kactor_runtime::env::Env;
+
+use super::report::print_line;
+use crate::commands::{cluster, doctor};
+use crate::flags::UpArgs;
+use crate::flags::cluster::{ClusterArg, ClusterStartArgs};
+use crate::signals::StopSignals;
+use crate::{container_check, sudo};
+
+const NAME: &str = "demo";
+const TIMEOUT_SECONDS: u64 = 120;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) enum DemoChoice {
+    AsRequested,
+    /// An ordinary user's demo, which is ready.
+    Local(LocalCluster),
+    Simulated {
+        reason: anyhow::Error,
+    },
+}
+
+pub(super) fn choose(args: &UpArgs, dir: &DataDir) -> DemoChoice {
+    let is_open = args.demo && args.runtime.is_none() && !args.api_only && args.join.is_none();
+    // A host that has run containers must never continue with simulated ones.
+    if !is_open || [dir.images(), dir.docker(), dir.cri()].iter().any(|it| it.exists()) {
+        return DemoChoice::AsRequested;
+    }
+    let choice = match nix::unistd::geteuid().is_root() {
+        true => doctor::check_containers_can_run().map(|()| DemoChoice::AsRequested),
+        false => start_local_cluster(args).map(DemoChoice::Local),
+    };
+    choice.unwrap_or_else(|reason| DemoChoice::Simulated { reason })
+}
+
+fn start_local_cluster(args: &UpArgs) -> anyhow::Result<LocalCluster> {
+    let mut given = args.settings.iter().filter(|it| it.source != SettingSource::Default);
+    if let Some(flag) =
+        given.find(|it| !["demo", "kubeconfig", "verbose", "config"].contains(&it.name.as_str()))
+    {
+        anyhow::bail!(
+            "with --{}, real pods need root; omit it, or run `kactor cluster create`",
+            flag.name
+        );
+    }
+    kactor_local::check_requirements()?;
+    container_check::run()?;
+    let (store, name) = (ClusterStore::of_this_user()?, NAME.parse()?);
+    let existing = store.find(&name)?;
+    let kubeconfig = args.kubeconfig.clone();
+    let start =
+        ClusterStartArgs { cluster: ClusterArg { name }, kubeconfig, timeout: TIMEOUT_SECONDS };
+    let spec = ClusterSpec { up_flags: vec!["--demo".to_owned()], ..ClusterSpec::new(1) };
+    let Some(existing) = existing else { return cluster::create(&store, &start, spec) };
+    ensure!(existing.spec.up_flags == spec.up_flags, "you have another local cluster named {NAME}");
+    cluster::start(&existing, &start).map(|()| existing)
+}
+
+/// Stays in the foreground as `up` does, and stops the cluster on Ctrl-C.
+pub(super) fn attend(cluster: &LocalCluster, args: &UpArgs) -> anyhow::Result<ExitCode> {
+    block_on(async {
+        let mut signals = StopSignals::install()?;
+        tokio::select! {
+            biased;
+            () = signals.recv() => return Ok(()),
+            result = wait_for_pods(cluster) => result?,
+        }
+        let flag = args.kubeconfig.iter().map(|it| format!(" --kubeconfig {}", it.display()));
+        let (flag, kactor) = (String::from_iter(flag), sudo::kactor());
+        print_line(
+            "  demo       its pods are running, without root. Try next, in another terminal:",
+        );
+        print_line(&format!("  kubectl{flag} get pods -o wide"));
+        print_line(&format!(
+            "  kubectl{flag} exec deployment/hello -- kactor demo-client http://hello"
+        ));
+        print_line(&format!("  {kactor} why deployment/hello{flag}"));
+        print_line(&format!(
+            "Ctrl-C stops the cluster; `{kactor} cluster delete {NAME}` removes it."
+        ));
+        signals.recv().await;
+        Ok(())
+    })?;
+    cluster.lock()?.stop()?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn wait_for_pods(cluster: &LocalCluster) -> anyhow::Result<()> {
+    let (env, file) = (Env::host(), cluster.files()?.kubeconfig());
+    let client = Kubeconfig::read(&file)?.into_client(None)?;
+    let deadline = env.monotonic() + Duration::from_secs(TIMEOUT_SECONDS);
+    loop {
+        let response = client.get("/apis/apps/v1/namespaces/default/deployments/hello").await;
+        let is_ready =
+            |it: kactor_json::Value| it["status"]["readyReplicas"] == it["spec"]["replicas"];
+        if response.and_then(|it| it.json()).is_ok_and(is_ready) {
+            return Ok(());
+        }
+        ensure!(
+            env.monotonic() < deadline,
+            "the demo's pods are not ready; run `kactor cluster logs {NAME}`"
+        );
+        env.sleep(POLL_INTERVAL).await;
+    }
+}

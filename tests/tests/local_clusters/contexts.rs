@@ -1,0 +1,65 @@
+//! Which cluster a command uses, with several clusters on one machine and under `sudo`.
+
+use super::machine::{Machine, USER_ID};
+
+#[test]
+fn a_second_cluster_has_its_own_traffic_and_commands_follow_kubectl() {
+    let Some(machine) = Machine::new() else { return };
+    let user = machine.user();
+    for (name, port) in [("first", 8081), ("second", 8082)] {
+        user.ok(&format!("kactor cluster create {name} -p {port}:8080"));
+        user.deploy_web(name);
+    }
+    for (name, ingress, balancer) in [("first", 18080, 8081), ("second", 18081, 8082)] {
+        user.soon_prints(&format!("curl -sm5 http://web.localhost:{ingress}"), name);
+        user.soon_prints(&format!("curl -sm5 http://127.0.0.1:{balancer}"), name);
+    }
+    user.prints(
+        "kubectl scale deploy web --replicas 0; kactor why deploy/web || true",
+        "context kactor-second",
+    );
+    user.prints("kactor undo deploy/web --dry-run", "replicas: 1");
+    user.prints("kactor status", "second-1");
+    user.ok("kactor cluster delete second");
+    user.prints("curl -sm5 http://web.localhost:18080", "first");
+}
+
+#[test]
+fn another_clusters_context_is_used_only_on_request() {
+    let Some(machine) = Machine::new() else { return };
+    let user = machine.user();
+    let up = "exec kactor up --runtime hollow --listen 127.0.0.1:0 --disable ingress";
+    let mut other = user.start(&format!("{up} --data-dir other --node-name far"));
+    other.wait_for("is Ready");
+    user.fails("kactor status", "kactor is not running");
+    user.prints("KACTOR_USE_CURRENT_CONTEXT=1 kactor status", "far");
+
+    let mut own = user.start(&format!("{up} --node-name near"));
+    own.wait_for("is Ready");
+    let status = user.ok("KACTOR_USE_CURRENT_CONTEXT=1 kactor status");
+    assert!(status.contains("near") && status.contains("kubectl uses another"), "{status}");
+}
+
+#[test]
+fn the_commands_that_sudo_up_suggests_work_for_the_user() {
+    let Some(machine) = Machine::new() else { return };
+    let (root, user) = (machine.root(), machine.user());
+    let sudo = format!("env SUDO_UID={USER_ID} SUDO_GID={USER_ID}");
+    let mut up =
+        root.start(&format!("exec {sudo} kactor up --demo --runtime hollow --data-dir $PWD/data"));
+    up.wait_for("Try next");
+    let suggested = [(); 4].map(|()| up.wait_for("  ").trim().to_owned());
+    assert!(
+        suggested[0].starts_with("sudo kactor kubeconfig --merge ~/.kube/config"),
+        "{suggested:?}"
+    );
+    for line in suggested {
+        // The user's shell expands `~` before sudo runs.
+        match line.replace('~', machine.path("user").to_str().unwrap()).strip_prefix("sudo ") {
+            Some(command) => root.ok(&format!("{sudo} {command}")),
+            None => user.ok(&line),
+        };
+    }
+    user.prints("kubectl config current-context", "kactor");
+    assert_eq!(user.ok("stat -c %U .kube .kube/config"), "tester\ntester\n");
+}

@@ -1,0 +1,99 @@
+//! The ways of an image into a cluster: an import, a push, and the cache of a registry.
+
+use std::path::Path;
+
+use kactor_tests::harness::{busybox, skip};
+use serde_json::json;
+
+use super::machine::{ADD_LAN, Machine, Shell};
+
+fn machine_with_registry_tools() -> Option<Machine> {
+    if !["/usr/bin/skopeo", "/usr/bin/docker-registry"].iter().all(|it| Path::new(it).exists()) {
+        skip("needs skopeo and docker-registry");
+        return None;
+    }
+    Machine::new()
+}
+
+fn push(tarball: &str, image: &str) -> String {
+    format!(
+        "skopeo --insecure-policy --tmpdir . copy --dest-tls-verify=false docker-archive:{tarball} docker://{image}"
+    )
+}
+
+#[track_caller]
+fn run_on(shell: &Shell<'_>, node: &str, image: &str) {
+    let spec = json!({ "spec": { "nodeName": node } });
+    shell.ok(&format!(
+        "kubectl run {node} --image {image} --restart Never --overrides '{spec}' -- echo it-ran"
+    ));
+    shell.soon_prints(&format!("kubectl logs {node}"), "it-ran");
+}
+
+#[test]
+fn import_reads_standard_input_and_works_through_the_api() {
+    let Some(machine) = Machine::new() else { return };
+    let (root, user) = (machine.root(), machine.user());
+    root.ok(ADD_LAN);
+    let mut up = root.start("exec kactor up --data-dir data --kubelet-dir kubelet");
+    up.wait_for("is Ready");
+    root.prints(
+        "cat $IMAGE | kactor image import --data-dir data -",
+        "imported docker.io/library/busybox:1",
+    );
+    root.fails("echo nonsense | kactor image import --data-dir data -", "kactor: ");
+
+    // Large enough for several parts, and sent by a user who cannot read the data directory.
+    let mut padding = tar::Builder::new(Vec::new());
+    busybox::append_file(&mut padding, "padding", &vec![7; 3 << 20], 0o644);
+    let layers = [busybox::layer(), padding.into_inner().unwrap()];
+    busybox::write_image(&machine.path("large.tar"), "large:1", &json!({}), &layers);
+    root.ok("install -D -m 644 .kube/config ../user/.kube/config");
+    user.prints(
+        "kactor image import --context kactor ../large.tar",
+        "imported docker.io/library/large:1",
+    );
+    assert_eq!(root.ok("find data/scratch -type f"), "");
+    root.ok("kactor down --purge --data-dir data");
+}
+
+#[test]
+fn only_the_owner_pushes_to_the_registry() {
+    let Some(machine) = machine_with_registry_tools() else { return };
+    let (root, user) = (machine.root(), machine.user());
+    root.ok("kactor cluster create");
+    root.prints(
+        "kubectl get -n kube-public configmap local-registry-hosting -o yaml",
+        r#"host: "localhost:15000""#,
+    );
+    root.ok(&push("$IMAGE", "localhost:15000/team/app:1"));
+    run_on(&root, "local-1", "localhost:15000/team/app:1");
+
+    let upload = "curl -s -o /dev/null -w '%{http_code}' -X POST";
+    let path = "/v2/app/blobs/uploads/";
+    root.prints(&format!("{upload} localhost:15000{path}"), "202");
+    user.prints(&format!("{upload} localhost:15000{path} || true"), "403");
+    root.prints(&format!("{upload} -H 'Host: page.example:15000' localhost:15000{path}"), "403");
+    root.prints(&format!("kactor cluster exec local-1 -- {upload} 10.203.0.254:5000{path}"), "403");
+    let other = "10.203.0.254:5000/v2/app/manifests/1?ns=127.0.0.1:18080";
+    root.prints(&format!("kactor cluster exec local-1 -- curl -s {other}"), "not cached");
+}
+
+#[test]
+fn an_image_is_pulled_once_for_all_nodes_and_kept_for_the_next_cluster() {
+    let Some(machine) = machine_with_registry_tools() else { return };
+    let user = machine.user();
+    let config = "{version: 0.1, storage: {filesystem: {rootdirectory: upstream}}, http: {addr: '127.0.0.1:5000'}}";
+    let upstream = user.start(&format!(
+        "echo \"{config}\" >upstream.yaml; exec docker-registry serve upstream.yaml >log 2>&1"
+    ));
+    user.soon_prints("curl -s localhost:5000/v2/", "{}");
+    user.ok(&push("$IMAGE", "localhost:5000/app:1"));
+
+    user.ok("kactor cluster create a --nodes 2 --cache-registry localhost:5000");
+    ["a-1", "a-2"].iter().for_each(|it| run_on(&user, it, "localhost:5000/app:1"));
+    assert_eq!(user.ok(r#"grep -c '"GET /v2/app/blobs/' log"#), "2\n", "one config and one layer");
+    drop(upstream);
+    user.ok("kactor cluster delete a; kactor cluster create b --cache-registry localhost:5000");
+    run_on(&user, "b-1", "localhost:5000/app:1");
+}
