@@ -432,8 +432,15 @@ impl TableWriter<'_> {
         });
     }
 
+    /// Appends a rule that counts the packet. The rules after it decide what happens to the packet.
+    fn count_failure(&mut self, chain: &str, failure: ConnectionFailure) {
+        self.rule(chain, |it| {
+            it.verdict(NftVerdict::Jump(failure_chain(failure)));
+        });
+    }
+
     fn write_reject_rules(&mut self, rules: &Ruleset) {
-        self.chain(failures::chain_name(ConnectionFailure::NoEndpoints), None);
+        self.chain(failure_chain(ConnectionFailure::NoEndpoints), None);
         self.chain(REJECT_CHAIN, None);
         self.count_failure(REJECT_CHAIN, ConnectionFailure::NoEndpoints);
         // Reject TCP with a reset. The kernel rate-limits ICMP to hosts that it sends redirects to, which includes
@@ -456,6 +463,16 @@ impl TableWriter<'_> {
                 it.verdict(NftVerdict::Goto(REJECT_CHAIN));
             });
         }
+    }
+}
+
+/// Names the chain that counts a failure. It is created empty, and `failures` fills it.
+fn failure_chain(failure: ConnectionFailure) -> &'static str {
+    match failure {
+        ConnectionFailure::EgressDenied => "failed-egress",
+        ConnectionFailure::IngressDenied => "failed-ingress",
+        ConnectionFailure::DeniedByPeer => "failed-at-peer",
+        ConnectionFailure::NoEndpoints => "failed-no-endpoints",
     }
 }
 

@@ -7,7 +7,7 @@ use kactor_facts::ConnectionFailure;
 
 use super::{
     CompareOp, ElementValue, MetaKey, NftVerdict, PacketField, REG1, SetType, TYPE_PROTOCOL,
-    TableWriter, concat_type, failures, match_address, padded, padded_link_name, reg32,
+    TableWriter, concat_type, failure_chain, match_address, padded, padded_link_name, reg32,
 };
 use crate::cidr::octets;
 use crate::dns::LISTEN_PORT;
@@ -54,7 +54,7 @@ impl TableWriter<'_> {
     fn count_and_drop_queries(&mut self, filter: &DnsFilter) {
         self.add_client_set(DENIED_BY_SERVER, &filter.denied_by_server);
         self.chain(DROP_CHAIN, None);
-        let count = NftVerdict::Jump(failures::chain_name(ConnectionFailure::DeniedByPeer));
+        let count = NftVerdict::Jump(failure_chain(ConnectionFailure::DeniedByPeer));
         for verdict in [count, NftVerdict::Drop] {
             self.rule(DROP_CHAIN, |it| {
                 it.payload(PacketField::Source, REG1).meta(MetaKey::Protocol, reg32(1));

@@ -20,7 +20,7 @@ use super::policies::{INVALID_OR_UNTRACKED, match_state};
 use super::service_chain::SET_IS_DYNAMIC;
 use super::{
     CREATE, CompareOp, MetaKey, NEW_ELEMENTS, NEW_SET, NftBatch, NftVerdict, PacketField, REG1,
-    TableWriter, write_data,
+    TableWriter, failure_chain, write_data,
 };
 use crate::cidr::{IpFamily, octets};
 use crate::ipam::Protocol;
@@ -29,7 +29,7 @@ use crate::nft::message::{attributes, encode_dump_request};
 use crate::nft::{GET_SET, NftError, TableId, commit, dump, list_names};
 
 /// For each pod, kind of failure and IP family. A full set keeps counting the entries that it has.
-pub const ENTRIES_MAX: u32 = 64;
+const ENTRIES_MAX: u32 = 64;
 /// An entry is forgotten this long after its last packet.
 const RETENTION: Duration = Duration::from_secs(3600);
 /// By default, the kernel would wake up for each set every second.
@@ -51,17 +51,8 @@ impl PodKey {
 /// The pods for which one table counts each failure. The table must have the chain of every failure that is listed.
 pub type CountedPods = BTreeMap<ConnectionFailure, Vec<(IpAddr, PodKey)>>;
 
-pub(super) fn chain_name(failure: ConnectionFailure) -> &'static str {
-    match failure {
-        ConnectionFailure::EgressDenied => "failed-egress",
-        ConnectionFailure::IngressDenied => "failed-ingress",
-        ConnectionFailure::DeniedByPeer => "failed-at-peer",
-        ConnectionFailure::NoEndpoints => "failed-no-endpoints",
-    }
-}
-
 fn set_name(failure: ConnectionFailure, pod: PodKey) -> String {
-    format!("{}/{:016x}", chain_name(failure), pod.0)
+    format!("{}/{:016x}", failure_chain(failure), pod.0)
 }
 
 /// An element of a set, whose key is the peer's address, the protocol and the destination port.
@@ -137,7 +128,7 @@ fn write_rules(
     existing.retain(|it| it.starts_with(SET_PREFIX));
     let (desired, mut batch) = (set_names(pods), NftBatch::new(table.family));
     let mut writer = TableWriter { table_name: table.name, batch: &mut batch, n_sets: 0 };
-    pods.keys().for_each(|it| writer.flush(chain_name(*it)));
+    pods.keys().for_each(|it| writer.flush(failure_chain(*it)));
     existing.difference(&desired).for_each(|it| writer.delete_set(it));
     for set in desired.difference(&existing) {
         writer.add_failure_set(set);
@@ -148,13 +139,6 @@ fn write_rules(
 }
 
 impl TableWriter<'_> {
-    /// Appends a rule that counts the packet. The rules after it decide what happens to the packet.
-    pub(super) fn count_failure(&mut self, chain: &str, failure: ConnectionFailure) {
-        self.rule(chain, |it| {
-            it.verdict(NftVerdict::Jump(chain_name(failure)));
-        });
-    }
-
     fn add_failure_set(&mut self, set: &str) {
         let (table, id, (kind, len)) = (self.table_name, self.n_sets, self.address_tuple_type());
         self.n_sets += 1;
@@ -196,7 +180,7 @@ impl TableWriter<'_> {
 
     fn write_counting_rules(&mut self, failure: ConnectionFailure, pods: &[(IpAddr, PodKey)]) {
         const REPLY: u8 = 1; // IP_CT_DIR_REPLY
-        let chain = chain_name(failure);
+        let chain = failure_chain(failure);
         // The late packets of a closed connection are dropped too, but nothing has failed.
         self.rule(chain, |it| {
             match_state(it, INVALID_OR_UNTRACKED).verdict(NftVerdict::Return);

@@ -18,7 +18,7 @@ use super::tunnel::VxlanPortFilter;
 use super::{
     CompareOp, ElementValue, MetaKey, NftBatch, NftVerdict, PacketField, REG1, RuleBuilder,
     SetType, TYPE_VERDICT, TableWriter, address_tuple_key, concat_type, create_table, delete_table,
-    failures, hairpin_key,
+    failure_chain, hairpin_key,
 };
 use crate::cidr::{Cidr, IpFamily, octets};
 use crate::ipam::Protocol;
@@ -159,7 +159,7 @@ impl PolicyDirection<'_> {
         let pod_chains: BTreeMap<&Vec<String>, String> =
             pod_chains.into_iter().zip((0..).map(|index| format!("{name}-pods-{index}"))).collect();
         table.chain(name, Some(("filter", 2, priority)));
-        self.failures.iter().for_each(|it| table.chain(failures::chain_name(*it), None));
+        self.failures.iter().for_each(|it| table.chain(failure_chain(*it), None));
         chains.values().chain(pod_chains.values()).for_each(|it| table.chain(it, None));
         for (policy, allow_rules) in &direction.policies {
             let chain = &chains[policy.as_str()];

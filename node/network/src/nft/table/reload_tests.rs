@@ -163,3 +163,25 @@ fn nft_loads_the_ruleset_that_it_lists() {
         assert!(changed.is_empty(), "{changed:#?}");
     });
 }
+
+#[test]
+fn rejected_counting_rules_leave_the_policies_in_place() {
+    in_test_namespace(&[], &[], || {
+        let (names, network) =
+            (NetworkNames::for_node("0123abcd"), "10.244.0.0/24".parse().unwrap());
+        let table = TableId::from(&names.policy_table);
+        let pod = |nth: u8| (IpAddr::from([10, 244, 0, nth]), PodKey::of(&nth.to_string()));
+        let mut counter = FailureCounter::default();
+        let mut replace = |failures: &[ConnectionFailure]| {
+            let pods = failures.iter().map(|it| (*it, (2..252).map(pod).collect())).collect();
+            let write = || nft::replace_policies(table, &policy_rules(network));
+            counter.replace_table(table, pods, write).unwrap();
+            run_nft(&["list", "ruleset"])
+        };
+        let listed = replace(&[EgressDenied, IngressDenied, DeniedByPeer]);
+        assert_eq!(listed.matches("update @failed-").count(), 750);
+        // The kernel rejects the batch, because this table lacks the chain.
+        let listed = replace(&[EgressDenied, NoEndpoints]);
+        assert!(!listed.contains("update @") && listed.contains("\tdrop\n"), "{listed}");
+    });
+}
