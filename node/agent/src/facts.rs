@@ -37,15 +37,16 @@ impl FactCollector {
         if !self.has_real_containers {
             return;
         }
-        let (measured, timeout) = (pin!(self.measure(uid)), pin!(self.env.sleep(PRESERVE_TIMEOUT)));
+        let (measured, timeout) =
+            (pin!(self.measure(uid, true)), pin!(self.env.sleep(PRESERVE_TIMEOUT)));
         if let Either::Left((facts, _)) = select(measured, timeout).await {
             self.ledger.keep_last_facts(uid, facts);
         }
     }
 
-    async fn measure(&self, uid: &str) -> PodFacts {
+    async fn measure(&self, uid: &str, has_ended: bool) -> PodFacts {
         let (failed_lookups, failed_connections, containers) = futures::join!(
-            self.network.failed_lookups(uid),
+            self.network.failed_lookups(uid, has_ended),
             self.network.failed_connections(uid),
             self.measure_containers(uid),
         );
@@ -84,7 +85,7 @@ impl FactCollector {
 #[async_trait]
 impl PodFactsProvider for FactCollector {
     async fn facts(&self, namespace: &str, name: &str, uid: &str) -> PodFacts {
-        let measured = self.measure(uid).await;
+        let measured = self.measure(uid, false).await;
         self.ledger.complete(measured, (namespace, name, uid))
     }
 }

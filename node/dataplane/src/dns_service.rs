@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use kactor_facts::FailedLookup;
 use kactor_network::dns::LISTEN_PORT;
-use kactor_network::dns::failed_lookups::DnsPod;
+use kactor_network::dns::failed_lookups::{DnsPod, LookupQuery};
 use kactor_network::dns::source_objects::{ZoneChange, ZoneSnapshot, ZoneUpdate};
 use kactor_network::dns::standalone::{self, SharedDnsSockets};
 use kactor_runtime::env::Env;
@@ -100,8 +100,8 @@ impl DnsService {
         self.child.notify();
     }
 
-    pub async fn failed_lookups(&self, uid: String) -> Option<Vec<FailedLookup>> {
-        self.child.query(ChildRequest::FailedLookups(uid)).await?.failed_lookups
+    pub async fn failed_lookups(&self, query: LookupQuery) -> Option<Vec<FailedLookup>> {
+        self.child.query(ChildRequest::FailedLookups(query)).await?.failed_lookups
     }
 
     /// Stops accepting permanently, and waits until the received queries have been answered.

@@ -317,8 +317,8 @@ impl DataplaneProcess {
                 return connection.send(&self.ingress.metrics().await).await;
             }
             DataplaneRequest::DnsPods(pods) => self.dns.set_pods(pods),
-            DataplaneRequest::FailedLookups(uid) => {
-                return connection.send(&self.dns.failed_lookups(uid).await).await;
+            DataplaneRequest::FailedLookups(query) => {
+                return connection.send(&self.dns.failed_lookups(query).await).await;
             }
             DataplaneRequest::Handover => {
                 let sockets = self.export_sockets()?;

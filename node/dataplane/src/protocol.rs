@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use kactor_ingress::{IngressUpdate, ListenerStatus};
-use kactor_network::dns::failed_lookups::DnsPod;
+use kactor_network::dns::failed_lookups::{DnsPod, LookupQuery};
 use kactor_network::dns::source_objects::ZoneUpdate;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -37,8 +37,8 @@ pub enum DataplaneRequest {
     Metrics,
     /// The reply is a `ProcessStatus`.
     DnsPods(Vec<DnsPod>),
-    /// The reply is the failed lookups of the pod with this UID, or `null` if they are unknown.
-    FailedLookups(String),
+    /// The reply is the pod's failed lookups, or `null` if they are unknown.
+    FailedLookups(LookupQuery),
     /// Asks for the sockets and the state (see `handover`). The process keeps serving.
     Handover,
     /// Asks for the sockets that did not fit into the reply to `Handover`.

@@ -122,8 +122,8 @@ impl Supervisor {
 
     pub fn start(self: &Arc<Self>, network: Arc<NodeNetwork>, zone: Arc<ZoneFeed>) {
         let reader = self.clone();
-        zone.set_lookup_reader(Box::new(move |uid| {
-            let (reader, request) = (reader.clone(), DataplaneRequest::FailedLookups(uid));
+        zone.set_lookup_reader(Box::new(move |query| {
+            let (reader, request) = (reader.clone(), DataplaneRequest::FailedLookups(query));
             Box::pin(async move { reader.query(&request, LOOKUPS_TIMEOUT).await.flatten() })
         }));
         let (supervisor, mut has_run) = (self.clone(), false);

@@ -63,8 +63,8 @@ pub trait PodNetworkBackend: Send + Sync {
     }
     /// The nameserver for `ClusterFirst` pods, if this host has one.
     fn cluster_dns(&self) -> Option<IpAddr>;
-    /// `None` if this network does not observe the pod's lookups.
-    async fn failed_lookups(&self, _pod_uid: &str) -> Option<Vec<FailedLookup>> {
+    /// `None` if this network does not observe the pod's lookups. Once it has ended, unfinished ones have failed.
+    async fn failed_lookups(&self, _pod_uid: &str, _has_ended: bool) -> Option<Vec<FailedLookup>> {
         None
     }
     /// `None` if this network does not observe the pod's packets.

@@ -570,8 +570,8 @@ impl PodNetworkBackend for NodeNetwork {
         Some(self.pod_nameserver())
     }
 
-    async fn failed_lookups(&self, pod_uid: &str) -> Option<Vec<FailedLookup>> {
-        self.read_failed_lookups(pod_uid).await
+    async fn failed_lookups(&self, pod_uid: &str, has_ended: bool) -> Option<Vec<FailedLookup>> {
+        self.read_failed_lookups(pod_uid, has_ended).await
     }
 
     async fn failed_connections(&self, pod_uid: &str) -> Option<Vec<FailedConnection>> {

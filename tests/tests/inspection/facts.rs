@@ -93,13 +93,17 @@ fn worker_reports_each_fact_to_the_users_of_the_namespace() {
     // The facts of a pod outlive its sandbox and its address. `empty.default` is found on the second try.
     let script = format!(
         "nc empty.default 80; nc typo 80; nc www.example.test 80; nc -w 1 {closed} 81; \
-         dd if=/dev/zero of=/dev/null bs=20M count=1; exit 1"
+         dd if=/dev/zero of=/dev/null bs=20M count=1; nc absolute.test. 80; exit 1"
     );
     admin.set_up(&pod("crash", &script, "", "restartPolicy: Never"));
     let gone = r#".status.conditions[?(@.type=="PodReadyToStartContainers")].status"#;
     wait_pod_field(&admin, "crash", ".status.phase", |it| it == "Failed");
     wait_pod_field(&admin, "crash", gone, |it| it == "False");
-    let expected = json!([["typo", "notFound"], ["www.example.test", "upstreamFailed"]]);
+    let expected = json!([
+        ["typo", "notFound"],
+        ["www.example.test", "upstreamFailed"],
+        ["absolute.test", "upstreamFailed"]
+    ]);
     wait_for(&user, "crash", ("failedLookups", &["name", "failure"]), &expected);
     let expected = json!([["deniedByPeer", closed, 81], ["noEndpoints", service, 80]]);
     let facts = wait_for(&user, "crash", connections, &expected);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kactor_facts::FailedLookup;
 use kactor_ingress::{BindErrors, IngressUpdate, ListenerStatus};
-use kactor_network::dns::failed_lookups::{DnsPod, NAMES_MAX};
+use kactor_network::dns::failed_lookups::{DnsPod, LookupQuery, NAMES_MAX};
 use kactor_network::dns::source_objects::ZoneUpdate;
 use kactor_text::terminal;
 use serde::{Deserialize, Serialize};
@@ -64,8 +64,7 @@ pub enum ChildRequest {
     UseSockets(BindErrors),
     Zone(ZoneUpdate),
     DnsPods(Vec<DnsPod>),
-    /// Asks about the pod with this UID.
-    FailedLookups(String),
+    FailedLookups(LookupQuery),
     Ingress(Box<IngressUpdate>),
     /// Makes the proxy serve its new sockets with the configuration that it has.
     OpenListeners,

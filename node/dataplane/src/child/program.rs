@@ -121,9 +121,9 @@ impl ChildServer<'_> {
                 }
                 ChildRequest::Zone(update) => self.dns.apply(update),
                 ChildRequest::DnsPods(pods) => self.dns.failed_lookups.lock().set_pods(pods),
-                ChildRequest::FailedLookups(uid) => {
+                ChildRequest::FailedLookups(query) => {
                     reply.failed_lookups =
-                        self.dns.failed_lookups.lock().of_pod(&uid, self.env.wall());
+                        self.dns.failed_lookups.lock().of_pod(&query, self.env.wall());
                 }
                 ChildRequest::Ingress(update) => {
                     // After an error, the next process gets the whole configuration.

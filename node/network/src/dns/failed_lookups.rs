@@ -36,6 +36,14 @@ pub struct DnsPod {
     pub search_path: Option<Box<str>>,
 }
 
+/// Asks for a pod's failed lookups.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LookupQuery {
+    pub uid: String,
+    /// Whether the pod has ended, so that none of its searches will continue.
+    pub has_ended: bool,
+}
+
 /// The failed lookups of a node's pods. Other clients are ignored.
 #[derive(Debug, Default)]
 pub struct FailedLookups(BTreeMap<IpAddr, PodLookups>);
@@ -101,8 +109,9 @@ impl FailedLookups {
     }
 
     /// Returns `None` if the pod is unknown.
-    pub fn of_pod(&self, uid: &str, now: Timestamp) -> Option<Vec<FailedLookup>> {
-        Some(self.0.values().find(|it| *it.uid == *uid)?.report(now))
+    pub fn of_pod(&self, query: &LookupQuery, now: Timestamp) -> Option<Vec<FailedLookup>> {
+        let pod = self.0.values().find(|it| *it.uid == *query.uid)?;
+        Some(pod.report(if query.has_ended { now.plus(SEARCH_TIMEOUT) } else { now }))
     }
 }
 

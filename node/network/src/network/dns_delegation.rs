@@ -9,11 +9,11 @@ use tokio::sync::Notify;
 
 use super::NodeNetwork;
 use super::problems::NetworkComponent;
-use crate::dns::failed_lookups::DnsPod;
+use crate::dns::failed_lookups::{DnsPod, LookupQuery};
 use crate::dns::source_objects::{ZoneSettings, ZoneTracker, ZoneUpdate};
 
-/// Asks the server for the failed lookups of the pod with this UID.
-type LookupReader = dyn Fn(String) -> BoxFuture<Option<Vec<FailedLookup>>> + Send + Sync;
+/// Asks the server for a pod's failed lookups.
+type LookupReader = dyn Fn(LookupQuery) -> BoxFuture<Option<Vec<FailedLookup>>> + Send + Sync;
 
 /// The updates that a DNS server in another process needs. It has one consumer.
 pub struct ZoneFeed {

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::NodeNetwork;
 use crate::cidr::IpFamily;
-use crate::dns::failed_lookups::DnsPod;
+use crate::dns::failed_lookups::{DnsPod, LookupQuery};
 use crate::dns::{DNS_PORT, LISTEN_PORT};
 use crate::nft::table::failures::{CountedPods, FailureCounter, PodKey};
 use crate::nft::{NftError, TableId};
@@ -124,11 +124,15 @@ impl NodeNetwork {
         Some(pods.collect())
     }
 
-    pub(super) async fn read_failed_lookups(&self, uid: &str) -> Option<Vec<FailedLookup>> {
+    pub(super) async fn read_failed_lookups(
+        &self,
+        uid: &str,
+        has_ended: bool,
+    ) -> Option<Vec<FailedLookup>> {
         let read = self.zone_feed.get()?.lookup_reader.get()?;
         if !self.facts.search_paths.lock().contains_key(uid) {
             return None;
         }
-        read(uid.to_owned()).await
+        read(LookupQuery { uid: uid.to_owned(), has_ended }).await
     }
 }

@@ -46,7 +46,8 @@ fn send(lookups: &mut FailedLookups, host: u8, words: &str, second: u64) {
 }
 
 fn report(lookups: &FailedLookups, uid: &str, second: u64) -> Option<String> {
-    let failures = lookups.of_pod(uid, Timestamp::from_seconds(second))?;
+    let query = LookupQuery { uid: uid.to_owned(), has_ended: false };
+    let failures = lookups.of_pod(&query, Timestamp::from_seconds(second))?;
     let lines = failures.iter().map(|it| format!("{} {:?} {}", it.name, it.failure, it.count));
     Some(lines.collect::<Vec<_>>().join(", "))
 }
@@ -90,7 +91,7 @@ fn only_a_search_without_an_answer_is_a_failure() {
 }
 
 #[test]
-fn search_in_progress_is_no_failure_yet() {
+fn search_in_progress_is_no_failure_until_the_pod_has_ended() {
     for (queries, second, expected) in [
         ("-a.org.shop.svc.k", 0, ""),
         ("-a.org*", 10, ""),
@@ -99,6 +100,8 @@ fn search_in_progress_is_no_failure_yet() {
         let mut lookups = with_two_pods();
         send(&mut lookups, 1, queries, 0);
         assert_eq!(report(&lookups, "a", second).unwrap(), expected, "{queries}");
+        let last = LookupQuery { uid: "a".to_owned(), has_ended: true };
+        assert_eq!(lookups.of_pod(&last, Timestamp::EPOCH).unwrap().len(), 1, "{queries}");
     }
 }
 

@@ -122,7 +122,7 @@ fn nft_loads_the_ruleset_that_it_lists() {
             nft::replace(&rules).unwrap();
             nft::replace(&Ruleset { table: "kactor_cni".to_owned(), ..rules.for_cni() }).unwrap();
             write_policies(&names, network);
-            count_failures(&rules.table, network, &[NoEndpoints]);
+            count_failures("kactor_t", network, &[NoEndpoints]);
             count_failures(
                 &names.policy_table,
                 network,
