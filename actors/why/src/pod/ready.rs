@@ -7,7 +7,7 @@ use kactor_facts::{ConnectionFailure, PodFacts};
 use kactor_json::Value;
 use kactor_model::{json, meta};
 
-use super::case::{Case, Suspect, as_note};
+use super::case::{Case, Suspect};
 use super::containers::{explain_restart, recent_exit};
 use super::probes::{self, START_TIME};
 use super::view::{ContainerView, containers, declared_ports};
@@ -105,19 +105,19 @@ pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     }
     findings.extend(explain_facts(cluster, pod, &facts).await);
     findings.extend(rbac::explain_denials(cluster, pod).await);
-    findings.extend(dns::explain_blocked_lookup(cluster, pod).await.map(as_note));
+    findings.extend(dns::explain_blocked_lookup(cluster, pod).await.map(Finding::into_note));
     findings.extend(history::explain_stale_config(cluster, pod).await);
     decide(cluster, pod, findings).unwrap_or(healthy)
 }
 
 /// Returns the first of the worst findings. The others remain visible, as its evidence or as notes.
 fn decide(cluster: &Cluster<'_>, pod: &Value, mut findings: Vec<Finding>) -> Option<Finding> {
-    findings.sort_by_key(|it| (it.confidence == Confidence::Note, Reverse(it.verdict)));
+    findings.sort_by_key(|it| (it.is_note(), Reverse(it.verdict)));
     let mut answer: Option<Finding> = None;
     for finding in findings {
         match &mut answer {
             Some(answer) if answer.code == finding.code => {}
-            _ if finding.confidence == Confidence::Note => cluster.add_note(pod, finding),
+            _ if finding.is_note() => cluster.add_note(pod, finding),
             Some(answer) => answer.evidence.push(format!("Also: {}", finding.cause)),
             None => answer = Some(finding),
         }
@@ -152,7 +152,7 @@ async fn explain_crash(cluster: &Cluster<'_>, container: &ContainerView<'_>) -> 
     let is_repeated = container.status["restartCount"].as_i64() > Some(1)
         && recent_exit(cluster, container, START_TIME / 6).is_some();
     let finding = explain_restart(cluster, container, exit).await;
-    Some(if is_repeated || exit["reason"] == "OOMKilled" { finding } else { as_note(finding) })
+    Some(if is_repeated || exit["reason"] == "OOMKilled" { finding } else { finding.into_note() })
 }
 
 async fn explain_container(
