@@ -54,7 +54,7 @@ pub(crate) async fn explain_ready(cluster: &Cluster<'_>, pods: &[Value]) -> Opti
     ready.retain(|it| !examined.contains(it));
     let mut findings = Vec::new();
     for pod in examined {
-        findings.push(super::explain(cluster, pod).await);
+        findings.push(explain(cluster, pod).await.with_link(pod, "Running"));
     }
     for pod in ready.into_iter().take(SAMPLE_MAX) {
         let facts = cluster.facts(pod).await.unwrap_or_default();
