@@ -17,11 +17,11 @@ items:
 
 # why pod/unreadable | its user 1000 cannot read the files in /etc/creds | fsGroup
 - {apiVersion: v1, kind: Secret, metadata: {name: creds}, stringData: {token: abc}}
-- {apiVersion: v1, kind: Pod, metadata: {name: unreadable}, spec: {restartPolicy: Never, securityContext: {runAsUser: 1000, runAsGroup: 1000}, volumes: [{name: v, secret: {secretName: creds, defaultMode: 256}}], containers: [{BUSYBOX, volumeMounts: [{name: v, mountPath: /etc/creds}], command: [sh, -c, 'cat /etc/creds/token 2>&-']}]}}
+- {apiVersion: v1, kind: Pod, metadata: {name: unreadable}, spec: {restartPolicy: Never, securityContext: {runAsUser: 1000, runAsGroup: 1000}, volumes: [{name: v, secret: {secretName: creds, defaultMode: 256}}], containers: [{BUSYBOX, volumeMounts: [{name: v, mountPath: /etc/creds}], command: [sh, -c, 'cat /etc/creds/token 2>/dev/null']}]}}
 
 # why deployment/store | still runs on the same claim data | Recreate
 - {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}}}
-- {apiVersion: apps/v1, kind: Deployment, metadata: {name: store}, spec: {selector: {matchLabels: {app: store}}, template: {metadata: {labels: {app: store}}, spec: {QUICK, volumes: [{name: v, persistentVolumeClaim: {claimName: data}}], containers: [{BUSYBOX, readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 2}, volumeMounts: [{name: v, mountPath: /data}], command: [sh, -c, 'mkdir /data/LOCK 2>&- && httpd -f -p 8080']}]}}}}
+- {apiVersion: apps/v1, kind: Deployment, metadata: {name: store}, spec: {selector: {matchLabels: {app: store}}, template: {metadata: {labels: {app: store}}, spec: {QUICK, volumes: [{name: v, persistentVolumeClaim: {claimName: data}}], containers: [{BUSYBOX, readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 2}, volumeMounts: [{name: v, mountPath: /data}], command: [sh, -c, 'mkdir /data/LOCK 2>/dev/null && httpd -f -p 8080']}]}}}}
 # why statefulset/db | publishes no DNS name | wait for each other | publishNotReadyAddresses: true
 - {apiVersion: v1, kind: Service, metadata: {name: db}, spec: {clusterIP: None, selector: {app: db}, ports: [{port: 8080}]}}
 - {apiVersion: apps/v1, kind: StatefulSet, metadata: {name: db}, spec: {replicas: 2, serviceName: db, podManagementPolicy: Parallel, selector: {matchLabels: {app: db}}, template: {metadata: {labels: {app: db}}, spec: {QUICK, containers: [{BUSYBOX, readinessProbe: {tcpSocket: {port: 8080}}, env: [{name: PEERS, value: db-0.db.default.svc.cluster.local db-1.db.default.svc.cluster.local}], command: [sh, -c, 'for p in $PEERS; do until nslookup $p >/dev/null 2>&1; do sleep 4; done; done; httpd -f -p 8080']}]}}}}
@@ -32,7 +32,10 @@ items:
 # why deployment/flap | keeps losing readiness | failureThreshold
 - {apiVersion: apps/v1, kind: Deployment, metadata: {name: flap}, spec: {selector: {matchLabels: {app: flap}}, template: {metadata: {labels: {app: flap}}, spec: {QUICK, containers: [{BUSYBOX, readinessProbe: {exec: {command: [cat, /ok]}, periodSeconds: 2, failureThreshold: 1, timeoutSeconds: 4}, command: [sh, -c, 'while :; do touch /ok; sleep 10; rm /ok; sleep 5; done']}]}}}}
 # why statefulset/cache | times in | Raise the sizeLimit of the emptyDir v
-- {apiVersion: apps/v1, kind: StatefulSet, metadata: {name: cache}, spec: {selector: {matchLabels: {app: cache}}, template: {metadata: {labels: {app: cache}}, spec: {QUICK, volumes: [{name: v, emptyDir: {sizeLimit: 2Mi}}], containers: [{BUSYBOX, volumeMounts: [{name: v, mountPath: /cache}], command: [sh, -c, 'sleep 10; dd if=/dev/zero of=/cache/x bs=1M count=8 2>&-; sleep 1d']}]}}}}
+- {apiVersion: apps/v1, kind: StatefulSet, metadata: {name: cache}, spec: {selector: {matchLabels: {app: cache}}, template: {metadata: {labels: {app: cache}}, spec: {QUICK, volumes: [{name: v, emptyDir: {sizeLimit: 2Mi}}], containers: [{BUSYBOX, volumeMounts: [{name: v, mountPath: /cache}], command: [sh, -c, 'sleep 10; dd if=/dev/zero of=/cache/x bs=1M count=8 2>/dev/null; sleep 1d']}]}}}}
+# why service/web | A pod of Deployment web was evicted | Raise the sizeLimit of the emptyDir v
+- {apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 8080}]}}
+- {apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {selector: {matchLabels: {app: web}}, template: {metadata: {labels: {app: web}}, spec: {QUICK, volumes: [{name: v, emptyDir: {sizeLimit: 2Mi}}], containers: [{BUSYBOX, volumeMounts: [{name: v, mountPath: /cache}], command: [sh, -c, 'httpd -p 8080; sleep 10; dd if=/dev/zero of=/cache/x bs=1M count=8 2>/dev/null; sleep 1d']}]}}}}
 
 # Neither of these has a problem.
 # why pod/slow | its probes allow 10 minutes

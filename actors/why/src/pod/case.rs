@@ -16,7 +16,7 @@ use super::{conflicts, files, http_proxy, peers, variables};
 use crate::cluster::Cluster;
 use crate::code::{BAD_COMMAND, Code, Confidence};
 use crate::evidence::Run;
-use crate::finding::{Finding, HealthVerdict};
+use crate::finding::Finding;
 use crate::{history, rbac};
 
 /// How many further suspects an answer lists.
@@ -54,12 +54,8 @@ impl Suspect {
     }
 
     pub fn guess_unless(self, is_supported: bool) -> Self {
-        if is_supported { self } else { Self { finding: as_note(self.finding), ..self } }
+        if is_supported { self } else { Self { finding: self.finding.into_note(), ..self } }
     }
-}
-
-pub(super) fn as_note(finding: Finding) -> Finding {
-    Finding { verdict: HealthVerdict::Unknown, confidence: Confidence::Note, ..finding }
 }
 
 /// What is known about one run of a container.

@@ -7,7 +7,6 @@ use kactor_json::Value;
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 
-use super::case::as_note;
 use super::probes::{self, READINESS, START_TIME};
 use super::view::{ContainerView, containers};
 use crate::cluster::{ApiResourceType, Cluster, LIST_ITEMS_MAX};
@@ -137,7 +136,7 @@ pub(super) fn explain_evictions(
         series.describe()
     );
     let finding = EVICTED.proved(cause).with_fix(fix);
-    Some(if series.goes_on(2, START_TIME * 10) { finding } else { as_note(finding) })
+    Some(if series.goes_on(2, START_TIME * 10) { finding } else { finding.into_note() })
 }
 
 /// The result is a note unless the losses go on.
@@ -175,7 +174,7 @@ pub(super) async fn explain_flapping(
         "Correct what makes the readinessProbe fail at times. If such short failures do no harm, raise its \
          failureThreshold or timeoutSeconds.",
     );
-    Some(if series.goes_on(3, START_TIME) { finding } else { as_note(finding) })
+    Some(if series.goes_on(3, START_TIME) { finding } else { finding.into_note() })
 }
 
 /// The share of the periods in which a container ran and reached its limit. `None` if there are too few to tell.
@@ -213,7 +212,7 @@ pub(super) fn explain_resources(
         let finding = CPU_THROTTLED
             .proved(cause)
             .with_fix("Raise or remove resources.limits.cpu, or make the program use less.");
-        findings.push(if is_constant { finding } else { as_note(finding) });
+        findings.push(if is_constant { finding } else { finding.into_note() });
     }
     let limit = json::text(limits, "memory");
     let bytes = kactor_model::resources::parse(limit, 1).and_then(|it| u64::try_from(it).ok());
