@@ -107,6 +107,16 @@ check_not_older() {
     fail "kactor $new is older than the installed $old; pass --allow-downgrade if you mean to roll back"
 }
 
+# A start would create an empty cluster beside the one that is to be imported. An enabled service is being upgraded.
+has_other_kubernetes() {
+  [ ! -e /var/lib/kactor/store ] && [ ! -e /var/lib/kactor/hosts.json ] || return 1
+  for path in /var/lib/rancher/k3s/server /var/lib/rancher/k3s/agent /var/lib/kubelet/config.yaml \
+    /var/lib/kubelet/pki /etc/kubernetes/kubelet.conf; do
+    if [ -e "$path" ] && ! systemctl is-enabled --quiet kactor.service 2>/dev/null; then return 0; fi
+  done
+  return 1
+}
+
 start_service() {
   systemctl daemon-reload
   systemctl enable --quiet kactor.service
@@ -153,7 +163,11 @@ install_release() {
   echo "installed $version as $binary"
   [ -n "$root" ] || [ "$(command -v kactor || true)" -ef "$binary" ] || echo "add $prefix/bin to the start of your PATH"
 
-  if [ "$start" = yes ] && [ -d /run/systemd/system ]; then
+  if [ "$start" = yes ] && [ -d /run/systemd/system ] && has_other_kubernetes; then
+    systemctl daemon-reload
+    echo "this machine has k3s or a kubelet, so kactor's service stays off; to move its cluster, see: kactor import --help"
+    echo "to start kactor anyway: systemctl enable --now kactor"
+  elif [ "$start" = yes ] && [ -d /run/systemd/system ]; then
     start_service
   elif [ "$start" = yes ]; then
     echo "systemd is not running; start kactor with: kactor up"

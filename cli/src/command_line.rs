@@ -15,7 +15,7 @@ use kactor_migration::settings::ClusterSettings;
 use kactor_text::config_file::{self, ConfigFile, DocumentEntry, EntryValue};
 use kactor_text::text_file;
 
-use crate::flags::{Cli, CliCommand};
+use crate::flags::{Cli, CliCommand, UpArgs};
 
 mod file_flags;
 mod help;
@@ -76,8 +76,8 @@ fn imported_config(up: &ArgMatches, files: &[ConfigFile]) -> anyhow::Result<Vec<
     }
 }
 
-/// Fails unless `kactor up` accepts an imported cluster's settings.
-pub fn check_settings(settings: &ClusterSettings) -> anyhow::Result<()> {
+/// Parses an imported cluster's settings as the only flags of `kactor up`.
+pub fn parse_settings(settings: &ClusterSettings) -> anyhow::Result<UpArgs> {
     let entries = settings.iter().map(|(flag, values)| {
         let value = match values {
             [value] => EntryValue::Scalar(value.clone()),
@@ -89,7 +89,12 @@ pub fn check_settings(settings: &ClusterSettings) -> anyhow::Result<()> {
     let argv = vec![OsString::from("kactor"), OsString::from("up")];
     let matches = Cli::command().try_get_matches_from(&argv)?;
     let up = matches.subcommand_matches("up").expect("`up` is the command");
-    parse_up(argv, up, &[file]).map(drop)
+    let location = format!("{}: ", file.location(0));
+    match parse_up(argv, up, &[file]).map(|it| it.command) {
+        Ok(CliCommand::Up(args)) => Ok(args),
+        Ok(_) => unreachable!("`up` is the command"),
+        Err(error) => Err(anyhow!(format!("{error:#}").replace(&location, ""))),
+    }
 }
 
 fn up_command() -> Command {

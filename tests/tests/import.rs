@@ -12,6 +12,8 @@ use serde_json::Value;
 
 use crate::backup::stdout_of;
 
+mod k3s;
+
 const OBJECTS: &str = "
 apiVersion: apps/v1
 kind: Deployment

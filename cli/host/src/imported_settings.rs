@@ -4,7 +4,9 @@
 //! `imported.yaml` of its own, which its configuration file and flags override.
 
 use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
 
+use anyhow::{Context, ensure};
 use kactor_client::admin_api::settings::Setting;
 use kactor_cluster::host::HostRole;
 use kactor_data_dir::network_choice::PodNetwork;
@@ -12,6 +14,7 @@ use kactor_data_dir::stored_file::write_private;
 use kactor_data_dir::{DataDir, IMPORTED_CONFIG_HEADER, network_choice};
 use kactor_json::Value;
 use kactor_model::components::DisabledComponents;
+use kactor_runtime::env::durable;
 use kactor_text::config_file::{self, DocumentEntry, EntryValue};
 use serde::{Deserialize, Serialize};
 
@@ -20,15 +23,33 @@ pub(crate) const IMPORTED_FIELD: &str = "importedSettings";
 const CLUSTER_DNS: &str = "cluster-dns";
 const DISABLE: &str = "disable";
 const ISSUER: &str = "service-account-issuer";
-/// The flags that describe the cluster. The file's others describe one machine, name its files or hold credentials.
-const CLUSTER_FLAGS: [&str; 6] = [
+const LOCAL_API_PORT: &str = "local-api-port";
+/// The flags that describe the cluster. The file's others describe one machine or hold credentials.
+const CLUSTER_FLAGS: [&str; 12] = [
     "api-audiences",
     CLUSTER_DNS,
+    "default-not-ready-toleration-seconds",
+    "default-unreachable-toleration-seconds",
     DISABLE,
     "enable-admission-plugins",
+    LOCAL_API_PORT,
+    "node-monitor-grace-period",
     ISSUER,
+    "service-account-jwks-uri",
     "service-node-port-range",
+    "store-size-limit",
 ];
+/// The starts of the flags that name the control plane's files, or go with one that does.
+const FILE_FLAGS: [&str; 6] = [
+    "admission-",
+    "audit-",
+    "authentication-",
+    "authorization-",
+    "kubelet-certificate-authority",
+    "scheduler-config",
+];
+/// Where `kactor import` puts its copies of these files, in the data directory.
+const FILES_DIR: &str = "imported-files/cluster";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -36,6 +57,33 @@ pub(crate) struct ImportedSettings {
     /// Several values of a flag are separated by commas.
     flags: BTreeMap<String, String>,
     uses_cni: bool,
+    /// The text of each file in `files_dir`. The flags and the files themselves name that directory.
+    files: BTreeMap<PathBuf, String>,
+    files_dir: String,
+}
+
+fn is_passed_on(flag: &str, has_files: bool) -> bool {
+    CLUSTER_FLAGS.contains(&flag) || (has_files && FILE_FLAGS.iter().any(|it| flag.starts_with(it)))
+}
+
+fn read_files(
+    root: &Path,
+    name: &Path,
+    files: &mut BTreeMap<PathBuf, String>,
+) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(root.join(name))? {
+        let entry = entry?;
+        let name = name.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            read_files(root, &name, files)?;
+        } else {
+            files.insert(
+                name,
+                kactor_text::text_file::read(&entry.path()).map_err(std::io::Error::other)?,
+            );
+        }
+    }
+    Ok(())
 }
 
 impl ImportedSettings {
@@ -51,25 +99,58 @@ impl ImportedSettings {
                 if entry.key == DISABLE { still_disabled(entry, value) } else { value.to_owned() };
             Some((entry.key.clone(), value))
         };
+        let (files_dir, mut copies) = (dir.root().join(FILES_DIR), BTreeMap::new());
+        if files_dir.exists() {
+            read_files(&files_dir, Path::new(""), &mut copies)
+                .with_context(|| format!("failed to read {}", files_dir.display()))?;
+        }
         let entries = files.iter().flat_map(|it| &it.entries);
-        let flags = entries
-            .filter(|it| CLUSTER_FLAGS.contains(&it.key.as_str()))
-            .filter_map(flag)
-            .collect();
-        Ok(Some(Self { flags, uses_cni: network_choice::saved_choice(dir) == PodNetwork::Cni }))
+        let passed_on = entries.filter(|it| is_passed_on(&it.key, !copies.is_empty()));
+        Ok(Some(Self {
+            flags: passed_on.filter_map(flag).collect(),
+            uses_cni: network_choice::saved_choice(dir) == PodNetwork::Cni,
+            files: copies,
+            files_dir: files_dir.to_string_lossy().into_owned(),
+        }))
+    }
+
+    /// The files may hold the credentials of webhooks, which a worker must not get.
+    pub fn for_role(&self, role: HostRole) -> Self {
+        let files = if role == HostRole::Control { self.files.clone() } else { BTreeMap::new() };
+        Self { files, ..self.clone() }
+    }
+
+    fn relocate(&self, text: &str, dir: &DataDir) -> String {
+        match self.files.is_empty() {
+            true => text.to_owned(),
+            false => text.replace(&self.files_dir, &dir.root().join(FILES_DIR).to_string_lossy()),
+        }
+    }
+
+    fn save_files(&self, dir: &DataDir) -> anyhow::Result<()> {
+        for (name, text) in &self.files {
+            let is_inside = name.components().all(|it| matches!(it, Component::Normal(_)));
+            ensure!(is_inside, "the join response has the invalid file name {name:?}");
+            let path = dir.root().join(FILES_DIR).join(name);
+            durable::create_dir_all(path.parent().unwrap_or(&path))
+                .with_context(|| format!("failed to create the directory of {}", path.display()))?;
+            write_private(&path, self.relocate(text, dir).as_bytes())?;
+        }
+        Ok(())
     }
 
     /// Stores the settings that a host with this role takes.
     pub fn save(&self, dir: &DataDir, role: HostRole) -> anyhow::Result<()> {
+        self.save_files(dir)?;
         let mut text = IMPORTED_CONFIG_HEADER.to_owned();
-        for flag in CLUSTER_FLAGS {
-            let Some(value) = self.flags.get(flag) else { continue };
+        for (flag, value) in self.flags.iter().filter(|it| is_passed_on(it.0, true)) {
+            let flag = flag.as_str();
             let value = match (role == HostRole::Worker, flag) {
                 (true, DISABLE) => {
                     let all = DisabledComponents::from_annotation(Some(value)).iter();
                     all.filter(|it| it.is_per_host()).collect::<DisabledComponents>().to_string()
                 }
-                (false, _) | (true, CLUSTER_DNS) => value.clone(),
+                (false, _) | (true, CLUSTER_DNS | LOCAL_API_PORT) => self.relocate(value, dir),
                 (true, _) => continue,
             };
             // JSON is YAML, and quotes any text. Only the issuer's flag does not split at commas itself.

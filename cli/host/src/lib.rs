@@ -11,6 +11,7 @@ pub mod data_disk;
 pub mod host_facts;
 pub mod imported_settings;
 pub mod join;
+pub mod local_api;
 pub mod network;
 pub mod node;
 mod peers;

@@ -14,6 +14,7 @@ mod host_logs;
 pub mod kubelet;
 pub mod manifests;
 pub mod offline;
+mod other_kubelet;
 pub mod shutdown;
 pub mod startup;
 

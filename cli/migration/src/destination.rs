@@ -20,7 +20,6 @@ use kactor_data_dir::store_swap::{
 use kactor_data_dir::stored_file::write_private;
 use kactor_data_dir::tls_san::TlsSan;
 use kactor_data_dir::{DataDir, IMPORTED_CONFIG_HEADER, network_choice};
-use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_protocol::ids::{Revision, TraceId, Uid};
 use kactor_protocol::store::Propose;
@@ -31,6 +30,7 @@ use kactor_runtime::env::Env;
 use kactor_state::{ClusterState, Command, FEATURE_LEVEL_MAX, MetaRecord};
 
 use crate::inventory::Inventory;
+use crate::setting_files::{self, SettingFiles};
 use crate::settings::{CLUSTER_DOMAIN, ClusterSettings, NETWORK, POD_CIDR, SERVICE_CIDR, TLS_SAN};
 use crate::source::{OnProgress, Progress};
 
@@ -65,7 +65,7 @@ pub(crate) async fn create(
     env: &Env,
     dir: &DataDir,
     inventory: Inventory,
-    settings: &ClusterSettings,
+    (settings, files): (&ClusterSettings, &SettingFiles),
     identity: Option<&OldIdentity>,
     on_progress: &mut OnProgress<'_>,
 ) -> anyhow::Result<()> {
@@ -83,6 +83,7 @@ pub(crate) async fn create(
         create_private_dir(&staging_dir)?;
         write_keys(env, dir, identity, &secrets_key).await?;
         write_settings(dir, settings)?;
+        files.write()?;
         write_store(env, &staging_dir, state).await?;
         sync_staged(&staging_dir)
     };
@@ -103,6 +104,8 @@ fn discard(dir: &DataDir) -> anyhow::Result<()> {
     let (pki, config, staging_dir) = (dir.pki(), dir.imported_config(), dir.import_staging_dir());
     removed(&pki, std::fs::remove_dir_all(&pki))?;
     removed(&config, std::fs::remove_file(&config))?;
+    let files = dir.root().join(setting_files::DIR_NAME);
+    removed(&files, std::fs::remove_dir_all(&files))?;
     ProtectedFile::Settings.remove(dir)?;
     ProtectedFile::PodNetwork.remove(dir)?;
     sync_dir(dir.root())?;
@@ -180,13 +183,9 @@ fn write_settings(dir: &DataDir, settings: &ClusterSettings) -> anyhow::Result<(
     if settings.get(NETWORK) == Some("cni") {
         network_choice::save_choice(dir, PodNetwork::Cni)?;
     }
-    // JSON is YAML, and quotes any text.
-    let line = |(flag, values): (&str, &[String])| match values {
-        [value] => format!("{flag}: {}\n", Value::from(value.as_str())),
-        values => format!("{flag}: {}\n", Value::from(values)),
-    };
-    let lines: String =
-        settings.iter().filter(|it| !SAVED_FLAGS.contains(&it.0)).map(line).collect();
+    let mut others = settings.clone();
+    SAVED_FLAGS.iter().for_each(|it| others.remove(it));
+    let lines = others.to_yaml();
     // The file also makes the hosts that join use the same network.
     if lines.is_empty() && settings.get(NETWORK) != Some("cni") {
         return Ok(());
@@ -227,7 +226,9 @@ mod tests {
     fn import(dir: &DataDir, settings: &ClusterSettings) -> anyhow::Result<()> {
         let runtime = HostRuntime::start();
         let mut on_progress = |_: Progress<'_>| {};
-        let created = create(runtime.env(), dir, inventory(1), settings, None, &mut on_progress);
+        let files = SettingFiles::new(dir);
+        let created =
+            create(runtime.env(), dir, inventory(1), (settings, &files), None, &mut on_progress);
         runtime.block_on(created).unwrap()
     }
 

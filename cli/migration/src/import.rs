@@ -10,25 +10,34 @@ use crate::destination;
 use crate::inventory::{Inventory, ObjectId};
 use crate::plan::{Outcome, Plan};
 use crate::rules::{self, ClusterKeys};
+use crate::setting_files::SettingFiles;
 use crate::settings::ClusterSettings;
 use crate::source::{OnProgress, Source};
+
+/// What the user has chosen.
+pub struct ImportOptions<'a> {
+    pub dir: &'a DataDir,
+    /// The directory of the source's CAs and token keys.
+    pub keys: Option<&'a Path>,
+    /// These take precedence over the source's.
+    pub settings: ClusterSettings,
+}
 
 /// A cluster that has been read and is ready to be written.
 pub struct Import {
     description: String,
-    inventory: Inventory,
-    settings: ClusterSettings,
+    pub inventory: Inventory,
+    pub settings: ClusterSettings,
+    pub files: SettingFiles,
     identity: Option<OldIdentity>,
 }
 
 impl Import {
-    /// Reads everything and writes nothing. `keys` is the directory of the source's CAs and token keys. The given
-    /// `settings` take precedence over the source's.
+    /// Reads everything and writes nothing.
     pub async fn prepare(
         env: &Env,
         source: &mut dyn Source,
-        keys: Option<&Path>,
-        mut settings: ClusterSettings,
+        ImportOptions { dir, keys, mut settings }: ImportOptions<'_>,
         on_progress: &mut OnProgress<'_>,
     ) -> anyhow::Result<Self> {
         let mut identity = keys.map(|it| OldIdentity::read(it, env.wall())).transpose()?;
@@ -45,11 +54,9 @@ impl Import {
         }
         let keys = if identity.is_some() { ClusterKeys::Kept } else { ClusterKeys::New };
         rules::apply(&mut inventory, &mut settings, keys, on_progress)?;
-        Ok(Self { description: source.description(), inventory, settings, identity })
-    }
-
-    pub fn settings(&self) -> &ClusterSettings {
-        &self.settings
+        let files =
+            SettingFiles::collect(&source.file_origin(), dir, &mut settings, &mut inventory);
+        Ok(Self { description: source.description(), inventory, settings, files, identity })
     }
 
     pub fn plan(&self) -> Plan {
@@ -58,6 +65,8 @@ impl Import {
             copied: self.inventory.counts(),
             entries: self.inventory.entries(),
             settings: self.settings.redacted(),
+            lost_protections: self.inventory.lost_protections.clone(),
+            machines: self.inventory.machines.clone(),
         }
     }
 
@@ -68,8 +77,9 @@ impl Import {
         dir: &DataDir,
         on_progress: &mut OnProgress<'_>,
     ) -> anyhow::Result<()> {
-        let Self { inventory, settings, identity, .. } = self;
-        destination::create(env, dir, inventory, &settings, identity.as_ref(), on_progress).await
+        let Self { inventory, settings, files, identity, .. } = self;
+        let settings = (&settings, &files);
+        destination::create(env, dir, inventory, settings, identity.as_ref(), on_progress).await
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Objects are held as JSON text, which is several times smaller than a tree, and are parsed when a rule asks for one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_schema::decode::{DEPTH_MAX, depth};
 
-use crate::plan::{Outcome, PlanEntry};
+use crate::plan::{Machine, Outcome, PlanEntry};
 
 /// Identifies an object. The group of core kinds and the namespace of cluster-scoped objects are empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +62,8 @@ pub struct Inventory {
     excluded: BTreeMap<String, (Outcome, String)>,
     subjects: BTreeMap<(Outcome, String), Vec<String>>,
     revision_max: u64,
+    pub(crate) lost_protections: BTreeSet<String>,
+    pub(crate) machines: Vec<Machine>,
 }
 
 impl Inventory {
@@ -158,6 +160,26 @@ impl Inventory {
     /// Adds a line to the plan. Subjects with the same outcome and reason are printed together.
     pub fn report(&mut self, outcome: Outcome, subject: &str, reason: &str) {
         self.subjects.entry((outcome, reason.to_owned())).or_default().push(subject.to_owned());
+    }
+
+    /// Reports something without which the cluster is less safe. The user accepts its loss by `name`.
+    pub fn lose_protection(&mut self, name: &str, subject: &str, reason: &str) {
+        self.lost_protections.insert(name.to_owned());
+        self.report(Outcome::WillNotWork, subject, reason);
+    }
+
+    /// A plugin can be named both in the list of plugins and in their configuration.
+    pub(crate) fn lose_admission_plugin(&mut self, name: &str) {
+        if !self.lost_protections.contains(name) {
+            let reason = "kactor does not have it; use a ValidatingAdmissionPolicy, a webhook or, to limit \
+                requests, a FlowSchema";
+            self.lose_protection(name, &format!("the admission plugin {name}"), reason);
+        }
+    }
+
+    /// The source's other machines.
+    pub fn machines(&self) -> &[Machine] {
+        &self.machines
     }
 
     pub fn entries(&self) -> Vec<PlanEntry> {

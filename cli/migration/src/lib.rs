@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod bolt_file;
 pub mod destination;
 mod dns_service;
 pub mod export;
@@ -17,5 +18,7 @@ pub mod live;
 mod local_path;
 pub mod plan;
 mod rules;
+pub mod setting_files;
 pub mod settings;
 pub mod source;
+pub mod workloads;

@@ -223,7 +223,7 @@ impl Source for LiveSource {
         // A server whose issuer is not an HTTPS URL has no such document.
         let document = self.reader.get_json("/.well-known/openid-configuration").await;
         self.issuer = document.ok().and_then(|it| it["issuer"].as_str().map(str::to_owned));
-        k3s::adapt_live_cluster(inventory, settings);
+        k3s::adapt_live_cluster(inventory, settings)?;
         if is_kactor_version(&version) {
             self.read_kactor_flags(settings).await?;
             let reason = "its hosts and join tokens are not copied, and both clusters use the same volume \

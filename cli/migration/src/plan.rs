@@ -1,6 +1,7 @@
 //! What an import does with each object, and why. `--dry-run` prints it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use serde::Serialize;
 
@@ -31,12 +32,28 @@ pub struct PlanEntry {
     pub subjects: Vec<String>,
 }
 
+/// Another machine of the source, which must join the imported cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Machine {
+    pub node: String,
+    /// A server joins as a control host, and an agent as a worker.
+    pub is_server: bool,
+    pub address: Option<IpAddr>,
+    /// The flags of its own, without credentials. It gets those of the cluster when it joins.
+    pub settings: ClusterSettings,
+}
+
 /// The plan of an import. Its JSON form is the output of `kactor import -o json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Plan {
     pub source: String,
     /// The number of copied objects by resource, such as `deployments.apps`.
     pub copied: BTreeMap<String, u64>,
     pub entries: Vec<PlanEntry>,
     pub settings: ClusterSettings,
+    /// The names of the protections that the source has and the new cluster lacks. Each also has an entry.
+    pub lost_protections: BTreeSet<String>,
+    pub machines: Vec<Machine>,
 }

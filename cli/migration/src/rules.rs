@@ -15,6 +15,7 @@ mod templates;
 #[cfg(test)]
 mod tests;
 mod versions;
+mod workloads;
 
 pub use self::cluster_settings::api_server_arguments;
 
@@ -45,5 +46,6 @@ pub fn apply(
     owners::resolve(inventory, on_progress);
     storage::protect_volumes(inventory);
     storage::keep_one_default_class(inventory);
+    workloads::check(inventory, settings);
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::Value;
 use serde::Serialize;
 
 pub const SERVICE_CIDR: &str = "service-cidr";
@@ -11,10 +12,39 @@ pub const CLUSTER_DNS: &str = "cluster-dns";
 pub const DISABLE: &str = "disable";
 pub const NETWORK: &str = "network";
 pub const NODE_PORT_RANGE: &str = "service-node-port-range";
+pub const NODE_NAME: &str = "node-name";
+pub const LOCAL_API_PORT: &str = "local-api-port";
+pub const ADMISSION_PLUGINS: &str = "enable-admission-plugins";
 pub const TLS_SAN: &str = "tls-san";
 /// A flag whose name ends with one of these words holds a credential.
 const CREDENTIAL_SUFFIXES: [&str; 6] =
     ["header", "key", "passphrase", "password", "secret", "token"];
+
+/// The starts of the flags that decide who may do what, or record it.
+const ACCESS_FLAGS: &str = "admission- audit- authentication- authorization- enable-admission-plugins \
+    kubelet-certificate-authority";
+/// The other flags that describe the cluster rather than a machine.
+const CLUSTER_FLAGS: &str = "api-audiences cluster-dns cluster-domain default-not-ready-toleration-seconds \
+    default-unreachable-toleration-seconds disable local-api-port network node-monitor-grace-period pod-cidr \
+    pod-encryption scheduler-config service-account-issuer service-account-jwks-uri service-cidr \
+    service-node-port-range store-size-limit tls-san";
+
+fn is_access_flag(flag: &str) -> bool {
+    ACCESS_FLAGS.split(' ').any(|it| flag.starts_with(it))
+}
+
+pub fn is_cluster_wide(flag: &str) -> bool {
+    is_access_flag(flag) || CLUSTER_FLAGS.split(' ').any(|it| it == flag)
+}
+
+/// Whether the cluster is less safe without this flag.
+pub fn is_protection(flag: &str) -> bool {
+    is_access_flag(flag) || ["listen", "pod-encryption", "registries"].contains(&flag)
+}
+
+pub fn is_credential(flag: &str) -> bool {
+    flag.rsplit('-').next().is_some_and(|it| CREDENTIAL_SUFFIXES.contains(&it))
+}
 
 /// Flags of `kactor up`, by their long names without the dashes. A switch has the value `true`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -53,14 +83,24 @@ impl ClusterSettings {
         }
     }
 
+    pub fn remove(&mut self, flag: &str) {
+        self.flags.remove(flag);
+    }
+
+    /// Returns the settings as lines of a configuration file.
+    pub fn to_yaml(&self) -> String {
+        // JSON is YAML, and quotes any text.
+        let line = |(flag, values): (&str, &[String])| match values {
+            [value] => format!("{flag}: {}\n", Value::from(value.as_str())),
+            values => format!("{flag}: {}\n", Value::from(values)),
+        };
+        self.iter().map(line).collect()
+    }
+
     /// Returns a copy that can be printed.
     pub fn redacted(&self) -> Self {
         let mut copy = self.clone();
-        for flag in self.flags.keys() {
-            if flag.rsplit('-').next().is_some_and(|it| CREDENTIAL_SUFFIXES.contains(&it)) {
-                copy.set(flag, "<redacted>");
-            }
-        }
+        self.flags.keys().filter(|it| is_credential(it)).for_each(|it| copy.set(it, "<redacted>"));
         copy
     }
 

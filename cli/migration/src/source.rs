@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 
 use crate::inventory::Inventory;
+use crate::setting_files::FileOrigin;
 use crate::settings::ClusterSettings;
 
 const MINOR_VERSION_MIN: u32 = 31;
@@ -28,6 +29,11 @@ pub trait Source {
     /// The issuer of the source's service account tokens, if `read` has found it.
     fn token_issuer(&self) -> Option<&str> {
         None
+    }
+
+    /// Where the files are that the source's settings name.
+    fn file_origin(&self) -> FileOrigin {
+        FileOrigin::default()
     }
 
     /// Passes every object to [`Inventory::insert`], one at a time, and sets the settings that the source knows and

@@ -145,6 +145,7 @@ const OWNED_FILES: &[&str] = &[
     "joining",
     "rejoining",
     "imported.yaml",
+    kactor_migration::setting_files::DIR_NAME,
     "import.new",
     "restore.new",
     "recover.new",

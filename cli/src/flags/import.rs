@@ -20,9 +20,15 @@ pub struct ImportArgs {
     /// The kubeconfig's context. Default: the current one.
     #[arg(long, value_name = "NAME", conflicts_with = "from_k3s")]
     pub from_context: Option<String>,
-    /// Read a stopped k3s server from its data directory, with its keys and settings.
+    /// Read a stopped k3s server with SQLite or embedded etcd from its data directory, with its keys and settings.
     #[arg(long, value_name = "DIR", group = "source")]
     pub from_k3s: Option<PathBuf>,
+    /// With --from-k3s: read the objects from this snapshot of its etcd instead.
+    #[arg(long, value_name = "FILE", conflicts_with = "from_kubeconfig")]
+    pub etcd_snapshot: Option<PathBuf>,
+    /// The Node that this machine takes over. Default: for k3s, the one that its files or the hostname show.
+    #[arg(long, value_name = "NAME")]
+    pub node_name: Option<String>,
     /// The configuration file of k3s. Default: /etc/rancher/k3s/config.yaml.
     #[arg(long, value_name = "FILE", conflicts_with = "from_kubeconfig")]
     pub k3s_config: Option<PathBuf>,
@@ -43,6 +49,12 @@ pub struct ImportArgs {
     #[arg(long, value_name = "COMPONENT,...", value_delimiter = ',')]
     #[arg(value_parser = component_parser())]
     pub disable: Vec<BuiltInComponent>,
+    /// Import nothing if a protection of the source cannot be kept. Always on when etcd's files are read.
+    #[arg(long)]
+    pub strict: bool,
+    /// Go on without these protections, which an earlier run has named.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    pub accept_loss: Vec<String>,
     /// Print what would be copied, replaced or dropped and what would not work, and write nothing.
     #[arg(long)]
     pub dry_run: bool,

@@ -166,6 +166,9 @@ pub struct UpArgs {
     /// address that is forwarded to this host. Requires --pod-encryption on. Saved for later starts. Default: off.
     #[arg(long, value_name = "outbound|IP|off", help_heading = NETWORK_HEADING)]
     pub nat: Option<Nat>,
+    /// Also serve the API on this port of 127.0.0.1, as k3s does on 6444. 0 turns that off.
+    #[arg(long, value_name = "PORT", default_value = "0", help_heading = NETWORK_HEADING)]
+    pub local_api_port: u16,
     /// HTTP port for Ingresses and Gateways, on the --listen address. Opened when the first one is created.
     #[arg(long, value_name = "PORT", default_value = "80", help_heading = NETWORK_HEADING)]
     pub ingress_http_port: u16,

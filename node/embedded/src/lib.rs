@@ -26,5 +26,5 @@ pub(crate) use kactor_drivers::cgroups;
 
 pub use device_filter::check_device_filter_support;
 pub use driver::{EmbeddedConfig, EmbeddedDriver, LINUX_MIN, ShimProgram, purge_node};
-pub use runtime_handlers::RuntimeHandler;
+pub use runtime_handlers::{RuntimeHandler, RuntimeHandlers};
 pub use shim::shim_main;

@@ -58,7 +58,7 @@ pub(crate) fn search_dirs() -> Vec<PathBuf> {
 }
 
 #[derive(Debug)]
-pub(crate) struct RuntimeHandlers {
+pub struct RuntimeHandlers {
     configured: Vec<RuntimeHandler>,
     dirs: Vec<PathBuf>,
 }

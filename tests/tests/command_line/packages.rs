@@ -172,6 +172,25 @@ fn installed(dir: &Path) -> Option<(FakeRoot, String)> {
 }
 
 #[test]
+fn package_leaves_the_service_off_beside_another_kubernetes() {
+    let temp = tempfile::tempdir().unwrap();
+    let Some((root, package)) = installed(temp.path()) else { return };
+    for other in ["var/lib/rancher/k3s/agent", "var/lib/kubelet/pki"] {
+        root.dpkg(&["-P", "kactor"]);
+        fs::create_dir_all(root.path(other)).unwrap();
+        assert_eq!(root.dpkg(&["-i", &package]), [""; 0], "{other}");
+        assert_eq!(root.dpkg(&["-i", &package]), ["systemctl try-restart kactor.service"]);
+        fs::remove_dir(root.path(other)).unwrap();
+    }
+    // A machine that has been moved keeps k3s' files.
+    root.dpkg(&["-r", "kactor"]);
+    for dir in ["var/lib/rancher/k3s/server", "var/lib/kactor/store"] {
+        fs::create_dir_all(root.path(dir)).unwrap();
+    }
+    assert!(root.dpkg(&["-i", &package]).iter().any(|it| it == "systemctl start kactor.service"));
+}
+
+#[test]
 fn install_reports_why_kactor_failed_to_start() {
     let temp = tempfile::tempdir().unwrap();
     let Some((root, package)) = installed(temp.path()) else { return };

@@ -165,3 +165,33 @@ fn collector_that_mounts_only_the_log_directory_reads_all_logs() {
     assert_eq!(fs::read_dir(&var_log).unwrap().count(), 0);
     assert!(!kubelet_dir(&cluster).exists());
 }
+
+#[test]
+fn logs_and_volumes_of_a_stopped_kubelet_are_covered_and_come_back() {
+    let Some(mut cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    kubectl.set_up(&pod_manifest("app", SLEEP, "", "volumes: [{name: v, emptyDir: {}}]"));
+    wait_pod_ready(&kubectl, "app");
+    let (var_log, uid) = (cluster.dir().join("var-log"), uid(&kubectl, "app"));
+    let (old, foreign) =
+        (var_log.join("pods/kube-system_coredns-1_1111"), var_log.join("pods/notes"));
+    [&old, &foreign].iter().for_each(|it| fs::create_dir_all(it).unwrap());
+    cluster.stop_with(Signal::SIGTERM);
+    cluster.spawn_with(&["--host-log-dir", var_log.to_str().unwrap()]);
+    wait_until("status reports the directory", || match cluster.kactor(&["status"]).combined() {
+        status if status.contains("contains files of another program") => Ok(()),
+        status => Err(status),
+    });
+    fs::remove_dir(foreign).unwrap();
+    wait_until("the new logs are there", || {
+        fs::metadata(var_log.join(format!("pods/test_app_{uid}"))).map_err(|it| it.to_string())
+    });
+
+    assert!(cluster.kactor(&["down", "--purge", "--keep-data"]).is_ok());
+    assert!(old.exists());
+    // The old kubelet runs the same pod again. A mount point of a subPath is an empty file or directory.
+    let sub_path = kubelet_dir(&cluster).join(format!("pods/{uid}/volume-subpaths/v/main/0"));
+    fs::create_dir_all(&sub_path).unwrap();
+    assert!(cluster.kactor(&["down", "--purge"]).is_ok());
+    assert!(sub_path.exists() && old.exists());
+}

@@ -121,7 +121,7 @@ impl ClusterHandler for JoinHandler {
                 response[JOIN_RESPONSE_FIELD] = json!(self.settings);
             }
             if let Some(imported) = &self.imported_settings {
-                response[IMPORTED_FIELD] = json!(imported);
+                response[IMPORTED_FIELD] = json!(imported.for_role(reply.role));
             }
             Ok(response)
         })

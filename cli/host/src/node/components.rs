@@ -17,6 +17,8 @@ use kactor_backups::freezer::thaw_leftovers;
 use kactor_client::blocking::block_on;
 use kactor_control::cidrs;
 use kactor_cri::{CriConfig, CriDriver};
+use kactor_data_dir::store_swap::sync_dir;
+use kactor_data_dir::stored_file::write_private;
 use kactor_data_dir::{DataDir, data_dir_id, kubelet_dir, network_choice};
 use kactor_devices::{NodeDevices, PluginTimeouts};
 use kactor_docker::{DockerConfig, DockerDriver, PauseProgram};
@@ -30,7 +32,7 @@ use kactor_network::network::{NetworkConfig, NodeNetwork};
 use kactor_network::prober::HostProber;
 use kactor_runtime::env::Env;
 
-use super::host_logs;
+use super::{host_logs, other_kubelet};
 use crate::host_facts;
 use crate::network::pod_network;
 
@@ -204,6 +206,10 @@ fn with_host_services(
             .with_context(|| format!("failed to unmount volumes under {}", previous.display()))?;
     }
     kubelet_dir::save(dirs.data, &kubelet_root)?;
+    if unmounted_marker(dirs.data).exists() {
+        std::fs::remove_file(unmounted_marker(dirs.data))?;
+        sync_dir(&dirs.data.kubelet())?;
+    }
     let devices =
         NodeDevices::start(env, &kubelet_root, &dirs.data.kubelet(), PluginTimeouts::default());
     let devices = devices.context("failed to restore device allocations")?;
@@ -281,14 +287,7 @@ pub fn purge(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
         if let Some(parent) = run_path.parent() {
             let _ = std::fs::remove_dir(parent); // Fails harmlessly while another kactor process has a directory in it.
         }
-        unmount_csi_volumes(&dir.kubelet()).context("failed to unmount CSI volumes")?;
-        // Continue the purge even if the saved path of the kubelet root directory cannot be read.
-        if let Ok(kubelet_root) = kubelet_dir::load(dir) {
-            remove_kubelet_bind_mounts(&dir.kubelet(), &kubelet_root).with_context(|| {
-                format!("failed to unmount volumes under {}", kubelet_root.display())
-            })?;
-            kubelet_dir::remove_unused(&kubelet_root);
-        }
+        release_kubelet_dir(dir)?;
         host_logs::unmount_logs(dir)?;
         // Unmount volumes that outlived their pods, so that their content is not deleted with the data directory.
         let unmount = if keep_data { unmount_except_volumes } else { unmount_inside };
@@ -296,6 +295,29 @@ pub fn purge(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
             format!("failed to unmount file systems under {}", dir.root().display())
         })?;
     }
+    Ok(())
+}
+
+/// Exists from a purge until the node's next start.
+fn unmounted_marker(dir: &DataDir) -> PathBuf {
+    dir.kubelet().join("unmounted")
+}
+
+/// Unmounts this node's volumes under the kubelet directory. Imported pods keep their UIDs, so once the machine has gone
+/// back, the old kubelet's volumes are at the same paths, and must stay.
+fn release_kubelet_dir(dir: &DataDir) -> anyhow::Result<()> {
+    let has_gone_back = dir.imported_config().exists() && other_kubelet::find().is_some();
+    if has_gone_back || unmounted_marker(dir).exists() {
+        return Ok(());
+    }
+    unmount_csi_volumes(&dir.kubelet()).context("failed to unmount CSI volumes")?;
+    // Continue the purge even if the saved path of the kubelet root directory cannot be read.
+    let Ok(kubelet_root) = kubelet_dir::load(dir) else { return Ok(()) };
+    remove_kubelet_bind_mounts(&dir.kubelet(), &kubelet_root)
+        .with_context(|| format!("failed to unmount volumes under {}", kubelet_root.display()))?;
+    kubelet_dir::remove_unused(&kubelet_root);
+    // A purge must work on a full disk, and without a node there is no such directory.
+    let _ = write_private(&unmounted_marker(dir), b"");
     Ok(())
 }
 

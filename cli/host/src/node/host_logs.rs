@@ -2,16 +2,23 @@
 //!
 //! Both are bind mounts of directories in the data directory. As a result, logs count against the disk that eviction
 //! monitors, shims that survive an upgrade keep their paths, and kactor never removes a log that another kubelet wrote.
+//! The logs that a stopped kubelet has left are hidden under the mounts, and are back after a purge.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use kactor_agent::host_volumes::{bind, is_same_dir, unbind};
 use kactor_data_dir::{DataDir, stored_file};
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use serde::{Deserialize, Serialize};
 
+use super::other_kubelet;
+
+const TASK: TaskSpec =
+    TaskSpec::new("host-logs", Executor::Blocking, "mounts the container logs for collectors");
 const DEFAULT_DATA_DIR: &str = "/var/lib/kactor";
 const DEFAULT_LOG_DIR: &str = "/var/log";
 
@@ -41,8 +48,21 @@ fn choose_dir<'a>(dir: &DataDir, flag: Option<&'a Path>) -> Option<&'a Path> {
     flag.or_else(|| (dir.root() == Path::new(DEFAULT_DATA_DIR)).then(|| Path::new(DEFAULT_LOG_DIR)))
 }
 
-/// Creates the log directories and mounts them. Pods run without this, so the caller only warns about an error.
-pub fn mount_logs(dir: &DataDir, flag: Option<&Path>) -> anyhow::Result<()> {
+/// Creates the log directories and mounts them. Pods run without the mounts, so after a failure a task keeps trying,
+/// and `status` reports it.
+pub fn start(env: &Env, dir: &DataDir, flag: Option<&Path>) {
+    let describe =
+        |error: anyhow::Error| format!("log collectors will not find container logs: {error:#}");
+    let Err(error) = mount_logs(dir, flag) else { return };
+    kactor_logging::print_error(&describe(error));
+    let (dir, flag) = (dir.clone(), flag.map(Path::to_owned));
+    env.start_task_fn(TASK, async move || {
+        mount_logs(&dir, flag.as_deref()).map_err(|it| TaskError::new(describe(it)))?;
+        Ok(Next::Stop)
+    });
+}
+
+fn mount_logs(dir: &DataDir, flag: Option<&Path>) -> anyhow::Result<()> {
     for (_, source) in sources(dir) {
         // Restrict the mode here, because access through the bind mount bypasses the data directory's mode.
         let created = fs::create_dir_all(&source)
@@ -66,15 +86,40 @@ pub fn mount_logs(dir: &DataDir, flag: Option<&Path>) -> anyhow::Result<()> {
         if fs::metadata(&target).is_ok_and(|it| it.nlink() == 0) {
             unbind(&target).with_context(|| format!("failed to unmount {}", target.display()))?;
         }
-        ensure!(
-            !fs::read_dir(&target).is_ok_and(|mut it| it.next().is_some()),
-            "{} contains files of another program; empty it and restart kactor, or choose another \
-                 directory with --host-log-dir",
-            target.display()
-        );
+        ensure_can_cover(&target)?;
         bind(&source, &target).with_context(|| format!("failed to mount {}", target.display()))?;
     }
     Ok(())
+}
+
+/// Fails unless the directory is empty, or holds only the logs of a kubelet that has stopped.
+fn ensure_can_cover(target: &Path) -> anyhow::Result<()> {
+    let entries = fs::read_dir(target).into_iter().flatten().flatten();
+    let names: Vec<_> = entries.map(|it| it.file_name()).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    // Both directories have entries with a namespace, a pod and a third part in their names.
+    let is_from_kubelet = names.iter().all(|it| it.to_string_lossy().split('_').count() == 3);
+    ensure!(
+        is_from_kubelet && !is_mounted_by_kactor(target),
+        "{} contains files of another program; empty it, or choose another directory with --host-log-dir",
+        target.display()
+    );
+    match other_kubelet::find() {
+        Some(pid) => bail!("a kubelet (pid {pid}) still uses {}; stop it", target.display()),
+        None => Ok(()),
+    }
+}
+
+fn is_mounted_by_kactor(target: &Path) -> bool {
+    let target = target.canonicalize().unwrap_or_else(|_| target.to_owned());
+    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    mounts.lines().any(|line| {
+        let mut paths = line.split(' ').skip(3).map(Path::new);
+        paths.next().and_then(Path::parent).is_some_and(|it| it.ends_with("logs"))
+            && paths.next() == Some(&target)
+    })
 }
 
 /// Removes this data directory's mounts, and nothing else.

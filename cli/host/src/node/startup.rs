@@ -142,13 +142,7 @@ pub fn start_node(
         let memory_bytes = machine_info.memory_bytes.saturating_sub(reserved);
         let unreserved = MachineInfo { memory_bytes, ..(*machine_info).clone() };
         agent_deps.qos_cgroups = QosCgroups::detect(&node_id, &unreserved).map(Arc::new);
-        if let Err(error) =
-            host_logs::mount_logs(&config.dir, config.kubelet_config.host_log_dir.as_deref())
-        {
-            kactor_logging::print_error(&format!(
-                "log collectors will not find container logs: {error:#}"
-            ));
-        }
+        host_logs::start(system.env(), &config.dir, config.kubelet_config.host_log_dir.as_deref());
     }
     let offline = offline::open(config);
     agent_deps.offline.clone_from(&offline);

@@ -6,18 +6,14 @@
 
 use kactor_protocol::fnv;
 
+use crate::bolt_file::{BRANCH_PAGE, ELEMENT_BYTES, HEADER_BYTES, LEAF_PAGE, MAGIC, VERSION};
+
 const PAGE_BYTES: usize = 4096;
-const HEADER_BYTES: usize = 16;
-const ELEMENT_BYTES: usize = 16;
-const BRANCH_PAGE: u16 = 0x01;
-const LEAF_PAGE: u16 = 0x02;
 const META_PAGE: u16 = 0x04;
 const FREELIST_PAGE: u16 = 0x10;
 const FREELIST_ID: u64 = 2;
 /// Marks a leaf element whose value is a bucket.
 const BUCKET_ELEMENT: u32 = 0x01;
-const MAGIC: u32 = 0xED0C_DAED;
-const VERSION: u32 = 2;
 const CHILDREN_MAX: usize = 64;
 
 /// A key and its value.

@@ -4,7 +4,6 @@ use kactor_json::{Value, json};
 use kactor_model::components::BuiltInComponent;
 use kactor_model::{json, meta};
 
-use super::server_settings;
 use crate::dns_service::{BUILT_IN_DNS, use_built_in_dns};
 use crate::inventory::{Inventory, ObjectId};
 use crate::plan::Outcome;
@@ -263,11 +262,6 @@ fn clean_nodes(inventory: &mut Inventory) {
     };
     for id in inventory.ids("", "nodes") {
         let Some(mut node) = inventory.get(&id) else { continue };
-        if server_settings::is_agent(&node) {
-            let reason = "a k3s agent cannot connect to kactor; stop it, and join its machine as a worker with \
-                the same node name";
-            inventory.report(Outcome::WillNotWork, &id.to_string(), reason);
-        }
         remove_k3s_finalizers(&mut node);
         if let Some(annotations) =
             json::find_mut(&mut node, "metadata.annotations").and_then(Value::as_object_mut)

@@ -1,14 +1,21 @@
 //! The layout of a k3s server's data directory, and whether its store can be read now.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use nix::fcntl::{FcntlArg, fcntl};
 
 use super::kine::side_file;
 
 const LIVE_ADVICE: &str = "start k3s and import with `--from-kubeconfig /etc/rancher/k3s/k3s.yaml`";
+const STOP_ADVICE: &str = "stop k3s with `systemctl stop k3s` and `k3s-killall.sh`";
+
+pub(super) enum StorePath {
+    Sqlite(PathBuf),
+    EtcdMember(PathBuf),
+    EtcdSnapshot(PathBuf),
+}
 
 /// k3s' `--data-dir`, usually `/var/lib/rancher/k3s`.
 #[derive(Debug, Clone)]
@@ -44,12 +51,28 @@ impl ServerDir {
         )
     }
 
-    /// Returns the SQLite database, if it is the server's store and nothing uses it.
-    pub(super) fn database(&self, has_external_datastore: bool) -> anyhow::Result<PathBuf> {
+    pub(super) fn has_etcd(&self) -> bool {
+        self.server.join("db/etcd/member").exists()
+    }
+
+    /// The name under which this server is a member of its embedded etcd.
+    pub(super) fn etcd_name(&self) -> Option<String> {
+        Some(fs::read_to_string(self.server.join("db/etcd/name")).ok()?.trim().to_owned())
+    }
+
+    /// Returns the server's store, if nothing uses it.
+    pub(super) fn store(&self, has_external_datastore: bool) -> anyhow::Result<StorePath> {
         let (database, advice) = (self.server.join("db/state.db"), self.live_advice());
+        let in_use = |path: &Path| {
+            format!("k3s is running, or another program has {} open; {STOP_ADVICE}", path.display())
+        };
         // In both cases a SQLite file may remain from before, with outdated content.
-        if self.server.join("db/etcd/member").exists() {
-            bail!("this k3s server uses embedded etcd, whose files kactor does not read; {advice}");
+        if self.has_etcd() {
+            let member = self.server.join("db/etcd/member");
+            let database = member.join("snap/db");
+            let is_free = |it: File| !matches!(it.try_lock_shared(), Err(TryLockError::WouldBlock));
+            ensure!(File::open(&database).ok().is_none_or(is_free), in_use(&database));
+            return Ok(StorePath::EtcdMember(member));
         }
         if has_external_datastore {
             bail!("this k3s server uses an external datastore (datastore-endpoint); {advice}");
@@ -59,24 +82,24 @@ impl ServerDir {
             .with_context(|| format!("failed to read {}", database.display()))?
         {
             bail!(
-                "{} does not exist; if this k3s server uses an external datastore or etcd, {advice}",
+                "{} does not exist; if this k3s server uses an external datastore, {advice}",
                 database.display()
             );
         }
-        if is_locked(&database) || is_locked(&side_file(&database, "-shm")) {
-            bail!(
-                "k3s is running, or another program has {} open; stop k3s with `systemctl stop k3s` and \
-                 `k3s-killall.sh`",
-                database.display()
-            );
+        ensure!(
+            !is_locked(&database) && !is_locked(&side_file(&database, "-shm")),
+            in_use(&database)
+        );
+        Ok(StorePath::Sqlite(database))
+    }
+
+    pub(super) fn ensure_no_containers(&self) -> anyhow::Result<()> {
+        match self.running_program() {
+            Some(pid) => bail!(
+                "k3s or one of its containers is still running (pid {pid}) and may write to the volumes; {STOP_ADVICE}"
+            ),
+            None => Ok(()),
         }
-        if let Some(pid) = self.running_program() {
-            bail!(
-                "k3s or one of its containers is still running (pid {pid}) and may write to the volumes; stop them \
-                 with `systemctl stop k3s` and `k3s-killall.sh`"
-            );
-        }
-        Ok(database)
     }
 
     pub(super) fn live_advice(&self) -> String {

@@ -1,58 +1,38 @@
-//! The settings of a k3s server: its configuration files, and the arguments that it recorded on its Node.
-//!
-//! k3s' install script puts flags into the service's command line, so the files alone are often incomplete.
+//! Turns the settings of k3s' machines into those of kactor, and reports what is left out.
 
-use std::collections::BTreeMap;
-
+use kactor_api::OptionalPlugin;
 use kactor_json::Value;
 use kactor_model::{json, meta};
-use kactor_text::config_file::{ConfigFile, DocumentEntry, EntryValue};
+use kactor_text::config_file::{ConfigFile, EntryValue};
 
+use super::node_records;
 use crate::inventory::{Inventory, ObjectId};
-use crate::k3s_config::{Translation, Verdict};
-use crate::plan::Outcome;
-use crate::settings::{self, ClusterSettings};
+use crate::k3s_config::{Answer, Translation, Verdict};
+use crate::plan::{Machine, Outcome};
+use crate::settings::{self, ADMISSION_PLUGINS, ClusterSettings, NODE_NAME, is_cluster_wide};
 
-pub(super) const ARGS_ANNOTATION: &str = "k3s.io/node-args";
-const ENV_ANNOTATION: &str = "k3s.io/node-env";
-/// What k3s records instead of a secret.
-const REDACTED: &str = "********";
-/// k3s' flags that can be repeated, besides those for its components' arguments.
-const LIST_FLAGS: &str = "cluster-cidr cluster-dns disable node-external-ip node-ip node-label \
-    node-taint service-cidr tls-san";
-/// The settings that also hold if kactor runs on another machine than k3s.
-const CLUSTER_WIDE: &str = "api-audiences cluster-dns cluster-domain disable enable-admission-plugins pod-cidr \
-    service-account-issuer service-cidr service-node-port-range tls-san";
+/// k3s' own flags that protect something if they are refused.
+const PROTECTING_KEYS: &str = "default-runtime flannel-backend flannel-conf flannel-iface rootless selinux vpn-auth \
+    vpn-auth-file";
+/// The refused arguments whose loss weakens nothing. Any other may be a protection, also one that kactor does not know.
+const HARMLESS_ARGUMENTS: [(&str, &str); 3] = [
+    (
+        "kube-apiserver-arg",
+        "advertise-address audit-log-format audit-log-maxbackup audit-log-maxsize disable-admission-plugins \
+         feature-gates logging-format max-mutating-requests-inflight max-requests-inflight runtime-config secure-port",
+    ),
+    (
+        "kubelet-arg",
+        "anonymous-auth authentication-token-webhook authorization-mode feature-gates kube-reserved logging-format \
+         port read-only-port",
+    ),
+    ("kube-proxy-arg", "feature-gates logging-format"),
+];
+/// The import and the join commands settle these.
+const SETTLED_KEYS: &str = "server with-node-id";
 
 fn is_listed(list: &str, name: &str) -> bool {
     list.split(' ').any(|it| it == name)
-}
-
-fn node_args(node: &Value) -> Vec<String> {
-    let text = meta::annotation(node, ARGS_ANNOTATION).unwrap_or_default();
-    serde_json::from_str(text).unwrap_or_default()
-}
-
-pub(super) fn is_agent(node: &Value) -> bool {
-    node_args(node).first().is_some_and(|it| it == "agent")
-}
-
-/// Returns the Node of the server that ran last. A server that was renamed leaves its old Node behind.
-pub(super) fn server_node(inventory: &Inventory) -> Option<Value> {
-    let nodes = inventory.ids("", "nodes").into_iter().filter_map(|it| inventory.get(&it));
-    let servers = nodes.filter(|it| node_args(it).first().is_some_and(|it| it == "server"));
-    servers.max_by_key(|node| {
-        let id =
-            ObjectId::new("coordination.k8s.io", "leases", "kube-node-lease", meta::name(node));
-        inventory.get(&id).map(|it| json::text(&it, "spec.renewTime").to_owned())
-    })
-}
-
-/// Whether the server last ran with `--datastore-endpoint`.
-pub(super) fn records_external_datastore(node: &Value) -> bool {
-    node_args(node).iter().any(|it| it == "--datastore-endpoint")
-        || meta::annotation(node, ENV_ANNOTATION)
-            .is_some_and(|it| it.contains("K3S_DATASTORE_ENDPOINT"))
 }
 
 pub(super) fn names_external_datastore(files: &[ConfigFile]) -> bool {
@@ -62,68 +42,52 @@ pub(super) fn names_external_datastore(files: &[ConfigFile]) -> bool {
     )
 }
 
-/// Returns the recorded arguments as a last configuration file. They include the files' values at that time.
-pub(super) fn recorded_config(node: &Value) -> ConfigFile {
-    let mut flags: BTreeMap<String, Vec<(String, usize)>> = BTreeMap::new();
-    let mut args = node_args(node).into_iter().skip(1).peekable();
-    while let Some(arg) = args.next() {
-        let key = arg.trim_start_matches('-');
-        let is_component_arg = key.ends_with("-arg");
-        let value = args.next_if(|it| is_component_arg || !it.starts_with('-'));
-        let mut value = value.unwrap_or_else(|| "true".to_owned());
-        // k3s splits every argument that starts with `--` at its `=`, also one that is a value.
-        if value.starts_with("--")
-            && let Some(rest) = args.next_if(|it| !it.starts_with('-'))
-        {
-            value = format!("{value}={rest}");
-        }
-        if value == REDACTED || !arg.starts_with('-') || matches!(key, "config" | "c") {
-            continue;
-        }
-        let values = flags.entry(key.to_owned()).or_default();
-        let is_list = is_component_arg || is_listed(LIST_FLAGS, key);
-        values.retain(|it| is_list && it.0 != value);
-        values.push((value, 0));
-    }
-    let entries = flags.into_iter().map(|(key, values)| DocumentEntry {
-        key,
-        line: 0,
-        value: EntryValue::List(values),
-    });
-    ConfigFile::from_command_line(entries.collect())
+/// Returns the name by which the user accepts the loss of a refused setting, if it is a protection.
+fn protection_name(answer: &Answer) -> Option<&str> {
+    let Some(item) = &answer.item else {
+        return is_listed(PROTECTING_KEYS, &answer.key).then_some(answer.key.as_str());
+    };
+    let harmless = HARMLESS_ARGUMENTS.iter().find(|it| it.0 == answer.key)?.1;
+    (!is_listed(harmless, item)).then_some(item.as_str())
 }
 
-/// Translates the files into settings, and reports what is left out.
+/// Reports the refused settings. `node` is set for another machine, whose unneeded settings are not listed.
+fn report_answers(translation: &Translation, node: Option<&str>, inventory: &mut Inventory) {
+    for answer in translation.answers.iter().filter(|it| !is_listed(SETTLED_KEYS, &it.key)) {
+        let item = answer.item.as_ref().map(|it| format!(" {it}")).unwrap_or_default();
+        let location = node.map_or(answer.location.clone(), |it| format!("node {it}"));
+        let subject = format!("k3s setting {}{item} ({location})", answer.key);
+        match &answer.verdict {
+            Verdict::Refused(advice) => {
+                let reason = format!("not supported; {advice}");
+                match protection_name(answer) {
+                    Some(name) => inventory.lose_protection(name, &subject, &reason),
+                    None => inventory.report(Outcome::WillNotWork, &subject, &reason),
+                }
+            }
+            Verdict::NotNeeded(reason) if node.is_none() => {
+                inventory.report(Outcome::Dropped, &subject, &format!("not needed: {reason}"));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Takes the settings of the server that is imported. Those of its machine apply only on that machine.
 pub(super) fn apply(
-    files: &[ConfigFile],
+    translation: &Translation,
     is_same_host: bool,
     inventory: &mut Inventory,
     settings: &mut ClusterSettings,
 ) {
-    let translation = Translation::of_k3s_files(files);
-    for answer in &translation.answers {
-        let item = answer.item.as_ref().map(|it| format!(" {it}")).unwrap_or_default();
-        let subject = format!("k3s setting {}{item} ({})", answer.key, answer.location);
-        match &answer.verdict {
-            Verdict::Refused(advice) => {
-                inventory.report(
-                    Outcome::WillNotWork,
-                    &subject,
-                    &format!("not supported; {advice}"),
-                );
-            }
-            Verdict::NotNeeded(reason) => {
-                inventory.report(Outcome::Dropped, &subject, &format!("not needed: {reason}"));
-            }
-            Verdict::Unchanged { .. } | Verdict::Translated(_) => {}
-        }
-    }
+    report_answers(translation, None, inventory);
     for (flag, value) in translation.settings() {
-        if !is_same_host && !is_listed(CLUSTER_WIDE, flag) {
+        if !is_same_host && !is_cluster_wide(flag) {
             let reason = "a setting of k3s' own machine; pass it to `kactor up` if it applies here";
-            let is_credential = flag.ends_with("-key") || flag.ends_with("token");
-            let shown = if is_credential { "<redacted>" } else { value.as_str() };
+            let shown = if settings::is_credential(flag) { "<redacted>" } else { value.as_str() };
             inventory.report(Outcome::Note, &format!("--{flag} {shown}"), reason);
+        } else if flag == ADMISSION_PLUGINS {
+            add_admission_plugins(&value, inventory, settings);
         } else if flag == settings::DISABLE || flag == "service-account-issuer" {
             value.split(',').for_each(|it| settings.add(flag, it));
         } else {
@@ -131,6 +95,54 @@ pub(super) fn apply(
         }
     }
     apply_default_cidrs(inventory, settings);
+}
+
+fn add_admission_plugins(names: &str, inventory: &mut Inventory, settings: &mut ClusterSettings) {
+    let (known, unknown): (Vec<&str>, Vec<&str>) =
+        names.split(',').map(str::trim).partition(|it| OptionalPlugin::parse(it).is_ok());
+    if !known.is_empty() {
+        settings.set_default(ADMISSION_PLUGINS, &known.join(","));
+    }
+    unknown.iter().for_each(|it| inventory.lose_admission_plugin(it));
+}
+
+/// Adds every machine but `own` to the plan, with the settings that its join command needs.
+pub(super) fn add_other_machines(
+    own: Option<&Value>,
+    inventory: &mut Inventory,
+    cluster: &ClusterSettings,
+) {
+    for (id, node) in inventory.objects("", "nodes") {
+        if own.is_some_and(|it| meta::name(it) == id.name) {
+            continue;
+        }
+        let translation = Translation::of_k3s_files(&[node_records::recorded_config(&node)]);
+        report_answers(&translation, Some(&id.name), inventory);
+        let mut own_settings = ClusterSettings::default();
+        for (flag, value) in translation.settings() {
+            if !is_cluster_wide(flag) {
+                // The plan is printed.
+                if !settings::is_credential(flag) {
+                    own_settings.set(flag, &value);
+                }
+            } else if settings::is_protection(flag) && cluster.get(flag).is_none() {
+                let reason = "the imported server does not have it, and all control hosts get that server's \
+                    settings; set it on each of them";
+                inventory.lose_protection(flag, &format!("--{flag} (node {})", id.name), reason);
+            }
+        }
+        own_settings.set(NODE_NAME, &id.name);
+        let addresses = json::list(&node, "status.addresses").iter();
+        let mut addresses = addresses.filter(|it| it["type"] == "InternalIP");
+        let reason = "k3s cannot connect to kactor; stop it on that machine, and run the machine's join command";
+        inventory.report(Outcome::WillNotWork, &id.to_string(), reason);
+        inventory.machines.push(Machine {
+            is_server: node_records::is_server(&node),
+            address: addresses.find_map(|it| json::text(it, "address").parse().ok()),
+            node: id.name,
+            settings: own_settings,
+        });
+    }
 }
 
 /// k3s' default ranges are not kactor's. They are used only if the objects agree with them.

@@ -9,7 +9,9 @@ use kactor_json::{Value, json};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
+use super::stored_object::{ObjectKey, StoredValue};
 use super::*;
+use crate::plan::Outcome;
 
 const SCHEMA: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF;
     CREATE TABLE kine (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, created INTEGER, deleted INTEGER,
@@ -192,7 +194,7 @@ fn explains_a_source_that_cannot_be_read() {
         ),
         (|it| fs::remove_file(it.path(KEY_FILE)).unwrap(), "encryption-config.json is missing"),
         (|it| it.write(KEY_FILE, b"{}"), "no key in"),
-        (|it| it.write("var/lib/rancher/k3s/server/db/etcd/member/wal", b""), "embedded etcd"),
+        (|it| it.write("var/lib/rancher/k3s/server/db/etcd/member/wal", b""), "k3s' etcd in"),
         (
             |it| it.write(CONFIG, b"datastore-endpoint: postgres://db\n"),
             "uses an external datastore",
@@ -248,7 +250,7 @@ fn replaces_the_add_ons_of_a_running_k3s_unless_they_were_disabled() {
             inventory.insert("apps", resource, &object).unwrap();
         }
         let mut settings = ClusterSettings::default();
-        adapt_live_cluster(&mut inventory, &mut settings);
+        adapt_live_cluster(&mut inventory, &mut settings).unwrap();
         let kept = inventory.all_ids().into_iter().filter(|it| it.group == "apps");
         let mut kept: Vec<String> = kept.map(|it| it.name).collect();
         kept.sort();
@@ -321,4 +323,84 @@ fn drops_helper_pods_and_keeps_load_balancers_off_other_nodes() {
     let nodes = inventory.objects("", "nodes");
     let excluded: Vec<bool> = nodes.iter().map(|it| meta::label(&it.1, label).is_some()).collect();
     assert_eq!(excluded, [false, true]);
+}
+
+#[test]
+fn etcd_member_decides_which_server_this_is() {
+    let machine = Machine::new();
+    machine.write("var/lib/rancher/k3s/server/db/etcd/member/wal", b"");
+    let mut inventory = Inventory::default();
+    for name in ["server-a", "server-b"] {
+        let metadata = json!({"name": name, "annotations": {"k3s.io/node-args": r#"["server"]"#}});
+        inventory.insert("", "nodes", &json!({"metadata": metadata})).unwrap();
+    }
+    let source = K3sSource::open(&machine.path(DEFAULT_DATA_DIR), None).unwrap();
+    let own =
+        |given| source.own_node(&inventory, given).map(|it| meta::name(&it.unwrap()).to_owned());
+    assert!(
+        own(None).unwrap_err().to_string().contains("--node-name with one of server-a, server-b")
+    );
+    machine.write("var/lib/rancher/k3s/server/db/etcd/name", b"server-a-0a1b2c3d");
+    assert_eq!(own(None).unwrap(), "server-a");
+    assert_eq!(own(Some("server-b")).unwrap(), "server-b");
+    assert!(own(Some("agent")).is_err());
+}
+
+#[test]
+fn copies_the_files_of_k3s_and_those_that_they_name() {
+    let machine = Machine::new();
+    let config =
+        b"resolv-conf: /run/resolv.conf\nkube-apiserver-arg: [audit-policy-file=/srv/audit.yaml]\n";
+    machine.write(CONFIG, config);
+    machine.write("run/resolv.conf", b"");
+    machine.write("srv/audit.yaml", b"# mine\nkind: Policy\n");
+    let registries =
+        b"configs: {a: {tls: {ca_file: /etc/rancher/k3s/a.pem, key_file: /srv/a.key}}}";
+    machine.write("etc/rancher/k3s/registries.yaml", registries);
+    machine.write("etc/rancher/k3s/a.pem", b"a CA");
+    machine.write("var/lib/rancher/k3s/agent/pod-manifests/vip.yaml", b"kind: Pod");
+    let (mut inventory, mut settings) = machine.read().unwrap();
+    let origin = K3sSource::open(&machine.path(DEFAULT_DATA_DIR), None).unwrap().file_origin();
+    let dir = kactor_data_dir::DataDir::find(Some(&machine.path("data"))).unwrap();
+    let files =
+        crate::setting_files::SettingFiles::collect(&origin, &dir, &mut settings, &mut inventory);
+    files.write().unwrap();
+    for name in ["etc", "srv", "var"] {
+        fs::remove_dir_all(machine.path(name)).unwrap();
+    }
+    let read = |path: &str| fs::read_to_string(path).unwrap();
+    assert_eq!(read(settings.get("audit-policy").unwrap()), "# mine\nkind: Policy\n");
+    assert_eq!(
+        read(&format!("{}/vip.yaml", settings.get("pod-manifest-path").unwrap())),
+        "kind: Pod"
+    );
+    assert_eq!(settings.get("resolv-conf"), Some("/run/resolv.conf"));
+    let registries =
+        kactor_json::parse(read(settings.get("registries").unwrap()).as_bytes()).unwrap();
+    assert_eq!(read(json::text(&registries, "configs.a.tls.ca_file")), "a CA");
+    assert_eq!(json::text(&registries, "configs.a.tls.key_file"), "/srv/a.key");
+}
+
+#[test]
+fn names_lost_protections_and_disarms_anonymous_bindings() {
+    for (args, lost, n_subjects) in [
+        (r#"["server","--kubelet-arg","kube-reserved=cpu=1"]"#, "", 1),
+        (r#"["server","--kube-apiserver-arg","anonymous-auth=true"]"#, "", 3),
+        (r#"["server","--kube-apiserver-arg","anonymous-auth=false"]"#, "anonymous-auth", 1),
+        (r#"["server","--selinux","--kubelet-arg","new-check=1"]"#, "new-check selinux", 1),
+        (r#"["agent","--flannel-iface","wg0"]"#, "flannel-iface", 1),
+    ] {
+        let mut inventory = Inventory::default();
+        let metadata = json!({"name": "a-node", "annotations": {"k3s.io/node-args": args}});
+        inventory.insert("", "nodes", &json!({"metadata": metadata})).unwrap();
+        let subjects =
+            [("User", "system:anonymous"), ("Group", "system:unauthenticated"), ("User", "ann")];
+        let subjects = subjects.map(|(kind, name)| json!({"kind": kind, "name": name})).to_vec();
+        let binding = json!({"metadata": {"name": "all"}, "subjects": subjects});
+        inventory.insert("rbac.authorization.k8s.io", "clusterrolebindings", &binding).unwrap();
+        adapt_live_cluster(&mut inventory, &mut ClusterSettings::default()).unwrap();
+        assert_eq!(Vec::from_iter(inventory.lost_protections.clone()).join(" "), lost, "{args}");
+        let bindings = inventory.objects("rbac.authorization.k8s.io", "clusterrolebindings");
+        assert_eq!(json::list(&bindings[0].1, "subjects").len(), n_subjects, "{args}");
+    }
 }

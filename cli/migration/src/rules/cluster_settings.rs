@@ -19,7 +19,8 @@ use super::control_plane::SYSTEM_NAMESPACE;
 use crate::inventory::{Inventory, ObjectId};
 use crate::plan::Outcome;
 use crate::settings::{
-    CLUSTER_DNS, CLUSTER_DOMAIN, ClusterSettings, NODE_PORT_RANGE, POD_CIDR, SERVICE_CIDR, TLS_SAN,
+    self, CLUSTER_DNS, CLUSTER_DOMAIN, ClusterSettings, NODE_PORT_RANGE, POD_CIDR, SERVICE_CIDR,
+    TLS_SAN,
 };
 
 const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";
@@ -99,11 +100,11 @@ pub(super) fn derive(
         // kubeadm always enables this plugin, and so does kactor.
         if !["", "NodeRestriction"].contains(&flag(name)) {
             let reason = format!("it is not carried over; start kactor with {replacement}");
-            inventory.report(
-                Outcome::WillNotWork,
-                &format!("the control plane's --{name}"),
-                &reason,
-            );
+            let subject = format!("the control plane's --{name}");
+            match settings::is_protection(replacement.trim_start_matches('-')) {
+                true => inventory.lose_protection(name, &subject, &reason),
+                false => inventory.report(Outcome::WillNotWork, &subject, &reason),
+            }
         }
     }
     Ok(())

@@ -8,8 +8,8 @@ use kactor_host::config::HostConfig;
 use kactor_host::control::ControlHost;
 use kactor_host::network::{pod_encryption, pod_network};
 use kactor_host::node::shutdown::terminate_pods_on_host_shutdown;
-use kactor_host::systemd;
 use kactor_host::upgrade::upgrade_actor::UpgradeActor;
+use kactor_host::{local_api, systemd};
 use kactor_json::Value;
 use kactor_runtime::env::Env;
 use kactor_text::format::error_chain;
@@ -42,6 +42,7 @@ pub(super) async fn serve(
     }
     let host = ControlHost::start(env, config).await?;
     let address = host.listener.address();
+    let _local_api = local_api::serve(env, args.local_api_port, address)?;
     reporter.line("API", &format!("https://{address} ({})", reporter.elapsed()));
     if args.api_only || !args.controllers.is_empty() {
         let selected = if args.controllers.is_empty() {

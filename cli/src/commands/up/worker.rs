@@ -10,9 +10,9 @@ use kactor_host::config::HostConfig;
 use kactor_host::join::{self, JoinOptions, JoinTarget};
 use kactor_host::network::pod_encryption;
 use kactor_host::node::shutdown::terminate_pods_on_host_shutdown;
-use kactor_host::systemd;
 use kactor_host::upgrade::upgrade_actor::UpgradeActor;
 use kactor_host::worker::WorkerHost;
+use kactor_host::{local_api, systemd};
 use kactor_protocol::{ErrorChain, Timestamp};
 use kactor_runtime::env::Env;
 use kactor_text::terminal::escape;
@@ -80,6 +80,7 @@ pub(super) async fn serve(
     args.config_files.iter().for_each(|it| reporter.line("config", &it.display().to_string()));
     reporter.line("data", &config.dir.root().display().to_string());
     let worker = WorkerHost::start(env, config).await?;
+    let _local_api = local_api::serve(env, args.local_api_port, worker.api_proxy.address())?;
     let relayed = format!("https://{}, relayed to control hosts", worker.api_proxy.address());
     reporter.line("API", &format!("{relayed} ({})", reporter.elapsed()));
     reporter.line("kubelet", &format!("https://{}", worker.kubelet.address()));
