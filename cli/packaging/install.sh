@@ -165,7 +165,7 @@ install_release() {
 
   if [ "$start" = yes ] && [ -d /run/systemd/system ] && has_other_kubernetes; then
     systemctl daemon-reload
-    echo "this machine has k3s or a kubelet, so kactor's service stays off; to move its cluster, see: kactor import --help"
+    echo "this machine has k3s or a kubelet, so kactor's service stays off; to move it, see: kactor takeover --help, or import --help"
     echo "to start kactor anyway: systemctl enable --now kactor"
   elif [ "$start" = yes ] && [ -d /run/systemd/system ]; then
     start_service

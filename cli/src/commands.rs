@@ -33,6 +33,7 @@ mod sim;
 mod snapshot;
 mod status;
 mod support_bundle;
+mod takeover;
 mod tap;
 mod token;
 mod trace;
@@ -90,6 +91,7 @@ pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
         CliCommand::Volume(command) => volume::run(&command),
         CliCommand::Snapshot(command) => snapshot::run(&command),
         CliCommand::Import(args) => import::run(&args),
+        CliCommand::Takeover(args) => takeover::run(&args),
         CliCommand::Export(args) => export::run(&args),
         CliCommand::Rotate(command) => rotate::run(&command),
         CliCommand::Sim(command) => sim::run(&command),

@@ -33,6 +33,7 @@ pub mod rotate;
 mod shutdown;
 pub mod sim;
 mod snapshot;
+pub mod takeover;
 mod token;
 pub mod ui;
 mod up;
@@ -165,6 +166,8 @@ pub enum CliCommand {
     Snapshot(SnapshotCommand),
     /// Copy a k3s, kubeadm or other Kubernetes cluster into a new data directory.
     Import(import::ImportArgs),
+    /// Replace k3s on this machine, with its cluster, images and settings, or go back to it.
+    Takeover(takeover::TakeoverArgs),
     /// Write the cluster as data and keys from which a real kube-apiserver with etcd starts.
     Export(export::ExportArgs),
     /// Rotate the cluster CA, the encryption key of Secrets or the signing key of service account tokens.

@@ -52,6 +52,7 @@ mod snapshot;
 mod soak;
 mod structure;
 mod supervision;
+mod takeover;
 mod tenants;
 mod test_results;
 mod tidy;

@@ -321,6 +321,9 @@ pub struct JoinOptions {
     pub worker_unsupported_reason: Option<String>,
 }
 
+/// A part of the rejection of a name that may be free soon. A rejection has only its text.
+pub const NAME_OF_A_KUBELET: &str = "belongs to a kubelet that is running or has only just stopped";
+
 /// Returns the HOST:PORT values whose host is a name.
 pub fn names_among(hosts: &[String]) -> Vec<String> {
     hosts.iter().filter(|it| it.parse::<SocketAddr>().is_err()).cloned().collect()

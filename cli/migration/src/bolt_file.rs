@@ -78,6 +78,11 @@ impl BoltFile {
         Ok(Self { file, meta })
     }
 
+    /// Changes with every write, so that a reader can tell whether it has raced with one.
+    pub(crate) fn transaction(&self) -> u64 {
+        self.meta.transaction
+    }
+
     /// Follows a path of nested buckets from the top.
     pub(crate) fn bucket(&self, path: &[&str]) -> anyhow::Result<Option<Bucket>> {
         let mut bucket = Bucket([self.meta.root.to_le_bytes(), [0; 8]].concat());
@@ -102,6 +107,16 @@ impl BoltFile {
             Ok(())
         })?;
         Ok(found)
+    }
+
+    /// Returns the buckets in a bucket that holds nothing else, with their names.
+    pub(crate) fn children(&self, parent: &Bucket) -> anyhow::Result<Vec<(String, Bucket)>> {
+        let mut children = Vec::new();
+        self.for_each(parent, &mut |key, value| {
+            children.push((String::from_utf8_lossy(key).into_owned(), Bucket(value.to_vec())));
+            Ok(())
+        })?;
+        Ok(children)
     }
 
     /// Visits the keys and values in the order of the keys.

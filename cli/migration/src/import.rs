@@ -60,14 +60,7 @@ impl Import {
     }
 
     pub fn plan(&self) -> Plan {
-        Plan {
-            source: self.description.clone(),
-            copied: self.inventory.counts(),
-            entries: self.inventory.entries(),
-            settings: self.settings.redacted(),
-            lost_protections: self.inventory.lost_protections.clone(),
-            machines: self.inventory.machines.clone(),
-        }
+        self.inventory.plan(&self.description, &self.settings)
     }
 
     /// Creates the cluster in `dir`, completely or not at all.

@@ -10,7 +10,8 @@ use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_schema::decode::{DEPTH_MAX, depth};
 
-use crate::plan::{Machine, Outcome, PlanEntry};
+use crate::plan::{Machine, Outcome, Plan, PlanEntry};
+use crate::settings::ClusterSettings;
 
 /// Identifies an object. The group of core kinds and the namespace of cluster-scoped objects are empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -180,6 +181,18 @@ impl Inventory {
     /// The source's other machines.
     pub fn machines(&self) -> &[Machine] {
         &self.machines
+    }
+
+    /// Returns what has been decided so far. `source` names what is imported.
+    pub fn plan(&self, source: &str, settings: &ClusterSettings) -> Plan {
+        Plan {
+            source: source.to_owned(),
+            copied: self.counts(),
+            entries: self.entries(),
+            settings: settings.redacted(),
+            lost_protections: self.lost_protections.clone(),
+            machines: self.machines.clone(),
+        }
     }
 
     pub fn entries(&self) -> Vec<PlanEntry> {

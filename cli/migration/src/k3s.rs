@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use kactor_json::Value;
 use kactor_model::{json, meta};
 use kactor_text::config_file::{self, ConfigFile};
@@ -153,6 +154,18 @@ fn given_server(inventory: &Inventory, name: &str) -> anyhow::Result<Value> {
 fn server_of_this_host(inventory: &Inventory) -> Option<Value> {
     let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     node_records::server_named(inventory, &hostname.trim().to_lowercase())
+}
+
+/// Returns the name of a server's or agent's Node, from its kubelet's certificate.
+pub fn kubelet_node_name(k3s_dir: &Path) -> Option<String> {
+    const PREFIX: &[u8] = b"system:node:";
+    let text = std::fs::read_to_string(k3s_dir.join("agent/client-kubelet.crt")).ok()?;
+    let der = BASE64_STANDARD.decode(text.split("-----").nth(2)?.replace(['\r', '\n'], "")).ok()?;
+    // In DER, the length of a short string is the byte before it.
+    let start = der.windows(PREFIX.len()).position(|it| it == PREFIX)?;
+    let name =
+        der.get(start..)?.get(PREFIX.len()..usize::from(*der.get(start.checked_sub(1)?)?))?;
+    String::from_utf8(name.to_vec()).ok()
 }
 
 /// Adds the files that k3s reads without a flag. `config_path` is its configuration file.

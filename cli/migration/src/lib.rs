@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod bolt_file;
+pub mod containerd;
 pub mod destination;
 mod dns_service;
 pub mod export;

@@ -19,7 +19,10 @@ const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
         "Preview, review and undo changes",
         &["whatif", "try", "fork", "history", "diff", "get", "undo"],
     ),
-    ("Back up, recover and migrate", &["snapshot", "volume", "recover", "import", "export"]),
+    (
+        "Back up, recover and migrate",
+        &["snapshot", "volume", "recover", "import", "takeover", "export"],
+    ),
     ("Test operators and workloads", &["envtest", "chaos", "sim"]),
     (
         "Inspect kactor's internals",

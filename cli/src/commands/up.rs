@@ -38,7 +38,7 @@ mod control;
 mod effective_settings;
 mod kubeconfig_access;
 mod report;
-mod settings;
+pub(super) mod settings;
 mod worker;
 
 /// How long in-flight requests may take to finish at shutdown.

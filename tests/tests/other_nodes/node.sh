@@ -88,8 +88,8 @@ isolate_sysctls() {
 }
 
 # The kubelet passes its Node's podCIDR to containerd, which writes the CNI configuration from the template.
-start_containerd() {
-  mkdir cni
+write_containerd_config() {
+  mkdir -p cni
   cat >cni.template <<'END'
 {"cniVersion": "0.4.0", "name": "pods", "plugins": [
   {"type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "hairpinMode": true,
@@ -105,6 +105,10 @@ disable_apparmor = true # It would load a profile into the host's kernel.
 restrict_oom_score_adj = true # Lowering the score needs CAP_SYS_RESOURCE.
 cni = { bin_dir = "/usr/lib/cni", conf_dir = "$PWD/cni", conf_template = "$PWD/cni.template" }
 END
+}
+
+start_containerd() {
+  write_containerd_config
   containerd --config containerd.toml --log-level warn 2>containerd.log &
   until [ -S /run/containerd/containerd.sock ]; do
     kill -0 $!
@@ -156,25 +160,37 @@ start_kube_proxy() {
     --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0 2>kube-proxy.log &
 }
 
-if [ $$ != 1 ]; then
-  CALLER_CGROUPS=$(cat /proc/self/cgroup)
-  export CALLER_CGROUPS
-  trap remove_cgroups EXIT
-  # When PID 1 of the namespace exits, the kernel kills all shims and containers, which releases their mounts.
-  unshare --pid --kill-child --mount-proc --propagation private --ipc --uts bash "$0" "$@"
-elif [ -z "${IS_IN_CGROUPS:-}" ]; then
-  enter_cgroups
-  IS_IN_CGROUPS=1 exec unshare --cgroup bash "$0" "$@"
-else
-  hostname "$NODE_NAME"
-  isolate_files
-  isolate_cgroups
-  isolate_sysctls
-  mount --make-rshared /
+# run_isolated FUNCTION ARGUMENTS...: runs this script again inside the namespaces, where it calls the function.
+run_isolated() {
+  local main=$1
+  shift
+  if [ $$ != 1 ]; then
+    CALLER_CGROUPS=$(cat /proc/self/cgroup)
+    export CALLER_CGROUPS
+    trap remove_cgroups EXIT
+    # When PID 1 of the namespace exits, the kernel kills all shims and containers, which releases their mounts.
+    unshare --pid --kill-child --mount-proc --propagation private --ipc --uts bash "$0" "$@"
+  elif [ -z "${IS_IN_CGROUPS:-}" ]; then
+    enter_cgroups
+    IS_IN_CGROUPS=1 exec unshare --cgroup bash "$0" "$@"
+  else
+    hostname "$NODE_NAME"
+    isolate_files
+    isolate_cgroups
+    isolate_sysctls
+    mount --make-rshared /
+    "$main" "$@"
+  fi
+}
+
+run_node() {
   start_containerd
   { cat && kill -USR1 1; } <&0 &
   trap exit USR1
   join "$@"
   start_kube_proxy
   wait -n
-fi
+}
+
+# The takeover's test uses the functions.
+if [ "${BASH_SOURCE[0]}" = "$0" ]; then run_isolated run_node "$@"; fi

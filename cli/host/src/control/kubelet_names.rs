@@ -12,6 +12,8 @@ use kactor_model::json;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 
+use crate::join::NAME_OF_A_KUBELET;
+
 /// A kubelet renews its Lease every ten seconds.
 const SILENCE_MIN: Duration = Duration::from_secs(25);
 
@@ -25,7 +27,7 @@ pub(super) fn conflict(records: &ClusterRecords, name: &str, now: Timestamp) -> 
     let lease = read("coordination.k8s.io", "leases", "kube-node-lease")?;
     has_running_kubelet(&node, &lease, now).then(|| {
         format!(
-            "the name {name} belongs to a kubelet that is running or has only just stopped; stop it and join again \
+            "the name {name} {NAME_OF_A_KUBELET}; stop it and join again \
              after {} seconds, or choose another name with --node-name",
             SILENCE_MIN.as_secs()
         )

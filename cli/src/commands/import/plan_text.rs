@@ -50,9 +50,12 @@ pub fn progress_bar(progress: source::Progress<'_>) -> String {
 pub fn render(plan: &Plan) -> String {
     let n_objects: u64 = plan.copied.values().sum();
     let mut lines = vec![format!("Source: {}", plan.source), String::new()];
-    lines.push(format!("Copied, {n_objects} objects:"));
-    lines.extend(plan.copied.iter().map(|(resource, count)| format!("{count:>8} {resource}")));
-    lines.extend([String::new(), "Settings for `kactor up`:".to_owned()]);
+    if n_objects > 0 {
+        lines.push(format!("Copied, {n_objects} objects:"));
+        lines.extend(plan.copied.iter().map(|(resource, count)| format!("{count:>8} {resource}")));
+        lines.push(String::new());
+    }
+    lines.push("Settings for `kactor up`:".to_owned());
     lines.extend(
         plan.settings.iter().map(|(flag, values)| format!("  {flag}: {}", values.join(","))),
     );

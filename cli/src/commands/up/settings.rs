@@ -71,10 +71,7 @@ pub(super) fn check_api_only(args: &UpArgs, has_other_hosts: bool) -> anyhow::Re
 }
 
 /// Determines this host's name, address and runtime from the flags and the saved identity.
-pub(super) fn join_options(
-    args: &UpArgs,
-    identity: Option<&HostIdentity>,
-) -> anyhow::Result<JoinOptions> {
+pub fn join_options(args: &UpArgs, identity: Option<&HostIdentity>) -> anyhow::Result<JoinOptions> {
     let node = match (&args.node_name, identity) {
         (Some(requested), Some(identity)) if *requested != identity.node => bail!(
             "this data directory belongs to host {}, and a host cannot be renamed because its name is \
