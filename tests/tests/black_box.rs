@@ -53,6 +53,7 @@ mod snapshot;
 mod soak;
 mod structure;
 mod supervision;
+mod takeover;
 mod tenants;
 mod test_results;
 mod tidy;
