@@ -19,9 +19,9 @@ use kactor_objects::status::{Status, StatusReason};
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
+use kactor_rules::rbac::{RbacPolicy, RoleRef};
 
 use crate::api::{Api, Endpoint};
-use crate::authorize::policy::RbacPolicy;
 use crate::client_cas;
 use crate::flow_control::defaults as flow_control;
 use crate::request::{Body, Caller, Operation, Options, Request, Resource, Response, User};
@@ -340,7 +340,7 @@ fn fill_aggregated_rules(roles: &mut [Value]) {
         policy.set("clusterroles", "", meta::name(role), Some(role));
     }
     for role in roles.iter_mut().filter(|it| it.get("aggregationRule").is_some()) {
-        let name = crate::authorize::policy::RoleRef::ClusterRole(meta::name(role).to_owned());
+        let name = RoleRef::ClusterRole(meta::name(role).to_owned());
         let rules = policy.rules_of(&name).unwrap_or_default();
         role["rules"] = rules.iter().map(|it| json!(**it)).collect();
     }

@@ -9,11 +9,11 @@ use kactor_json::{Value, json};
 use kactor_objects::json::{entries, get, list, text};
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
+use kactor_rules::rbac::PolicyRule;
 
 use crate::api::Api;
 use crate::authorize::attributes::Attributes;
 use crate::authorize::privileged_paths;
-use crate::authorize::rule::PolicyRule;
 use crate::request::{GROUP_MASTERS, Request, Resource, User};
 use crate::token::TokenError;
 use crate::user_info::to_user_info;

@@ -1,12 +1,12 @@
 //! NetworkPolicy projection: the selected pods, and the rules in the form sent to nodes.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_protocol::policies::{ResolvedPeer, ResolvedPolicy, ResolvedPort, ResolvedRule};
-use serde_json::{Value, json};
+use kactor_protocol::policies::ResolvedPolicy;
+use kactor_rules::network_policy::ParsedPolicy;
+pub use kactor_rules::network_policy::{AddressGroup, AddressGroups, NamespaceScope};
+use serde_json::Value;
 
-use crate::json;
 use crate::meta::Meta;
 use crate::selector::Selector;
 use crate::table::Projected;
@@ -21,123 +21,19 @@ pub struct NetworkPolicy {
     pub groups: AddressGroups,
 }
 
-pub type AddressGroups = BTreeMap<String, AddressGroup>;
-
-/// A set of pods or named ports, which is resolved to addresses before it is sent to a node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AddressGroup {
-    Pods {
-        namespaces: NamespaceScope,
-        pods: Selector,
-    },
-    /// A named port, on every pod that defines it.
-    Port {
-        protocol: String,
-        name: String,
-    },
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NamespaceScope {
-    /// The namespace with this name.
-    Only(String),
-    /// The namespaces whose labels match the selector.
-    With(Selector),
-}
-
 impl NetworkPolicy {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
-        let (mut groups, types) = (AddressGroups::new(), json::texts(body, "/spec/policyTypes"));
-        let has_type = |direction: &str| types.iter().any(|it| it == direction);
-        let (ingress_rules, egress_rules) =
-            (json::list(body, "/spec/ingress"), json::list(body, "/spec/egress"));
-        // The API defaults `policyTypes`, but objects stored by an older version may lack it.
-        let is_ingress = types.is_empty() || has_type("Ingress");
-        let is_egress = has_type("Egress") || (types.is_empty() && !egress_rules.is_empty());
-        let namespace = meta.namespace().to_owned();
-        let ingress = is_ingress.then(|| {
-            let rule = |it: &Value| ResolvedRule {
-                peers: parse_peers(&namespace, json::list(it, "/from"), &mut groups),
-                ports: non_empty(json::list(it, "/ports").iter().map(port).collect()),
-            };
-            ingress_rules.iter().map(rule).collect()
-        });
-        let egress = is_egress.then(|| {
-            let rule = |it: &Value| ResolvedRule {
-                peers: parse_peers(&namespace, json::list(it, "/to"), &mut groups),
-                ports: non_empty(
-                    json::list(it, "/ports")
-                        .iter()
-                        .map(|it| resolve_egress_port(port(it), &mut groups))
-                        .collect(),
-                ),
-            };
-            egress_rules.iter().map(rule).collect()
-        });
-        let (name, uid) = (meta.name().to_owned(), meta.uid.as_str().to_owned());
+        let ParsedPolicy { pods, ingress, egress, groups } =
+            ParsedPolicy::parse(meta.namespace(), &(&body["spec"]).into());
+        let (namespace, name) = (meta.namespace().to_owned(), meta.name().to_owned());
+        let uid = meta.uid.as_str().to_owned();
         Self {
-            pods: selector(json::find(body, "/spec/podSelector").filter(|it| it.is_object())),
+            pods,
             policy: ResolvedPolicy { namespace, name, uid, ingress, egress },
             groups,
             meta,
         }
     }
-}
-
-/// Parses a selector. Unlike with `Selector::parse`, a missing one matches everything.
-fn selector(selector: Option<&Value>) -> Selector {
-    selector.map_or_else(Selector::default, |it| Selector::parse(Some(it)))
-}
-
-/// Maps an empty list to `None`, which means unrestricted.
-fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
-    (!list.is_empty()).then_some(list)
-}
-
-fn parse_peers(
-    namespace: &str,
-    list: &[Value],
-    groups: &mut AddressGroups,
-) -> Option<Vec<ResolvedPeer>> {
-    non_empty(list.iter().map(|it| peer(namespace, it, groups)).collect())
-}
-
-fn peer(namespace: &str, peer: &Value, groups: &mut AddressGroups) -> ResolvedPeer {
-    let field = |name: &str| peer.get(name).filter(|it| it.is_object());
-    if let Some(block) = field("ipBlock") {
-        let cidr = json::text(block, "/cidr").to_owned();
-        return ResolvedPeer::Block { cidr, except: json::texts(block, "/except") };
-    }
-    let pods = field("podSelector");
-    let (namespace_key, namespaces) = match field("namespaceSelector") {
-        Some(selector) => (selector.clone(), NamespaceScope::With(Selector::parse(Some(selector)))),
-        None => (namespace.into(), NamespaceScope::Only(namespace.to_owned())),
-    };
-    let group = json!([namespace_key, pods]).to_string();
-    groups.insert(group.clone(), AddressGroup::Pods { namespaces, pods: selector(pods) });
-    ResolvedPeer::Pods(group)
-}
-
-fn port(port: &Value) -> ResolvedPort {
-    let protocol = json::opt_text(port, "/protocol").unwrap_or("TCP").to_owned();
-    let number = |it: i64| u16::try_from(it).unwrap_or_default();
-    match port.get("port") {
-        Some(Value::String(name)) => ResolvedPort::Named { protocol, name: name.clone() },
-        Some(Value::Number(first)) => {
-            let first = number(first.as_i64().unwrap_or_default());
-            let last = json::int(port, "/endPort").map_or(first, number);
-            ResolvedPort::Numbers { protocol, first, last }
-        }
-        _ => ResolvedPort::Numbers { protocol, first: 0, last: u16::MAX },
-    }
-}
-
-/// Turns a named egress port into an address group, because the name refers to the destination pods' ports.
-fn resolve_egress_port(port: ResolvedPort, groups: &mut AddressGroups) -> ResolvedPort {
-    let ResolvedPort::Named { protocol, name } = port else { return port };
-    let group = format!("{protocol} {name}");
-    groups.insert(group.clone(), AddressGroup::Port { protocol, name });
-    ResolvedPort::Sockets(group)
 }
 
 impl Projected for NetworkPolicy {
@@ -148,6 +44,8 @@ impl Projected for NetworkPolicy {
 
 #[cfg(test)]
 mod tests {
+    use kactor_protocol::policies::{ResolvedPort, ResolvedRule};
+
     use super::*;
     use crate::fixture;
 

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use kactor_protocol::Timestamp;
+use kactor_rules::network_policy::{container_ports, protocol_of};
 use serde_json::Value;
 
 use crate::container_requests::ContainerRequests;
@@ -76,15 +77,8 @@ pub struct Pod {
 
 impl Pod {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
-        let ports = json::list(body, "/spec/containers")
-            .iter()
-            .chain(json::list(body, "/spec/initContainers").iter().filter(|it| {
-                json::text(it, "/restartPolicy") == "Always" // sidecars can expose ports too
-            }))
-            .flat_map(|it| json::list(it, "/ports"))
-            .map(parse_container_port)
-            .collect();
         let converted = kactor_json::Value::from(body);
+        let ports = container_ports(&converted).map(parse_container_port).collect();
         Self {
             spec: Arc::new(PodSpec::parse_converted(
                 meta.namespace(),
@@ -186,11 +180,11 @@ impl Pod {
     }
 }
 
-fn parse_container_port(entry: &Value) -> ContainerPort {
+fn parse_container_port(entry: &kactor_json::Value) -> ContainerPort {
     ContainerPort {
-        name: json::text(entry, "/name").to_owned(),
-        port: json::int(entry, "/containerPort").unwrap_or(0),
-        protocol: json::opt_text(entry, "/protocol").unwrap_or("TCP").to_owned(),
+        name: entry["name"].as_str().unwrap_or_default().to_owned(),
+        port: entry["containerPort"].as_i64().unwrap_or(0),
+        protocol: protocol_of(entry).to_owned(),
     }
 }
 

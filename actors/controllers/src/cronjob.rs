@@ -4,7 +4,6 @@
 //! The status is derived from the Jobs (`status_from_jobs`).
 
 mod host_time_zone;
-mod zoned_schedule;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +14,9 @@ use kactor_cache::{ClusterCache, CronJob, Job, Object, ObjectChange};
 use kactor_model::well_known::{
     CRON_JOB_SCHEDULED_ANNOTATION, CRON_TIME_ZONE_ANNOTATION, HOST_TIME_ZONE,
 };
-use kactor_objects::cron;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
+use kactor_rules::cron::{self, ZonedSchedule};
 use serde_json::{Value, json};
 
 use crate::conditions::WholeSeconds;
@@ -25,7 +24,6 @@ use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::owner;
 use crate::plan::{EventSeverity, ObjectEvent, Plan, PropagationPolicy, RequestVerb};
 pub use host_time_zone::{HostTimeZone, UnknownTimeZone};
-use zoned_schedule::ZonedSchedule;
 
 /// A warning Event is recorded if more start times than this were missed.
 const MISSED_SCHEDULES_MAX: usize = 100;
@@ -319,7 +317,7 @@ fn parse_schedule(
     };
     let zone = match name {
         Some(HOST_TIME_ZONE) => Some(host_zone.0.clone()),
-        _ => zoned_schedule::find_zone(name),
+        _ => cron::find_zone(name),
     };
     let Some(zone) = zone else {
         let name = name.unwrap_or_default();

@@ -11,7 +11,7 @@
 pub(crate) use self::attachment_limit::AttachmentLimit;
 pub(crate) use self::dedicated::{AddressRequest, SERVICE_PREFIX, is_dedicated};
 pub(crate) use self::gateways::requested_addresses;
-pub(crate) use self::hostnames::is_within;
+pub use self::hostnames::is_within;
 pub(crate) use self::kept_routes::KeptRoutes;
 pub(crate) use self::listeners::{NamespaceFilter, client_validation_spec};
 pub(crate) use self::ports::{AllowedPorts, PORTS_SETTING};

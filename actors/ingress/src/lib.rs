@@ -60,6 +60,7 @@ pub use config::{ConfigSnapshot, ConfigUpdate, ProxyConfig, ProxySettings, Updat
 pub use controller::IngressConfig;
 pub use controller_actor::{start, start_with};
 pub use failure_log::RouteFailure;
+pub use gateway_api::is_within as is_host_within;
 pub use listener::ProxyListener;
 pub use listeners::{
     INGRESS_SPEC_FORMAT, IngressListen, IngressServer, IngressSpec, IngressUpdate, ListenerStatus,
@@ -69,7 +70,7 @@ pub use listening_sockets::{BindErrors, ListenAddress, ListeningSockets};
 pub use problems::IngressProblems;
 pub use proxy::IngressProxy;
 pub use route_table::{Entrypoint, Route};
-pub use routes::{IngressPorts, ReferencedData};
+pub use routes::{GatewayPreview, IngressPorts, ReferencedData};
 pub use sockets::local_addresses;
 pub use tls::{IngressTlsError, load_system_roots};
 pub use withdrawal::withdraw_address;

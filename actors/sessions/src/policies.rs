@@ -308,12 +308,7 @@ fn namespaces_in_scope<'a>(
 }
 
 fn is_in_scope(namespace: &str, namespaces: &NamespaceScope, cache: &ClusterCache) -> bool {
-    match namespaces {
-        NamespaceScope::Only(name) => name == namespace,
-        NamespaceScope::With(selector) => {
-            namespace_meta(namespace, cache).is_some_and(|it| selector.matches(&it.labels))
-        }
-    }
+    namespaces.contains(namespace, || namespace_meta(namespace, cache).map(|it| &it.labels))
 }
 
 fn namespace_meta<'a>(name: &str, cache: &'a ClusterCache) -> Option<&'a Meta> {

@@ -4,8 +4,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
-use kactor_objects::cron::{self, LocalTime, Schedule};
 use kactor_protocol::Timestamp;
+use kactor_rules::cron::{self, LocalTime, Schedule};
 
 /// The longest sleep. Timers are monotonic, but the schedule follows the wall clock, which may jump.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);

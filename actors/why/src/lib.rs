@@ -30,8 +30,6 @@ pub mod pod;
 mod problems;
 mod proxy_errors;
 mod rbac;
-mod rbac_names;
-mod schedule;
 pub mod service;
 mod state;
 mod storage;

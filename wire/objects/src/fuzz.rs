@@ -2,8 +2,8 @@
 //! targets (`fuzz/`).
 
 use kactor_json::Value;
+use kactor_rules::cron::{self, LocalTime};
 
-use crate::cron::{self, LocalTime};
 use crate::custom::json_path::JsonPath;
 use crate::custom::structural::{StructuralSchema, check};
 use crate::field_error::FieldPath;

@@ -10,7 +10,6 @@
 pub mod admission;
 pub mod admission_cel;
 mod annotations;
-pub mod cron;
 pub mod custom;
 mod descriptor;
 pub mod device_selector;

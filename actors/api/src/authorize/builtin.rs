@@ -2,13 +2,14 @@
 //! date, like an informer.
 
 use kactor_json::{IncrementalReader, Value};
+use kactor_rules::rbac::RbacPolicy;
 use kactor_store::{MirrorEvent, MirrorWatch};
 use parking_lot::Mutex;
 
 use super::attributes::Attributes;
 use super::decision::AuthorizationDecision;
 use super::node::{self, NodeGraph};
-use super::policy::RbacPolicy;
+use super::rbac;
 use crate::body_layout::BodyLayout;
 use crate::store_reader::StoreReader;
 
@@ -144,6 +145,6 @@ impl BuiltinAuthorizers {
     }
 
     pub fn authorize_by_rbac(&self, attributes: &Attributes) -> AuthorizationDecision {
-        self.with_policy(|policy| policy.authorize(attributes))
+        self.with_policy(|policy| rbac::authorize(policy, attributes))
     }
 }

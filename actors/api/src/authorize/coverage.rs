@@ -9,8 +9,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kactor_rules::rbac::{PolicyRule, path_matches};
+
 use super::privileged_paths;
-use super::rule::{PolicyRule, path_matches};
 
 /// The maximum number of steps in one check. A step is about one operation on a 64-bit word of a `RuleSet`. This also
 /// bounds memory to 32 MiB.
@@ -20,18 +21,18 @@ const MISSING_BYTES_MAX: usize = 8 << 10;
 
 /// The outcome of [`check`].
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum RuleCoverage {
+pub enum RuleCoverage {
     Complete,
-    /// The permissions that are not held, sorted and printed as Kubernetes does.
+    /// The permissions that are not held, sorted as Kubernetes prints them.
     Missing {
-        rules: Vec<String>,
+        rules: Vec<PolicyRule>,
         is_truncated: bool,
     },
     /// The step limit was reached before a missing permission was found.
     TooComplex,
 }
 
-pub(super) fn check(held: &[Arc<PolicyRule>], requested: &[Arc<PolicyRule>]) -> RuleCoverage {
+pub fn check(held: &[Arc<PolicyRule>], requested: &[Arc<PolicyRule>]) -> RuleCoverage {
     let mut search = CoverageSearch::new(held);
     let is_truncated =
         requested.iter().try_for_each(|it| search.check_requested_rule(it)).is_none();
@@ -39,9 +40,8 @@ pub(super) fn check(held: &[Arc<PolicyRule>], requested: &[Arc<PolicyRule>]) -> 
         (true, false) => RuleCoverage::Complete,
         (true, true) => RuleCoverage::TooComplex,
         (false, _) => {
-            let mut rules: Vec<String> =
-                search.missing.into_iter().map(format_missing_rule).collect();
-            rules.sort_unstable();
+            let mut rules: Vec<PolicyRule> = search.missing.into_iter().map(missing_rule).collect();
+            rules.sort_by_cached_key(PolicyRule::to_string);
             RuleCoverage::Missing { rules, is_truncated }
         }
     }
@@ -54,7 +54,7 @@ enum PermissionTarget<'a> {
     Url(&'a str),
 }
 
-fn format_missing_rule((target, verbs): (PermissionTarget<'_>, Vec<&str>)) -> String {
+fn missing_rule((target, verbs): (PermissionTarget<'_>, Vec<&str>)) -> PolicyRule {
     let mut rule = PolicyRule {
         verbs: verbs.into_iter().map(str::to_owned).collect(),
         ..PolicyRule::default()
@@ -67,7 +67,7 @@ fn format_missing_rule((target, verbs): (PermissionTarget<'_>, Vec<&str>)) -> St
         }
         PermissionTarget::Url(url) => rule.non_resource_urls.push(url.to_owned()),
     }
-    rule.to_string()
+    rule
 }
 
 /// A bitset of held rules, indexed by their position.
@@ -355,8 +355,8 @@ mod tests {
                 "{requested}"
             );
         }
-        let rules = ["pods", "secrets"]
-            .map(|it| format!(r#"{{APIGroups:["g"], Resources:["{it}"], Verbs:["put" "patch"]}}"#));
+        let rules =
+            ["pods", "secrets"].map(|it| Arc::unwrap_or_clone(rule(&format!("put,patch g {it}"))));
         assert_eq!(
             check(&held, &[rule("get,put,patch g secrets,pods")]),
             RuleCoverage::Missing { rules: rules.into(), is_truncated: false }
@@ -374,7 +374,8 @@ mod tests {
         else {
             panic!("expected missing permissions");
         };
-        assert!(is_truncated && rules.concat().len() < 2 * MISSING_BYTES_MAX);
+        let n_bytes: usize = rules.iter().map(|it| it.to_string().len()).sum();
+        assert!(is_truncated && n_bytes < 2 * MISSING_BYTES_MAX);
     }
 
     #[test]

@@ -8,13 +8,12 @@ use std::sync::Arc;
 
 use kactor_json::Value;
 use kactor_objects::status::{GroupResource, Status};
+use kactor_rules::rbac::{PolicyRule, RoleRef};
 
 use super::attributes::Attributes;
 use super::authorizer::RequestAuthorizer;
 use super::coverage::{self, RuleCoverage};
 use super::permission_checks::PermissionChecks;
-use super::policy::RoleRef;
-use super::rule::PolicyRule;
 use crate::request::{GROUP_MASTERS, Resource, User};
 
 /// The API group of roles and bindings.
@@ -75,7 +74,7 @@ pub(crate) fn check(
         RuleCoverage::Complete => return Ok(()),
         RuleCoverage::Missing { rules, is_truncated } => format!(
             "{subject} is attempting to grant RBAC permissions not currently held:\n{}{}",
-            rules.join("\n"),
+            Vec::from_iter(rules.iter().map(PolicyRule::to_string)).join("\n"),
             if is_truncated { "\n(further permissions are not listed)" } else { "" }
         ),
         RuleCoverage::TooComplex => format!(

@@ -6,9 +6,8 @@
 
 use std::sync::Arc;
 
+use kactor_rules::rbac::{PolicyRule, path_matches};
 use kactor_streams::query::path_segments;
-
-use super::rule::{PolicyRule, path_matches};
 
 /// A snapshot has the cluster's keys, `cluster` creates join tokens, and `images` replaces the code that pods run.
 const PRIVILEGED_PATHS: [&str; 3] =

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use kactor_cache::events::ObjectEvent;
-use kactor_json::Value;
+use kactor_json::{Value, json};
 use kactor_model::json;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
@@ -14,9 +14,9 @@ use kactor_protocol::store::Key;
 use super::attachment_limit::{AttachmentLimit, COMPARISONS_MAX};
 use super::backend_tls::BackendTlsPolicies;
 use super::backends::{BackendResolver, error_status};
-use super::gateways::{BackendIdentity, Gateway};
+use super::gateways::{BackendIdentity, Gateway, GatewayTerms};
 use super::hostnames::{covering, host_match, intersection};
-use super::listeners::GatewayListener;
+use super::listeners::{GatewayListener, ListenerTerms};
 use super::rules::{CompiledRules, RoomChecks, compile};
 use super::translation::{
     ApiObject, GatewayInputs, RouteKind, Translation, parent_kind, refers_to,
@@ -261,6 +261,21 @@ impl TranslatedRoute {
         self.created == route.created
             && self.spec == route.value["spec"]
             && self.is_quarantined == inputs.quarantine.contains(&route.key, route.value)
+    }
+
+    /// Returns each host that the route has at a listener, with the listener's spec.
+    pub fn attachments(&self, gateways: &[GatewayTerms]) -> Vec<(String, Value)> {
+        let (route, mut attachments) = (json!({ "spec": self.spec }), Vec::new());
+        for &(gateway, listener) in &self.selection.attached {
+            let ListenerTerms { owner, spec, .. } = &gateways[gateway].listeners[listener];
+            for host in common_hosts(&route, json::text(spec, "hostname")) {
+                let claim = (host.to_owned(), owner.namespace().to_owned());
+                if !self.selection.refused.contains(&claim) {
+                    attachments.push((claim.0, spec.clone()));
+                }
+            }
+        }
+        attachments
     }
 
     /// `gateways` are indexes.

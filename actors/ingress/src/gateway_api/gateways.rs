@@ -61,7 +61,7 @@ pub(super) struct Gateway<'a> {
 pub(super) struct GatewayTerms {
     /// The Gateway and its ListenerSets.
     keys: Vec<Key>,
-    listeners: Vec<ListenerTerms>,
+    pub listeners: Vec<ListenerTerms>,
     addresses: BTreeSet<IpAddr>,
     is_dedicated: bool,
     is_valid: bool,

@@ -34,7 +34,7 @@ impl HostnameSet {
 }
 
 /// Whether `wide` matches every host that `narrow` matches.
-pub(crate) fn is_within(narrow: &str, wide: &str) -> bool {
+pub fn is_within(narrow: &str, wide: &str) -> bool {
     match wide.strip_prefix('*') {
         _ if wide.is_empty() || narrow == wide => true,
         Some(suffix) => narrow.len() > suffix.len() && narrow.ends_with(suffix),

@@ -47,6 +47,11 @@ impl KeptRoutes {
         self.outdated.extend(users.map(|it| it.0.clone()));
     }
 
+    /// Returns each route with its hosts and their listeners, as of the last translation.
+    pub fn attachments(&self) -> impl Iterator<Item = (&Key, Vec<(String, Value)>)> {
+        self.routes.iter().map(|(key, it)| (key, it.attachments(&self.gateways)))
+    }
+
     fn compare(
         &mut self,
         translation: &Translation<'_>,

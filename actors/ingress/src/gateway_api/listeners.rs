@@ -56,8 +56,8 @@ pub(super) struct GatewayListener<'a> {
 /// A listener's part of `GatewayTerms`.
 #[derive(Clone, PartialEq)]
 pub(super) struct ListenerTerms {
-    owner: Key,
-    spec: Value,
+    pub owner: Key,
+    pub spec: Value,
     port: Option<TransportPort>,
     entrypoint: Option<Entrypoint>,
     route_set: Option<String>,

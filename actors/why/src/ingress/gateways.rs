@@ -1,13 +1,16 @@
-//! Explains Gateway API routes, and Gateways without a class.
+//! Explains Gateway API routes, and Gateways without a class. The controller's status says which routes are attached.
 
 use kactor_json::Value;
 use kactor_model::{json, meta};
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
-use crate::conditions;
+use crate::code::{
+    GATEWAY_CLASS_MISSING, GATEWAY_MISSING, ROUTE_NOT_ACCEPTED, ROUTE_NOT_PROCESSED,
+    ROUTE_REFERENCE_INVALID,
+};
 use crate::finding::{Finding, HealthVerdict};
 use crate::near_miss::closest;
-use crate::object::{join_truncated, kubectl_name, title};
+use crate::object::{join_truncated, kubectl_name, message, title};
 use crate::service::names::{Referrer, set_command};
 use crate::service::{self, Clients};
 
@@ -33,7 +36,7 @@ pub(crate) async fn explain_class(cluster: &Cluster<'_>, gateway: &Value) -> Opt
             "No controller serves {}, because GatewayClass {name} does not exist.",
             title(gateway)
         );
-        Finding::problem(cause, fix).with_link(gateway, "has no controller")
+        GATEWAY_CLASS_MISSING.proved(cause).with_fix(fix).with_link(gateway, "has no controller")
     })
 }
 
@@ -48,21 +51,37 @@ pub(crate) async fn explain_route(cluster: &Cluster<'_>, route: &Value) -> Findi
             Err(finding) => return finding.with_link(route, "has no working parent"),
         }
     }
-    if json::list(route, "status.parents").is_empty() {
-        return Finding::problem(
-            format!("No Gateway has accepted or rejected {subject}."),
-            "Check that spec.parentRefs names an existing Gateway, and that its GatewayClass has a running controller.",
-        );
+    let parents = json::list(route, "status.parents");
+    let conditions = Vec::from_iter(parents.iter().flat_map(|it| json::list(it, "conditions")));
+    let is_current = |it: &Value| {
+        it["observedGeneration"].as_i64().is_none_or(|it| it >= meta::generation(route))
+    };
+    let fix = "Check that spec.parentRefs names an existing Gateway, and that its GatewayClass has a running controller.";
+    if parents.is_empty() {
+        return ROUTE_NOT_PROCESSED
+            .likely(format!("No Gateway has accepted or rejected {subject}."))
+            .with_fix(fix);
     }
-    let failed = conditions::explain_failed_condition(route);
-    if let Some(finding) = failed.as_ref().filter(|it| !it.cause.contains("(BackendNotFound)")) {
-        return advise(route, &gateways, finding.clone());
+    if !conditions.is_empty() && !conditions.iter().any(|it| is_current(it)) {
+        let cause = format!("No Gateway has processed the latest change of {subject}.");
+        return ROUTE_NOT_PROCESSED.waiting(cause).with_fix(fix);
+    }
+    let failed = ["Accepted", "ResolvedRefs"].into_iter().find_map(|kind| {
+        conditions
+            .iter()
+            .copied()
+            .find(|it| it["type"] == kind && it["status"] == "False" && is_current(it))
+    });
+    // The backends say more about one that is not found.
+    if let Some(condition) = failed.filter(|it| it["reason"] != "BackendNotFound") {
+        return explain_condition(route, &gateways, condition);
     }
     let references =
         json::list(route, "spec.rules").iter().flat_map(|it| json::list(it, "backendRefs"));
     let services =
         references.filter(|it| json::opt_text(it, "kind").is_none_or(|it| it == "Service"));
-    let (mut worst, mut evidence, mut targets) = (failed, Vec::new(), Vec::new());
+    let (mut worst, mut evidence, mut targets) =
+        (failed.map(|it| explain_condition(route, &gateways, it)), Vec::new(), Vec::new());
     for backend in services.take(REFERENCES_MAX).collect::<Vec<_>>() {
         let (name, port) = (json::text(backend, "name"), &backend["port"]);
         let namespace = json::opt_text(backend, "namespace").unwrap_or(meta::namespace(route));
@@ -131,12 +150,14 @@ async fn find_parent(
         "Gateway {name}, the parent of {}, does not exist in the namespace {namespace}.",
         title(route)
     );
-    Err(Finding::problem(cause, fix)
+    Err(GATEWAY_MISSING
+        .proved(cause)
+        .with_fix(fix)
         .with_path_link(format!("gateway/{namespace}/{name}"), "does not exist"))
 }
 
-/// Replaces the general fix of a failed condition with the one for its reason.
-fn advise(route: &Value, gateways: &[Value], finding: Finding) -> Finding {
+/// Explains a condition that is false.
+fn explain_condition(route: &Value, gateways: &[Value], condition: &Value) -> Finding {
     let (kind, namespace) = (meta::kind(route), meta::namespace(route));
     let listeners = gateways.iter().flat_map(|it| json::list(it, "spec.listeners"));
     let listeners = join_truncated(listeners.map(|it| {
@@ -147,27 +168,31 @@ fn advise(route: &Value, gateways: &[Value], finding: Finding) -> Finding {
             json::opt_text(it, "hostname").unwrap_or("any host")
         )
     }));
-    let has_reason = |reason: &str| finding.cause.contains(&format!("({reason})"));
-    let fix = match gateways.first() {
-        _ if has_reason("RefNotPermitted") => format!(
+    let reason = json::text(condition, "reason");
+    let fix = match (reason, gateways.first()) {
+        ("RefNotPermitted", _) => format!(
             "In the backend's namespace, create a ReferenceGrant with from: [{{group: gateway.networking.k8s.io, kind: \
              {kind}, namespace: {namespace}}}] and to: [{{group: \"\", kind: Service}}]."
         ),
-        Some(gateway) if has_reason("NotAllowedByListeners") => format!(
+        ("NotAllowedByListeners", Some(gateway)) => format!(
             "With `kubectl edit gateway {}`, let a listener's allowedRoutes admit a {kind} from the namespace \
              {namespace}: namespaces.from is Same by default, and can be All or Selector. The listeners are {listeners}.",
             kubectl_name(gateway)
         ),
-        Some(_) if has_reason("NoMatchingListenerHostname") => format!(
+        ("NoMatchingListenerHostname", Some(_)) => format!(
             "Make the route's hostnames ({}) match a listener: {listeners}.",
             join_truncated(json::texts(route, "spec.hostnames"))
         ),
-        Some(_) if has_reason("NoMatchingParent") => {
+        ("NoMatchingParent", Some(_)) => {
             format!(
                 "Remove sectionName and port from spec.parentRefs, or name a listener: {listeners}."
             )
         }
-        _ => return finding,
+        _ => "Correct what the message names.".to_owned(),
     };
-    finding.with_fix(fix)
+    let code =
+        if condition["type"] == "Accepted" { ROUTE_NOT_ACCEPTED } else { ROUTE_REFERENCE_INVALID };
+    let state = format!("{}=False ({reason})", json::text(condition, "type"));
+    let cause = format!("{} reports {state}: {}.", title(route), message(condition));
+    code.proved(cause).with_fix(fix).with_link(route, state)
 }

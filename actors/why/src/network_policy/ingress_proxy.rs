@@ -15,6 +15,7 @@ use kactor_model::{json, meta};
 use super::advice::{NAMESPACE_NAME_LABEL, add_rule_command};
 use super::{Connection, Direction, Peer, blocking, isolating};
 use crate::cluster::{ApiResourceType, Cluster};
+use crate::code::POLICY_BLOCKS_TRAFFIC;
 use crate::finding::Finding;
 use crate::object::title;
 
@@ -72,7 +73,10 @@ pub(crate) async fn explain_block(
                 None => admit_fix(policy, &proxy.pod, port),
             };
             return Some(
-                Finding::problem(cause, fix).with_link(policy, "does not admit the proxy"),
+                POLICY_BLOCKS_TRAFFIC
+                    .proved(cause)
+                    .with_fix(fix)
+                    .with_link(policy, "does not admit the proxy"),
             );
         }
     }

@@ -1,4 +1,5 @@
 //! `kactor why` for a NetworkPolicy: finds selectors and ports that match nothing, and states what the policy allows.
+//! A policy is often written for pods that run only at times, so what matches nothing is a note.
 
 use kactor_json::Value;
 use kactor_model::labels::{LabelSelector, print_object};
@@ -6,7 +7,11 @@ use kactor_model::{json, meta};
 
 use super::advice::{describe_peer, describe_rules, explain_service_port, selects_all};
 use crate::cluster::{ApiResourceType, Cluster};
-use crate::finding::{Finding, HealthVerdict};
+use crate::code::{
+    POLICY_NAMES_SERVICE_PORT, POLICY_PEER_MATCHES_NOTHING, POLICY_RULES_IGNORED,
+    POLICY_SELECTS_NO_POD, UNREADABLE,
+};
+use crate::finding::Finding;
 use crate::network_policy::{
     Direction, allows_port, ingress_proxy, isolating, protocol_of, selects,
 };
@@ -31,16 +36,16 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, policy: &Value) -> Finding {
             finding.cause = format!("{summary} {}", finding.cause);
             finding
         }
-        Err(problem) => problem,
+        Err(finding) => finding,
     }
 }
 
 async fn review(cluster: &Cluster<'_>, policy: &Value) -> Result<String, Finding> {
     let (subject, namespace) = (title(policy), meta::namespace(policy));
     let Some(mut pods) = cluster.list(ApiResourceType::PODS, namespace).await else {
-        return Err(Finding::unknown(format!(
-            "Failed to list the pods that {subject} may select."
-        )));
+        return Err(
+            UNREADABLE.unknown(format!("Failed to list the pods that {subject} may select."))
+        );
     };
     pods.retain(is_active);
     let selector = &policy["spec"]["podSelector"];
@@ -49,53 +54,51 @@ async fn review(cluster: &Cluster<'_>, policy: &Value) -> Result<String, Finding
     if let (true, false, Ok(selector)) =
         (selected.is_empty(), selects_all(selector), LabelSelector::from_object(selector))
     {
-        let mut finding = explain_empty_selection(cluster, policy, &selector).await;
-        finding.cause += " So the policy has no effect.";
-        // A policy is often created before its pods, or for pods that run only at times.
-        if intended_pod(&selector, &pods).is_none() {
-            finding.verdict = HealthVerdict::Waiting;
-        }
-        return Err(finding);
+        let Finding { cause, fix, chain, .. } =
+            explain_empty_selection(cluster, policy, &selector).await;
+        let note = POLICY_SELECTS_NO_POD.note(format!("{cause} So the policy has no effect."));
+        return Err(Finding { fix, chain, ..note });
     }
-    let (mut summary, mut unmatched) =
-        (format!("{subject} selects {} pods.", selected.len()), None);
-    for (direction, policy_type) in [(Direction::Ingress, "Ingress"), (Direction::Egress, "Egress")]
-    {
-        let (_, rules, peers) = direction.fields();
-        if !json::list(policy, "spec.policyTypes").iter().any(|it| it == policy_type) {
-            if !json::list(policy, rules).is_empty() {
-                return Err(Finding::problem(
-                    format!(
-                        "The {} rules of {subject} are ignored, because its policyTypes lack {policy_type}.",
-                        direction.word()
-                    ),
-                    format!("Run {}.", set_command(policy, "/spec/policyTypes/-", policy_type)),
-                ));
-            }
-            continue;
-        }
-        summary += &format!(" It allows {}.", describe_rules(policy, direction));
-        let peers = json::list(policy, rules).iter().flat_map(|it| json::list(it, peers));
-        for peer in peers.take(PEERS_MAX).collect::<Vec<_>>() {
-            unmatched = unmatched.or(explain_peer(cluster, policy, peer).await);
-        }
-    }
-    summary += " Other policies for the same pods add to what is allowed.";
     if let Some(pod) = selected.first() {
-        if !isolating(std::slice::from_ref(policy), pod, Direction::Egress).is_empty()
+        if Direction::Egress.is_isolated_by(&policy["spec"])
             && let Some(finding) = dns::explain_blocked_lookup(cluster, pod).await
         {
             return Err(finding);
         }
         explain_ports(cluster, policy, pod).await.map_or(Ok(()), Err)?;
     }
-    unmatched.map_or(Ok(summary), Err)
+    let mut summary = format!("{subject} selects {} pods.", selected.len());
+    for direction in [Direction::Ingress, Direction::Egress] {
+        let (policy_type, rules, peers) = direction.fields();
+        let rules = json::list(policy, rules);
+        if direction.is_isolated_by(&policy["spec"]) {
+            summary += &format!(" It allows {}.", describe_rules(policy, direction));
+        } else if !rules.is_empty() {
+            let word = direction.word();
+            return Err(POLICY_RULES_IGNORED
+                .note(format!("The {word} rules of {subject} are ignored, because its policyTypes lack {policy_type}."))
+                .with_fix(format!("If they should apply, run {}.", set_command(policy, "/spec/policyTypes/-", policy_type))));
+        }
+        for peer in
+            Vec::from_iter(rules.iter().flat_map(|it| json::list(it, peers)).take(PEERS_MAX))
+        {
+            if let Some((reason, fix)) = explain_peer(cluster, policy, peer).await {
+                let cause =
+                    format!("{subject} allows {}, but {reason}.", describe_peer(peer, policy));
+                return Err(POLICY_PEER_MATCHES_NOTHING.note(cause).with_fix(fix));
+            }
+        }
+    }
+    Ok(summary + " Other policies for the same pods add to what is allowed.")
 }
 
 /// Explains an ingress rule that names a Service's port instead of the pod's.
 async fn explain_ports(cluster: &Cluster<'_>, policy: &Value, pod: &Value) -> Option<Finding> {
     let rules = json::list(policy, "spec.ingress");
     rules.first()?;
+    let policies = cluster.list(ApiResourceType::NETWORK_POLICIES, meta::namespace(policy)).await?;
+    let applied = isolating(&policies, pod, Direction::Ingress);
+    applied.first()?;
     let services = cluster.list(ApiResourceType::SERVICES, meta::namespace(policy)).await?;
     let selects_pod = |service: &&Value| {
         let selector = LabelSelector::from_map(&service["spec"]["selector"]);
@@ -104,20 +107,23 @@ async fn explain_ports(cluster: &Cluster<'_>, policy: &Value, pod: &Value) -> Op
     let mut ports = services.iter().filter(selects_pod).flat_map(|it| json::list(it, "spec.ports"));
     let (detail, fix) = ports.find_map(|port| {
         let (number, target) = (port["port"].as_i64()?, target_port(port, pod)?);
-        let is_open = rules.iter().any(|it| allows_port(it, pod, target, protocol_of(port)));
+        let mut all_rules = applied.iter().flat_map(|it| json::list(it, "spec.ingress"));
+        let is_open = all_rules.any(|it| allows_port(it, pod, target, protocol_of(port)));
         (0..rules.len())
             .filter(|_| !is_open)
             .find_map(|it| explain_service_port(policy, Direction::Ingress, it, (number, target)))
     })?;
-    Some(Finding::problem(
-        format!("{} does not admit traffic to {}.{detail}", title(policy), title(pod)),
-        fix,
-    ))
+    let cause = format!("{} does not admit traffic to {}.{detail}", title(policy), title(pod));
+    Some(POLICY_NAMES_SERVICE_PORT.likely(cause).with_fix(fix))
 }
 
-/// Explains a peer whose namespace selector matches nothing, or whose pod selector nearly matches.
-async fn explain_peer(cluster: &Cluster<'_>, policy: &Value, peer: &Value) -> Option<Finding> {
-    let start = format!("{} allows {}, but", title(policy), describe_peer(peer, policy));
+/// Returns the reason and the fix for a peer whose namespace selector matches nothing, or whose pod selector nearly
+/// matches.
+async fn explain_peer(
+    cluster: &Cluster<'_>,
+    policy: &Value,
+    peer: &Value,
+) -> Option<(String, String)> {
     let namespaces = &peer["namespaceSelector"];
     if !namespaces.is_null() {
         let all = cluster.list(ApiResourceType::NAMESPACES, "").await?;
@@ -129,8 +135,8 @@ async fn explain_peer(cluster: &Cluster<'_>, policy: &Value, peer: &Value) -> Op
         }
         let values = json::text_map(namespaces, "matchLabels");
         let meant = all.iter().map(meta::name).find(|name| values.values().any(|it| it == name));
-        return Some(Finding::problem(
-            format!("{start} no namespace has the labels {}.", print_object(namespaces)),
+        return Some((
+            format!("no namespace has the labels {}", print_object(namespaces)),
             format!(
                 "Select the namespace by kubernetes.io/metadata.name: {}, a label that every namespace has, or give it \
                  the missing label with `kubectl label namespace`.",
@@ -151,16 +157,16 @@ async fn explain_peer(cluster: &Cluster<'_>, policy: &Value, peer: &Value) -> Op
     });
     if let Some(pod) = intended_pod(&selector, &pods) {
         let (workload, labels) = (workload_title(pod), describe_labels(&stable_labels(pod)));
-        return Some(Finding::problem(
-            format!("{start} no pod has these labels. The closest is {workload}, with {labels}."),
+        return Some((
+            format!("no pod has these labels. The closest is {workload}, with {labels}"),
             format!("If {workload} is meant, use its labels in the rule's podSelector."),
         ));
     }
     let elsewhere = cluster.select(ApiResourceType::PODS, "", &selector).await?;
     let other = meta::namespace(elsewhere.first()?);
-    Some(Finding::problem(
+    Some((
         format!(
-            "{start} such pods are only in other namespaces: {}.",
+            "such pods are only in other namespaces: {}",
             join_truncated(elsewhere.iter().map(meta::full_name))
         ),
         format!(

@@ -181,6 +181,7 @@ fn peers_in_the_output_of_a_pod() {
 fn policies() {
     let from = |peer: &str| policy("shop", "Ingress", &format!("{{from: [{peer}]}}"));
     let (deny, service_port) = (policy("shop", "Ingress", ""), policy("shop", "Ingress", "{ports: [{port: 80}]}"));
+    let named = policy("shop", "Ingress", "{ports: [{port: http}]}");
     let (local, unlabeled) = (from("{podSelector: {matchLabels: {app: client}}}"), from("{namespaceSelector: {matchLabels: {name: other}}}"));
     check(Problem, &[
         (TO, &[&deny], "p allows no ingress", r#""podSelector":{"matchLabels":{"app":"client"}}"#),
@@ -189,18 +190,24 @@ fn policies() {
         (SERVICE, &[&service_port], "the pod's port 8080", "8080"),
         (POLICY, &[&service_port], "the pod's port 8080", "8080"),
         (TO, &[&local, CLIENT_ELSEWHERE], "has no namespaceSelector", r#"metadata.name":"other""#),
-        (POLICY, &[&local, CLIENT_ELSEWHERE], "only in other namespaces", "metadata.name: other"),
         (TO, &[&unlabeled, CLIENT_ELSEWHERE], "the namespace other has kubernetes.io/metadata.name=other", "/spec/ingress/-"),
-        (POLICY, &[&unlabeled], "no namespace has the labels name=other", "metadata.name: other"),
         (TO, &[&from("{namespaceSelector: {matchLabels: {team: b}}, podSelector: {matchLabels: {app: client}}}")], "(AND)", "app=client"),
-        (POLICY, &[&from("{podSelector: {matchLabels: {app: clients}}}")], "The closest is Pod client", "podSelector"),
         (TO, &[&policy("client", "Egress", "{to: [{podSelector: {}}]}, {to: [{namespaceSelector: {matchLabels: {name: kube-system}}}], ports: [{port: 53, protocol: UDP}]}")], "namespaces with name=kube-system", "/spec/egress/1/to"),
-        (POLICY, &[&policy("shops", "Ingress", "")], "matches no pod", "/spec/podSelector"),
         (POLICY, &[&policy("client", "Egress", "{ports: [{port: 53}]}")], "The DNS lookup fails", "UDP"),
-        (POLICY, &[&policy("client", "Egress", "{}"), "[Egress] => [Ingress]"], "policyTypes lack Egress", "/spec/policyTypes/-"),
         (INGRESS, &[&deny, CONTROL_HOST], "keeps the Ingress proxy", "ipBlock"),
+        (TO, &[&named, "containers: [{name: c, => initContainers: [{name: i, ports: [{name: setup, containerPort: 8080}]}], containers: [{name: c,", "port: http => port: setup"], "blocks the traffic", "/spec/ingress/-"),
+        (TO, &[&deny, "policyTypes: [Ingress],  => "], "p allows no ingress", "/spec/ingress"),
+    ]);
+    check(HealthVerdict::Unknown, &[
+        (POLICY, &[&local, CLIENT_ELSEWHERE], "only in other namespaces", "metadata.name: other"),
+        (POLICY, &[&unlabeled], "no namespace has the labels name=other", "metadata.name: other"),
+        (POLICY, &[&from("{podSelector: {matchLabels: {app: clients}}}")], "The closest is Pod client", "podSelector"),
+        (POLICY, &[&policy("shops", "Ingress", "")], "matches no pod", "/spec/podSelector"),
+        (POLICY, &[&policy("client", "Egress", "{}"), "[Egress] => [Ingress]"], "policyTypes lack Egress", "/spec/policyTypes/-"),
     ]);
     check(Healthy, &[
+        (TO, &[&named, "containers: [{name: c, => containers: [{name: b, ports: [{name: http, containerPort: 81}]}, {name: c,"], "Traffic passes", ""),
+        (POLICY, &[&service_port, &named.replace("name: p,", "name: q,")], "selects 1 pods", ""),
         (INGRESS, &[&deny, "{kind: Node, name: n2}"], "backends are ready", ""),
         (POLICY, &[&from("{namespaceSelector: {}}, {podSelector: {}}")], "all pods in all namespaces OR all pods in the namespace default", ""),
     ]);
@@ -265,6 +272,8 @@ fn routes() {
         (ROUTE, &[&refuse("RefNotPermitted")], "RefNotPermitted", "ReferenceGrant"),
         (ROUTE, &[&refuse("BackendNotFound"), "name: web, port: 80 => name: web, port: 8080"], "port of its pods", "Use port 80"),
     ]);
+    let edited = ["HTTPRoute\n  name: shop => HTTPRoute\n  metadata: {name: shop, generation: 2}", "conditions: [] => conditions: [{type: Accepted, status: 'True', observedGeneration: 1}]"];
+    check(Waiting, &[(ROUTE, &edited, "the latest change", "running controller")]);
     check(Healthy, &[(ROUTE, &[], "to [web:80]", "")]);
 }
 

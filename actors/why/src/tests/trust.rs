@@ -64,8 +64,6 @@ fn foreign_text_forges_no_command_and_shows_no_password() {
     for (spec, more, expected) in [
         (env, String::new(), "Move LATER above \"A 'id'\" in env."),
         ("image: a", output.to_owned(), "run 'id' on pg://u:***@db"),
-        ("image: a", denial("resource: 'x`id`'"), "(command omitted"),
-        ("image: a", denial("resource: secrets, name: pw"), "=secrets --resource-name=pw &&"),
     ] {
         let api = ready(&["c"], spec, &more);
         let list = block_on(find_problems(&api, None));
@@ -73,6 +71,15 @@ fn foreign_text_forges_no_command_and_shows_no_password() {
             assert!(text.contains(expected), "{text}");
             assert!(!text.contains("`id") && !text.contains("CANARY"), "{text}");
         }
+    }
+    for (more, expected) in [
+        (denial("resource: 'x`id`'"), "(command omitted"),
+        (denial("resource: secrets, name: pw"), "=secrets --resource-name=pw &&"),
+    ] {
+        let api =
+            ready(&["c"], "image: a", &format!("{more}\n- {{kind: ServiceAccount, name: app}}"));
+        let text = api.why("//serviceaccounts/default/app").lines().join("\n");
+        assert!(text.contains(expected) && !text.contains("`id"), "{text}");
     }
 }
 

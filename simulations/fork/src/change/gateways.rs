@@ -1,12 +1,14 @@
-//! Computes from the objects which Gateway API routes are attached and resolved. No Gateway controller runs on a copy,
-//! so the status there is stale.
+//! Checks which Gateway API routes are attached and resolved. No Gateway controller runs on a copy, so the status there
+//! is stale, and the ingress controller's translation runs here instead.
 
 use std::collections::BTreeSet;
 
-use kactor_json::Value;
-use kactor_model::labels::LabelSelector;
+use kactor_ingress::{GatewayPreview, is_host_within};
+use kactor_json::{Value, json};
+use kactor_model::well_known::INGRESS_CONTROLLER;
 use kactor_model::{json, meta};
-use kactor_why::object::{path, title};
+use kactor_protocol::store::Key;
+use kactor_why::object::{message, path, title};
 
 use super::certificates::describe_unusable_secret;
 use super::report::{Category, ChangeReport};
@@ -16,6 +18,18 @@ pub(super) const GROUP: &str = "gateway.networking.k8s.io";
 const GATEWAYS: &str = "/gateway.networking.k8s.io/gateways/";
 const LISTENER_SETS: &str = "/gateway.networking.k8s.io/listenersets/";
 const CLASSES: &str = "/gateway.networking.k8s.io/gatewayclasses/";
+/// The reasons that the Gateway API defines for every controller. Others may be limits of kactor's.
+const PORTABLE_REASONS: [&str; 9] = [
+    "HostnameConflict",
+    "InvalidCACertificateRef",
+    "InvalidCertificateRef",
+    "NoMatchingListenerHostname",
+    "NoMatchingParent",
+    "NotAllowed",
+    "NotAllowedByListeners",
+    "ProtocolConflict",
+    "RefNotPermitted",
+];
 
 /// A host, which is empty for every host, and the listener that serves it. That is `Null` for a mesh route.
 type Attachment<'a> = (&'a str, &'a Value);
@@ -33,227 +47,193 @@ pub(super) fn or_null(list: &[Value]) -> &[Value] {
     if list.is_empty() { &[Value::Null] } else { list }
 }
 
-fn includes(pattern: &str, host: &str) -> bool {
-    pattern.is_empty()
-        || pattern == host
-        || pattern.strip_prefix('*').is_some_and(|it| host.ends_with(it))
-}
-
-fn common_host<'a>(a: &'a str, b: &'a str) -> Option<&'a str> {
-    if includes(a, b) { Some(b) } else { includes(b, a).then_some(a) }
-}
-
-fn allows_namespace(state: &ClusterObjects, rule: &Value, owner: &Value, other: &Value) -> bool {
-    let namespace = state.get("//namespaces/", "", meta::namespace(other)).unwrap_or_default();
-    match rule["from"].as_str() {
-        Some("All") => true,
-        Some("None") => false,
-        Some("Selector") => LabelSelector::from_object(&rule["selector"])
-            .is_ok_and(|it| it.matches(meta::labels(namespace))),
-        _ => meta::namespace(owner) == meta::namespace(other),
-    }
-}
-
-fn allows_kind(listener: &Value, kind: &str) -> bool {
-    let kinds = json::list(&listener["allowedRoutes"], "kinds");
-    let fits = match listener["protocol"].as_str() {
-        Some("HTTP" | "HTTPS") => matches!(kind, "HTTPRoute" | "GRPCRoute"),
-        Some("TLS") => matches!(kind, "TLSRoute" | "TCPRoute"),
-        Some("TCP") => kind == "TCPRoute",
-        Some("UDP") => kind == "UDPRoute",
-        other => other.is_some_and(|it| it.contains('/')),
-    };
-    fits && (kinds.is_empty() || kinds.iter().any(|it| it["kind"] == kind))
-}
-
-/// Returns the Gateway of a Gateway or ListenerSet, or why no controller serves it.
-fn served_gateway<'a>(state: &'a ClusterObjects, owner: &'a Value) -> Result<&'a Value, String> {
-    let mut gateway = owner;
-    if meta::kind(owner) != "Gateway" {
-        let parent = &owner["spec"]["parentRef"];
-        let allows = |it: &&Value| {
-            let rule = &it["spec"]["allowedListeners"]["namespaces"];
-            rule["from"].is_string() && allows_namespace(state, rule, it, owner)
-        };
-        let found = state.get(GATEWAYS, namespace_of(parent, owner), json::text(parent, "name"));
-        gateway =
-            found.filter(allows).ok_or_else(|| format!("no Gateway allows {}", title(owner)))?;
-    }
-    let class = json::text(gateway, "spec.gatewayClassName");
-    state
-        .get(CLASSES, "", class)
-        .map(|_| gateway)
-        .ok_or_else(|| format!("GatewayClass {class} does not exist"))
-}
-
-fn attach<'a>(
-    state: &'a ClusterObjects,
-    route: &'a Value,
-    parent: &'a Value,
-) -> Result<Vec<Attachment<'a>>, String> {
-    let hosts = or_null(json::list(route, "spec.hostnames"))
-        .iter()
-        .map(|it| it.as_str().unwrap_or_default());
-    let (kind, name) =
-        (json::opt_text(parent, "kind").unwrap_or("Gateway"), json::text(parent, "name"));
-    let prefix = match kind {
-        "Gateway" => GATEWAYS,
-        "ListenerSet" => LISTENER_SETS,
-        _ => return Ok(hosts.map(|it| (it, &Value::Null)).collect()),
-    };
-    let owner = state
-        .get(prefix, namespace_of(parent, route), name)
-        .ok_or_else(|| format!("{kind} {name} does not exist"))?;
-    served_gateway(state, owner)?;
-    let all = json::list(owner, "spec.listeners");
-    let mut listeners = Vec::from_iter(all);
-    let mut keep = |test: &dyn Fn(&Value) -> bool, what: &str| {
-        listeners.retain(|it| test(it));
-        if listeners.is_empty() {
-            Err(format!("{kind} {name} has no listener {what}"))
-        } else {
-            Ok(())
+/// Another controller's Gateways are translated as kactor's, at addresses of their own.
+fn preview(state: &ClusterObjects) -> &GatewayPreview {
+    let list = |group: &str, resource: &str| {
+        let mut objects = Vec::from_iter(state.list(&format!("/{group}/{resource}/"), "").cloned());
+        for class in
+            objects.iter_mut().filter(|it| resource == "gatewayclasses" && is_foreign_class(it))
+        {
+            class["spec"] = json!({ "controllerName": INGRESS_CONTROLLER });
+            class["metadata"]["annotations"] = json!({ "kactor.dev/addresses": "dedicated" });
         }
+        objects
     };
-    let (section, port) = (&parent["sectionName"], &parent["port"]);
-    keep(&|it| section.is_null() || it["name"] == *section, &format!("named {section}"))?;
-    keep(&|it| port.is_null() || it["port"] == *port, &format!("for it on port {port}"))?;
-    keep(
-        &|it| allows_kind(it, meta::kind(route)),
-        "whose protocol and allowedRoutes fit its kind",
-    )?;
-    keep(
-        &|it| allows_namespace(state, &it["allowedRoutes"]["namespaces"], owner, route),
-        "whose allowedRoutes admit its namespace",
-    )?;
-    keep(
-        &|it| !all.iter().any(|other| are_in_conflict(it, other)),
-        "for it that is free of port conflicts",
-    )?;
-    let common = |it: &'a Value| {
-        hosts.clone().filter_map(move |host| {
-            Some((common_host(it["hostname"].as_str().unwrap_or_default(), host)?, it))
-        })
-    };
-    let found = Vec::from_iter(listeners.into_iter().flat_map(common));
-    if found.is_empty() {
-        Err(format!("{kind} {name} has no listener for it whose hostname matches"))
-    } else {
-        Ok(found)
+    state.gateways.get_or_init(|| match state.list(GATEWAYS, "").next() {
+        Some(_) => GatewayPreview::new(&list),
+        None => GatewayPreview::default(),
+    })
+}
+
+fn is_foreign_class(class: &Value) -> bool {
+    class["spec"]["controllerName"] != INGRESS_CONTROLLER
+}
+
+fn key_of(object: &Value) -> Option<Key> {
+    let resource = format!("{}s", meta::kind(object).to_lowercase()).replace("policys", "policies");
+    Key::new(GROUP, &resource, meta::namespace(object), meta::name(object)).ok()
+}
+
+/// Returns the status that the controller would write, or `Null`.
+fn status<'a>(state: &'a ClusterObjects, object: &Value) -> &'a Value {
+    key_of(object).and_then(|it| preview(state).statuses.get(&it)).unwrap_or_default()
+}
+
+/// Returns the store's prefix for the kind of a parent. A mesh route's parent has none.
+fn parent_prefix(reference: &Value) -> Option<&'static str> {
+    match json::opt_text(reference, "kind").unwrap_or("Gateway") {
+        "Gateway" => Some(GATEWAYS),
+        "ListenerSet" => Some(LISTENER_SETS),
+        _ => None,
     }
 }
 
-fn are_in_conflict(a: &Value, b: &Value) -> bool {
-    let protocols = [a, b].map(|it| it["protocol"].as_str().unwrap_or_default());
-    a["port"] == b["port"]
-        && protocols[0] != protocols[1]
-        && !protocols.contains(&"UDP")
-        && protocols.iter().any(|it| matches!(*it, "HTTP" | "TCP"))
+fn find_parent<'a>(
+    state: &'a ClusterObjects,
+    object: &Value,
+    reference: &Value,
+) -> Option<&'a Value> {
+    state.get(
+        parent_prefix(reference)?,
+        namespace_of(reference, object),
+        json::text(reference, "name"),
+    )
+}
+
+/// Whether another controller serves a Gateway or ListenerSet.
+fn is_foreign(state: &ClusterObjects, owner: &Value) -> bool {
+    let gateway = match json::find(owner, "spec.parentRef") {
+        Some(reference) => find_parent(state, owner, reference).unwrap_or_default(),
+        None => owner,
+    };
+    state
+        .get(CLASSES, "", json::text(gateway, "spec.gatewayClassName"))
+        .is_some_and(is_foreign_class)
+}
+
+/// Returns the false conditions of a status or of one of its entries, which is about the parent `owner`.
+fn failures<'a>(state: &ClusterObjects, entry: &'a Value, owner: &Value) -> Vec<&'a Value> {
+    let (is_foreign, listeners) =
+        (is_foreign(state, owner), json::list(status(state, owner), "listeners"));
+    // Another controller may support more protocols.
+    let has_unknown_listener =
+        listeners.iter().any(|it| json::list(it, "supportedKinds").is_empty());
+    let is_certain = |reason: &str| match reason {
+        // The listeners have their own conditions, and `routes` reports missing backends.
+        "ListenersNotValid" | "BackendNotFound" => false,
+        "NotAllowedByListeners" => !(is_foreign && has_unknown_listener),
+        _ => !is_foreign || PORTABLE_REASONS.contains(&reason),
+    };
+    let entries = json::list(entry, "listeners").iter().chain([entry]);
+    Vec::from_iter(entries.flat_map(|it| json::list(it, "conditions")).filter(|it| {
+        matches!(json::text(it, "type"), "Accepted" | "ResolvedRefs")
+            && it["status"] == "False"
+            && is_certain(json::text(it, "reason"))
+    }))
+}
+
+/// Returns the false conditions of a route's `parents` or a policy's `ancestors`.
+fn failures_at_parents<'a>(
+    state: &'a ClusterObjects,
+    object: &Value,
+    [list, field]: [&str; 2],
+) -> Vec<&'a Value> {
+    let entries = json::list(status(state, object), list).iter();
+    let entries = entries.filter(|it| it["controllerName"] == INGRESS_CONTROLLER);
+    let owner = |it: &Value| find_parent(state, object, &it[field]).unwrap_or_default();
+    entries.flat_map(|it| failures(state, it, owner(it))).collect()
 }
 
 pub(super) fn attachments<'a>(state: &'a ClusterObjects, route: &'a Value) -> Vec<Attachment<'a>> {
-    json::list(route, "spec.parentRefs")
-        .iter()
-        .filter_map(|it| attach(state, route, it).ok())
-        .flatten()
-        .collect()
+    let attached = key_of(route).and_then(|it| preview(state).attachments.get(&it));
+    let mut attachments =
+        Vec::from_iter(attached.into_iter().flatten().map(|it| (it.0.as_str(), &it.1)));
+    if json::list(route, "spec.parentRefs").iter().any(|it| parent_prefix(it).is_none()) {
+        let hosts = or_null(json::list(route, "spec.hostnames")).iter();
+        attachments.extend(hosts.map(|it| (it.as_str().unwrap_or_default(), &Value::Null)));
+    }
+    attachments
 }
 
-/// Says why `owner` may not use the Service or Secret of another namespace.
-fn describe_missing_grant(
-    state: &ClusterObjects,
-    owner: &Value,
-    kind: &str,
-    reference: &Value,
-) -> Option<String> {
-    let (namespace, name) = (namespace_of(reference, owner), json::text(reference, "name"));
-    let is_source = |it: &Value| {
-        it["group"] == GROUP
-            && it["kind"] == meta::kind(owner)
-            && it["namespace"] == meta::namespace(owner)
-    };
-    let is_target = |it: &Value| {
-        json::text(it, "group").is_empty()
-            && it["kind"] == kind
-            && json::opt_text(it, "name").is_none_or(|it| it == name)
-    };
-    let mut grants = state.list("/gateway.networking.k8s.io/referencegrants/", namespace);
-    let is_allowed = namespace == meta::namespace(owner)
-        || grants.any(|it| {
-            json::list(it, "spec.from").iter().any(is_source)
-                && json::list(it, "spec.to").iter().any(is_target)
-        });
-    (!is_allowed).then(|| format!("no ReferenceGrant permits the use of {kind} {namespace}/{name}"))
+/// Says why the controller would ignore a Gateway or ListenerSet.
+fn describe_ignored(state: &ClusterObjects, owner: &Value) -> Option<String> {
+    status(state, owner).is_null().then(|| match json::opt_text(owner, "spec.gatewayClassName") {
+        Some(class) => format!("GatewayClass {class} does not exist"),
+        None => format!("no Gateway allows {}", title(owner)),
+    })
 }
 
 pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
     for route in routes(state) {
         let mut harm = |message| report.harm(Category::Traffic, &path(route), message);
-        for problem in json::list(route, "spec.parentRefs")
-            .iter()
-            .filter_map(|it| attach(state, route, it).err())
+        for reference in
+            json::list(route, "spec.parentRefs").iter().filter(|it| parent_prefix(it).is_some())
         {
-            harm(format!("It is not attached: {problem}."));
-        }
-        let backends =
-            json::list(route, "spec.rules").iter().flat_map(|it| json::list(it, "backendRefs"));
-        for backend in backends.filter(|it| it["weight"] != 0 && json::text(it, "group").is_empty())
-        {
-            let problem = match json::opt_text(backend, "kind").filter(|it| *it != "Service") {
-                Some(kind) => Some(format!("a backend has the kind {kind}, not Service")),
-                None => describe_missing_grant(state, route, "Service", backend),
+            let kind = json::opt_text(reference, "kind").unwrap_or("Gateway");
+            let problem = match find_parent(state, route, reference) {
+                Some(owner) => describe_ignored(state, owner),
+                None => Some(format!("{kind} {} does not exist", json::text(reference, "name"))),
             };
-            problem.into_iter().for_each(|it| harm(format!("Its requests fail: {it}.")));
+            problem.into_iter().for_each(|it| harm(format!("It is not attached: {it}.")));
+        }
+        for it in failures_at_parents(state, route, ["parents", "parentRef"]) {
+            match it["type"] == "Accepted" {
+                true => harm(format!("It is not attached: {}.", message(it))),
+                false => harm(format!("Its requests fail: {}.", message(it))),
+            }
         }
     }
     for owner in state.list(GATEWAYS, "").chain(state.list(LISTENER_SETS, "")) {
         let mut harm = |message| report.harm(Category::Traffic, &path(owner), message);
-        if let Err(problem) = served_gateway(state, owner) {
+        if let Some(problem) = describe_ignored(state, owner) {
             harm(format!("It is not served: {problem}."));
         }
         let has_issuer = json::entries(owner, "metadata.annotations")
             .any(|it| it.0.starts_with("cert-manager.io/"));
+        for it in failures(state, status(state, owner), owner) {
+            let is_awaited = has_issuer && it["reason"] == "InvalidCertificateRef";
+            if !is_awaited && it["reason"] != "PortUnavailable" {
+                harm(format!("Its controller would report: {}.", message(it)));
+            }
+        }
+        // Clients also check the certificate's names.
         for listener in json::list(owner, "spec.listeners")
             .iter()
             .filter(|it| it["tls"]["mode"] != "Passthrough")
         {
-            for reference in json::list(listener, "tls.certificateRefs")
-                .iter()
-                .filter(|it| json::text(it, "group").is_empty())
-            {
-                let name = json::text(reference, "name");
-                let problem = describe_missing_grant(state, owner, "Secret", reference).or_else(
-                    || match state.get("//secrets/", namespace_of(reference, owner), name) {
-                        Some(secret) => describe_unusable_secret(secret, &listener["hostname"]),
-                        None => (!has_issuer).then(|| format!("Secret {name} does not exist")),
-                    },
-                );
-                problem.into_iter().for_each(|it| {
-                    harm(format!("TLS on its port {} fails: {it}.", listener["port"]))
-                });
+            for it in json::list(listener, "tls.certificateRefs") {
+                let secret =
+                    state.get("//secrets/", namespace_of(it, owner), json::text(it, "name"));
+                if let Some(problem) =
+                    secret.and_then(|it| describe_unusable_secret(it, &listener["hostname"]))
+                {
+                    harm(format!("TLS on its port {} fails: {problem}.", listener["port"]))
+                }
             }
         }
     }
     for policy in state.list("/gateway.networking.k8s.io/backendtlspolicies/", "") {
-        for it in json::list(policy, "spec.validation.caCertificateRefs")
-            .iter()
-            .filter(|it| it["kind"] == "ConfigMap")
-        {
-            let name = json::text(it, "name");
-            if state
-                .get("//configmaps/", meta::namespace(policy), name)
-                .is_none_or(|it| it["data"]["ca.crt"].is_null())
-            {
-                let message = format!(
-                    "Requests to its backends fail: there is no ConfigMap {name} with a ca.crt."
-                );
-                report.harm(Category::Traffic, &path(policy), message);
-            }
+        for it in failures_at_parents(state, policy, ["ancestors", "ancestorRef"]) {
+            let message = format!("Requests to its backends fail: {}.", message(it));
+            report.harm(Category::Traffic, &path(policy), message);
         }
     }
 }
 
+/// The objects do not say on which ports the hosts' proxies listen, so a port that is refused here may be theirs.
+fn refused_ports(state: &ClusterObjects) -> BTreeSet<String> {
+    let mut refused = BTreeSet::new();
+    for owner in state.list(GATEWAYS, "").chain(state.list(LISTENER_SETS, "")) {
+        let failures = failures(state, status(state, owner), owner).into_iter();
+        refused.extend(failures.filter(|it| it["reason"] == "PortUnavailable").map(|it| {
+            format!("{}: if the proxy has the ports 80 and 443, {}", path(owner), message(it))
+        }));
+    }
+    refused
+}
+
 pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &mut ChangeReport) {
+    report.unverified.extend(&refused_ports(after) - &refused_ports(before));
     let entrypoint = |listener: &Value| {
         format!("{} port {}", listener["protocol"].as_str().unwrap_or_default(), listener["port"])
     };
@@ -263,7 +243,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
         // A host that is lost on every port is reported with its paths.
         for (host, listener) in attachments(before, route) {
             let (wanted, mut kept) =
-                (entrypoint(listener), served.iter().filter(|it| includes(it.1, host)));
+                (entrypoint(listener), served.iter().filter(|it| is_host_within(host, it.1)));
             if !served.contains(&(wanted.clone(), host))
                 && kept.clone().next().is_some()
                 && !kept.any(|it| it.0 == wanted)

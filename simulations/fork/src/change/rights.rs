@@ -2,15 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kactor_json::Value;
+use kactor_api::authorize::coverage::{self, RuleCoverage};
 use kactor_model::{json, meta};
+use kactor_rules::rbac::{RbacPolicy, User};
 use kactor_why::object::join_truncated;
 
 use super::report::{Category, ChangeReport};
 use super::state::{ClusterObjects, Workload};
-
-/// The most combinations of verb, group, resource and name that are checked for one changed rule.
-const COMBINATIONS_MAX: usize = 10_000;
 
 fn account(workload: &Workload) -> &str {
     json::opt_text(&workload.pod, "spec.serviceAccountName").unwrap_or("default")
@@ -27,81 +25,48 @@ fn has_token(state: &ClusterObjects, workload: &Workload) -> bool {
         })
 }
 
-/// Returns the account's rules, each with the namespace that it applies in. That is empty for the whole cluster.
-fn rules<'a>(state: &'a ClusterObjects, namespace: &str, name: &str) -> Vec<(&'a str, &'a Value)> {
-    let prefix = |resource: &str| format!("/rbac.authorization.k8s.io/{resource}/");
-    let bindings = state
-        .list(&prefix("rolebindings"), "")
-        .chain(state.list(&prefix("clusterrolebindings"), ""));
-    let mut rules = Vec::new();
-    for binding in bindings {
-        let scope = meta::namespace(binding);
-        let is_bound = json::list(binding, "subjects").iter().any(|it| {
-            let subject = json::text(it, "name");
-            match json::text(it, "kind") {
-                "ServiceAccount" => {
-                    subject == name && json::opt_text(it, "namespace").unwrap_or(scope) == namespace
-                }
-                "User" => subject == format!("system:serviceaccount:{namespace}:{name}"),
-                _ => {
-                    ["system:authenticated", "system:serviceaccounts"].contains(&subject)
-                        || subject.strip_prefix("system:serviceaccounts:") == Some(namespace)
-                }
-            }
-        });
-        let role = match (json::text(binding, "roleRef.kind"), json::text(binding, "roleRef.name"))
-        {
-            _ if !is_bound => continue,
-            ("Role", role) => state.get(&prefix("roles"), scope, role),
-            (_, role) => state.get(&prefix("clusterroles"), "", role),
-        };
-        rules.extend(json::list(role.unwrap_or_default(), "rules").iter().map(|it| (scope, it)));
+fn policy_of(state: &ClusterObjects) -> RbacPolicy {
+    let mut policy = RbacPolicy::default();
+    for resource in ["roles", "rolebindings", "clusterroles", "clusterrolebindings"] {
+        for it in state.list(&format!("/rbac.authorization.k8s.io/{resource}/"), "") {
+            policy.set(resource, meta::namespace(it), meta::name(it), Some(it));
+        }
     }
-    rules
+    policy
 }
 
-/// Lost verbs, by a resource and its place, such as `pods in shop`.
-type Losses<'a> = BTreeMap<String, BTreeSet<&'a str>>;
-
-/// Adds the requests that `rule` allows in `scope` and none of `kept` does.
-fn add_lost<'a>(scope: &str, rule: &'a Value, kept: &[(&str, &Value)], lost: &mut Losses<'a>) {
-    let kept =
-        Vec::from_iter(kept.iter().filter(|it| it.0.is_empty() || it.0 == scope).map(|it| it.1));
-    if kept.contains(&rule) {
-        return;
-    }
-    let lists = |rule: &Value, field: &str, wanted: &Value| {
-        json::list(rule, field).iter().any(|it| it == wanted || it == "*")
-    };
-    let (names, mut n_checked) = (json::list(rule, "resourceNames"), 0);
-    for group in json::list(rule, "apiGroups") {
-        for resource in json::list(rule, "resources") {
-            for verb in json::list(rule, "verbs") {
-                n_checked += names.len().max(1);
-                let candidates = kept.iter().filter(|it| {
-                    lists(it, "apiGroups", group)
-                        && lists(it, "resources", resource)
-                        && lists(it, "verbs", verb)
-                });
-                let allowed = Vec::from_iter(candidates.map(|it| json::list(it, "resourceNames")));
-                let is_kept = allowed.iter().any(|it| it.is_empty())
-                    || (!names.is_empty()
-                        && names.iter().all(|name| allowed.iter().any(|it| it.contains(name))));
-                if !is_kept || n_checked > COMBINATIONS_MAX {
-                    let place = if scope.is_empty() { "the cluster" } else { scope };
-                    let target = format!("{} in {place}", resource.as_str().unwrap_or_default());
-                    lost.entry(target).or_default().extend(verb.as_str());
-                }
-                if n_checked > COMBINATIONS_MAX {
-                    return;
-                }
+/// Lists what the first user may do before the change, and the second may not do after it.
+fn describe_loss([before, after]: &[RbacPolicy; 2], [old, new]: [&User; 2]) -> String {
+    let mut lost = BTreeMap::<String, BTreeSet<String>>::new();
+    for (scope, role) in before.roles_of(old) {
+        let (kept, mut rules) =
+            (after.rules_for(new, scope), before.rules_of(role).unwrap_or_default());
+        // A RoleBinding grants no URLs.
+        rules.retain(|it| {
+            !kept.contains(it) && (scope.is_empty() || it.non_resource_urls.is_empty())
+        });
+        let missing = match coverage::check(&kept, &rules) {
+            RuleCoverage::Complete => continue,
+            RuleCoverage::Missing { rules, .. } => rules,
+            RuleCoverage::TooComplex => rules.iter().map(|it| (**it).clone()).collect(),
+        };
+        let place = if scope.is_empty() { "the cluster" } else { scope };
+        for rule in &missing {
+            for target in rule.resources.iter().chain(&rule.non_resource_urls) {
+                lost.entry(format!("{target} in {place}"))
+                    .or_default()
+                    .extend(rule.verbs.iter().cloned());
             }
         }
     }
+    join_truncated(
+        lost.into_iter()
+            .map(|(target, verbs)| format!("{} {target}", Vec::from_iter(verbs).join("/"))),
+    )
 }
 
 pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &mut ChangeReport) {
-    let mut losses = BTreeMap::new();
+    let (policies, mut losses) = ([before, after].map(policy_of), BTreeMap::new());
     for (old, new) in before.kept(after) {
         let (namespace, name) = (new.namespace(), account(new));
         let mut harm = |message: String| report.harm(Category::Broken, &new.path, message);
@@ -117,17 +82,10 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
         let loss =
             losses.entry((namespace, account(old), name, keeps_token)).or_insert_with(|| {
                 // Every account has the rules of an unknown one, so few programs would miss those without a token.
-                let kept =
-                    if keeps_token { rules(after, namespace, name) } else { rules(after, "", "") };
-                let mut lost = Losses::new();
-                for (scope, rule) in rules(before, namespace, account(old)) {
-                    add_lost(scope, rule, &kept, &mut lost);
-                }
-                join_truncated(
-                    lost.into_iter().map(|(target, verbs)| {
-                        format!("{} {target}", Vec::from_iter(verbs).join("/"))
-                    }),
-                )
+                let (later_namespace, later) =
+                    if keeps_token { (namespace, name) } else { ("", "") };
+                let earlier = User::service_account(namespace, account(old));
+                describe_loss(&policies, [&earlier, &User::service_account(later_namespace, later)])
             });
         if !loss.is_empty() && has_token(before, old) {
             let token = if keeps_token { "" } else { "get no token when they restart, and " };

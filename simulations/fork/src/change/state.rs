@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::OnceLock;
 
+use kactor_ingress::GatewayPreview;
 use kactor_json::{Value, json};
 use kactor_model::labels::LabelSelector;
 use kactor_model::well_known::NO_PROVISIONER;
@@ -142,6 +144,8 @@ pub struct ClusterObjects {
     pub invalid_images: BTreeMap<String, String>,
     /// Set if the controllers were still writing, so that a missing pod proves nothing.
     pub is_still_changing: bool,
+    /// Computed on first use by `gateways`.
+    pub(super) gateways: OnceLock<GatewayPreview>,
 }
 
 impl ClusterObjects {
@@ -154,6 +158,7 @@ impl ClusterObjects {
             replacements: BTreeMap::new(),
             invalid_images: BTreeMap::new(),
             is_still_changing: false,
+            gateways: OnceLock::new(),
         };
         let (mut workloads, mut owners) = (BTreeMap::new(), BTreeMap::<String, String>::new());
         for object in WORKLOAD_PREFIXES.iter().flat_map(|it| state.list(it.1, "")) {

@@ -92,6 +92,8 @@ const ALIASES: [(&str, &str); 32] = [
         "$GATEWAY",
         "+{kind: GatewayClass, name: c}; +{kind: Gateway, name: g, spec: {gatewayClassName: c, listeners: [{name: http, port: 80, protocol: HTTP}]}}; +{kind: HTTPRoute, name: r, spec: {hostnames: [r.example], parentRefs: [{name: g, namespace: default, sectionName: http}], rules: [{backendRefs: [{name: web, namespace: default, port: 80}]}]}}; +{kind: CustomResourceDefinition, name: g, spec: {group: gateway.networking.k8s.io, names: {plural: gateways}}}",
     ),
+    ("$HTTPS", "$LISTENER/protocol=HTTPS; $LISTENER/port=443"),
+    ("$OURS", "GatewayClass/c /spec={controllerName: kactor.dev/ingress}"),
     ("$LISTENER", "Gateway/g /spec/listeners/0"),
     (
         "$VERSIONS",
@@ -149,12 +151,16 @@ fn key(object: &Value) -> String {
         "StorageClass" => "storage.k8s.io",
         "CronJob" | "Job" => "batch",
         "Ingress" | "IngressClass" | "NetworkPolicy" => "networking.k8s.io",
-        "Role" | "RoleBinding" => "rbac.authorization.k8s.io",
+        "Role" | "RoleBinding" | "ClusterRole" | "ClusterRoleBinding" => {
+            "rbac.authorization.k8s.io"
+        }
         "PodDisruptionBudget" => "policy",
         "HorizontalPodAutoscaler" => "autoscaling",
         "CustomResourceDefinition" => "apiextensions.k8s.io",
         "ValidatingWebhookConfiguration" => "admissionregistration.k8s.io",
-        "Gateway" | "GatewayClass" | "HTTPRoute" | "ReferenceGrant" => gateways::GROUP,
+        "Gateway" | "GatewayClass" | "HTTPRoute" | "GRPCRoute" | "ReferenceGrant" => {
+            gateways::GROUP
+        }
         "APIService" => "apiregistration.k8s.io",
         "RuntimeClass" => "node.k8s.io",
         "EndpointSlice" => "discovery.k8s.io",
@@ -198,6 +204,8 @@ fn settle(manifests: &[Value]) -> ClusterObjects {
             "Namespace",
             "Node",
             "StorageClass",
+            "ClusterRole",
+            "ClusterRoleBinding",
             "GatewayClass",
             "IngressClass",
             "APIService",
@@ -287,17 +295,21 @@ ConfigMap/env /data/MODE='' | becomes empty
 $WEB$CONTAINER/env/0/value=localhost | points to localhost
 $CRON/spec/activeDeadlineSeconds=3 | after 3s
 $WEB$CONTAINER/readinessProbe={initialDelaySeconds: 60}; $WEB$CONTAINER/livenessProbe={initialDelaySeconds: 90} => $WEB$CONTAINER/livenessProbe/initialDelaySeconds=5 | gives up before
-$GATEWAY => $LISTENER/name=web | has no listener named
-$GATEWAY => $LISTENER/hostname=other.example | whose hostname matches
-$GATEWAY => $LISTENER/protocol=TCP | fit its kind
+$GATEWAY => $LISTENER/name=web | has the sectionName and port of the parentRef
+$GATEWAY => $LISTENER/hostname=other.example | matches a hostname of the route
+$GATEWAY => $LISTENER/protocol=TCP | allows routes of this kind
 $GATEWAY => $LISTENER/port=81 | no longer served on HTTP port 80
-$GATEWAY => HTTPRoute/r /spec/parentRefs/0/port=81 | on port 81
-$GATEWAY => $LISTENER/tls={certificateRefs: [{name: gone}]} | Secret gone does not exist
-$GATEWAY => $LISTENER/tls={certificateRefs: [{name: tls}]} | has no PEM certificate
-$GATEWAY => $LISTENER/tls={certificateRefs: [{name: a, namespace: b}]} | permits the use of Secret b/a
+$GATEWAY => HTTPRoute/r /spec/parentRefs/0/port=81 | has the sectionName and port of the parentRef
+$GATEWAY; $HTTPS => $LISTENER/tls={certificateRefs: [{name: gone}]} | Secret default/gone does not exist
+$GATEWAY; $HTTPS => $LISTENER/tls={certificateRefs: [{name: tls}]} | has no PEM certificate
+$GATEWAY; $HTTPS => $LISTENER/tls={certificateRefs: [{name: a, namespace: b}]} | in namespace b permits the reference to Secret a
+$GATEWAY => -Gateway/g | Gateway g does not exist
+$GATEWAY; $OURS => $LISTENER/protocol=SCTP | protocol SCTP is not supported
+$GATEWAY; $OURS => HTTPRoute/r /spec/rules/0/filters=[{type: ExtensionRef}] | ExtensionRef
+$GATEWAY => +{kind: GRPCRoute, name: s, spec: {hostnames: [r.example], parentRefs: [{name: g}]}} | conflicts with an older HTTPRoute or GRPCRoute
 $GATEWAY => -GatewayClass/c | GatewayClass c does not exist
-$CROSS => -ReferenceGrant/g | permits the use of Service default/web
-$CROSS => Namespace/kube-system /labels={} | admit its namespace
+$CROSS => -ReferenceGrant/g | in namespace default permits the reference to Service web
+$CROSS => Namespace/kube-system /labels={} | from this namespace
 $VERSIONS => $SCHEMA/properties={} | .spec.tier is dropped
 $VERSIONS => $SCHEMA/required=[size] | .spec.size violates
 $VERSIONS => $SCHEMA/properties/tier/enum=[b] | new rule `enum`
@@ -392,6 +404,7 @@ ConfigMap/env /data/MODE=null | $(MODE) is not expanded
 $WORKER$POD/imagePullSecrets=[{name: tls}] => -Secret/tls | image pull Secret tls
 -ServiceAccount/robot | ServiceAccount robot is deleted
 -RoleBinding/read | lose the permission to get/list pods in default
++{kind: ClusterRole, name: m, rules: [{nonResourceURLs: [/metrics], verbs: [get]}]}; +{kind: ClusterRoleBinding, name: m, roleRef: {kind: ClusterRole, name: m}, subjects: [{kind: ServiceAccount, name: robot, namespace: default}]} => -ClusterRole/m | lose the permission to get /metrics
 Role/read /rules/0/verbs=[get] | lose the permission to list pods
 Role/read /rules=[{apiGroups: [''], resources: [pods, secrets], verbs: [get]}] => -RoleBinding/read | get pods in default, get secrets in default
 $WEB$POD/serviceAccountName=default | lose the permission to get/list pods
@@ -449,6 +462,8 @@ $OLD; $TO_OLD}} => $RETIRE; -NetworkPolicy/p
 $OLD; $WORKER$CONTAINER/args=[old.example.com] => $RETIRE
 $OLD; $WORKER$CONTAINER/args=[http://old:80] => $RETIRE; $WORKER$CONTAINER/args=null
 $GATEWAY
+$GATEWAY; $OURS
+$GATEWAY => HTTPRoute/r /spec/rules/0/filters=[{type: ExtensionRef}]
 $CROSS
 $GATEWAY => $LISTENER/name=web; HTTPRoute/r /spec/parentRefs/0/sectionName=web
 $GATEWAY; +{kind: ReferenceGrant, name: g} => -ReferenceGrant/g
@@ -491,6 +506,8 @@ $MOUNT => $WEB$CONTAINER/volumeMounts/0/mountPath=/srv; $WEB$CONTAINER/args=[/sr
 ConfigMap/env /data/MODE=b
 Secret/login /data={password: Yg==}
 Role/read /rules/0/verbs=['*']
+Role/read /rules/0/resources=[pods/status] => Role/read /rules/0/resources=['*/status']
++{kind: ClusterRole, name: all, aggregationRule: {clusterRoleSelectors: [{}]}}; +{kind: ClusterRole, name: part, rules: [{apiGroups: [''], resources: [pods], verbs: [get, list]}]}; RoleBinding/read /roleRef={kind: ClusterRole, name: all}
 $WEB$CONTAINER/resources/limits/memory=256Mi
 $WEB$CONTAINER/readinessProbe={httpGet: {port: http}}
 $WORKER$CONTAINER/readinessProbe={httpGet: {port: 9999}}
@@ -655,6 +672,7 @@ fn a_webhook_that_cannot_be_called_leaves_the_verdict_incomplete() {
 fn what_the_objects_cannot_show_leaves_the_verdict_incomplete() {
     for row in [
         "$VERSIONS => $SCHEMA/properties/tier/pattern=b",
+        "$GATEWAY; $OURS; $LISTENER/port=8080",
         "$VOLUME; PersistentVolume/v /status/phase=Released => -PersistentVolume/v",
         "+{kind: RuntimeClass, name: r}; $WEB$POD/runtimeClassName=r => RuntimeClass/r /handler=b",
         "+{kind: IngressClass, name: i, spec: {controller: a}}; Ingress/web /spec/ingressClassName=i => IngressClass/i /spec/controller=b",

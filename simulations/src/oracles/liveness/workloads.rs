@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 
 use kactor_json::Value;
-use kactor_objects::cron::{self, LocalTime};
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::{json, meta};
+use kactor_rules::cron::{self, LocalTime};
 
 use super::LivenessCheck;
 use super::LivenessRule::Live;

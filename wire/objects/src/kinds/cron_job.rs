@@ -1,10 +1,10 @@
-//! CronJob: a schedule (`crate::cron`) and the template of the Jobs that it creates.
+//! CronJob: a schedule (`kactor_rules::cron`) and the template of the Jobs that it creates.
 
 use jiff::tz::TimeZoneDatabase;
 use kactor_json::{Value, json};
+use kactor_rules::cron;
 
 use super::{job, pod, pod_template};
-use crate::cron;
 use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

@@ -2,6 +2,7 @@
 
 use kactor_json::Value;
 use kactor_model::well_known::MOUNTABLE_SECRETS_ANNOTATION;
+pub use kactor_rules::rbac::user_name;
 
 use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceAccess, Verb};
 use crate::json;
@@ -48,9 +49,4 @@ fn keep_secret_names(account: &mut Value) {
     for secret in json::each_mut(account, "secrets") {
         json::ensure_object(secret).retain(|field, _| field == "name");
     }
-}
-
-/// The user name of a service account: `system:serviceaccount:NAMESPACE:NAME`.
-pub fn user_name(namespace: &str, name: &str) -> String {
-    format!("system:serviceaccount:{namespace}:{name}")
 }

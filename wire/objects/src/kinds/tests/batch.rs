@@ -165,3 +165,15 @@ fn rejects_unknown_time_zone_unless_already_stored() {
     assert_eq!(update_errors("cronjobs", &known, &unknown), expected);
     assert_eq!(update_errors("cronjobs", &unknown, &unknown), "");
 }
+
+proptest::proptest! {
+    #[test]
+    fn next_time_always_advances(fields in proptest::collection::vec("([*]|[0-9]{1,2}|[a-z]{3})([-/,][0-9]{1,2}){0,2}", 5)) {
+        crate::fuzz::schedule(&fields.join(" "));
+    }
+
+    #[test]
+    fn parsing_never_panics(text in "(@every )?([0-9.]{1,20}(h|m|s|ms|µs|ns)){0,3}|\\PC{0,30}") {
+        crate::fuzz::schedule(&text);
+    }
+}

@@ -4,10 +4,9 @@
 //! LabelSelectorAsSelector). For a Service's plain map, see `Selector::from_map`. A requirement with an unknown
 //! operator matches nothing.
 
-use serde_json::Value;
-
-use crate::json;
-use crate::meta::Labels;
+use kactor_json::Value;
+use kactor_model::labels::LabelSet;
+use kactor_model::{Labels, json};
 
 pub use kactor_model::labels::Requirement;
 
@@ -26,15 +25,20 @@ impl Selector {
     }
 
     /// Parses `{matchLabels, matchExpressions}`. A missing selector matches nothing.
-    pub fn parse(selector: Option<&Value>) -> Self {
-        let Some(selector) = selector.filter(|it| it.is_object()) else {
+    pub fn parse(selector: Option<&serde_json::Value>) -> Self {
+        selector.map_or_else(Self::nothing, |it| Self::from_json(&it.into()))
+    }
+
+    /// Like `parse`, whose argument type is part of the scheduler plugin API.
+    pub fn from_json(selector: &Value) -> Self {
+        if !selector.is_object() {
             return Self::nothing();
-        };
+        }
         Self {
-            match_labels: json::text_map(selector, "/matchLabels"),
-            requirements: json::list(selector, "/matchExpressions")
+            match_labels: json::text_map(selector, "matchLabels"),
+            requirements: json::list(selector, "matchExpressions")
                 .iter()
-                .map(Requirement::parse)
+                .map(Requirement::from_json)
                 .collect(),
             matches_nothing: false,
         }
@@ -64,8 +68,16 @@ impl Selector {
     }
 
     pub fn matches(&self, labels: &Labels) -> bool {
+        self.matches_set(labels)
+    }
+
+    /// Like `matches`, also for labels in JSON.
+    pub fn matches_set(&self, labels: &impl LabelSet) -> bool {
         !self.matches_nothing
-            && self.match_labels.iter().all(|(key, value)| labels.get(key) == Some(value))
+            && self
+                .match_labels
+                .iter()
+                .all(|(key, value)| labels.label(key) == Some(value.as_str()))
             && self.requirements.iter().all(|it| it.matches(labels))
     }
 
@@ -87,7 +99,7 @@ impl Selector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     fn matches(selector: Value, labels: &[(&str, &str)]) -> bool {
         let labels = labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();

@@ -6,20 +6,21 @@
 use std::time::Duration;
 
 use jiff::tz::{TimeZone, TimeZoneDatabase};
-use kactor_objects::cron::{LocalTime, Schedule};
 use kactor_protocol::Timestamp;
+
+use super::{LocalTime, Schedule};
 
 /// Maximum number of UTC offset changes that one search crosses; more than occur in five years. A schedule that needs
 /// more has no next time.
 const OFFSETS_MAX: usize = 64;
 
-pub(super) struct ZonedSchedule {
+pub struct ZonedSchedule {
     schedule: Schedule,
     zone: TimeZone,
 }
 
 /// Looks up a time zone; `None` means UTC.
-pub(super) fn find_zone(name: Option<&str>) -> Option<TimeZone> {
+pub fn find_zone(name: Option<&str>) -> Option<TimeZone> {
     match name {
         None => Some(TimeZone::UTC),
         Some(name) => TimeZoneDatabase::bundled().get(name).ok(),
@@ -110,9 +111,8 @@ impl ZonedSchedule {
 
 #[cfg(test)]
 mod tests {
-    use kactor_objects::cron;
-
     use super::*;
+    use crate::cron;
 
     fn zoned_schedule(schedule: &str, name: Option<&str>) -> ZonedSchedule {
         ZonedSchedule::new(cron::parse(schedule).unwrap(), find_zone(name).unwrap())

@@ -8,7 +8,15 @@ use std::sync::Arc;
 use kactor_json::Value;
 use serde::{Deserialize, Serialize};
 
-use super::attributes::{Attributes, RequestTarget};
+/// What a rule sees of a request for a resource.
+#[derive(Debug, Clone, Copy)]
+pub struct ResourceRequest<'a> {
+    pub verb: &'a str,
+    pub group: &'a str,
+    pub resource: &'a str,
+    pub subresource: Option<&'a str>,
+    pub name: Option<&'a str>,
+}
 
 /// One rule of a Role or ClusterRole.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -37,22 +45,32 @@ impl PolicyRule {
             .collect()
     }
 
-    pub fn allows(&self, attributes: &Attributes) -> bool {
-        if !list_allows(&self.verbs, &attributes.verb) {
-            return false;
-        }
-        match &attributes.target {
-            RequestTarget::Path(path) => {
-                self.non_resource_urls.iter().any(|it| path_matches(it, path))
-            }
-            RequestTarget::Resource(it) => {
-                let names_match = self.resource_names.is_empty()
-                    || it.name.as_ref().is_some_and(|name| self.resource_names.contains(name));
-                names_match
-                    && list_allows(&self.api_groups, &it.group)
-                    && resource_matches(&self.resources, &it.resource, it.subresource.as_deref())
-            }
-        }
+    pub fn allows(&self, request: &ResourceRequest<'_>) -> bool {
+        self.has_verb(request.verb)
+            && self.has_name(request.name)
+            && self.has_group(request.group)
+            && self.has_resource(request)
+    }
+
+    pub fn allows_path(&self, verb: &str, path: &str) -> bool {
+        self.has_verb(verb) && self.non_resource_urls.iter().any(|it| path_matches(it, path))
+    }
+
+    pub fn has_verb(&self, verb: &str) -> bool {
+        list_allows(&self.verbs, verb)
+    }
+
+    pub fn has_group(&self, group: &str) -> bool {
+        list_allows(&self.api_groups, group)
+    }
+
+    pub fn has_resource(&self, request: &ResourceRequest<'_>) -> bool {
+        resource_matches(&self.resources, request.resource, request.subresource)
+    }
+
+    pub fn has_name(&self, name: Option<&str>) -> bool {
+        self.resource_names.is_empty()
+            || name.is_some_and(|name| self.resource_names.iter().any(|it| it == name))
     }
 }
 
@@ -95,7 +113,7 @@ fn resource_matches(allowed: &[String], resource: &str, subresource: Option<&str
     })
 }
 
-pub(super) fn path_matches(allowed: &str, path: &str) -> bool {
+pub fn path_matches(allowed: &str, path: &str) -> bool {
     match allowed.strip_suffix('*') {
         Some(prefix) => path.starts_with(prefix),
         None => allowed == path,
@@ -105,7 +123,6 @@ pub(super) fn path_matches(allowed: &str, path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::{Resource, User};
 
     fn rule(groups: &[&str], resources: &[&str], verbs: &[&str]) -> PolicyRule {
         let to_strings = |it: &[&str]| it.iter().map(|it| (*it).to_owned()).collect();
@@ -117,24 +134,18 @@ mod tests {
         }
     }
 
-    fn request(verb: &str, resource: &str, name: &str) -> Attributes {
-        let mut it = Resource::new("", "v1", "");
-        match resource.split_once('/') {
-            Some((resource, sub)) => {
-                it.resource = resource.into();
-                it.subresource = Some(sub.into());
-            }
-            None => it.resource = resource.into(),
-        }
-        it.name = (!name.is_empty()).then(|| name.to_owned());
-        Attributes::new(&User::anonymous(), verb, &it)
+    fn request<'a>(verb: &'a str, resource: &'a str, name: &'a str) -> ResourceRequest<'a> {
+        let (resource, subresource) =
+            resource.split_once('/').map_or((resource, None), |it| (it.0, Some(it.1)));
+        let name = Some(name).filter(|it| !it.is_empty());
+        ResourceRequest { verb, group: "", resource, subresource, name }
     }
 
     #[test]
     fn matches_lists_and_wildcards() {
         let mut named = rule(&[""], &["secrets"], &["get"]);
         named.resource_names = vec!["one".into()];
-        for (rule, attributes, expected) in [
+        for (rule, request, expected) in [
             (rule(&[""], &["pods"], &["get"]), request("get", "pods", "a"), true),
             (rule(&[""], &["pods"], &["get"]), request("list", "pods", ""), false),
             (rule(&["apps"], &["pods"], &["get"]), request("get", "pods", "a"), false),
@@ -147,7 +158,7 @@ mod tests {
             (named.clone(), request("get", "secrets", "two"), false),
             (named, request("get", "secrets", ""), false),
         ] {
-            assert_eq!(rule.allows(&attributes), expected, "{rule} {attributes:?}");
+            assert_eq!(rule.allows(&request), expected, "{rule} {request:?}");
         }
     }
 

@@ -1,16 +1,19 @@
 //! CronJob schedules: parses cron expressions and computes the next matching local time.
 //!
-//! This is pure calendar arithmetic. The caller handles the time zone and passes local times (`LocalTime::from_seconds`
-//! takes seconds with the zone offset added). Syntax and errors follow Kubernetes: five fields from minute to weekday
-//! with lists, ranges, steps and English names, or a descriptor such as `@hourly` or `@every 90m`. A time zone in the
-//! schedule is rejected, because CronJobs have a `timeZone` field.
+//! This is pure calendar arithmetic. `ZonedSchedule` adds the time zone.
+//!
+//! Syntax and errors follow Kubernetes: five fields from minute to weekday with lists, ranges, steps and English names,
+//! or a descriptor such as `@hourly` or `@every 90m`. A time zone in the schedule is rejected, because CronJobs have a
+//! `timeZone` field.
 
 use jiff::SignedDuration;
 use jiff::civil::Date;
 
 mod error;
+mod zoned;
 
 pub use error::{CronError, DurationError};
+pub use zoned::{ZonedSchedule, find_zone};
 
 const DAY_SECONDS: i64 = 24 * 60 * 60;
 const DAY_MINUTES: i64 = 24 * 60;

@@ -8,14 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_json::Value;
-use kactor_objects::kinds::service_account::user_name;
-use kactor_objects::labels::LabelSelector;
+use kactor_model::labels::LabelSelector;
 
-use super::attributes::{Attributes, RequestTarget};
-use super::decision::AuthorizationDecision;
-use super::privileged_paths;
 use super::rule::PolicyRule;
-use crate::request::User;
+use super::user::{User, user_name};
 
 /// All roles and bindings, by namespace and name.
 #[derive(Debug, Clone, Default)]
@@ -35,9 +31,18 @@ struct ClusterRole {
 
 /// A binding's role and subjects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct RoleBinding {
+pub struct RoleBinding {
     role: RoleRef,
     subjects: Vec<BindingSubject>,
+}
+
+/// The binding that allows a request.
+#[derive(Debug, Clone, Copy)]
+pub struct Grant<'a> {
+    /// Empty for a ClusterRoleBinding.
+    pub namespace: &'a str,
+    pub binding: &'a str,
+    pub role: &'a RoleRef,
 }
 
 /// Which role a binding grants.
@@ -93,49 +98,40 @@ impl RbacPolicy {
         }
     }
 
-    /// Checks whether any of the user's bindings allows the request.
-    pub fn authorize(&self, attributes: &Attributes) -> AuthorizationDecision {
-        let namespace =
-            attributes.resource().and_then(|it| it.namespace.as_deref()).unwrap_or_default();
-        let user = IndexedUser::new(&attributes.user);
-        let required_path = self.path_to_be_named(attributes);
+    /// Returns the first of the user's bindings whose role has a rule that `allows` accepts. `namespace` is that of the
+    /// request, and empty at the cluster scope.
+    pub fn find_grant<'a>(
+        &'a self,
+        user: &User,
+        namespace: &'a str,
+        allows: impl Fn(&PolicyRule) -> bool,
+    ) -> Option<Grant<'a>> {
+        let user = IndexedUser::new(user);
         // Many bindings may grant the same large role, so evaluate each role once.
         let mut evaluated_roles = BTreeSet::new();
-        for (name, binding) in &self.cluster_bindings {
-            let role = &binding.role;
-            if binding.has_subject_matching(&user)
-                && evaluated_roles.insert(role)
-                && self.allows(role, attributes, required_path)
-            {
-                return allow_decision("ClusterRoleBinding", name, role, &attributes.user);
-            }
-        }
-        for (name, binding) in self.bindings_in(namespace) {
-            let role = &binding.role;
-            if binding.has_subject_matching(&user)
-                && evaluated_roles.insert(role)
-                && self.allows(role, attributes, required_path)
-            {
-                let name = format!("{name}/{namespace}");
-                return allow_decision("RoleBinding", &name, role, &attributes.user);
-            }
-        }
-        let unmatched = required_path.and_then(|_| {
-            privileged_paths::describe_unmatched(&self.rules_for(&attributes.user, ""))
-        });
-        let reason = match unmatched {
-            Some(it) => format!("RBAC: {it}"),
-            None => self.missing_roles_message(&user, namespace),
+        let mut is_granting = |it: &(&'a String, &'a RoleBinding)| {
+            it.1.has_subject_matching(&user)
+                && evaluated_roles.insert(&it.1.role)
+                && self.has_rule(&it.1.role, &allows)
         };
-        AuthorizationDecision::NoOpinion { reason }
+        let (namespace, (name, binding)) = match self.cluster_bindings.iter().find(&mut is_granting)
+        {
+            Some(it) => ("", it),
+            None => (namespace, self.bindings_in(namespace).find(&mut is_granting)?),
+        };
+        Some(Grant { namespace, binding: name, role: &binding.role })
     }
 
-    /// Returns the path that a rule must name without a wildcard to allow this request.
-    fn path_to_be_named(&self, attributes: &Attributes) -> Option<&'static str> {
-        let RequestTarget::Path(path) = &attributes.target else { return None };
-        privileged_paths::find(path).filter(|_| {
-            !privileged_paths::allows_all_resources(&self.rules_for(&attributes.user, ""))
-        })
+    /// Returns the user's roles, each with the namespace in which it is bound. That is empty for the whole cluster.
+    pub fn roles_of(&self, user: &User) -> BTreeSet<(&str, &RoleRef)> {
+        let user = IndexedUser::new(user);
+        let scopes = self.bindings.iter().map(|it| (it.0.as_str(), it.1));
+        let scopes = scopes.chain([("", &self.cluster_bindings)]);
+        let bindings = scopes.flat_map(|(scope, all)| all.values().map(move |it| (scope, it)));
+        bindings
+            .filter(|it| it.1.has_subject_matching(&user))
+            .map(|it| (it.0, &it.1.role))
+            .collect()
     }
 
     /// Everything that bindings grant to the user in `namespace` (and in the cluster).
@@ -189,13 +185,8 @@ impl RbacPolicy {
         }
     }
 
-    fn allows(&self, role: &RoleRef, attributes: &Attributes, required_path: Option<&str>) -> bool {
-        let names_path = |rule: &PolicyRule| {
-            required_path.is_none_or(|path| rule.non_resource_urls.iter().any(|it| it == path))
-        };
-        let any_allows = |rules: &[Arc<PolicyRule>]| {
-            rules.iter().any(|it| it.allows(attributes) && names_path(it))
-        };
+    fn has_rule(&self, role: &RoleRef, allows: &impl Fn(&PolicyRule) -> bool) -> bool {
+        let any_allows = |rules: &[Arc<PolicyRule>]| rules.iter().any(|it| allows(it));
         match role {
             RoleRef::ClusterRole(name) => self.cluster_roles.get(name).is_some_and(|role| {
                 any_allows(&role.rules)
@@ -212,11 +203,11 @@ impl RbacPolicy {
     }
 
     /// Lists the missing roles that the user's bindings refer to. Kubernetes appends this to a Forbidden message.
-    fn missing_roles_message(&self, user: &IndexedUser<'_>, namespace: &str) -> String {
-        let cluster = self.cluster_bindings.values();
+    pub fn missing_roles_message(&self, user: &User, namespace: &str) -> String {
+        let (user, cluster) = (IndexedUser::new(user), self.cluster_bindings.values());
         let bindings = cluster.chain(self.bindings_in(namespace).map(|(_, it)| it));
         let mut missing: Vec<String> = bindings
-            .filter(|it| it.has_subject_matching(user) && !self.exists(&it.role))
+            .filter(|it| it.has_subject_matching(&user) && !self.exists(&it.role))
             .map(|it| match &it.role {
                 RoleRef::ClusterRole(name) => {
                     format!("clusterrole.rbac.authorization.k8s.io {name:?} not found")
@@ -273,13 +264,17 @@ impl RoleRef {
 }
 
 impl RoleBinding {
-    fn from_object(object: &Value, namespace: &str) -> Option<Self> {
+    pub fn from_object(object: &Value, namespace: &str) -> Option<Self> {
         let subjects = object.get("subjects").and_then(Value::as_array);
         let subjects = subjects
             .into_iter()
             .flatten()
             .filter_map(|it| BindingSubject::from_object(it, namespace));
         Some(Self { role: RoleRef::from_binding(object, namespace)?, subjects: subjects.collect() })
+    }
+
+    pub fn applies_to(&self, user: &User) -> bool {
+        self.has_subject_matching(&IndexedUser::new(user))
     }
 
     fn has_subject_matching(&self, user: &IndexedUser<'_>) -> bool {
@@ -318,22 +313,12 @@ fn insert_or_remove<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V
     }
 }
 
-fn allow_decision(kind: &str, name: &str, role: &RoleRef, user: &User) -> AuthorizationDecision {
-    let role = match role {
-        RoleRef::ClusterRole(name) => format!("ClusterRole {name:?}"),
-        RoleRef::Role { name, .. } => format!("Role {name:?}"),
-    };
-    AuthorizationDecision::Allow {
-        reason: format!("RBAC: allowed by {kind} {name:?} of {role} to {:?}", user.name),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use kactor_json::json;
 
     use super::*;
-    use crate::request::Resource;
+    use crate::rbac::ResourceRequest;
 
     fn policy() -> RbacPolicy {
         let mut policy = RbacPolicy::default();
@@ -357,8 +342,9 @@ mod tests {
     }
 
     fn is_allowed(policy: &RbacPolicy, user: &User, verb: &str, namespace: &str) -> bool {
-        let pods = Resource::new("", "v1", "pods").in_namespace(namespace);
-        policy.authorize(&Attributes::new(user, verb, &pods)).is_allowed()
+        let pods =
+            ResourceRequest { verb, group: "", resource: "pods", subresource: None, name: None };
+        policy.find_grant(user, namespace, |it| it.allows(&pods)).is_some()
     }
 
     #[test]
@@ -386,11 +372,9 @@ mod tests {
 
     #[test]
     fn reason_names_missing_role() {
-        let pods = Resource::new("", "v1", "pods").in_namespace("a");
         let dev = User::authenticated("dev", &["devs"]);
-        let decision = policy().authorize(&Attributes::new(&dev, "get", &pods));
         assert_eq!(
-            decision.reason(),
+            policy().missing_roles_message(&dev, "a"),
             r#"RBAC: role.rbac.authorization.k8s.io "missing" not found"#
         );
     }

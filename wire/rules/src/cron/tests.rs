@@ -111,15 +111,3 @@ fn local_time_round_trips_through_seconds() {
         assert_eq!(parse_time(text).to_seconds(), seconds);
     }
 }
-
-proptest::proptest! {
-    #[test]
-    fn next_time_always_advances(fields in proptest::collection::vec("([*]|[0-9]{1,2}|[a-z]{3})([-/,][0-9]{1,2}){0,2}", 5)) {
-        crate::fuzz::schedule(&fields.join(" "));
-    }
-
-    #[test]
-    fn parsing_never_panics(text in "(@every )?([0-9.]{1,20}(h|m|s|ms|µs|ns)){0,3}|\\PC{0,30}") {
-        crate::fuzz::schedule(&text);
-    }
-}

@@ -2,7 +2,7 @@
 
 use std::num::IntErrorKind;
 
-use crate::field_error::quote;
+use kactor_model::field_error::quote;
 
 /// An invalid schedule. `text` is the part of it that is wrong.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,0 +1,220 @@
+//! Explains CronJobs: the runs that they skip, and their last Job. The times come from the controller's own schedule.
+
+use std::time::Duration;
+
+use kactor_json::{Value, json};
+use kactor_model::well_known::{CRON_TIME_ZONE_ANNOTATION, HOST_TIME_ZONE};
+use kactor_model::{json, meta};
+use kactor_protocol::Timestamp;
+use kactor_rules::cron::{self, ZonedSchedule};
+
+use super::{describe_run_time, explain_run, failure_of, resume_advice};
+use crate::cluster::{ApiResourceType, Cluster};
+use crate::code::{
+    CRON_DEADLINE_MISSED, CRON_JOBS_NEVER_END, CRON_NEVER_DUE, CRON_NOT_DUE, CRON_RESULT_UNKNOWN,
+    CRON_SKIPS_RUNS, CRON_TIME_ZONE_UNKNOWN, JOB_SUSPENDED, UNREADABLE,
+};
+use crate::evidence::describe_duration;
+use crate::finding::Finding;
+use crate::object::{condition, kubectl_name, shell_word, title};
+use crate::workloads::{explain_failed_create, is_owned_by, patch_command};
+
+const RETRY: &str = "Make the change in the CronJob's jobTemplate; it applies from the next run.";
+/// A shorter startingDeadlineSeconds is missed because of the controller's ordinary delays.
+const SHORT_DEADLINE_SECONDS: i64 = 10;
+const START_DELAY_MAX: Duration = Duration::from_secs(5);
+
+/// When a CronJob runs.
+struct Plan {
+    /// The first run that should have started, but has not.
+    missed: Option<Timestamp>,
+    description: String,
+}
+
+/// The error is for a CronJob that never runs.
+async fn find_plan(cluster: &Cluster<'_>, cron_job: &Value) -> Result<Plan, Finding> {
+    let (this, text) = (title(cron_job), json::text(cron_job, "spec.schedule"));
+    let system = cluster.get(ApiResourceType::NAMESPACES, "", "kube-system").await.found();
+    let default_zone =
+        system.as_ref().and_then(|it| meta::annotation(it, CRON_TIME_ZONE_ANNOTATION));
+    let name = json::opt_text(cron_job, "spec.timeZone").or(default_zone).unwrap_or("UTC");
+    let zone = cron::find_zone(Some(name));
+    if zone.is_none() && name != HOST_TIME_ZONE {
+        return Err(CRON_TIME_ZONE_UNKNOWN
+            .proved(format!("{this} never runs: the time zone {name} is unknown."))
+            .with_fix("Set spec.timeZone to a name such as Europe/Berlin."));
+    }
+    let name = if zone.is_none() { "of the control host" } else { name };
+    let (mut description, mut missed) =
+        (format!("Its schedule is \"{text}\" in the time zone {name}"), None);
+    if let (Ok(schedule), Some(zone), Some(now)) = (cron::parse(text), zone, cluster.now()) {
+        let schedule = ZonedSchedule::new(schedule, zone);
+        let last = json::time(cron_job, "status.lastScheduleTime");
+        let since = last.or(meta::creation_timestamp(cron_job)).unwrap_or(now);
+        missed = schedule.next(since).filter(|it| now.since(*it) > START_DELAY_MAX);
+        let Some(next) = schedule.next(schedule.latest(since, now).unwrap_or(since)) else {
+            // Such a schedule is a common way to write a CronJob that is only started by hand.
+            return Err(CRON_NEVER_DUE
+                .note(format!("{this} never runs: its schedule \"{text}\" matches no date."))
+                .with_fix("If it should run by itself, correct spec.schedule."));
+        };
+        description += &format!(
+            "; the next run is at {} (in {})",
+            next.rfc3339(),
+            describe_duration(next.since(now))
+        );
+        description.extend(schedule.next(next).map(|it| format!(", then at {}", it.rfc3339())));
+    }
+    if let Some(rest) = text.strip_prefix("* ").filter(|it| !it.starts_with("* ")) {
+        description += &format!(
+            ". The first field * means every minute of those hours; for one run, write \"0 {rest}\""
+        );
+    }
+    Ok(Plan { missed, description })
+}
+
+fn is_active(job: &Value) -> bool {
+    failure_of(job).is_none() && condition(job, "Complete", "True").is_none()
+}
+
+pub(crate) async fn explain_cron_job(cluster: &Cluster<'_>, cron_job: &Value) -> Finding {
+    let this = title(cron_job);
+    if json::is_true(cron_job, "spec.suspend") {
+        let cause = format!("{this} is suspended, so it starts no Jobs.");
+        return JOB_SUSPENDED.waiting(cause).with_fix(resume_advice(cron_job));
+    }
+    let Some(mut jobs) = cluster.list(ApiResourceType::JOBS, meta::namespace(cron_job)).await
+    else {
+        return UNREADABLE.unknown(format!("The Jobs of {this} cannot be listed."));
+    };
+    jobs.retain(|it| is_owned_by(it, cron_job));
+    jobs.sort_by_key(|it| std::cmp::Reverse(meta::creation_timestamp(it)));
+    let events = cluster.events(cron_job).await;
+    let starts = ["FailedCreate", "SuccessfulCreate", "JobAlreadyActive"];
+    let last_start = events.iter().find(|it| starts.contains(&json::text(it, "reason")));
+    if let Some(event) = last_start.filter(|it| it["reason"] == "FailedCreate") {
+        return explain_failed_create(cluster, cron_job, event).await;
+    }
+    let Plan { missed, description: plan } = match find_plan(cluster, cron_job).await {
+        Ok(plan) => plan,
+        Err(never) if never.is_problem() || jobs.is_empty() => return never,
+        Err(_) => Plan { missed: None, description: "Its schedule matches no date".to_owned() },
+    };
+    let finished = jobs.iter().find(|it| !is_active(it));
+    if let Some(job) = jobs.iter().rfind(|it| is_active(it)) {
+        let link = format!("its Job {} is active", meta::name(job));
+        let mut finding = explain_run(cluster, job, RETRY).await;
+        if cron_job["spec"]["concurrencyPolicy"] == "Forbid"
+            && (missed.is_some() || last_start.is_some_and(|it| it["reason"] == "JobAlreadyActive"))
+        {
+            finding = explain_skips(cluster, cron_job, (job, &jobs), finding);
+        }
+        if finding.is_problem() {
+            return finding.with_link(cron_job, link);
+        }
+        if finished.is_none()
+            && let Some(finding) = explain_endless(cron_job, &jobs, &events)
+        {
+            return finding;
+        }
+        if finished.and_then(failure_of).is_none() {
+            return finding.with_evidence(plan).with_link(cron_job, link);
+        }
+    }
+    if let (Some(deadline @ ..SHORT_DEADLINE_SECONDS), Some(missed)) =
+        (json::integer(cron_job, "spec.startingDeadlineSeconds"), missed)
+    {
+        let cause = format!(
+            "{this} skipped its run at {}: its startingDeadlineSeconds of {deadline} leaves too little time to start a Job.",
+            missed.rfc3339()
+        );
+        let command = patch_command(cron_job, json!({ "startingDeadlineSeconds": 200 }));
+        return CRON_DEADLINE_MISSED.likely(cause).with_fix(format!("Run {command}."));
+    }
+    let Some(job) = finished else { return explain_without_jobs(cron_job, &plan) };
+    let finding = match explain_run(cluster, job, RETRY).await {
+        problem if problem.is_problem() => problem.with_evidence(plan),
+        other => Finding { cause: format!("{} {plan}.", other.cause), ..other },
+    };
+    finding.with_link(cron_job, format!("its last finished Job is {}", meta::name(job)))
+}
+
+/// Skipping is what Forbid asks for. It is a problem if the Job has one, or takes far longer than those before it.
+fn explain_skips(
+    cluster: &Cluster<'_>,
+    cron_job: &Value,
+    (job, all): (&Value, &[Value]),
+    of_job: Finding,
+) -> Finding {
+    let skips = format!(
+        "{} skips its runs, because its concurrencyPolicy is Forbid and {} has been active{}.",
+        title(cron_job),
+        title(job),
+        describe_run_time(cluster, job)
+    );
+    let end = format!(
+        "End that Job with `kubectl delete job {}`, and set activeDeadlineSeconds in the jobTemplate's spec so that a run cannot block the next ones.",
+        kubectl_name(job)
+    );
+    if of_job.is_problem() {
+        let fix = of_job.fix.as_ref().map(|it| format!("{it} {RETRY} ")).unwrap_or_default();
+        return Finding { cause: format!("{skips} {}", of_job.cause), ..of_job }
+            .with_fix(fix + &end);
+    }
+    let start = |it: &Value| json::time(it, "status.startTime");
+    let usual = all
+        .iter()
+        .filter_map(|it| Some(json::time(it, "status.completionTime")?.since(start(it)?)))
+        .max();
+    let age = start(job).and_then(|it| cluster.age(it));
+    let finding = match usual.zip(age).is_some_and(|(usual, age)| age <= usual.saturating_mul(2)) {
+        true => CRON_SKIPS_RUNS.note(skips),
+        false => CRON_SKIPS_RUNS.likely(skips).with_fix(end),
+    };
+    Finding { chain: of_job.chain, evidence: of_job.evidence, ..finding }
+}
+
+/// All `jobs` are active.
+fn explain_endless(cron_job: &Value, jobs: &[Value], events: &[Value]) -> Option<Finding> {
+    let this = title(cron_job);
+    let (cause, fix) = if !cron_job["status"]["lastSuccessfulTime"].is_null() {
+        return None;
+    } else if cron_job["spec"]["concurrencyPolicy"] == "Replace"
+        && events.iter().any(|it| it["reason"] == "SuccessfulDelete")
+    {
+        (
+            format!(
+                "No Job of {this} has completed: its concurrencyPolicy is Replace, so each run deletes the previous one before it ends."
+            ),
+            "Run it less often, make the Job faster, or set concurrencyPolicy to Forbid.",
+        )
+    } else if jobs.len() > 2 {
+        (
+            format!("{} Jobs of {this} are active and none has completed.", jobs.len()),
+            "Make the program exit. In the meantime, set concurrencyPolicy to Forbid and activeDeadlineSeconds in the jobTemplate's spec.",
+        )
+    } else {
+        return None;
+    };
+    Some(CRON_JOBS_NEVER_END.likely(cause).with_fix(fix))
+}
+
+fn explain_without_jobs(cron_job: &Value, plan: &str) -> Finding {
+    let (this, name) = (title(cron_job), shell_word(meta::name(cron_job)));
+    let Some(last_run) = json::time(cron_job, "status.lastScheduleTime") else {
+        return CRON_NOT_DUE.waiting(format!("{this} has not run yet. {plan}.")).with_fix(format!(
+            "If you meant other times, correct spec.schedule (minute, hour, day, month, weekday) or spec.timeZone. To \
+             run it now: `kubectl create job --from=cronjob/{name} {name}-now -n {}`.",
+            shell_word(meta::namespace(cron_job))
+        ));
+    };
+    let cause =
+        format!("{this} last started a Job at {}, which no longer exists", last_run.rfc3339());
+    let finding = match json::time(cron_job, "status.lastSuccessfulTime") >= Some(last_run) {
+        true => Finding::healthy(format!("{cause}; it succeeded. {plan}.")),
+        false => {
+            CRON_RESULT_UNKNOWN.unknown(format!("{cause}; no success is recorded for it. {plan}."))
+        }
+    };
+    finding.with_fix("To keep finished Jobs and their logs, raise successfulJobsHistoryLimit and failedJobsHistoryLimit, and ttlSecondsAfterFinished if it is set.")
+}
