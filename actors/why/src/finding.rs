@@ -90,30 +90,9 @@ impl Code {
 }
 
 impl Finding {
-    fn new(verdict: HealthVerdict, cause: String) -> Self {
-        code::UNEXPLAINED.finding(verdict, Confidence::Likely, cause)
-    }
-
     /// `cause` states what was checked.
     pub(crate) fn healthy(cause: String) -> Self {
         code::HEALTHY.finding(HealthVerdict::Healthy, Confidence::Proved, cause)
-    }
-
-    pub(crate) fn unknown(cause: String) -> Self {
-        Self::new(HealthVerdict::Unknown, cause)
-    }
-
-    pub(crate) fn waiting(cause: String) -> Self {
-        Self::new(HealthVerdict::Waiting, cause)
-    }
-
-    pub(crate) fn problem(cause: String, fix: impl Into<String>) -> Self {
-        Self::new(HealthVerdict::Problem, cause).with_fix(fix)
-    }
-
-    /// A problem whose message comes from another component, so that no fix is known.
-    pub(crate) fn problem_without_fix(cause: String) -> Self {
-        Self::new(HealthVerdict::Problem, cause)
     }
 
     pub(crate) fn with_fix(self, fix: impl Into<String>) -> Self {
