@@ -104,6 +104,7 @@ fn survey_finds_the_planted_mistakes() {
     assert_contains(&findings, "in each rollout of deployment/web");
     assert_contains(&findings, "poddisruptionbudget/web blocks the drain of w1, w2");
     assert_contains(&findings, "service/web has no pod: its selector app=wbe matches no pod");
+    assert_contains(&findings, "[budget-blocks-drain, "); // From `why`.
     assert!(!findings.contains("rollout of deployment/cart"), "{findings}");
 }
 
@@ -116,14 +117,27 @@ fn sound_manifests_pass_the_strictest_gate() {
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {{name: web}}
-spec: {{maxUnavailable: 1, selector: {{matchLabels: {{app: web}}}}}}"
+spec: {{maxUnavailable: 1, selector: {{matchLabels: {{app: web}}}}}}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {{name: web}}
+spec: {{defaultBackend: {{service: {{name: web, port: {{number: 80}}}}}}}}
+---
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata: {{name: web}}
+spec: {{minReplicas: 3, maxReplicas: 5, scaleTargetRef: {{apiVersion: apps/v1, kind: Deployment, name: web}}}}"
     );
-    let survey = survey_of(&text.replace("DoNotSchedule", "ScheduleAnyway"), Some(Duration::ZERO));
+    let text = text
+        .replace("DoNotSchedule", "ScheduleAnyway")
+        .replace("readinessProbe", "resources: {requests: {cpu: 100m}}, readinessProbe");
+    let survey = survey_of(&text, Some(Duration::ZERO));
     assert_eq!(survey.findings, []);
     assert_eq!(survey.measured, ["service/web"]);
     assert!(survey.cases.len() == 6 && survey.cases.iter().all(|it| it.finished), "{survey:?}");
     let mut outages = survey.cases.iter().flat_map(|it| &it.outages);
-    assert!(outages.any(|it| it.degraded_seconds > 30), "a lost host's pods get requests at first");
+    assert!(outages.any(|it| it.degraded_seconds > 0), "a lost host's pods get requests at first");
 }
 
 #[test]

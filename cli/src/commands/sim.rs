@@ -210,8 +210,18 @@ fn checked(
     Ok(scenario)
 }
 
+/// Whether plain manifests run with the default faults, rather than random ones.
+fn has_default_faults(scenario: &Scenario, args: &ScenarioArgs) -> bool {
+    scenario.is_from_manifests && args.chaos.is_none()
+}
+
+/// The default faults test the manifests, and Raft would only double their time.
+fn uses_model_log(scenario: &Scenario, args: &ScenarioArgs) -> bool {
+    args.model_log || has_default_faults(scenario, args)
+}
+
 fn run_config(scenario: &Scenario, seed: u64, args: &ScenarioArgs) -> RunConfig {
-    let consensus = if args.model_log { Consensus::Model } else { Consensus::Raft };
+    let consensus = if uses_model_log(scenario, args) { Consensus::Model } else { Consensus::Raft };
     RunConfig { consensus, ..RunConfig::new(scenario.clone(), seed) }
 }
 
@@ -274,7 +284,7 @@ fn shrink_scenario(args: &SimShrinkArgs) -> anyhow::Result<ExitCode> {
     shrunk.scenario.faults.faults.iter().for_each(|it| println!("  {it}"));
     shrunk.scenario.actions.iter().for_each(|it| println!("  {it}"));
     shrunk.failure.lines().for_each(|it| println!("  {it}"));
-    let model = if args.scenario_args.model_log { " --model-log" } else { "" };
+    let model = if uses_model_log(&scenario, &args.scenario_args) { " --model-log" } else { "" };
     println!("  replay: kactor sim run {}{model} --seed {}", args.out.display(), args.seed);
     Ok(ExitCode::SUCCESS)
 }
@@ -323,7 +333,7 @@ fn simulate(config: &RunConfig, trace: &Trace, args: &SimRunArgs) -> RunOutcome 
     let started_at = env.monotonic();
     let report = run_traced(config, trace);
     let mut outcome = RunOutcome::from_report(&report, env.monotonic() - started_at, &gate);
-    if scenario.is_from_manifests && args.scenario_args.chaos.is_none() {
+    if has_default_faults(scenario, &args.scenario_args) {
         match survey(scenario, config.seed, &gate, &*config.on_progress) {
             Ok(survey) => outcome.add_survey(survey),
             Err(cause) if gate.max_outage.is_some() => {

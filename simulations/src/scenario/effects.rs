@@ -96,6 +96,7 @@ impl ScriptEffects {
                     effect.has_happened |= observed.at >= since + effect.starts_at;
                 }
             }
+            SimEvent::Restored(state) => self.last_revision = state.revision(),
             SimEvent::FaultStarted(text) => {
                 if let Some(Some(host)) = self.idle_faults.get(&**text)
                     && self.running.values().any(|it| *it.0 == **host)

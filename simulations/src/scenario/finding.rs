@@ -69,7 +69,7 @@ impl Gate {
     /// Returns a finding that fails the run unless it is accepted.
     pub fn line_without_effect(&self, cause: &str) -> Finding {
         Finding {
-            fix: Some("Correct or remove the line, or pass `--accept no-effect`.".to_owned()),
+            fix: Some("Correct or remove it, or pass `--accept no-effect`.".to_owned()),
             ..self.finding(NO_EFFECT, FindingStatus::Failed, cause.to_owned())
         }
     }

@@ -8,14 +8,14 @@ use kactor_objects::references::controller_of;
 use kactor_objects::{json, meta};
 use serde::{Deserialize, Serialize};
 
-use super::trial::{Ending, POLL_INTERVAL, Trial};
+use super::trial::{Ending, POLL_INTERVAL, PROGRESS_MAX, Trial};
 use crate::availability::Meter;
 use crate::faults::FaultInjectable;
 use crate::scenario::pending_pods;
 use crate::scenario::syntax::{ObjectTarget, UserAction};
 
-/// Well above the six minutes after which the pods of a lost node are replaced by default.
-const LOSS_MAX: Duration = Duration::from_secs(600);
+/// By then a lost node is marked unreachable, and its pods' tolerations start to run.
+const DETECTION_MAX: Duration = Duration::from_secs(60);
 /// Longer than an election. A control host has no pods, so nothing else takes time.
 const CONTROL_HOST_DOWNTIME: Duration = Duration::from_secs(15);
 /// As in `kubectl drain`.
@@ -86,11 +86,16 @@ impl Trial<'_> {
         Ok(self.finish(CaseKind::Lose, host, &start))
     }
 
-    /// The worker stays off until every request is answered again.
+    /// The worker stays off until every request is answered again, or until its pods should have been replaced.
     pub(super) async fn lose_worker(&self, worker: &str) -> Result<Case, String> {
         let start = self.start();
+        let pods = self.pods();
+        let pods = pods.iter().filter(|it| it["spec"]["nodeName"] == worker);
+        let tolerations = pods.flat_map(|it| json::list(it, "spec.tolerations"));
+        let tolerated = tolerations.filter_map(|it| it["tolerationSeconds"].as_u64()).max();
+        let tolerated = Duration::from_secs(tolerated.unwrap_or(0)).min(PROGRESS_MAX);
         self.cluster.lose_power(worker).await;
-        while self.now() - start.at < LOSS_MAX
+        while self.now() - start.at < DETECTION_MAX + tolerated + self.patience()
             && self.meters().iter().any(|it| it.is_down || it.is_degraded)
         {
             self.sleep(POLL_INTERVAL * 5).await;

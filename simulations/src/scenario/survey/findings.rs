@@ -36,7 +36,11 @@ pub(super) fn of_cases(
             false => is_service(row.object).then(|| judge.never_served(row)),
         }
     });
-    rows.chain(judge.blocked(cases)).collect()
+    let is_idle = gate.max_outage.is_some() && baseline.serving.is_empty();
+    let idle = is_idle.then(|| {
+        gate.line_without_effect("--max-outage: no Service or workload has a pod to measure")
+    });
+    rows.chain(judge.blocked(cases)).chain(idle).collect()
 }
 
 impl Judge<'_> {
@@ -62,7 +66,7 @@ impl Judge<'_> {
             let length = match case.outages.iter().find(|it| it.object == object)?.seconds {
                 Some(seconds) if Duration::from_secs(seconds) <= max => return None,
                 Some(seconds) => format!("for {}", format_duration(seconds)),
-                None => "for good".to_owned(),
+                None => "indefinitely".to_owned(),
             };
             Some(format!("{length} {}", describe(case)))
         });
@@ -169,6 +173,9 @@ pub(super) fn not_checked(
     lines.extend(
         subjects.has_custom_resources().then(|| "What operators do: none runs.".to_owned()),
     );
+    if subjects.has_kind("HorizontalPodAutoscaler") {
+        lines.push("Autoscaling above minReplicas: there are no metrics.".to_owned());
+    }
     lines.extend(lists.map(|(what, names)| format!("{what}: {}.", join(&names))));
     lines
 }

@@ -55,6 +55,10 @@ impl<'a> Subjects<'a> {
         budgets.map(|it| it.0.to_string()).collect()
     }
 
+    pub fn has_kind(&self, kind: &str) -> bool {
+        self.objects.iter().any(|it| meta::kind(it.1) == kind)
+    }
+
     /// Whether an operator may be meant to create pods.
     pub fn has_custom_resources(&self) -> bool {
         let mut types = self.objects.iter().filter_map(|it| self.scenario.kinds.of_object(it.1));

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::subjects::Subjects;
 use crate::availability::{Availability, Meter};
+use crate::ca::{CaFlavor, SimCa};
 use crate::cluster::{Consensus, SimCluster, SimClusterSpec, SimInstruments};
 use crate::scenario::cluster_state;
 use crate::scenario::kubectl::SimKubectl;
@@ -19,6 +20,7 @@ use crate::world::SimWorld;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Kubernetes' default for `progressDeadlineSeconds`.
 const STARTUP_MAX: Duration = Duration::from_secs(600);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 /// An autoscaler acts every 15 seconds.
 const AUTOSCALER_DELAY: Duration = Duration::from_secs(20);
 /// Nothing is stuck before it has stood still for this much longer than the pods took to start.
@@ -66,8 +68,12 @@ impl<'a> Trial<'a> {
             for row in &subjects.rows {
                 availability.watch(row.key.clone(), 1);
             }
-            let (availability, instruments) =
-                (Arc::new(Mutex::new(availability)), SimInstruments::default());
+            let availability = Arc::new(Mutex::new(availability));
+            // With a CA, the built-in ingress controller runs, which `why` expects.
+            let has_ingress = baseline.is_none() && subjects.has_kind("Ingress");
+            let ca =
+                has_ingress.then(|| SimCa::new(&world, CaFlavor::Boulder, CERTIFICATE_LIFETIME));
+            let instruments = SimInstruments { ca, ..SimInstruments::default() };
             instruments.oracles.add_listener(&availability, Availability::on_event);
             let n_control = if baseline.is_some() { 1 } else { scenario.n_control };
             let spec = SimClusterSpec {
@@ -87,13 +93,13 @@ impl<'a> Trial<'a> {
     }
 
     async fn wait_for_startup(&self, known: Option<&Baseline>) -> Baseline {
-        let Subjects { workloads, objects, .. } = self.subjects;
+        let workloads = &self.subjects.workloads;
         let expected = (0..workloads.len()).filter(|index| {
             let it = &workloads[*index];
             it.is_long_running() && !it.is_paused() && it.replicas > 0
         });
         let expected = known.map_or_else(|| expected.collect(), |it| it.ready.clone());
-        let is_autoscaled = objects.iter().any(|it| meta::kind(it.1) == "HorizontalPodAutoscaler");
+        let is_autoscaled = self.subjects.has_kind("HorizontalPodAutoscaler");
         let quiet_min = if is_autoscaled { AUTOSCALER_DELAY } else { POLL_INTERVAL };
         let (start, mut baseline) = (self.now(), Baseline::default());
         loop {
@@ -163,9 +169,14 @@ impl<'a> Trial<'a> {
         }
     }
 
+    /// How long the pods may take to start.
+    pub fn patience(&self) -> Duration {
+        self.baseline.startup_time + PATIENCE_MARGIN
+    }
+
     /// Waits until `is_done` and the pods are at rest, or until nothing moves any more.
     pub async fn wait(&self, interval: Duration, mut is_done: impl AsyncFnMut() -> bool) -> Ending {
-        let (start, patience) = (self.now(), self.baseline.startup_time + PATIENCE_MARGIN);
+        let (start, patience) = (self.now(), self.patience());
         while self.now() - start < PROGRESS_MAX {
             if is_done().await && self.quiet_time(start) >= POLL_INTERVAL {
                 return Ending::Done;

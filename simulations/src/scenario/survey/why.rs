@@ -8,7 +8,8 @@ use kactor_json::Value;
 use kactor_objects::json;
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::Env;
-use kactor_why::{ApiReadError, ApiReader, Confidence, HealthVerdict, ProblemList};
+use kactor_why::code::NO_CONTROLLER;
+use kactor_why::{ApiReadError, ApiReader, Confidence, ProblemList};
 
 use super::findings::join;
 use crate::cluster::{SimApiClient, SimCluster};
@@ -26,7 +27,9 @@ impl ApiReader for SimReader {
         let error = |cause: &str| ApiReadError { message: format!("GET {path}: {cause}") };
         let target = (&self.env, self.server.clone());
         match self.client.request(target, Method::GET, path, ("application/json", None)).await {
-            Ok(response) if response.is_success() => Ok(Some(response.body)),
+            Ok(response) if response.is_success() => {
+                Ok(Some(without_missing_metrics(response.body)))
+            }
             Ok(response) if response.code == 404 => Ok(None),
             Ok(response) => Err(error(json::text(&response.body, "message"))),
             Err(cause) => Err(error(&cause.to_string())),
@@ -57,13 +60,30 @@ pub(super) async fn find_problems(cluster: &SimCluster) -> ProblemList {
 pub(super) fn findings(problems: &ProblemList, gate: &Gate) -> Vec<Finding> {
     let findings = problems.groups.iter().map(|group| {
         let cause = format!("{}: {}", join(&group.objects), group.cause);
-        let is_problem = group.verdict == HealthVerdict::Problem;
+        let status = if group.accepted { FindingStatus::Accepted } else { FindingStatus::Reported };
         Finding {
-            confidence: if is_problem { Confidence::Likely } else { Confidence::Note },
+            // An ingress controller is seldom among an application's manifests.
+            confidence: if group.code == NO_CONTROLLER {
+                Confidence::Note
+            } else {
+                group.confidence
+            },
             objects: group.objects.clone(),
             fix: group.fix.clone(),
-            ..gate.finding(kactor_why::code::UNEXPLAINED, FindingStatus::Reported, cause)
+            ..gate.finding(group.code, status, cause)
         }
     });
     findings.collect()
+}
+
+/// No program runs, so no autoscaler gets metrics. That says nothing about the manifests.
+fn without_missing_metrics(mut list: Value) -> Value {
+    if list["kind"] == "HorizontalPodAutoscalerList" {
+        for autoscaler in json::each_mut(&mut list, "items") {
+            let mut conditions = json::list(autoscaler, "status.conditions").to_vec();
+            conditions.retain(|it| !json::text(it, "reason").ends_with("Metric"));
+            json::set(autoscaler, "status.conditions", conditions);
+        }
+    }
+    list
 }
