@@ -132,7 +132,10 @@ fn assert_try(cluster: &TestCluster, flags: &[&str], script: &str, code: i32, ex
     let mut command = cluster.command(&["try", "--data-dir"]);
     command.arg(cluster.data_dir()).args(flags).args(["--", "sh", "-c", script]);
     command.current_dir(root().join("tests/data/try"));
-    let output = process::run(command.env("KUBECTL", kubectl_binaries().pop().unwrap()), "");
+    let output = process::run(
+        command.env("KUBECTL", kubectl_binaries().pop().expect("the report has this field")),
+        "",
+    );
     let printed = output.combined();
     assert!(
         output.code == code && printed.contains(expected),
@@ -142,7 +145,7 @@ fn assert_try(cluster: &TestCluster, flags: &[&str], script: &str, code: i32, ex
 }
 
 fn input(name: &str) -> String {
-    std::fs::read_to_string(root().join("tests/data/try").join(name)).unwrap()
+    std::fs::read_to_string(root().join("tests/data/try").join(name)).expect("the command succeeds")
 }
 
 #[test]
