@@ -133,7 +133,7 @@ fn assert_try(cluster: &TestCluster, flags: &[&str], script: &str, code: i32, ex
     command.arg(cluster.data_dir()).args(flags).args(["--", "sh", "-c", script]);
     command.current_dir(root().join("tests/data/try"));
     let output = process::run(
-        command.env("KUBECTL", kubectl_binaries().pop().expect("the report has this field")),
+        command.env("KUBECTL", kubectl_binaries().pop().expect("kubectl is installed")),
         "",
     );
     let printed = output.combined();
@@ -145,7 +145,7 @@ fn assert_try(cluster: &TestCluster, flags: &[&str], script: &str, code: i32, ex
 }
 
 fn input(name: &str) -> String {
-    std::fs::read_to_string(root().join("tests/data/try").join(name)).expect("the command succeeds")
+    std::fs::read_to_string(root().join("tests/data/try").join(name)).expect("the input exists")
 }
 
 #[test]

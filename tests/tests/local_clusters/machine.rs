@@ -53,7 +53,7 @@ impl Machine {
             .tempdir()
             .expect("the test's directory is writable");
         unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)
-            .expect("the test's directory is writable");
+            .expect("root may create namespaces");
         let mut set_up = Command::new("sh");
         set_up.args(["-ec", SET_UP]).current_dir(dir.path()).env("ID", USER_ID.to_string());
         let result =
@@ -85,11 +85,7 @@ impl Machine {
                 || fs::read_link(entry.path().join("ns/net")).ok() == own_network;
             (is_ours && pid != std::process::id()).then_some(line)
         };
-        fs::read_dir("/proc")
-            .expect("the test's directory is writable")
-            .flatten()
-            .filter_map(describe)
-            .collect()
+        fs::read_dir("/proc").expect("/proc is mounted").flatten().filter_map(describe).collect()
     }
 }
 

@@ -24,7 +24,7 @@ END"#;
 fn layer(files: &[&str]) -> Vec<u8> {
     let mut out = tar::Builder::new(Vec::new());
     files.iter().for_each(|it| busybox::append_file(&mut out, it, b"", 0o644));
-    out.into_inner().expect("the test's directory is writable")
+    out.into_inner().expect("the archive is in memory")
 }
 
 #[test]
