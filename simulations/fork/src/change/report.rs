@@ -8,8 +8,7 @@ use kactor_why::{Code, Confidence};
 use serde::Serialize;
 
 use super::awaited::Need;
-pub(super) use super::codes::Category;
-use super::codes::{NOT_CHECKED, PERMISSION_LOST, ROUTE_BROKEN};
+use super::codes::{Category, NOT_CHECKED};
 
 /// The most entries in one section of the text. The JSON has all of them.
 const SECTION_ENTRIES_MAX: usize = 20;
@@ -63,8 +62,6 @@ pub struct ChangeReport {
     pub host_outages: BTreeMap<String, HostOutage>,
     /// What a copy cannot tell about this change.
     pub cannot_know: Vec<String>,
-    /// From `gateways`.
-    pub(super) unverified: BTreeSet<String>,
 }
 
 impl Finding {
@@ -89,19 +86,6 @@ impl Finding {
 impl ChangeReport {
     pub(super) fn add(&mut self, object: &str, finding: Finding) {
         self.findings.entry(object.to_owned()).or_default().insert(finding);
-    }
-
-    /// For `rights` and `gateways`.
-    pub(super) fn harm(&mut self, category: Category, object: &str, message: String) {
-        self.proved(
-            if category == Category::Traffic { ROUTE_BROKEN } else { PERMISSION_LOST },
-            object,
-            message,
-        );
-    }
-
-    pub(super) fn has_harm(&self, object: &str) -> bool {
-        self.has(object, &[ROUTE_BROKEN])
     }
 
     pub(super) fn proved(&mut self, code: Code, object: &str, message: impl Into<String>) {

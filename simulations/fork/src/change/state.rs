@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::OnceLock;
 
+use kactor_ingress::GatewayPreview;
 use kactor_json::{Value, json};
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
@@ -140,6 +142,8 @@ pub struct ClusterObjects {
     pub invalid_images: BTreeMap<String, String>,
     /// Set if the controllers were still writing, so that a missing pod proves nothing.
     pub is_still_changing: bool,
+    /// Computed on first use by `gateways`.
+    pub(super) gateways: OnceLock<GatewayPreview>,
 }
 
 impl ClusterObjects {
@@ -152,6 +156,7 @@ impl ClusterObjects {
             replacements: BTreeMap::new(),
             invalid_images: BTreeMap::new(),
             is_still_changing: false,
+            gateways: OnceLock::new(),
         };
         let (mut workloads, mut owners) = (BTreeMap::new(), BTreeMap::<String, String>::new());
         for object in WORKLOAD_PREFIXES.iter().flat_map(|it| state.list(it.1, "")) {
