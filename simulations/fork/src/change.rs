@@ -118,7 +118,6 @@ pub async fn judge_change(
     }
     report.findings.retain(|_, it| !it.is_empty());
     REGRESSION_CHECKS.iter().for_each(|check| check(before, after, &mut report));
-    std::mem::take(&mut report.unverified).into_iter().for_each(|it| report.not_checked("", it));
     let mut live = LiveCluster::new(live);
     containers::compare_with_running([before, after], &mut live, &mut report).await;
     ports::compare([before, after], &mut live, &mut report).await;

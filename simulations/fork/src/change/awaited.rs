@@ -9,15 +9,16 @@ use kactor_json::Value;
 use kactor_model::well_known::NO_PROVISIONER;
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_PROVISIONER;
+use kactor_rules::rbac::RbacPolicy;
 use kactor_why::Confidence;
 use kactor_why::object::path;
 use kactor_why::pod::claim_names;
 
 use super::custom_resources::{CRDS, key_prefix};
-use super::gateways;
 use super::report::{ChangeReport, Effect};
 use super::services::{SERVICES, n_endpoints};
 use super::state::{ClusterObjects, Workload};
+use super::{gateways, rights};
 
 const DRIVER: &str = "a CSI driver";
 
@@ -84,16 +85,32 @@ struct Outlook<'a> {
     before: &'a ClusterObjects,
     after: &'a ClusterObjects,
     creators: Vec<Creator<'a>>,
+    policy: RbacPolicy,
     /// What the change took away does not come back by itself.
     existed: BTreeSet<String>,
 }
 
 impl Outlook<'_> {
-    /// Returns the program that may create objects in the namespace. `subject` cannot, because it is the one that waits.
-    fn creator(&self, subject: &str, _kind: &str, namespace: &str) -> Option<String> {
-        let mut creators = self.creators.iter().filter(|it| it.object != subject);
-        let it = creators.find(|it| ["", namespace].contains(&it.namespace))?;
-        Some(format!("{}{}", if it.is_operator { "the operator of " } else { "" }, it.object))
+    /// Returns the program that may create an object of this kind. A Job that is the `subject` cannot, because it waits.
+    fn creator(&self, subject: &str, kind: &str, namespace: &str) -> Option<String> {
+        let mut creators = self.creators.iter().filter(|it| it.is_operator || it.object != subject);
+        if let Some(it) = creators.find(|it| ["", namespace].contains(&it.namespace)) {
+            return Some(format!(
+                "{}{}",
+                if it.is_operator { "the operator of " } else { "" },
+                it.object
+            ));
+        }
+        // An operator that is being installed often creates its own certificates.
+        let mut started = self.after.active().filter(|it| {
+            it.path != subject
+                && it.kind() != "CronJob"
+                && !self.before.workloads.contains_key(&it.path)
+        });
+        let resource = format!("{kind}s");
+        started
+            .find(|it| rights::may_create(&self.policy, it, &resource, namespace))
+            .map(|it| it.path.clone())
     }
 
     fn provider_of_object(&self, subject: &str, object: &str) -> Option<String> {
@@ -158,7 +175,13 @@ pub(super) fn defer(before: &ClusterObjects, after: &ClusterObjects, report: &mu
         return;
     }
     let existed = before.all.values().flat_map(paths).collect();
-    let outlook = Outlook { before, after, creators: creators(before, after), existed };
+    let outlook = Outlook {
+        before,
+        after,
+        creators: creators(before, after),
+        policy: rights::policy_of(after),
+        existed,
+    };
     defer_by(report, |subject, need, _| match need {
         Need::Object(object) => outlook.provider_of_object(subject, object),
         Need::Volumes(workload) => waits_for_driver(after, workload).then(|| DRIVER.to_owned()),

@@ -8,10 +8,13 @@ use kactor_json::{Value, json};
 use kactor_model::well_known::INGRESS_CONTROLLER;
 use kactor_model::{json, meta};
 use kactor_protocol::store::Key;
+use kactor_why::Confidence;
 use kactor_why::object::{message, path, title};
 
+use super::awaited::Need;
 use super::certificates::describe_unusable_secret;
-use super::report::{Category, ChangeReport};
+use super::codes::{ADDRESS_REMOVED, ROUTE_BROKEN, ROUTE_REMOVED, TLS_BROKEN};
+use super::report::{ChangeReport, Finding};
 use super::state::ClusterObjects;
 
 pub(super) const GROUP: &str = "gateway.networking.k8s.io";
@@ -165,7 +168,7 @@ fn describe_ignored(state: &ClusterObjects, owner: &Value) -> Option<String> {
 
 pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
     for route in routes(state) {
-        let mut harm = |message| report.harm(Category::Traffic, &path(route), message);
+        let mut harm = |message: String| report.proved(ROUTE_BROKEN, &path(route), message);
         for reference in
             json::list(route, "spec.parentRefs").iter().filter(|it| parent_prefix(it).is_some())
         {
@@ -184,17 +187,30 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
         }
     }
     for owner in state.list(GATEWAYS, "").chain(state.list(LISTENER_SETS, "")) {
-        let mut harm = |message| report.harm(Category::Traffic, &path(owner), message);
+        let subject = path(owner);
         if let Some(problem) = describe_ignored(state, owner) {
-            harm(format!("It is not served: {problem}."));
+            report.proved(ROUTE_BROKEN, &subject, format!("It is not served: {problem}."));
         }
-        let has_issuer = json::entries(owner, "metadata.annotations")
-            .any(|it| it.0.starts_with("cert-manager.io/"));
+        let references = json::list(owner, "spec.listeners")
+            .iter()
+            .flat_map(|it| json::list(it, "tls.certificateRefs"));
+        let mut secrets = references.map(|it| (namespace_of(it, owner), json::text(it, "name")));
+        let missing = secrets.find(|it| state.get("//secrets/", it.0, it.1).is_none());
         for it in failures(state, status(state, owner), owner) {
-            let is_awaited = has_issuer && it["reason"] == "InvalidCertificateRef";
-            if !is_awaited && it["reason"] != "PortUnavailable" {
-                harm(format!("Its controller would report: {}.", message(it)));
-            }
+            let (code, missing) = match json::text(it, "reason") {
+                "PortUnavailable" => continue,
+                "InvalidCertificateRef" => (TLS_BROKEN, missing),
+                _ => (ROUTE_BROKEN, None),
+            };
+            let finding = Finding::new(
+                code,
+                Confidence::Proved,
+                format!("Its controller would report: {}.", message(it)),
+            );
+            report.add(
+                &subject,
+                finding.needing(missing.map(|it| Need::object("Secret", it.0, it.1))),
+            );
         }
         // Clients also check the certificate's names.
         for listener in json::list(owner, "spec.listeners")
@@ -207,7 +223,11 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
                 if let Some(problem) =
                     secret.and_then(|it| describe_unusable_secret(it, &listener["hostname"]))
                 {
-                    harm(format!("TLS on its port {} fails: {problem}.", listener["port"]))
+                    report.proved(
+                        TLS_BROKEN,
+                        &subject,
+                        format!("TLS on its port {} fails: {problem}.", listener["port"]),
+                    )
                 }
             }
         }
@@ -215,25 +235,27 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
     for policy in state.list("/gateway.networking.k8s.io/backendtlspolicies/", "") {
         for it in failures_at_parents(state, policy, ["ancestors", "ancestorRef"]) {
             let message = format!("Requests to its backends fail: {}.", message(it));
-            report.harm(Category::Traffic, &path(policy), message);
+            report.proved(TLS_BROKEN, &path(policy), message);
         }
     }
 }
 
 /// The objects do not say on which ports the hosts' proxies listen, so a port that is refused here may be theirs.
-fn refused_ports(state: &ClusterObjects) -> BTreeSet<String> {
+fn refused_ports(state: &ClusterObjects) -> BTreeSet<(String, String)> {
     let mut refused = BTreeSet::new();
     for owner in state.list(GATEWAYS, "").chain(state.list(LISTENER_SETS, "")) {
         let failures = failures(state, status(state, owner), owner).into_iter();
         refused.extend(failures.filter(|it| it["reason"] == "PortUnavailable").map(|it| {
-            format!("{}: if the proxy has the ports 80 and 443, {}", path(owner), message(it))
+            (path(owner), format!("If the proxy has the ports 80 and 443, {}.", message(it)))
         }));
     }
     refused
 }
 
 pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &mut ChangeReport) {
-    report.unverified.extend(&refused_ports(after) - &refused_ports(before));
+    for (owner, message) in &refused_ports(after) - &refused_ports(before) {
+        report.not_checked(&owner, message);
+    }
     let entrypoint = |listener: &Value| {
         format!("{} port {}", listener["protocol"].as_str().unwrap_or_default(), listener["port"])
     };
@@ -250,8 +272,8 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                 && !listener.is_null()
             {
                 let host = if host.is_empty() { "*" } else { host };
-                report.harm(
-                    Category::Traffic,
+                report.proved(
+                    ROUTE_REMOVED,
                     &path(route),
                     format!("The host {host} is no longer served on {wanted}."),
                 );
@@ -268,35 +290,13 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
         if controller(after, new)
             .is_some_and(|it| controller(before, old).is_some_and(|old| old != it))
         {
-            report.unverified.insert(format!(
-                "{}: it moves to another controller, which may not run",
-                path(new)
-            ));
+            report.not_checked(&path(new), "It moves to another controller, which may not run.");
         }
         if json::list(old, "spec.addresses")
             .iter()
             .any(|it| !json::list(new, "spec.addresses").contains(it))
         {
-            report.harm(
-                Category::Traffic,
-                &path(new),
-                "It gives up an address in spec.addresses.".to_owned(),
-            );
-        }
-        for it in json::list(new, "spec.listeners")
-            .iter()
-            .flat_map(|it| json::list(it, "tls.certificateRefs"))
-        {
-            let name = json::text(it, "name");
-            let exists = [before, after]
-                .map(|state| state.get("//secrets/", namespace_of(it, new), name).is_some());
-            if exists == [true, false] && !report.has_harm(&path(new)) {
-                report.harm(
-                    Category::Traffic,
-                    &path(new),
-                    format!("It loses the certificate in Secret {name}."),
-                );
-            }
+            report.proved(ADDRESS_REMOVED, &path(new), "It gives up an address in spec.addresses.");
         }
     }
 }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_api::authorize::coverage::{self, RuleCoverage};
 use kactor_model::{json, meta};
-use kactor_rules::rbac::{RbacPolicy, User};
+use kactor_rules::rbac::{RbacPolicy, ResourceRequest, User};
 use kactor_why::object::join_truncated;
 
-use super::report::{Category, ChangeReport};
+use super::codes::PERMISSION_LOST;
+use super::report::ChangeReport;
 use super::state::{ClusterObjects, Workload};
 
 fn account(workload: &Workload) -> &str {
@@ -25,7 +26,7 @@ fn has_token(state: &ClusterObjects, workload: &Workload) -> bool {
         })
 }
 
-fn policy_of(state: &ClusterObjects) -> RbacPolicy {
+pub(super) fn policy_of(state: &ClusterObjects) -> RbacPolicy {
     let mut policy = RbacPolicy::default();
     for resource in ["roles", "rolebindings", "clusterroles", "clusterrolebindings"] {
         for it in state.list(&format!("/rbac.authorization.k8s.io/{resource}/"), "") {
@@ -33,6 +34,19 @@ fn policy_of(state: &ClusterObjects) -> RbacPolicy {
         }
     }
     policy
+}
+
+/// `resource` is one of the core group.
+pub(super) fn may_create(
+    policy: &RbacPolicy,
+    workload: &Workload,
+    resource: &str,
+    namespace: &str,
+) -> bool {
+    let user = User::service_account(workload.namespace(), account(workload));
+    let request =
+        ResourceRequest { verb: "create", group: "", resource, subresource: None, name: None };
+    policy.find_grant(&user, namespace, |it| it.allows(&request)).is_some()
 }
 
 /// Lists what the first user may do before the change, and the second may not do after it.
@@ -69,7 +83,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
     let (policies, mut losses) = ([before, after].map(policy_of), BTreeMap::new());
     for (old, new) in before.kept(after) {
         let (namespace, name) = (new.namespace(), account(new));
-        let mut harm = |message: String| report.harm(Category::Broken, &new.path, message);
+        let mut harm = |message: String| report.proved(PERMISSION_LOST, &new.path, message);
         let exists =
             |state: &ClusterObjects| state.get("//serviceaccounts/", namespace, name).is_some();
         if exists(before) && !exists(after) {

@@ -102,6 +102,8 @@ const ALIASES: &[(&str, &str)] = &[
         "$GATEWAY",
         "+{kind: GatewayClass, name: c}; +{kind: Gateway, name: g, spec: {gatewayClassName: c, listeners: [{name: http, port: 80, protocol: HTTP}]}}; +{kind: HTTPRoute, name: r, spec: {hostnames: [r.example], parentRefs: [{name: g, namespace: default, sectionName: http}], rules: [{backendRefs: [{name: web, namespace: default, port: 80}]}]}}; +{kind: CustomResourceDefinition, name: g, spec: {group: gateway.networking.k8s.io, names: {plural: gateways}}}",
     ),
+    ("$HTTPS", "$LISTENER/protocol=HTTPS; $LISTENER/port=443"),
+    ("$OURS", "GatewayClass/c /spec={controllerName: kactor.dev/ingress}"),
     ("$LISTENER", "Gateway/g /spec/listeners/0"),
     (
         "$VERSIONS",
@@ -159,12 +161,16 @@ fn key(object: &Value) -> String {
         "StorageClass" => "storage.k8s.io",
         "CronJob" | "Job" => "batch",
         "Ingress" | "IngressClass" | "NetworkPolicy" => "networking.k8s.io",
-        "Role" | "RoleBinding" => "rbac.authorization.k8s.io",
+        "Role" | "RoleBinding" | "ClusterRole" | "ClusterRoleBinding" => {
+            "rbac.authorization.k8s.io"
+        }
         "PodDisruptionBudget" => "policy",
         "HorizontalPodAutoscaler" => "autoscaling",
         "CustomResourceDefinition" => "apiextensions.k8s.io",
         "ValidatingWebhookConfiguration" => "admissionregistration.k8s.io",
-        "Gateway" | "GatewayClass" | "HTTPRoute" | "ReferenceGrant" => gateways::GROUP,
+        "Gateway" | "GatewayClass" | "HTTPRoute" | "GRPCRoute" | "ReferenceGrant" => {
+            gateways::GROUP
+        }
         "APIService" => "apiregistration.k8s.io",
         "RuntimeClass" => "node.k8s.io",
         "EndpointSlice" => "discovery.k8s.io",
@@ -208,6 +214,8 @@ fn settle(manifests: &[Value]) -> ClusterObjects {
             "Namespace",
             "Node",
             "StorageClass",
+            "ClusterRole",
+            "ClusterRoleBinding",
             "GatewayClass",
             "IngressClass",
             "APIService",
