@@ -42,7 +42,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, ingress: &Value) -> Finding {
     check(cluster, ingress).await.unwrap_or_else(|it| it)
 }
 
-fn stop_at(finding: Option<Finding>) -> Result<(), Finding> {
+fn stop_at<E>(finding: Option<E>) -> Result<(), E> {
     finding.map_or(Ok(()), Err)
 }
 

@@ -26,7 +26,7 @@ const IDLE_OBJECTS: &str = "
 - {kind: Service, name: db-ro, spec: {clusterIPs: [10.43.0.9], selector: {app: db, role: replica}, ports: [{port: 80}]}}
 - {kind: DaemonSet, name: gpu, spec: {template: {spec: {nodeSelector: {gpu: 'true'}}}}}";
 const OPERATED_OBJECTS: &str = "
-- {kind: Service, name: s, metadata: {$OWNED}, spec: {clusterIP: None, selector: {app: db}, ports: [{port: 8080}, {port: 9094}]}}
+- {kind: Service, name: s, metadata: {$OWNED}, spec: {clusterIP: None, selector: {app: db}, ports: [{port: 8080, targetPort: 8080}, {port: 9094}]}}
 - {kind: PodDisruptionBudget, name: s, metadata: {$OWNED}, spec: {minAvailable: 1, selector: {matchLabels: {app: db}}}}";
 const READ_ONLY: &str = "//services/default/db-ro";
 const BUDGET: &str = "/policy/poddisruptionbudgets/default/s";

@@ -13,7 +13,7 @@ fn a_proxy_error_is_a_problem_only_while_it_lasts() {
     let objects = [
         (
             "/networking.k8s.io/ingresses/default/a",
-            "{kind: Ingress, name: a, status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}}",
+            "{kind: Ingress, name: a, metadata: {managedFields: [{manager: ingress-controller, subresource: status}]}, status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}}",
         ),
         (
             "/gateway.networking.k8s.io/httproutes/default/a",
