@@ -61,7 +61,7 @@ const CLUSTER: &str = "
 - {kind: Widget, name: w}";
 
 /// Abbreviations in the rows.
-const ALIASES: [(&str, &str); 32] = [
+const ALIASES: [(&str, &str); 34] = [
     ("$SET", "ConfigMap/env /data/"),
     ("$BOX", "$WORKER$CONTAINER"),
     ("$DB", "StatefulSet/db $CONTAINER"),
