@@ -165,11 +165,11 @@ pub(super) fn with_trial(
     if let Err(error) = result.simulate_host_losses() {
         result
             .report
-            .not_checked("", format!("The simulation of a host failure failed: {error:#}"));
+            .not_verified("", format!("The simulation of a host failure failed: {error:#}"));
     }
     if !snapshot.header.is_current {
         let reason = "No leader confirmed the copied state, so the latest writes may be missing.";
-        result.report.not_checked("", reason);
+        result.report.not_verified("", reason);
     }
     Ok(result)
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_protocol::Timestamp;
 use kactor_why::object::path;
-use kactor_why::{ApiReader, Confidence, HealthVerdict, find_problems};
+use kactor_why::{ApiReader, HealthVerdict, ProblemGroup, find_problems};
 
 mod availability;
 mod awaited;
@@ -42,8 +42,8 @@ mod tests;
 mod values;
 
 use awaited::Need;
+use codes::Category;
 pub use codes::parse_code;
-use codes::{BROKEN_CODES, NEW_PROBLEM, TRAFFIC_CODES};
 use live::LiveCluster;
 use reader::StateReader;
 use report::Finding;
@@ -157,20 +157,24 @@ async fn add_new_problems(
 ) {
     let new = find_problems(&StateReader { state: after, now }, namespace).await;
     if new.truncated {
-        report.not_checked("", "`why` reached its limit before it had checked everything.");
+        report.not_verified("", "`why` reached its limit before it had checked everything.");
     }
     new.unreadable
         .iter()
-        .for_each(|it| report.not_checked("", format!("`why` failed to read {it}")));
+        .for_each(|it| report.not_verified("", format!("`why` failed to read {it}")));
     if new.groups.is_empty() {
         return;
     }
+    let is_problem = |it: &&ProblemGroup| it.verdict == HealthVerdict::Problem && !it.is_note();
     let old = find_problems(&StateReader { state: before, now }, namespace).await;
-    let broken = old.groups.iter().filter(|it| it.verdict == HealthVerdict::Problem);
+    let broken = old.groups.iter().filter(is_problem);
     let broken: BTreeSet<&str> =
         broken.flat_map(|it| &it.objects).map(|it| before.workload_path(it)).collect();
-    let causes = [BROKEN_CODES, TRAFFIC_CODES].concat();
-    for group in new.groups.iter().filter(|it| it.verdict == HealthVerdict::Problem) {
+    let causes = Vec::from_iter(
+        codes::own()
+            .filter(|it| matches!(Category::of("", *it), Category::Broken | Category::Traffic)),
+    );
+    for group in new.groups.iter().filter(is_problem) {
         let objects = BTreeSet::from_iter(group.objects.iter().map(|it| after.workload_path(it)));
         // The objects of a group have one cause, which a rule here may have found already.
         if objects.iter().any(|it| report.has(it, &causes)) {
@@ -180,7 +184,7 @@ async fn add_new_problems(
         for object in objects.into_iter().filter(|it| !broken.contains(it)) {
             if !KINDS_NOT_COMPARED.contains(&object.split(['/', '.']).next().unwrap_or_default()) {
                 let finding =
-                    Finding::new(NEW_PROBLEM, Confidence::Likely, format!("{}{fix}", group.cause));
+                    Finding::new(group.code, group.confidence, format!("{}{fix}", group.cause));
                 report.add(object, finding.needing(Need::Object(object.to_owned())));
             }
         }

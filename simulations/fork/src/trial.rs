@@ -97,7 +97,7 @@ impl Trial {
         let mut report = judge_change(&self.before, &after, live, self.api.env().wall()).await;
         if self.before.is_still_changing || after.is_still_changing {
             let limit = SETTLE_TIME_MAX.as_secs();
-            report.not_checked("", format!("The copy did not settle within {limit} s."));
+            report.not_verified("", format!("The copy did not settle within {limit} s."));
         }
         let changed_cluster = source.with_objects_of(&self.api)?;
         let skipped = changed_cluster.external_servers();

@@ -13,8 +13,9 @@ use kactor_why::object::{condition, join_truncated, message, path};
 
 use super::awaited::Need;
 use super::codes::{
-    AUTOSCALER_BROKEN, DRAIN_BLOCKED, FEWER_PODS, INVALID_IMAGE, MISSING_REFERENCE, NO_NODE_FITS,
-    NOT_CHECKED, POD_CANNOT_START, POD_REJECTED, REDUNDANCY_LOST, RETIRED, WORKLOAD_STOPPED,
+    AUTOSCALER_BROKEN, BUDGET_BLOCKS_DRAIN, FEWER_PODS, INVALID_IMAGE, MISSING_REFERENCE,
+    NO_NODE_FITS, NOT_VERIFIED, POD_CANNOT_START, POD_REJECTED, REDUNDANCY_LOST, RETIRED,
+    WORKLOAD_STOPPED,
 };
 use super::report::{ChangeReport, Finding};
 use super::retirement;
@@ -109,7 +110,7 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
         let mut covered = state.active_in(meta::namespace(budget));
         covered.retain(|it| !it.is_batch() && selector.matches(meta::labels(&it.pod)));
         let total: i64 = covered.iter().map(|it| it.replicas).sum();
-        let mut harm = |message: String| report.proved(DRAIN_BLOCKED, &path(budget), message);
+        let mut harm = |message: String| report.proved(BUDGET_BLOCKS_DRAIN, &path(budget), message);
         let is_blocking = scaled(&budget["spec"]["maxUnavailable"], total) == Some(0)
             || scaled(&budget["spec"]["minAvailable"], total).is_some_and(|it| it >= total);
         if total > 0 && is_blocking {
@@ -206,7 +207,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                 Confidence::Proved,
                 format!("A pod cannot start: {obstacle}."),
             ),
-            None => Finding::incomplete(NOT_CHECKED, "Its rollout did not finish on the copy."),
+            None => Finding::incomplete(NOT_VERIFIED, "Its rollout did not finish on the copy."),
         };
         report.add(&new.path, finding.needing(Need::Volumes(new.path.clone())));
     }

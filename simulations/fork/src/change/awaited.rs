@@ -48,7 +48,15 @@ struct Creator<'a> {
     object: String,
     /// Empty for every namespace.
     namespace: &'a str,
-    is_operator: bool,
+    work: Work,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Work {
+    Job,
+    CustomResource,
+    /// An annotation for cert-manager, which provides no Service or pod.
+    Certificate,
 }
 
 fn creators<'a>(before: &'a ClusterObjects, after: &'a ClusterObjects) -> Vec<Creator<'a>> {
@@ -60,12 +68,14 @@ fn creators<'a>(before: &'a ClusterObjects, after: &'a ClusterObjects) -> Vec<Cr
         let is_run = matches!(meta::kind(new), "Job" | "Pod")
             && old.is_none_or(|it| meta::uid(it) != meta::uid(new))
             && after.workloads.get(&path(new)).is_some_and(Workload::is_batch);
-        let is_operator = custom_prefixes.iter().any(|it| key.starts_with(it))
-            || json::entries(new, "metadata.annotations")
-                .any(|it| it.0.starts_with("cert-manager.io/"));
-        if is_run || is_operator {
-            found.push(Creator { object: path(new), namespace: meta::namespace(new), is_operator });
-        }
+        let mut annotations = json::entries(new, "metadata.annotations");
+        let work = match is_run {
+            true => Work::Job,
+            _ if custom_prefixes.iter().any(|it| key.starts_with(it)) => Work::CustomResource,
+            _ if annotations.any(|it| it.0.starts_with("cert-manager.io/")) => Work::Certificate,
+            _ => continue,
+        };
+        found.push(Creator { object: path(new), namespace: meta::namespace(new), work });
     }
     // Helm deletes the Job of a hook when it has finished, so only its Events remain.
     let jobs = [before, after].into_iter().flat_map(|it| it.list("/batch/jobs/", ""));
@@ -74,10 +84,10 @@ fn creators<'a>(before: &'a ClusterObjects, after: &'a ClusterObjects) -> Vec<Cr
         let (job, namespace) = (&event["involvedObject"], meta::namespace(event));
         if job["kind"] == "Job" && !known_jobs.contains(json::text(job, "uid")) {
             let object = format!("job/{namespace}/{}", json::text(job, "name"));
-            found.push(Creator { object, namespace, is_operator: false });
+            found.push(Creator { object, namespace, work: Work::Job });
         }
     }
-    found.sort_by_key(|it| it.is_operator);
+    found.sort_by_key(|it| it.work);
     found
 }
 
@@ -93,11 +103,15 @@ struct Outlook<'a> {
 impl Outlook<'_> {
     /// Returns the program that may create an object of this kind. A Job that is the `subject` cannot, because it waits.
     fn creator(&self, subject: &str, kind: &str, namespace: &str) -> Option<String> {
-        let mut creators = self.creators.iter().filter(|it| it.is_operator || it.object != subject);
+        let mut creators = self.creators.iter().filter(|it| match it.work {
+            Work::Job => it.object != subject,
+            Work::CustomResource => true,
+            Work::Certificate => !matches!(kind, "service" | "pod"),
+        });
         if let Some(it) = creators.find(|it| ["", namespace].contains(&it.namespace)) {
             return Some(format!(
                 "{}{}",
-                if it.is_operator { "the operator of " } else { "" },
+                if it.work == Work::Job { "" } else { "the operator of " },
                 it.object
             ));
         }

@@ -1,6 +1,8 @@
 //! The codes of the findings about a change. `docs/try.md` describes each.
 
-use kactor_why::code::POLICY_BLOCKS_TRAFFIC;
+pub(super) use kactor_why::code::{
+    BUDGET_BLOCKS_DRAIN, NO_ENDPOINTS, POLICY_BLOCKS_TRAFFIC, WRONG_TARGET_PORT,
+};
 use kactor_why::near_miss::edit_distance;
 use kactor_why::{Code, codes};
 use serde::Serialize;
@@ -30,14 +32,11 @@ codes! { BROKEN_CODES:
     EXTENSION_FAILS "extension-fails" "A webhook or APIService fails"
     CRD_INCOMPATIBLE "crd-incompatible" "A CRD no longer fits its objects"
     AUTOSCALER_BROKEN "autoscaler-broken" "An autoscaler cannot work"
-    NEW_PROBLEM "new-problem" "`why` finds a new problem"
 }
 
 codes! { TRAFFIC_CODES:
-    NO_ENDPOINTS "no-endpoints" "A Service has no endpoints"
     SERVICE_DELETED "service-deleted" "A working Service is deleted"
     ADDRESS_REMOVED "address-removed" "A port or address is removed"
-    TARGET_PORT_CLOSED "target-port-closed" "A Service's targetPort is closed"
     UNKNOWN_ADDRESS "unknown-address" "An address leads nowhere"
     ROUTE_BROKEN "route-broken" "A route's requests fail"
     ROUTE_REMOVED "route-removed" "A host or path is no longer served"
@@ -47,13 +46,12 @@ codes! { TRAFFIC_CODES:
 codes! { AVAILABILITY_CODES:
     WORKLOAD_STOPPED "workload-stopped" "A running workload stops"
     REDUNDANCY_LOST "redundancy-lost" "One failure now causes an outage"
-    DRAIN_BLOCKED "drain-blocked" "A budget blocks every drain"
     WEBHOOK_DEADLOCK "webhook-deadlock" "A webhook must admit its own pods"
 }
 
 // These never make a verdict worse.
 codes! { OTHER_CODES:
-    NOT_CHECKED "not-checked" "A copy cannot check this"
+    NOT_VERIFIED "not-verified" "A copy cannot check this"
     FACTS_UNREAD "facts-unread" "The running pods were not checked"
     INPUT_REMOVED "input-removed" "A variable or file is removed"
     SUSPICIOUS_VALUE "suspicious-value" "A value may be a mistake"
@@ -66,6 +64,9 @@ codes! { OTHER_CODES:
     TAKES_EFFECT_LATER "takes-effect-later" "The change takes effect later"
 }
 
+/// `why` has these findings too, so one annotation accepts them for both.
+const SHARED_TRAFFIC_CODES: &[Code] = &[NO_ENDPOINTS, WRONG_TARGET_PORT, POLICY_BLOCKS_TRAFFIC];
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Category {
@@ -76,11 +77,18 @@ pub(super) enum Category {
 }
 
 impl Category {
-    pub fn of(code: Code) -> Self {
+    pub fn of(object: &str, code: Code) -> Self {
         match code {
             _ if DATA_CODES.contains(&code) => Self::Data,
-            _ if TRAFFIC_CODES.contains(&code) || code == POLICY_BLOCKS_TRAFFIC => Self::Traffic,
-            _ if AVAILABILITY_CODES.contains(&code) => Self::Availability,
+            _ if TRAFFIC_CODES.contains(&code)
+                || SHARED_TRAFFIC_CODES.contains(&code)
+                || object.starts_with("ingress/") =>
+            {
+                Self::Traffic
+            }
+            _ if AVAILABILITY_CODES.contains(&code) || code == BUDGET_BLOCKS_DRAIN => {
+                Self::Availability
+            }
             _ => Self::Broken,
         }
     }
@@ -89,7 +97,12 @@ impl Category {
 /// The codes that the rules of this module use.
 pub(super) fn own() -> impl Iterator<Item = Code> {
     let lists = [DATA_CODES, BROKEN_CODES, TRAFFIC_CODES, AVAILABILITY_CODES, OTHER_CODES];
-    lists.into_iter().flatten().copied().chain([POLICY_BLOCKS_TRAFFIC])
+    lists
+        .into_iter()
+        .flatten()
+        .copied()
+        .chain(SHARED_TRAFFIC_CODES.iter().copied())
+        .chain([BUDGET_BLOCKS_DRAIN])
 }
 
 /// Finds a code of `try` or `why` by its name. The error has the nearest name.

@@ -138,7 +138,7 @@ fn compare_versions([old, new]: [&Value; 2], objects: &[&Value], report: &mut Ch
         for to in kept.into_iter().chain(storage).filter(|it| it["schema"] != from["schema"]) {
             for object in objects {
                 if is_converted && meta::api_version(object).rsplit('/').next() != Some(name) {
-                    report.not_checked(
+                    report.not_verified(
                         &subject,
                         format!("A copy cannot convert its objects to the changed version {name}."),
                     );
@@ -153,7 +153,7 @@ fn compare_versions([old, new]: [&Value; 2], objects: &[&Value], report: &mut Ch
                     match mismatch {
                         Mismatch::Pruned => report.proved(FIELD_DROPPED, &path(object), format!("Its field {field} is dropped, because the CRD no longer has it.")),
                         Mismatch::Invalid(rule) => report.proved(CRD_INCOMPATIBLE, &path(object), format!("Its field {field} violates the CRD's new rule `{rule}`.")),
-                        Mismatch::Unchecked(_) => report.not_checked(&subject, format!("Existing objects were not checked against the new rule for {field}.")),
+                        Mismatch::Unchecked(_) => report.not_verified(&subject, format!("Existing objects were not checked against the new rule for {field}.")),
                     }
                 }
             }

@@ -80,7 +80,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
             && after.find(VOLUMES, volume).is_none_or(|it| policy(it) != "Retain")
         {
             // A volume that is gone may have been deleted with or without its data.
-            report.not_checked(&path(volume), "It was retained, and its data may now be deleted.");
+            report.not_verified(&path(volume), "It was retained, and its data may now be deleted.");
         }
     }
     for (old, new) in before.kept(after) {

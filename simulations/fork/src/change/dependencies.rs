@@ -163,7 +163,7 @@ fn compare_workload(
             [before, after].map(|it| it.get(prefix, namespace, name))
             && from["handler"] != to["handler"]
         {
-            report.not_checked(&path(to), "The nodes may lack its new handler.");
+            report.not_verified(&path(to), "The nodes may lack its new handler.");
         }
     }
     let (had, has) = (registries(before, old), registries(after, new));
@@ -203,7 +203,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                 .map(|it| &it["spec"]["controller"])
         });
         if from.is_some() && from != to && !report.has(&path(new), &[ROUTE_BROKEN]) {
-            report.not_checked(
+            report.not_verified(
                 &path(new),
                 "Its IngressClass no longer names the same controller, and no other may serve it.",
             );

@@ -160,7 +160,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
             continue;
         };
         if !report.has(&subject, &[EXTENSION_FAILS]) {
-            report.not_checked(&subject, format!("{}, unless {condition}.", new.effect));
+            report.not_verified(&subject, format!("{}, unless {condition}.", new.effect));
         }
     }
     for old in before.list(API_SERVICES, "") {

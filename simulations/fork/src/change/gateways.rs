@@ -254,7 +254,7 @@ fn refused_ports(state: &ClusterObjects) -> BTreeSet<(String, String)> {
 
 pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &mut ChangeReport) {
     for (owner, message) in &refused_ports(after) - &refused_ports(before) {
-        report.not_checked(&owner, message);
+        report.not_verified(&owner, message);
     }
     let entrypoint = |listener: &Value| {
         format!("{} port {}", listener["protocol"].as_str().unwrap_or_default(), listener["port"])
@@ -290,7 +290,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
         if controller(after, new)
             .is_some_and(|it| controller(before, old).is_some_and(|old| old != it))
         {
-            report.not_checked(&path(new), "It moves to another controller, which may not run.");
+            report.not_verified(&path(new), "It moves to another controller, which may not run.");
         }
         if json::list(old, "spec.addresses")
             .iter()

@@ -5,7 +5,7 @@ use kactor_model::json;
 use kactor_why::object::path;
 use kactor_why::service::target_port;
 
-use super::codes::{BACKENDS_CHANGED, TARGET_PORT_CLOSED};
+use super::codes::{BACKENDS_CHANGED, WRONG_TARGET_PORT};
 use super::live::{are_same_programs, witnesses};
 use super::report::ChangeReport;
 use super::services::SERVICES;
@@ -96,7 +96,7 @@ fn check_port(
                  fail. Narrow the selector, or give those pods other labels.",
                 other.path
             );
-            report.likely(TARGET_PORT_CLOSED, service, message);
+            report.likely(WRONG_TARGET_PORT, service, message);
         }
         _ => report.note(BACKENDS_CHANGED, service, format!("It {gain}.")),
     }

@@ -9,14 +9,13 @@ use kactor_json::{Value, json};
 use kactor_model::built_in_pods::BuiltInPod;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
-use kactor_why::code::POLICY_BLOCKS_TRAFFIC;
 use kactor_why::network_policy::{
     Connection, Direction, Peer, allows_port, blocking, isolating, protocol_of,
 };
 use kactor_why::object::{join_truncated, path};
 use kactor_why::service::target_port;
 
-use super::codes::RETIRED;
+use super::codes::{POLICY_BLOCKS_TRAFFIC, RETIRED};
 use super::report::ChangeReport;
 use super::services::{SERVICES, addresses};
 use super::slips::has_any;

@@ -12,7 +12,7 @@ use kactor_why::service::target_port;
 use kactor_why::{Code, Confidence};
 use serde::Deserialize;
 
-use super::codes::{ADDRESS_REMOVED, PROBE_PORT_CLOSED, TARGET_PORT_CLOSED};
+use super::codes::{ADDRESS_REMOVED, PROBE_PORT_CLOSED, WRONG_TARGET_PORT};
 use super::live::{LiveCluster, Unread, are_same_programs};
 use super::report::{ChangeReport, Finding};
 use super::route_table::all_routes;
@@ -108,7 +108,7 @@ fn callers(state: &ClusterObjects) -> BTreeMap<Caller<'_>, Port> {
                 let caller = Caller {
                     workload: &backend.path,
                     object: path(service),
-                    code: TARGET_PORT_CLOSED,
+                    code: WRONG_TARGET_PORT,
                     label,
                 };
                 found.extend(
@@ -141,7 +141,7 @@ pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
                     "Its targetPort is {}, but in its pods no port has that name.",
                     port["targetPort"]
                 );
-                report.proved(TARGET_PORT_CLOSED, &path(service), message);
+                report.proved(WRONG_TARGET_PORT, &path(service), message);
             }
         }
     }

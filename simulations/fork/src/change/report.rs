@@ -8,7 +8,7 @@ use kactor_why::{Code, Confidence};
 use serde::Serialize;
 
 use super::awaited::Need;
-use super::codes::{Category, NOT_CHECKED};
+use super::codes::{Category, NOT_VERIFIED};
 
 /// The most entries in one section of the text. The JSON has all of them.
 const SECTION_ENTRIES_MAX: usize = 20;
@@ -101,8 +101,8 @@ impl ChangeReport {
     }
 
     /// Makes the verdict incomplete. `object` is empty for the whole cluster.
-    pub fn not_checked(&mut self, object: &str, message: impl Into<String>) {
-        self.add(object, Finding::incomplete(NOT_CHECKED, message));
+    pub fn not_verified(&mut self, object: &str, message: impl Into<String>) {
+        self.add(object, Finding::incomplete(NOT_VERIFIED, message));
     }
 
     /// Lets a rule leave out what another has found. It names the codes, so that accepting a finding hides no other.
@@ -154,7 +154,7 @@ impl ChangeReport {
                 let mut entry = json!(finding);
                 entry["object"] = object.into();
                 if finding.effect == Effect::Worse {
-                    entry["category"] = json!(Category::of(finding.code));
+                    entry["category"] = json!(Category::of(object, finding.code));
                 }
                 entry
             })
@@ -187,7 +187,7 @@ impl ChangeReport {
             (Category::Availability, "less available"),
         ] {
             let harms = self.with_effect(Effect::Worse);
-            text.findings(title, harms.filter(|it| Category::of(it.1.code) == category));
+            text.findings(title, harms.filter(|it| Category::of(it.0, it.1.code) == category));
         }
         for (host, outage) in &self.host_outages {
             let entries =
