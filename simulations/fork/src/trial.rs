@@ -10,7 +10,7 @@ use kactor_api::{
 use kactor_control::what_if::{Applier, ApplyQuery};
 use kactor_images::{ImageError, ImageReference};
 use kactor_json::Value;
-use kactor_model::meta;
+use kactor_model::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Precondition;
 use kactor_protocol::{Deadline, TraceId};
@@ -36,6 +36,9 @@ const SIMULATED_HOSTS_MAX: usize = 2;
 const SIMULATED_PODS_MAX: usize = 300;
 /// In virtual time. Well above the six minutes after which pods are evicted by default.
 const HOST_LOSS_TIME: Duration = Duration::from_secs(10 * 60);
+
+/// A write of this wakes an object's controller. The states that are judged do not have it.
+const RETRY_ANNOTATION: &str = "kactor.dev/try-retry";
 
 pub struct Trial {
     /// The administrator's credentials for the fork.
@@ -154,12 +157,15 @@ impl Trial {
         Ok(state)
     }
 
-    /// Wakes the controllers whose pods were rejected, by writing their objects again unchanged. Their backoff can be
-    /// longer than `STUCK_TIME`, so a rejection that no longer holds would look final. Returns whether there were any.
+    /// Wakes the controllers whose pods were rejected. Their backoff can be longer than `STUCK_TIME`, so a rejection
+    /// that no longer holds would look final. Returns whether there were any.
     async fn retry_rejected(&self, state: &ClusterObjects) -> anyhow::Result<bool> {
         let (store, keys) = (self.api.store(), state.with_rejected_pods());
         for key in &keys {
-            for stored in store.range(key, None, 1, None)?.items {
+            for mut stored in store.range(key, None, 1, None)?.items {
+                let mut object = parse(&stored);
+                meta::set_annotation(&mut object, RETRY_ANNOTATION, &stored.modified.0.to_string());
+                stored.value.body = object.to_string().into();
                 // This fails if the object has changed meanwhile, which wakes its controller too.
                 let unchanged = Precondition::Revision(stored.modified);
                 let _ = put(store, stored, unchanged).await;
@@ -182,7 +188,7 @@ impl Trial {
                         };
                         stored.value.body = body;
                     }
-                    parse(&stored)
+                    without_retry_annotation(parse(&stored))
                 }
             };
             self.parsed.insert(key, (stored.modified, object));
@@ -190,6 +196,16 @@ impl Trial {
         let objects = self.parsed.iter().map(|(key, it)| (key.clone(), it.1.clone()));
         Ok(ClusterObjects::new(objects.collect()))
     }
+}
+
+fn without_retry_annotation(mut object: Value) -> Value {
+    if let Some(Value::Object(annotations)) = json::find_mut(&mut object, "metadata.annotations") {
+        annotations.retain(|name, _| !name.starts_with(RETRY_ANNOTATION));
+        if annotations.is_empty() {
+            json::remove(&mut object, "metadata.annotations");
+        }
+    }
+    object
 }
 
 /// Replaces one pod of each workload in a sandbox, to learn what admission would say at the next restart.

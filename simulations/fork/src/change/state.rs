@@ -347,7 +347,9 @@ impl ClusterObjects {
         let events = self.list("//events/", "").filter(|it| it["reason"] == "FailedCreate");
         let uids = BTreeSet::from_iter(events.map(|it| json::text(it, "involvedObject.uid")));
         let rejected = self.all.iter().filter(|(_, it)| {
-            uids.contains(meta::uid(it)) || condition(it, "ReplicaFailure", "True").is_some()
+            let is_failing =
+                it["kind"] == "ReplicaSet" && condition(it, "ReplicaFailure", "True").is_some();
+            is_failing || uids.contains(meta::uid(it))
         });
         rejected.map(|it| it.0.as_str()).collect()
     }
