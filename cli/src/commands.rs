@@ -5,10 +5,11 @@ use std::process::ExitCode;
 use clap::CommandFactory;
 
 use crate::command_line::add_locations;
-use crate::flags::{Cli, CliCommand, InspectCommand};
+use crate::flags::{Cli, CliCommand, ImageCommand, InspectCommand};
 
 pub mod chaos;
 mod checksum;
+mod cluster;
 mod config;
 mod demo;
 mod doctor;
@@ -33,6 +34,7 @@ mod sim;
 mod snapshot;
 mod status;
 mod support_bundle;
+mod takeover;
 mod tap;
 mod token;
 mod trace;
@@ -54,11 +56,13 @@ pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
             | CliCommand::Try(_)
             | CliCommand::Chaos(_)
             | CliCommand::DemoServer(_)
+            | CliCommand::Image(ImageCommand::Import { .. })
     ) {
         restore_default_sigpipe();
     }
     match command {
         CliCommand::Up(args) => up::run(&args).map_err(|it| add_locations(it, &args.settings)),
+        CliCommand::Cluster(command) => cluster::run(&command),
         CliCommand::Config(args) => config::run(&args),
         CliCommand::Down(args) => down::run(&args),
         CliCommand::Token(command) => token::run(&command),
@@ -90,6 +94,7 @@ pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
         CliCommand::Volume(command) => volume::run(&command),
         CliCommand::Snapshot(command) => snapshot::run(&command),
         CliCommand::Import(args) => import::run(&args),
+        CliCommand::Takeover(args) => takeover::run(&args),
         CliCommand::Export(args) => export::run(&args),
         CliCommand::Rotate(command) => rotate::run(&command),
         CliCommand::Sim(command) => sim::run(&command),

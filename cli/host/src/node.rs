@@ -14,6 +14,7 @@ mod host_logs;
 pub mod kubelet;
 pub mod manifests;
 pub mod offline;
+mod other_kubelet;
 pub mod shutdown;
 pub mod startup;
 
@@ -42,7 +43,8 @@ pub(crate) async fn create_node_dependencies(
         RuntimeKind::Embedded => {
             let registries = config.images.registry_hosts(&config.dir, config.listen)?;
             let handlers = config.runtime_handlers.clone();
-            components::build_embedded(env, dirs, registries, handlers, (node, services, domain))?
+            components::build_embedded(env, dirs, registries, handlers, (node, services, domain))
+                .await?
         }
         RuntimeKind::Docker => components::build_docker(env, dirs, node, services, domain).await?,
         RuntimeKind::Cri => {

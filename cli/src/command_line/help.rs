@@ -12,14 +12,17 @@ use crate::flags::Cli;
 
 /// Clap has no headings for subcommands.
 const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
-    ("Run a cluster", &["up", "down", "status", "kubeconfig", "ui", "config", "image"]),
+    ("Run a cluster", &["up", "down", "cluster", "status", "kubeconfig", "ui", "config", "image"]),
     ("Manage hosts and keys", &["token", "leave", "upgrade", "certs", "rotate"]),
     ("Find a problem", &["why", "top", "doctor", "trace", "links", "support-bundle"]),
     (
         "Preview, review and undo changes",
         &["whatif", "try", "fork", "history", "diff", "get", "undo"],
     ),
-    ("Back up, recover and migrate", &["snapshot", "volume", "recover", "import", "export"]),
+    (
+        "Back up, recover and migrate",
+        &["snapshot", "volume", "recover", "import", "takeover", "export"],
+    ),
     ("Test operators and workloads", &["envtest", "chaos", "sim"]),
     (
         "Inspect kactor's internals",
