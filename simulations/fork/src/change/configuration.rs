@@ -22,7 +22,7 @@ enum Usage<'a> {
 }
 
 pub(super) struct Reference<'a> {
-    pub kind: &'static str,
+    kind: &'static str,
     name: &'a str,
     namespace: &'a str,
     usage: Usage<'a>,
@@ -42,6 +42,20 @@ impl Reference<'_> {
             .map(|it| it.0)
             .collect()
     }
+}
+
+/// Returns the entries of ConfigMaps that the pod gets. The workloads of a chart often take different keys of one.
+pub(super) fn config_entries<'a>(
+    state: &'a ClusterObjects,
+    pod: &Value,
+) -> Vec<(&'a str, &'a Value)> {
+    let mut found = Vec::new();
+    for it in references(pod).iter().filter(|it| it.kind == "ConfigMap") {
+        let entries = json::entries(it.object(state).unwrap_or_default(), "data");
+        found
+            .extend(entries.filter(|entry| !matches!(it.usage, Usage::Key(key) if key != entry.0)));
+    }
+    found
 }
 
 pub(super) fn references(pod: &Value) -> Vec<Reference<'_>> {

@@ -12,7 +12,7 @@ use kactor_why::service::target_port;
 use kactor_why::{Code, Confidence};
 use serde::Deserialize;
 
-use super::codes::{ADDRESS_REMOVED, PROBE_PORT_CLOSED, WRONG_TARGET_PORT};
+use super::codes::{ADDRESS_REMOVED, PROBE_PORT_CLOSED, RISKY_SETTING, WRONG_TARGET_PORT};
 use super::live::{LiveCluster, Unread, are_same_programs};
 use super::report::{ChangeReport, Finding};
 use super::route_table::all_routes;
@@ -195,9 +195,13 @@ async fn check_caller(
             // A new program may well listen on a port that it does not declare.
             let is_likely = unchanged.is_some() || earlier.is_some();
             let declared = join_truncated(declared_ports(&new.pod).iter().map(i64::to_string));
-            let confidence = if is_likely { Confidence::Likely } else { Confidence::Note };
+            let (code, confidence) = if is_likely {
+                (caller.code, Confidence::Likely)
+            } else {
+                (RISKY_SETTING, Confidence::Note)
+            };
             Some(Finding::new(
-                caller.code,
+                code,
                 confidence,
                 format!("{call}, but the pods declare only {declared}."),
             ))

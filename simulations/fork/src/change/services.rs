@@ -15,7 +15,7 @@ use super::awaited::Need;
 use super::codes::{
     ADDRESS_REMOVED, BACKENDS_CHANGED, NO_ENDPOINTS, RETIRED, SERVICE_DELETED, UNKNOWN_ADDRESS,
 };
-use super::configuration::references;
+use super::configuration::config_entries;
 use super::report::{ChangeReport, Finding};
 use super::retirement;
 use super::state::{ClusterObjects, Workload, containers, settings};
@@ -101,8 +101,7 @@ pub(super) fn addresses<'a>(
     state: &'a ClusterObjects,
     workload: &'a Workload,
 ) -> BTreeSet<Address<'a>> {
-    let maps = references(&workload.pod).into_iter().filter(|it| it.kind == "ConfigMap");
-    let values = maps.filter_map(|it| it.object(state)).flat_map(|it| json::entries(it, "data"));
+    let values = config_entries(state, &workload.pod).into_iter();
     let texts =
         containers(&workload.pod).flat_map(settings).chain(values.filter_map(|it| it.1.as_str()));
     let all = texts.flat_map(|it| parse_addresses(it, workload.namespace()));
@@ -271,8 +270,7 @@ pub(super) fn variables<'a>(
     state: &'a ClusterObjects,
     workload: &'a Workload,
 ) -> BTreeMap<&'a str, &'a str> {
-    let maps = references(&workload.pod).into_iter().filter(|it| it.kind == "ConfigMap");
-    let entries = maps.filter_map(|it| it.object(state)).flat_map(|it| json::entries(it, "data"));
+    let entries = config_entries(state, &workload.pod).into_iter();
     let variables = containers(&workload.pod).flat_map(|it| json::list(it, "env"));
     let all = entries.chain(variables.map(|it| (json::text(it, "name"), &it["value"])));
     all.filter_map(|it| Some((it.0, it.1.as_str()?))).collect()
