@@ -2,7 +2,7 @@
 //!
 //! A pod *works* if all its containers run and pass their probes, on a host that is not cut off. The simulator knows
 //! that, and a dead host cannot report it. A working pod *serves* if it also gets traffic: it is an endpoint of the
-//! Service, or, for a workload, it is Ready and so would be one. Stored status can thus lower a count, but not raise it.
+//! Service, or, for a workload, it is Ready and so would be one. Stored status can lower a count, but never raise it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
