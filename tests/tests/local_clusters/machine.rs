@@ -48,8 +48,12 @@ impl Machine {
             skip("needs root, kubectl, passt, uidmap and busybox-static");
             return None;
         };
-        let dir = tempfile::Builder::new().prefix("kactor-laptop-").tempdir().unwrap();
-        unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).unwrap();
+        let dir = tempfile::Builder::new()
+            .prefix("kactor-laptop-")
+            .tempdir()
+            .expect("the test's directory is writable");
+        unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)
+            .expect("root may create namespaces");
         let mut set_up = Command::new("sh");
         set_up.args(["-ec", SET_UP]).current_dir(dir.path()).env("ID", USER_ID.to_string());
         let result =
@@ -81,7 +85,7 @@ impl Machine {
                 || fs::read_link(entry.path().join("ns/net")).ok() == own_network;
             (is_ours && pid != std::process::id()).then_some(line)
         };
-        fs::read_dir("/proc").unwrap().flatten().filter_map(describe).collect()
+        fs::read_dir("/proc").expect("/proc is mounted").flatten().filter_map(describe).collect()
     }
 }
 

@@ -24,7 +24,7 @@ END"#;
 fn layer(files: &[&str]) -> Vec<u8> {
     let mut out = tar::Builder::new(Vec::new());
     files.iter().for_each(|it| busybox::append_file(&mut out, it, b"", 0o644));
-    out.into_inner().unwrap()
+    out.into_inner().expect("the archive is in memory")
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn in_container(machine: &Machine, flags: &str, set_up: &str, script: &str) -> S
         kactor status --wait --data-dir data
         {script}"
     );
-    std::fs::write(machine.path("inner.sh"), inner).unwrap();
+    std::fs::write(machine.path("inner.sh"), inner).expect("the test's directory is writable");
     format!("unshare --map-root-user {flags} -mnpuiC --kill-child --mount-proc bash -e ../inner.sh")
 }
 
