@@ -49,7 +49,7 @@ impl Explanation {
         details.extend(evidence.iter().cloned());
         for note in self.notes.iter().filter(|it| !it.accepted) {
             details.extend([note.headline(), format!("  {}", note.cause)]);
-            details.extend(note.fix.iter().map(|it| format!("  Fix: {it}")));
+            details.extend(note.fix.iter().map(|it| format!("  If that is not intended: {it}")));
         }
         details.extend(self.warnings.iter().map(|it| format!("Recent warning: {it}")));
         details.extend(self.unreadable.iter().map(|it| format!("Not checked: {it}")));

@@ -7,8 +7,8 @@ use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::{Finding, HealthVerdict};
 use crate::object::{group_of, operator_of, shell_word, title};
 
-/// A pod, its ReplicaSet or Job, and their Deployment or CronJob.
-const OWNERS_MAX: usize = 3;
+/// A pod's ReplicaSet or Job, and their Deployment or CronJob.
+const OWNERS_MAX: usize = 2;
 const CHANGING_VERBS: [&str; 9] =
     ["annotate", "delete", "edit", "label", "patch", "rollout", "scale", "set", "undo"];
 
@@ -31,15 +31,16 @@ async fn apply_to(cluster: &Cluster<'_>, subject: &Value, mut finding: Finding) 
     if finding.verdict == HealthVerdict::Healthy && finding.fix.is_none() {
         return finding;
     }
-    let chain = finding.chain.iter().map(|it| &it.body);
-    let accepting = chain.chain([subject]).find(|it| finding.code.is_accepted_by(it)).map(title);
+    let target = fix_target(subject, &finding).clone();
+    let owners = built_in_owners(cluster, &target).await;
+    let involved = finding.chain.iter().map(|it| &it.body).chain([subject]).chain(&owners);
+    let accepting = involved.filter(|it| finding.code.is_accepted_by(it)).map(title).min();
     if let Some(object) = accepting.filter(|_| finding.verdict != HealthVerdict::Healthy) {
         finding = Finding { accepted: true, ..finding.into_note() }
             .with_evidence(format!("An annotation of {object} accepts this finding."));
     }
-    let target = fix_target(subject, &finding).clone();
-    match find_operator(cluster, &target).await {
-        Some(owner) => redirect_fix(finding, &target, &owner),
+    match [&target].into_iter().chain(&owners).find_map(operator_of) {
+        Some(operator) => redirect_fix(finding, &target, operator),
         None => finding,
     }
 }
@@ -58,22 +59,23 @@ fn fix_target<'a>(subject: &'a Value, finding: &'a Finding) -> &'a Value {
     }
 }
 
-/// Follows the built-in controllers above an object up to a custom resource, and returns the reference to it.
-async fn find_operator(cluster: &Cluster<'_>, object: &Value) -> Option<Value> {
-    let mut object = object.clone();
-    for _ in 0..OWNERS_MAX {
-        if let Some(owner) = operator_of(&object) {
-            return Some(owner.clone());
-        }
-        let owners = json::list(&object, "metadata.ownerReferences");
-        let owner = owners.iter().find(|it| matches!(group_of(it), "apps" | "batch"))?;
+/// The workloads above an object, the nearest first.
+async fn built_in_owners(cluster: &Cluster<'_>, object: &Value) -> Vec<Value> {
+    let mut owners: Vec<Value> = Vec::new();
+    while owners.len() < OWNERS_MAX {
+        let references = json::list(owners.last().unwrap_or(object), "metadata.ownerReferences");
+        let Some(owner) = references.iter().find(|it| matches!(group_of(it), "apps" | "batch"))
+        else {
+            break;
+        };
         let plural = format!("{}s", meta::kind(owner).to_lowercase());
         let resource = ApiResourceType::new(meta::api_version(owner), &plural);
-        let parent = cluster.get(resource, meta::namespace(&object), json::text(owner, "name"));
-        let parent = parent.await.found()?;
-        object = parent;
+        let parent =
+            cluster.get(resource, meta::namespace(object), json::text(owner, "name")).await;
+        let Some(parent) = parent.found() else { break };
+        owners.push(parent);
     }
-    None
+    owners
 }
 
 /// An operator reverts a change to its objects, or relies on what the change would remove.

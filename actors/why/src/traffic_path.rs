@@ -11,7 +11,7 @@ use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::code;
 use crate::finding::Finding;
 use crate::network_policy::advice::{
-    ADD_PROTOCOL, NAMESPACE_NAME_LABEL, advise, allow_dns_fix, policies_that,
+    NAMESPACE_NAME_LABEL, advise, allow_dns_fix, explain_protocol, policies_that,
 };
 use crate::network_policy::{self, Connection, Direction, Peer, protocol_of};
 use crate::node;
@@ -215,7 +215,11 @@ impl TrafficPath<'_> {
         for direction in directions {
             if let Some((finding, policy)) = self.find_block(&connection, *direction, None).await? {
                 let cause = format!("The DNS lookup fails. {}", finding.cause);
-                let fix = finding.fix.clone().filter(|it| it.starts_with(ADD_PROTOCOL));
+                let mut rules = 0..json::list(&policy, direction.fields().1).len();
+                let target = (&server.pod, DNS_PORT);
+                let lacks_only_udp = rules
+                    .any(|it| explain_protocol(&policy, *direction, it, target, "UDP").is_some());
+                let fix = finding.fix.clone().filter(|_| lacks_only_udp);
                 let fix = fix.unwrap_or_else(|| allow_dns_fix(&policy, *direction));
                 return Err(Finding { code: code::DNS_UNREACHABLE, cause, ..finding }.with_fix(fix));
             }

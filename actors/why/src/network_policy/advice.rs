@@ -14,7 +14,6 @@ use crate::service::selector::{describe_labels, labels_value, stable_labels};
 
 pub(crate) const NAMESPACE_NAME_LABEL: &str = "kubernetes.io/metadata.name";
 /// Starts the fix for a rule that has the right port with the wrong protocol.
-pub(crate) const ADD_PROTOCOL: &str = "Add the protocol to that rule";
 
 /// Returns the start of a sentence, such as `NetworkPolicies a, b block`.
 pub(crate) fn policies_that(policies: &[&Value], verb: &str) -> String {
@@ -159,7 +158,7 @@ pub(crate) fn explain_protocol(
             meta::name(policy)
         ),
         format!(
-            "{ADD_PROTOCOL}: {}.",
+            "Add the protocol to that rule: {}.",
             set_command(policy, &pointer, json!({ "port": port, "protocol": protocol }))
         ),
     ))

@@ -203,8 +203,12 @@ fn explain_closed(
     let ports: BTreeSet<u16> = public.iter().map(|it| it.port).collect();
     let listed = join_truncated(ports.iter().map(u16::to_string));
     let siblings = forwarder.map_or(&[][..], |it| json::list(it.0, "spec.ports"));
+    let leads_to = |it: &Value, number: i64| match it["targetPort"].as_str() {
+        Some(name) => network_policy::named_port(pod, name, protocol) == Some(number),
+        None => it["targetPort"] == number,
+    };
     let mut unused =
-        ports.iter().filter(|port| siblings.iter().all(|it| it["targetPort"] != i64::from(**port)));
+        ports.iter().filter(|port| !siblings.iter().any(|it| leads_to(it, i64::from(**port))));
     if let Some(actual) = unused.next() {
         let choice = if unused.next().is_some() { ", or to the one that is meant" } else { "" };
         let fix = match set("targetPort", i64::from(*actual).into()) {

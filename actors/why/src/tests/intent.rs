@@ -14,7 +14,7 @@ const OWNED: &str = "ownerReferences: [{apiVersion: example.com/v1, kind: Step, 
 const BASE: &str = "
 - {kind: Clock, time: '2026-01-01T00:20:00Z'}
 - {kind: Node, name: n1, labels: {}, status: {conditions: [{type: Ready, status: 'True'}]}}
-- {kind: Pod, name: db, labels: {app: db, role: primary}, spec: {nodeName: n1}, $UP}
+- {kind: Pod, name: db, labels: {app: db, role: primary}, spec: {nodeName: n1, containers: [{name: c, ports: [{name: http, containerPort: 8080}]}]}, $UP}
 - {kind: Listeners, name: db, listeners: [{protocol: TCP, address: 0.0.0.0, port: 8080}]}";
 const IDLE_OBJECTS: &str = "
 - {kind: Deployment, name: 'off', spec: {replicas: 0, selector: {matchLabels: {app: 'off'}}, template: {metadata: {labels: {app: 'off'}}}}}
@@ -22,7 +22,7 @@ const IDLE_OBJECTS: &str = "
 - {kind: Pod, name: worker-0, labels: {app: worker}, spec: {nodeName: n1}, $UP}
 - {kind: Listeners, name: worker-0, listeners: []}
 - {kind: Service, name: worker, spec: {clusterIP: None, selector: {app: worker}, ports: [{port: 1234}]}}
-- {kind: Service, name: db-rw, spec: {selector: {app: db, role: primary}, ports: [{port: 80, targetPort: 8080}, {port: 9090}]}}
+- {kind: Service, name: db-rw, spec: {selector: {app: db, role: primary}, ports: [{port: 80, targetPort: http}, {port: 9090}]}}
 - {kind: Service, name: db-ro, spec: {clusterIPs: [10.43.0.9], selector: {app: db, role: replica}, ports: [{port: 80}]}}
 - {kind: DaemonSet, name: gpu, spec: {template: {spec: {nodeSelector: {gpu: 'true'}}}}}";
 const OPERATED_OBJECTS: &str = "
@@ -149,6 +149,15 @@ fn the_pods_of_an_operators_workload_belong_to_the_operator_too() {
     );
     let fix = api.why("//pods/default/w-0").finding.fix.unwrap();
     assert!(fix.starts_with("The operator of Step s manages Pod w-0"), "{fix}");
+}
+
+#[test]
+fn a_workload_accepts_findings_for_its_pods() {
+    let api = cluster(
+        "- {kind: StatefulSet, name: w, metadata: {annotations: {kactor.dev/accept: pod-failed}}}
+- {kind: Pod, name: w-0, metadata: {ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: w}]}, status: {phase: Failed, reason: OutOfcpu}}",
+    );
+    assert!(api.why("//pods/default/w-0").finding.accepted);
 }
 
 #[test]
