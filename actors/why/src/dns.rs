@@ -13,8 +13,8 @@ use crate::finding::Finding;
 use crate::near_miss::closest;
 use crate::network_policy::advice::{add_rule_command, describe_rules};
 use crate::network_policy::{Direction, allows_port, container_ports, isolating, protocol_of};
-use crate::object::{join_truncated, kubectl_name, title};
-use crate::pod;
+use crate::object::{condition, join_truncated, kubectl_name, title};
+use crate::pod::unstarted;
 use crate::service::names::{
     Referrer, endpoint_slices, explain_alias, explain_missing, ready_endpoints,
 };
@@ -160,7 +160,7 @@ async fn explain_localhost(cluster: &Cluster<'_>, pod: &Value, port: u16) -> Opt
             format!("Configure the program to connect to {name}:{} instead.", offered["port"]),
         ),
         // In an unready pod, the server may still be starting.
-        None if listeners.is_some() && pod::is_ready(pod) => (
+        None if listeners.is_some() && condition(pod, "Ready", "True").is_some() => (
             format!(
                 ", where nothing listens on {port}; it listens on [{}]",
                 join_truncated(open.iter().map(u16::to_string))
@@ -407,7 +407,7 @@ async fn check_service(
     }
     let cause = format!("{} has no ready endpoint.", title(service));
     if let Some(server) = server.filter(|_| !selects(service, pod))
-        && let Some(finding) = pod::explain_unstarted(cluster, server).await
+        && let Some(finding) = unstarted::explain(cluster, server).await
     {
         let cause = format!("{cause} {}", finding.cause);
         return Err(Finding { cause, ..finding }.with_link(service, "has no ready endpoint"));

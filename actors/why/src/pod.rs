@@ -36,23 +36,16 @@ mod references;
 mod scheduling;
 mod setup;
 mod start;
+pub(crate) mod unstarted;
 mod variables;
 mod view;
 
 pub(crate) use ready::explain_ready;
 pub use references::claim_names;
+pub use view::{has_finished, is_ready};
 
 /// How many of a workload's unready pods are examined.
 const PODS_EXAMINED_MAX: usize = 3;
-
-/// Whether the pod is ready and not terminating.
-pub fn is_ready(pod: &Value) -> bool {
-    !meta::is_terminating(pod) && condition(pod, "Ready", "True").is_some()
-}
-
-pub fn has_finished(pod: &Value) -> bool {
-    matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
-}
 
 /// Explains the unready pod that needs the most attention. Returns `None` if all are ready or have succeeded.
 pub(crate) async fn explain_worst(cluster: &Cluster<'_>, pods: &[Value]) -> Option<Finding> {
@@ -110,21 +103,6 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
         }
         _ => finding.with_link(pod, phase),
     }
-}
-
-/// Explains a pod that has no node, configuration or image. It follows no host that the pod calls, so the diagnosis of
-/// another pod can use it without recursion.
-pub(crate) async fn explain_unstarted(cluster: &Cluster<'_>, pod: &Value) -> Option<Finding> {
-    let mut finding = None;
-    if json::text(pod, "spec.nodeName").is_empty() {
-        finding = Some(scheduling::explain(cluster, pod).await);
-    } else if containers::is_any_unstarted(pod) {
-        finding = references::explain_missing_configuration(cluster, pod).await;
-        for container in view::containers(pod) {
-            finding = finding.or(images::explain(cluster, &container).await);
-        }
-    }
-    Some(finding.filter(Finding::is_problem)?.with_link(pod, "Pending"))
 }
 
 /// Adds the best cause to the symptom of a running container.
@@ -220,13 +198,13 @@ async fn explain_failed(cluster: &Cluster<'_>, pod: &Value) -> Finding {
 
 async fn explain_unready(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     let subject = title(pod);
-    if containers::is_any_unstarted(pod)
+    if view::is_any_unstarted(pod)
         && let Some(finding) = references::explain_missing_configuration(cluster, pod).await
     {
         return finding;
     }
     // Without a sandbox, as after a reboot, the containers' last exits do not say why they stay down.
-    if !containers::is_any_unstarted(pod)
+    if !view::is_any_unstarted(pod)
         && condition(pod, "PodReadyToStartContainers", "False").is_some()
         && let finding = setup::explain(cluster, pod).await
         && finding.is_problem()
@@ -239,7 +217,7 @@ async fn explain_unready(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     if let Some(finding) = containers::explain_running(cluster, pod).await {
         return finding;
     }
-    if containers::is_any_unstarted(pod) {
+    if view::is_any_unstarted(pod) {
         return setup::explain(cluster, pod).await;
     }
     if let Some(finding) = explain_finished_container(pod) {

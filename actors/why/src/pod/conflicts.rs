@@ -5,7 +5,7 @@ use kactor_model::{json, meta};
 
 use super::case::{Case, Suspect};
 use super::references::claim_names;
-use super::view::containers;
+use super::view::{containers, is_ready};
 use crate::cluster::ApiResourceType;
 use crate::code::{CANNOT_LISTEN, CLAIM_SHARED, USER_LACKS_PERMISSION};
 use crate::evidence::Transport;
@@ -90,7 +90,7 @@ async fn shared_claim(case: &Case<'_>) -> Option<Suspect> {
         let name = json::text(mount.volume, "persistentVolumeClaim.claimName");
         let holds = |it: &&Value| {
             meta::name(it) != meta::name(pod)
-                && super::is_ready(it)
+                && is_ready(it)
                 && claim_names(it).iter().any(|it| it == name)
         };
         Some((mount.path(), name, pods.iter().find(holds)?))

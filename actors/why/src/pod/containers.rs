@@ -46,11 +46,6 @@ const EXIT_CODES: [(i64, &str, &str); 7] = [
     ),
 ];
 
-pub(super) fn is_any_unstarted(pod: &Value) -> bool {
-    let containers = containers(pod);
-    containers.is_empty() || containers.iter().any(|it| it.status["state"]["waiting"].is_object())
-}
-
 /// Explains the first container that cannot start or has exited when it should not have.
 pub(super) async fn explain_failure(cluster: &Cluster<'_>, pod: &Value) -> Option<Finding> {
     for container in containers(pod) {

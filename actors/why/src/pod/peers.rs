@@ -10,7 +10,7 @@ use kactor_protocol::Timestamp;
 
 use super::addresses::{self, Address};
 use super::case::{Case, Suspect};
-use super::is_ready;
+use super::view::is_ready;
 use crate::cluster::ApiResourceType;
 use crate::code::{CONNECTIONS_FAILED, LOOKUP_FAILS, PEER_NOT_READY, PEERS_WAIT};
 use crate::dns;

@@ -7,7 +7,7 @@ use kactor_model::taints::tolerates;
 use kactor_model::{ResourceList, json, meta, resource_list};
 
 use super::constraints;
-use super::view::Diagnosis;
+use super::view::{Diagnosis, has_finished};
 use crate::cluster::{ApiResourceType, Cluster, LIST_ITEMS_MAX};
 use crate::near_miss::closest;
 use crate::object::{join_truncated, shell_word};
@@ -117,7 +117,7 @@ async fn diagnose_volume(cluster: &Cluster<'_>, pod: &Value, nodes: &[Value]) ->
 async fn placed_pods(cluster: &Cluster<'_>) -> Option<Vec<Value>> {
     let mut pods =
         cluster.list(ApiResourceType::PODS, "").await.filter(|it| it.len() < LIST_ITEMS_MAX)?;
-    pods.retain(|it| it["spec"]["nodeName"].is_string() && !super::has_finished(it));
+    pods.retain(|it| it["spec"]["nodeName"].is_string() && !has_finished(it));
     Some(pods)
 }
 

@@ -10,8 +10,8 @@ use kactor_model::{json, meta};
 use super::case::{Case, Suspect};
 use super::containers::{explain_restart, recent_exit};
 use super::probes::{self, START_TIME};
-use super::view::{ContainerView, containers, declared_ports};
-use super::{files, is_ready, peers, recurring, variables};
+use super::view::{ContainerView, containers, declared_ports, is_ready};
+use super::{files, peers, recurring, variables};
 use crate::cluster::Cluster;
 use crate::code::{
     CONNECTIONS_FAILED, CONTAINER_PORT_UNUSED, Confidence, PRINTS_ERRORS, RESIZE_PENDING,

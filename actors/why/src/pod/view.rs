@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use kactor_json::Value;
-use kactor_model::json;
+use kactor_model::{json, meta};
 
 use crate::cluster::Cluster;
-use crate::object::{kubectl_name, title};
+use crate::object::{condition, kubectl_name, title};
 
 const IMAGE_PORTS: [(&str, u16); 6] = [
     ("nginx", 80),
@@ -16,6 +16,20 @@ const IMAGE_PORTS: [(&str, u16); 6] = [
     ("redis", 6379),
     ("mysql", 3306),
 ];
+
+/// Whether the pod is ready and not terminating.
+pub fn is_ready(pod: &Value) -> bool {
+    !meta::is_terminating(pod) && condition(pod, "Ready", "True").is_some()
+}
+
+pub fn has_finished(pod: &Value) -> bool {
+    matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
+}
+
+pub(super) fn is_any_unstarted(pod: &Value) -> bool {
+    let containers = containers(pod);
+    containers.is_empty() || containers.iter().any(|it| it.status["state"]["waiting"].is_object())
+}
 
 /// Whether an error of the node or the runtime contains one of the phrases, which are in lower case.
 pub(super) fn mentions(text: &str, phrases: &[&str]) -> bool {
