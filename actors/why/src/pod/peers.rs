@@ -196,12 +196,18 @@ async fn examine(
     let pod = case.container.pod;
     let finding = dns::explain_peer(case.cluster, pod, host, port).await?;
     let labels: Vec<&str> = host.split('.').take(2).collect();
-    let own = services.iter().find(|it| labels.contains(&meta::name(it)) && dns::selects(it, pod));
-    let Some(service) = own.filter(|_| finding.code == PEER_NOT_READY && !is_ready(pod)) else {
+    let is_named = |it: &Value| labels.contains(&meta::name(it)) || it["spec"]["clusterIP"] == host;
+    let own = services.iter().find(|it| is_named(it) && dns::selects(it, pod));
+    let Some(service) = own.filter(|_| finding.code == PEER_NOT_READY) else {
         return Some(finding.into());
     };
+    // A list of seeds names members that need not exist, and one that fails has its own finding.
+    if is_ready(pod) {
+        return None;
+    }
     // A pod often names its own Service, which lacks the pod only as a result of the failure.
-    let member = Some(labels[0]).filter(|it| *it != meta::name(service));
+    let member = Some(labels[0]).filter(|_| labels.get(1) == Some(&meta::name(service)));
+    let member = member.filter(|it| *it != meta::name(service));
     if member.is_none() && !is_seen && !case.container.runs_to_completion() {
         return None;
     }
