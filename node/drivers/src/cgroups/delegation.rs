@@ -94,10 +94,12 @@ mod tests {
             let names = fs::read_to_string(root.join("cgroup.controllers")).ok()?;
             let name = names.split_whitespace().find(|it| ["memory", "hugetlb"].contains(it))?;
             let controller = format!("+{name}");
+            let enabled = fs::read_to_string(root.join("cgroup.subtree_control")).ok()?;
+            let undo = (!enabled.contains(name)).then(|| format!("-{name}"));
             fs::write(root.join("cgroup.subtree_control"), &controller).ok()?;
-            Some((root, controller))
+            Some((root, controller, undo))
         };
-        let Some((parent, controller)) =
+        let Some((parent, controller, undo)) =
             mount_points().unwrap().into_iter().find_map(find_controller)
         else {
             return kactor_skip::skip("needs root and cgroup v2 with memory or hugetlb");
@@ -111,6 +113,8 @@ mod tests {
         let moved = fs::read_to_string(root.join(LEAF).join("cgroup.procs"));
         process.wait().unwrap(); // This closes its input.
         remove_tree(&root).unwrap();
+        // This fails if another cgroup has begun to use the controller, which must then keep it.
+        _ = undo.map(|it| fs::write(parent.join("cgroup.subtree_control"), it));
         assert_eq!(plain.unwrap_err().kind(), io::ErrorKind::ResourceBusy);
         result.unwrap();
         assert_eq!(moved.unwrap().trim(), process.id().to_string());
