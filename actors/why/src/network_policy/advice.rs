@@ -13,7 +13,6 @@ use crate::service::names::{port_text, set_command};
 use crate::service::selector::{describe_labels, labels_value, stable_labels};
 
 pub(crate) const NAMESPACE_NAME_LABEL: &str = "kubernetes.io/metadata.name";
-/// Starts the fix for a rule that has the right port with the wrong protocol.
 
 /// Returns the start of a sentence, such as `NetworkPolicies a, b block`.
 pub(crate) fn policies_that(policies: &[&Value], verb: &str) -> String {
