@@ -41,13 +41,12 @@ mod state;
 mod tests;
 mod values;
 
-use awaited::Need;
 use codes::Category;
 pub use codes::parse_code;
 use live::LiveCluster;
 use reader::StateReader;
-use report::Finding;
 pub use report::{ChangeReport, ChangeVerdict, HostOutage};
+use report::{Finding, Need};
 pub use state::ClusterObjects;
 
 /// The kinds whose status on a copy says nothing about the real cluster, or is checked by a more exact rule here.

@@ -11,13 +11,12 @@ use kactor_model::{ResourceList, json, meta, resource_list};
 use kactor_why::Confidence;
 use kactor_why::object::{condition, join_truncated, message, path};
 
-use super::awaited::Need;
 use super::codes::{
     AUTOSCALER_BROKEN, BUDGET_BLOCKS_DRAIN, FEWER_PODS, INVALID_IMAGE, MISSING_REFERENCE,
     NO_NODE_FITS, NOT_VERIFIED, POD_CANNOT_START, POD_REJECTED, REDUNDANCY_LOST, RETIRED,
     WORKLOAD_STOPPED,
 };
-use super::report::{ChangeReport, Finding};
+use super::report::{ChangeReport, Finding, Need};
 use super::retirement;
 use super::services::{SERVICES, n_endpoints};
 use super::state::{ClusterObjects, Workload};

@@ -15,32 +15,12 @@ use kactor_why::object::path;
 use kactor_why::pod::claim_names;
 
 use super::custom_resources::{CRDS, key_prefix};
-use super::report::{ChangeReport, Effect};
+use super::report::{ChangeReport, Effect, Need};
 use super::services::{SERVICES, n_endpoints};
 use super::state::{ClusterObjects, Workload};
 use super::{gateways, rights};
 
 const DRIVER: &str = "a CSI driver";
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Need {
-    /// An object, such as `secret/shop/tls`, or one key of its data, such as `secret/shop/tls/ca.crt`.
-    Object(String),
-    /// The volumes of the workload with this path.
-    Volumes(String),
-    /// A Service with ready endpoints.
-    Endpoints { namespace: String, name: String },
-}
-
-impl Need {
-    pub fn object(kind: &str, namespace: &str, name: &str) -> Self {
-        Self::Object(format!("{}/{namespace}/{name}", kind.to_lowercase()))
-    }
-
-    pub fn endpoints(namespace: &str, name: &str) -> Self {
-        Self::Endpoints { namespace: namespace.to_owned(), name: name.to_owned() }
-    }
-}
 
 /// Something in the change that would create objects in the real cluster.
 struct Creator<'a> {

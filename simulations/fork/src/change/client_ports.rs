@@ -11,10 +11,9 @@ use kactor_why::object::join_truncated;
 use kactor_why::service::target_port;
 
 use super::codes::UNKNOWN_ADDRESS;
-use super::ports::declared_ports;
 use super::report::ChangeReport;
 use super::services::{SERVICES, parse_addresses, variables};
-use super::state::{ClusterObjects, Workload, mentions};
+use super::state::{ClusterObjects, Workload, declared_ports, mentions};
 
 /// Returns for each variable and the Service that it names why the port is wrong, if it is.
 fn check_ports<'a>(

@@ -7,9 +7,8 @@ use kactor_model::{json, meta};
 use kactor_why::Confidence;
 use kactor_why::object::join_truncated;
 
-use super::awaited::Need;
 use super::codes::{INPUT_REMOVED, MISSING_INPUT, MISSING_REFERENCE, TAKES_EFFECT_LATER};
-use super::report::{ChangeReport, Finding};
+use super::report::{ChangeReport, Finding, Need};
 use super::state::{ClusterObjects, Workload, containers, mounts, settings};
 
 #[derive(Clone, Copy, PartialEq)]

@@ -5,25 +5,17 @@ use std::collections::BTreeSet;
 
 use kactor_facts::{ContainerFacts, PodFacts};
 use kactor_json::Value;
-use kactor_model::{Quantity, json, quantity};
+use kactor_model::{Quantity, json};
 use kactor_why::Confidence;
 use kactor_why::object::join_truncated;
 
 use super::codes::{INVALID_IMAGE, LIMIT_TOO_LOW, POD_REJECTED, RUNS_AS_ROOT, TAKES_EFFECT_LATER};
 use super::live::{LiveCluster, Unread, is_same_program};
 use super::report::{ChangeReport, Finding};
-use super::state::{ClusterObjects, Workload, containers, is_init, security};
+use super::state::{ClusterObjects, Workload, containers, is_init, limit, security};
 
 /// No container starts with less. Such a limit has lost its unit, or has `m` for `Mi`.
 const LIMIT_BYTES_MIN: i64 = 1 << 20;
-
-fn limit(container: &Value, resource: &str) -> Option<Quantity> {
-    quantity::from_json(&container["resources"]["limits"][resource]).ok().filter(|it| !it.is_zero())
-}
-
-pub(super) fn memory_limit(container: &Value) -> Option<Quantity> {
-    limit(container, "memory")
-}
 
 pub(super) fn find_defects(state: &ClusterObjects, report: &mut ChangeReport) {
     for workload in state.active() {
@@ -118,13 +110,13 @@ pub(super) async fn compare_with_running(
                 findings
                     .extend(check_user(name, observe(live, old, name, |it| it.image_user).await));
             }
-            if let Some(limit) = memory_limit(later)
-                && memory_limit(earlier).is_none_or(|it| limit.value() < it.value())
+            if let Some(lower) = limit(later, "memory")
+                && limit(earlier, "memory").is_none_or(|it| lower.value() < it.value())
                 && !is_init(to, later)
                 && is_same_program(states, [old, new], name)
             {
                 let used = observe(live, old, name, |it| it.unreclaimable_memory_bytes).await;
-                findings.extend(check_memory(name, &limit, used));
+                findings.extend(check_memory(name, &lower, used));
             }
             findings.into_iter().for_each(|it| report.add(&new.path, it));
         }

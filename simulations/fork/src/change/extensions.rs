@@ -6,11 +6,10 @@ use kactor_model::{json, meta};
 use kactor_why::Confidence;
 use kactor_why::object::path;
 
-use super::awaited::Need;
 use super::certificates::pem_blocks;
 use super::codes::{EXTENSION_FAILS, WEBHOOK_DEADLOCK};
 use super::custom_resources::CRDS;
-use super::report::{ChangeReport, Finding};
+use super::report::{ChangeReport, Finding, Need};
 use super::services::{SERVICES, describe_dead_backend};
 use super::state::{ClusterObjects, Workload};
 

@@ -11,10 +11,9 @@ use kactor_protocol::store::Key;
 use kactor_why::Confidence;
 use kactor_why::object::{message, path, title};
 
-use super::awaited::Need;
 use super::certificates::describe_unusable_secret;
 use super::codes::{ADDRESS_REMOVED, ROUTE_BROKEN, ROUTE_REMOVED, TLS_BROKEN};
-use super::report::{ChangeReport, Finding};
+use super::report::{ChangeReport, Finding, Need};
 use super::state::ClusterObjects;
 
 pub(super) const GROUP: &str = "gateway.networking.k8s.io";

@@ -17,7 +17,7 @@ use super::live::{LiveCluster, Unread, are_same_programs};
 use super::report::{ChangeReport, Finding};
 use super::route_table::all_routes;
 use super::services::{SERVICES, n_endpoints};
-use super::state::{ClusterObjects, Workload, containers, mentions};
+use super::state::{ClusterObjects, Workload, containers, declared_ports, mentions};
 
 /// A number and a protocol.
 type Port = (i64, String);
@@ -43,10 +43,6 @@ struct Caller<'a> {
     code: Code,
     /// Such as `The livenessProbe of container web`.
     label: String,
-}
-
-pub(super) fn declared_ports(pod: &Value) -> BTreeSet<i64> {
-    container_ports(pod).filter_map(|it| it["containerPort"].as_i64()).collect()
 }
 
 fn is_undeclared(pod: &Value, port: &Port) -> bool {

@@ -7,7 +7,6 @@ use kactor_why::object::join_truncated;
 use kactor_why::{Code, Confidence};
 use serde::Serialize;
 
-use super::awaited::Need;
 use super::codes::{Category, NOT_VERIFIED};
 
 /// The most entries in one section of the text. The JSON has all of them.
@@ -43,6 +42,27 @@ pub(super) struct Finding {
     /// Set if the only harm is that this is absent.
     #[serde(skip)]
     pub need: Option<Need>,
+}
+
+/// What a finding misses. `awaited` decides whether something may yet provide it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Need {
+    /// An object, such as `secret/shop/tls`, or one key of its data, such as `secret/shop/tls/ca.crt`.
+    Object(String),
+    /// The volumes of the workload with this path.
+    Volumes(String),
+    /// A Service with ready endpoints.
+    Endpoints { namespace: String, name: String },
+}
+
+impl Need {
+    pub fn object(kind: &str, namespace: &str, name: &str) -> Self {
+        Self::Object(format!("{}/{namespace}/{name}", kind.to_lowercase()))
+    }
+
+    pub fn endpoints(namespace: &str, name: &str) -> Self {
+        Self::Endpoints { namespace: namespace.to_owned(), name: name.to_owned() }
+    }
 }
 
 /// What the failure of one host would take down after the change, and would not have before.

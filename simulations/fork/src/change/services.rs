@@ -11,12 +11,11 @@ use kactor_why::object::{join_truncated, path};
 use kactor_why::service::is_port;
 use kactor_why::service::names::ready_endpoints;
 
-use super::awaited::Need;
 use super::codes::{
     ADDRESS_REMOVED, BACKENDS_CHANGED, NO_ENDPOINTS, RETIRED, SERVICE_DELETED, UNKNOWN_ADDRESS,
 };
 use super::configuration::config_entries;
-use super::report::{ChangeReport, Finding};
+use super::report::{ChangeReport, Finding, Need};
 use super::retirement;
 use super::state::{ClusterObjects, Workload, containers, settings};
 

@@ -7,7 +7,8 @@ use std::sync::OnceLock;
 use kactor_ingress::GatewayPreview;
 use kactor_json::{Value, json};
 use kactor_model::labels::LabelSelector;
-use kactor_model::{json, meta};
+use kactor_model::{Quantity, json, meta, quantity};
+use kactor_why::network_policy::container_ports;
 use kactor_why::object::{condition, path};
 use kactor_why::pod::{has_finished, is_ready};
 
@@ -384,6 +385,14 @@ pub(super) fn settings(container: &Value) -> impl Iterator<Item = &str> {
 pub(super) fn mentions(pod: &Value, word: &str) -> bool {
     let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '_';
     containers(pod).flat_map(settings).any(|text| text.split(is_separator).any(|it| it == word))
+}
+
+pub(super) fn declared_ports(pod: &Value) -> BTreeSet<i64> {
+    container_ports(pod).filter_map(|it| it["containerPort"].as_i64()).collect()
+}
+
+pub(super) fn limit(container: &Value, resource: &str) -> Option<Quantity> {
+    quantity::from_json(&container["resources"]["limits"][resource]).ok().filter(|it| !it.is_zero())
 }
 
 pub(super) fn command_line(container: &Value) -> String {

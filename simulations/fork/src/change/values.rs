@@ -10,14 +10,14 @@ use kactor_why::Confidence;
 use kactor_why::near_miss::closest;
 
 use super::codes::{BROKEN_VALUE, RISKY_SETTING, SUSPICIOUS_VALUE, UNKNOWN_ADDRESS};
-use super::containers::memory_limit;
-use super::ports::declared_ports;
 use super::report::{ChangeReport, Finding};
 use super::services::{SERVICES, parse_addresses};
 use super::slips::{
     ADDRESSES, COMMAND_LINE, Receiver, Values, describe_slip, has_any, has_word, is_any,
 };
-use super::state::{ClusterObjects, command_line, containers, image_name, writes_claim};
+use super::state::{
+    ClusterObjects, command_line, containers, declared_ports, image_name, limit, writes_claim,
+};
 
 /// Words in the names of values that a server stores on its volume when it first starts.
 const STORED: &str =
@@ -106,7 +106,7 @@ fn size(text: &str, bare_unit: i64) -> Option<i64> {
 
 /// Returns the settings that reach the memory limit. Of several values the smallest counts, as it may override the rest.
 fn oversized(container: &Value, values: &Values) -> Vec<&'static str> {
-    let Some(limit) = memory_limit(container) else { return Vec::new() };
+    let Some(limit) = limit(container, "memory") else { return Vec::new() };
     let mut text = String::new();
     for (name, (_, value)) in values {
         text.extend(["\n", name, "=", value]);
@@ -230,7 +230,7 @@ pub(super) fn compare(before: &ClusterObjects, after: &ClusterObjects, report: &
                 }
             }
             if let (Some(setting), Some(limit)) =
-                (oversized(later, &to).first(), memory_limit(later))
+                (oversized(later, &to).first(), limit(later, "memory"))
                 && oversized(earlier, &from).is_empty()
             {
                 let problem =
