@@ -55,8 +55,8 @@ mod tests {
     fn the_first_file_with_a_current_context_decides() {
         let temp = tempfile::tempdir().unwrap();
         let files = ["missing", "first", "second"].map(|it| temp.path().join(it));
-        let entries = "contexts: [{name: a, context: {cluster: x}}, {name: b, context: {cluster: y}}]\n\
-            clusters: [{name: y, cluster: {certificate-authority-data: Q0E=}}]\ncurrent-context: a\n";
+        let entries = "contexts: [{name: a, context: {cluster: x}}, {name: b, context: {cluster: z}}]\n\
+            clusters: [{name: z, cluster: {certificate-authority-data: Q0E=}}]\ncurrent-context: a\n";
         std::fs::write(&files[1], "current-context: a\n").unwrap();
         std::fs::write(&files[2], entries).unwrap();
         assert_eq!(
