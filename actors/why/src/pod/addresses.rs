@@ -63,7 +63,13 @@ impl Address {
 
 pub(super) fn configured(case: &Case<'_>) -> Vec<Address> {
     let mut all: Vec<Address> = Vec::new();
-    let mut add = |address: Address, is_explicit: bool, is_secret: bool| {
+    let mut add = |mut address: Address, is_explicit: bool, is_secret: bool| {
+        // What looks like a port in a Secret may be a password.
+        address.port = address.port.filter(|port| {
+            !is_secret
+                || SCHEMES.iter().any(|it| it.1 == *port)
+                || case.output.names(&port.to_string())
+        });
         let is_known = |it: &Address| it.host == address.host && it.port == address.port;
         if all.len() < ADDRESSES_MAX && !all.iter().any(is_known) {
             all.push(Address { is_explicit: is_explicit && !is_secret, is_secret, ..address });
@@ -80,6 +86,7 @@ pub(super) fn configured(case: &Case<'_>) -> Vec<Address> {
         let prefix = variable.name.strip_suffix("HOST").or(variable.name.strip_suffix("HOSTNAME"));
         let host = prefix.filter(|it| !it.is_empty()).and_then(|prefix| {
             let port = case.config.variable(&format!("{prefix}PORT"));
+            let port = port.filter(|it| !it.is_secret || variable.is_secret);
             let address = Address::parse(&variable.value)?;
             Some(Address {
                 port: port.and_then(|it| it.value.parse().ok()).or(address.port),

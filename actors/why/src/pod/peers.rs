@@ -163,6 +163,11 @@ async fn lookup(
     known: Option<&Address>,
 ) -> Suspect {
     let (name, port) = (it.name.as_str(), known.and_then(|it| it.port));
+    if known.is_some_and(|it| it.is_secret) && !case.output.names(name) {
+        let reason = "its lookups of a host that a Secret names fail";
+        let fix = "Check the name in that Secret, and its DNS record.";
+        return Suspect::new(LOOKUP_FAILS, reason, fix).about(name);
+    }
     let host = known.filter(|it| !it.is_secret).map_or(name, |it| it.host.as_str());
     let suffix = dns::explain_wrong_suffix(case.cluster, case.container.pod, host).await;
     let (fault, result, fix) = match it.failure {
