@@ -71,7 +71,14 @@ impl ClusterStore {
         assert!((1..=NODES_MAX).contains(&spec.nodes));
         let dir = self.root.join(name.to_string());
         let context = || format!("failed to create {}", dir.display());
-        fs::create_dir_all(&self.root).with_context(context)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.root).with_context(context)?;
+        // A link in place of the image cache would let another user choose what is deleted.
+        let root = self.root.metadata().with_context(context)?;
+        ensure!(
+            root.uid() == geteuid().as_raw() && root.mode() & 0o022 == 0,
+            "{} belongs to another user, or others may write to it",
+            self.root.display()
+        );
         let lock = File::open(&self.root).with_context(context)?;
         lock.lock().with_context(context)?;
         ensure!(
@@ -262,6 +269,8 @@ mod tests {
     fn clusters_get_their_own_ports_and_private_directories() {
         let temp = tempfile::tempdir().unwrap();
         let store = ClusterStore { root: temp.path().to_owned() };
+        fs::set_permissions(temp.path(), std::os::unix::fs::PermissionsExt::from_mode(0o700))
+            .unwrap();
         let create = |name: &str| store.create(&name.parse().unwrap(), ClusterSpec::new(2));
         let (first, second) = (create("a").unwrap(), create("a-1").unwrap());
         assert!(first.spec.host_ports().iter().all(|it| !second.spec.host_ports().contains(it)));

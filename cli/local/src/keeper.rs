@@ -4,7 +4,7 @@
 
 use std::convert::Infallible;
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use kactor_client::blocking::block_on;
 use kactor_runtime::env::Env;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::LocalCluster;
@@ -43,6 +44,7 @@ struct Keeper {
     switch: OwnedChild,
     /// The switch exits when this closes, even if the keeper is killed.
     _lifeline: UnixStream,
+    _ipv6_port: Option<OwnedFd>,
     _lock: File,
 }
 
@@ -69,13 +71,15 @@ fn start(cluster: &LocalCluster) -> anyhow::Result<(Keeper, TcpListener, TcpList
     // pasta would run without a port that it cannot bind.
     cluster.spec.forwarded_ports().iter().try_for_each(|it| bind(it.host).map(drop))?;
     let owner = bind(cluster.spec.ports.registry)?;
+    let ipv6_port = reserve_for_ipv6(cluster.spec.ports.registry)?;
     let (lifeline, switch_end) = UnixStream::pair()?;
     let mut command = Step::Switch.command(&cluster.dir);
     command.stdin(OwnedFd::from(switch_end));
     let switch = OwnedChild(process::start_in_background(&mut command, &cluster.keeper_log())?);
     let nodes = network::receive_listener(&lifeline)?;
     let uplink = start_uplink(cluster)?;
-    let mut keeper = Keeper { uplink, switch, _lifeline: lifeline, _lock: lock };
+    let mut keeper =
+        Keeper { uplink, switch, _lifeline: lifeline, _ipv6_port: ipv6_port, _lock: lock };
     let routes = format!("/proc/{}/net/route", keeper.switch.0.id());
     for _ in 0..UPLINK_POLLS_MAX {
         if fs::read_to_string(&routes)?.contains(network::UPLINK) {
@@ -93,6 +97,17 @@ fn start(cluster: &LocalCluster) -> anyhow::Result<(Keeper, TcpListener, TcpList
 fn bind(port: u16) -> anyhow::Result<TcpListener> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port))
         .with_context(|| format!("cannot publish port {port} on 127.0.0.1"))
+}
+
+/// Clients try ::1 first for `localhost`, so another user who listened there would get the pushed images. The socket
+/// does not listen, and they go on to IPv4. Returns `None` on a machine without IPv6.
+fn reserve_for_ipv6(port: u16) -> anyhow::Result<Option<OwnedFd>> {
+    let socket = socket_with(AddressFamily::INET6, SocketType::STREAM, SocketFlags::CLOEXEC, None);
+    let address = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
+    match socket.and_then(|it| rustix::net::bind(&it, &address).map(|()| it)) {
+        Err(rustix::io::Errno::ADDRINUSE) => bail!("another program uses {address}"),
+        result => Ok(result.ok()),
+    }
 }
 
 fn start_uplink(cluster: &LocalCluster) -> anyhow::Result<OwnedChild> {

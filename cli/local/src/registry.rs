@@ -15,7 +15,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use kactor_images::{Digest, ImageReference};
 use kactor_json::{Value, json};
 use kactor_runtime::env::Env;
@@ -46,6 +46,7 @@ const PUBLIC_REGISTRIES: [&str; 7] = [
 ];
 const CONNECTIONS_MAX: usize = 256;
 const CHUNK_BYTES: usize = 256 << 10;
+const IDLE_TIME_MAX: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
@@ -143,8 +144,11 @@ impl Registry {
                 self.respond(request, client).await.unwrap_or_else(|it| error_reply(&it)),
             )
         });
+        let mut server = http1::Builder::new();
+        // Otherwise a pod's idle connections could take all places.
+        server.timer(TokioTimer::new()).header_read_timeout(IDLE_TIME_MAX);
         // The client sees a broken connection itself.
-        let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+        let _ = server.serve_connection(TokioIo::new(stream), service).await;
     }
 
     async fn respond(&self, request: Request<Incoming>, client: Client) -> io::Result<Reply> {

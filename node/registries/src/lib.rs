@@ -26,7 +26,7 @@ mod credential_provider;
 mod node_credentials;
 mod registries_file;
 pub mod requests;
-mod uploads;
+pub mod uploads;
 
 /// Read if it exists and `--registries` is not given.
 const DEFAULT_REGISTRIES_FILE: &str = "/etc/kactor/registries.yaml";

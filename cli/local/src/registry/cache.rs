@@ -36,6 +36,7 @@ impl ImageCache {
 
     /// A tag is looked up each time, because it may have moved. While its registry fails, it has its last value.
     pub async fn manifest(&self, image: &ImageReference) -> io::Result<Digest> {
+        self.store.shrink_to(CACHE_BYTES_MAX);
         let upstream = UpstreamRepository::of(image);
         let tag = image.tag.as_deref().unwrap_or_default();
         let digest = match &image.digest {

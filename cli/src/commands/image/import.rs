@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -15,6 +14,7 @@ use kactor_client::blocking::block_on;
 use kactor_data_dir::DataDir;
 use kactor_drivers::Image;
 use kactor_local::{LocalCluster, NodeState};
+use kactor_registries::uploads;
 use kactor_runtime::env::Env;
 
 use super::{TIMEOUT, send};
@@ -64,16 +64,25 @@ pub(super) fn run(
         return import(std::fs::canonicalize(file).with_context(open_error)?);
     }
     // The runtimes need a file. It is beside the images, because /tmp is often small or private to the service.
-    let dir = DataDir::find(data_dir)?.root().join("scratch");
-    std::fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
-    let path = dir.join(format!("import-{:016x}.tar", env.random_u64()));
-    let copy = File::options().write(true).create_new(true).mode(0o600).open(&path);
-    let copied = copy
-        .and_then(|mut it| io::copy(&mut input, &mut it))
-        .context("failed to store the tarball");
+    let path = uploads::path(&DataDir::find(data_dir)?, env.random_u64());
+    let copied = store(env, &path, &mut input);
     let result = copied.and_then(|_| import(path.clone()));
     let _ = std::fs::remove_file(path); // It may not have been created.
     result
+}
+
+/// Stores the input as an upload, so that the disk is checked and an interrupted copy is removed later.
+fn store(env: &Env, path: &Path, input: &mut dyn Read) -> anyhow::Result<()> {
+    let mut offset = 0;
+    loop {
+        let mut part = Vec::new();
+        let n_bytes = input.take(PART_BYTES).read_to_end(&mut part)? as u64;
+        uploads::append(env, path, offset, &STANDARD.encode(part))?;
+        if n_bytes < PART_BYTES {
+            return Ok(());
+        }
+        offset += n_bytes;
+    }
 }
 
 async fn upload(env: &Env, client: &ApiClient, input: &mut dyn Read) -> anyhow::Result<Vec<Image>> {

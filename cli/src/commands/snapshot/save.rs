@@ -55,7 +55,12 @@ pub fn run(args: &SnapshotSaveArgs) -> anyhow::Result<ExitCode> {
 
 fn save_on_host(args: &SnapshotSaveArgs) -> anyhow::Result<ExitCode> {
     let response = block_on(async {
-        let client = args.remote.client(args.data_dir.as_deref())?.with_timeout(HOST_TIMEOUT);
+        // With kubectl's context, a backup script on a stopped host would report another cluster's snapshot.
+        let client = match args.remote.is_remote() {
+            true => args.remote.client(args.data_dir.as_deref())?,
+            false => ApiClient::for_data_dir(&DataDir::find(args.data_dir.as_deref())?)?,
+        };
+        let client = client.with_timeout(HOST_TIMEOUT);
         let request = ClusterRequest::SaveSnapshot;
         let response = send_cluster_request(&client, &request);
         Progress::new(&Env::host()).during("saving a snapshot", response).await

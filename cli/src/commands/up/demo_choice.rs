@@ -8,6 +8,7 @@ use kactor_client::admin_api::settings::SettingSource;
 use kactor_client::blocking::block_on;
 use kactor_client::kubeconfig::Kubeconfig;
 use kactor_data_dir::DataDir;
+use kactor_data_dir::host_identity::HostIdentity;
 use kactor_local::spec::ClusterSpec;
 use kactor_local::{ClusterStore, LocalCluster};
 use kactor_runtime::env::Env;
@@ -34,8 +35,11 @@ pub(super) enum DemoChoice {
 
 pub(super) fn choose(args: &UpArgs, dir: &DataDir) -> DemoChoice {
     let is_open = args.demo && args.runtime.is_none() && !args.api_only && args.join.is_none();
+    let is_member =
+        HostIdentity::read(dir).map_or(true, |it| it.is_some_and(|it| it.reuses_saved_flags()));
     // A host that has run containers must never continue with simulated ones.
-    if !is_open || [dir.images(), dir.docker(), dir.cri()].iter().any(|it| it.exists()) {
+    if !is_open || is_member || [dir.images(), dir.docker(), dir.cri()].iter().any(|it| it.exists())
+    {
         return DemoChoice::AsRequested;
     }
     let choice = match nix::unistd::geteuid().is_root() {
