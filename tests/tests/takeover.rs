@@ -183,6 +183,10 @@ fn start_k3s(hosts: &[TestHost], keys: &Path, kubectl: &Path) -> Vec<Machine> {
             &format!("kubectl annotate node {} 'k3s.io/node-args={args}'", host.name()),
             |_| true,
         );
+        if role(index) == "server" {
+            let label = "node-role.kubernetes.io/control-plane=true";
+            machines[0].run(&format!("kubectl label node {} {label}", host.name()));
+        }
     }
     for (kind, name) in [("DaemonSet", "agent"), ("Deployment", "web")] {
         let labels = json!({"app": name});

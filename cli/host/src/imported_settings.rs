@@ -73,6 +73,9 @@ fn read_files(
 ) -> std::io::Result<()> {
     for entry in std::fs::read_dir(root.join(name))? {
         let entry = entry?;
+        if entry.file_name().as_encoded_bytes().starts_with(b".") {
+            continue; // Such as an editor's swap file, which is not text.
+        }
         let name = name.join(entry.file_name());
         if entry.file_type()?.is_dir() {
             read_files(root, &name, files)?;

@@ -109,6 +109,8 @@ fn prepare(env: &Env, args: &TakeoverArgs, dir: &DataDir, k3s: &K3sService) -> a
     let lock = dir.lock_for_command("takeover")?;
     images::copy(env, &args.k3s_dir, dir)?;
     drop(lock);
+    // An interrupted run on the first server may have stopped it.
+    let was_running = k3s.is_active() || (drop_in::exists() && args.join.is_none());
     drop_in::write(dir, &ClusterSettings::default())?;
     println!("stopping {}; its containers keep running", escape(&k3s.unit));
     println!("if this command is interrupted, run it again, or run `kactor takeover --back`");
@@ -117,7 +119,11 @@ fn prepare(env: &Env, args: &TakeoverArgs, dir: &DataDir, k3s: &K3sService) -> a
     let result = runtime.block_on(handover::import_or_join(runtime.env(), args, dir, k3s));
     runtime.stop();
     let result = result.context("failed to start the async runtime").and_then(|it| it);
-    if result.is_err() && !has_cluster(dir) {
+    if result.is_err() && !has_cluster(dir) && !was_running {
+        // Servers that were stopped for the import would form the old cluster again, beside the new one.
+        drop_in::remove()?;
+        println!("{} stays stopped, as it was", escape(&k3s.unit));
+    } else if result.is_err() && !has_cluster(dir) {
         k3s.enable_and_start()?;
         drop_in::remove()?;
         println!("started {} again; its containers were not touched", escape(&k3s.unit));

@@ -43,8 +43,12 @@ struct K3sFiles {
 }
 
 fn node(name: &str, args: &str) -> Value {
+    let role = if args.starts_with("server") { "control-plane" } else { "worker" };
+    let labels = json!({format!("node-role.kubernetes.io/{role}"): "true"});
     let args = json!(args.split(' ').collect::<Vec<_>>()).to_string();
-    json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "annotations": {"k3s.io/node-args": args}}})
+    let metadata =
+        json!({"name": name, "labels": labels, "annotations": {"k3s.io/node-args": args}});
+    json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata})
 }
 
 fn pod_spec(container: Value) -> Value {

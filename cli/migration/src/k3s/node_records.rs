@@ -42,6 +42,12 @@ pub(super) fn is_server(node: &Value) -> bool {
     node_args(node).first().is_some_and(|it| it == "server")
 }
 
+/// An agent can write any arguments on its own Node, but not these labels.
+pub(super) fn has_server_label(node: &Value) -> bool {
+    let mut roles = ["control-plane", "master", "etcd"].into_iter();
+    roles.any(|it| meta::label(node, &format!("node-role.kubernetes.io/{it}")).is_some())
+}
+
 pub(super) fn servers(inventory: &Inventory) -> Vec<Value> {
     let nodes = inventory.ids("", "nodes").into_iter().filter_map(|it| inventory.get(&it));
     nodes.filter(is_server).collect()
@@ -52,7 +58,8 @@ pub(super) fn last_server(inventory: &Inventory) -> Option<Value> {
     servers(inventory).into_iter().max_by_key(|node| {
         let id =
             ObjectId::new("coordination.k8s.io", "leases", "kube-node-lease", meta::name(node));
-        inventory.get(&id).map(|it| json::text(&it, "spec.renewTime").to_owned())
+        let renewed = inventory.get(&id).map(|it| json::text(&it, "spec.renewTime").to_owned());
+        (has_server_label(node), renewed)
     })
 }
 

@@ -137,7 +137,7 @@ pub(super) fn add_other_machines(
         let reason = "k3s cannot connect to kactor; stop it on that machine, and run the machine's join command";
         inventory.report(Outcome::WillNotWork, &id.to_string(), reason);
         inventory.machines.push(Machine {
-            is_server: node_records::is_server(&node),
+            is_server: node_records::is_server(&node) && node_records::has_server_label(&node),
             address: addresses.find_map(|it| json::text(it, "address").parse().ok()),
             node: id.name,
             settings: own_settings,

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::commands::import::plan_text::machine_flags;
 use crate::commands::why;
 use crate::progress::Progress;
+use crate::shell::is_only_words;
 
 const RECORD_NAME: &str = "kactor-takeover";
 /// The key in the ConfigMap, with the version of the format.
@@ -156,8 +157,12 @@ async fn print_commands(client: &ApiClient, machines: &[OtherMachine]) -> anyhow
         let CreatedToken { address, token, .. } =
             parse(&send_cluster_request(client, &request).await?)?;
         for OtherMachine { node, flags, .. } in machines {
+            ensure!(
+                is_only_words(flags),
+                "the ConfigMap kube-system/{RECORD_NAME} has been altered"
+            );
             println!(
-                "\nOn {}:\n  kactor takeover --join {address} --token {token} -- {}",
+                "\nOn {}, which becomes a {role} host:\n  kactor takeover --join {address} --token {token} -- {}",
                 escape(node),
                 escape(flags)
             );

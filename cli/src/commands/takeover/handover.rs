@@ -8,6 +8,7 @@ use anyhow::{Context, bail, ensure};
 use kactor_cluster::join::JoinPreview;
 use kactor_data_dir::DataDir;
 use kactor_host::join::{self, JoinOptions, JoinTarget};
+use kactor_json::Value;
 use kactor_migration::import::{Import, ImportOptions};
 use kactor_migration::inventory::Inventory;
 use kactor_migration::k3s::{self, K3sSource};
@@ -16,6 +17,8 @@ use kactor_migration::plan::{Machine, Plan};
 use kactor_migration::setting_files::{FileOrigin, SettingFiles};
 use kactor_migration::settings::{ClusterSettings, NODE_NAME, is_cluster_wide};
 use kactor_migration::source;
+use kactor_model::json;
+use kactor_protocol::Timestamp;
 use kactor_runtime::env::Env;
 
 use super::services::K3sService;
@@ -33,6 +36,9 @@ const SERVER_PORTS: [u16; 2] = [2380, 6443];
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A Node's name is free once its kubelet has not renewed its Lease for 25 seconds.
 const NAME_TIMEOUT: Duration = Duration::from_secs(60);
+/// A kubelet reports its status every five minutes.
+const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(1800);
+const NEWER_WRITES: &str = "newer-writes";
 
 pub async fn import_or_join(
     env: &Env,
@@ -85,6 +91,10 @@ async fn import_cluster(
             inventory.machines().iter().filter(|it| it.is_server).collect();
         ensure_is_first(settings.get(NODE_NAME).unwrap_or_default(), &servers)?;
         ensure_are_stopped(&servers)?;
+        if !servers.is_empty() && !policy(args).accepts(NEWER_WRITES) {
+            let nodes = inventory.objects("", "nodes");
+            ensure_is_recent(nodes.iter().map(|it| &it.1), env.wall())?;
+        }
     }
     let checked = settings_check::check(env, (settings, files), inventory, &policy(args))?;
     rehearsal::check_objects(env, inventory, &checked).await?;
@@ -106,6 +116,21 @@ fn ensure_is_first(own: &str, others: &[&Machine]) -> anyhow::Result<()> {
         ),
         None => Ok(()),
     }
+}
+
+/// A member of etcd that was down or cut off has a log that is whole, but lacks what the others wrote since.
+fn ensure_is_recent<'a>(
+    nodes: impl Iterator<Item = &'a Value>,
+    now: Timestamp,
+) -> anyhow::Result<()> {
+    let conditions = nodes.flat_map(|it| json::list(it, "status.conditions"));
+    let newest = conditions.filter_map(|it| json::time(it, "lastHeartbeatTime")).max();
+    ensure!(
+        newest.is_some_and(|it| now.since(it) < HEARTBEAT_AGE_MAX),
+        "this server's etcd has no recent heartbeat of any Node, so the other servers may have newer data; start k3s \
+         on all servers so that it catches up, or add --accept-loss {NEWER_WRITES}"
+    );
+    Ok(())
 }
 
 /// They would go on writing, and would start this machine's pods elsewhere.
@@ -212,6 +237,18 @@ async fn wait_for_name(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_that_has_fallen_behind_is_not_imported() {
+        let now: Timestamp = "2026-01-01T12:00:00Z".parse().unwrap();
+        for (time, is_recent) in
+            [("2026-01-01T11:54:00Z", true), ("2026-01-01T09:00:00Z", false), ("", false)]
+        {
+            let node =
+                kactor_json::json!({"status": {"conditions": [{"lastHeartbeatTime": time}]}});
+            assert_eq!(ensure_is_recent([&node].into_iter(), now).is_ok(), is_recent, "{time}");
+        }
+    }
 
     #[test]
     fn exactly_one_server_may_import() {

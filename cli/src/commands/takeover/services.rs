@@ -69,8 +69,10 @@ impl K3sService {
         Ok(Self { unit, kill_script })
     }
 
+    /// A server without a quorum stays in the state `activating`.
     pub fn is_active(&self) -> bool {
-        systemctl(&["is-active", &self.unit]).is_ok()
+        let output = Command::new("systemctl").args(["is-active", &self.unit]).output();
+        output.is_ok_and(|it| it.status.success() || it.stdout.starts_with(b"activating"))
     }
 
     pub fn stop(&self) -> anyhow::Result<()> {
