@@ -237,8 +237,8 @@ fn move_and_go_back(n_servers: u8) {
     let printed = first.run(take_over);
     assert!(printed.contains("kubectl keeps working"), "{printed}");
     for machine in &machines[1..] {
-        let command = printed.split_once(&format!("On {}:\n", machine.name)).expect(&printed).1;
-        machine.run(&command.lines().next().unwrap().replacen("takeover", "takeover --yes", 1));
+        let command = printed.split_once(&format!("On {},", machine.name)).expect(&printed).1;
+        machine.run(&command.lines().nth(1).unwrap().replacen("takeover", "takeover --yes", 1));
     }
     let compared = first.run("kactor takeover");
     assert!(
