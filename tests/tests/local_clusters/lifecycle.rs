@@ -28,7 +28,11 @@ fn a_cluster_publishes_on_loopback_and_leaves_nothing_behind() {
         "67108864",
     );
     assert_eq!(root.ok("ss -Hltun | awk '{print $5}' | cut -d: -f1 | sort -u"), "127.0.0.1\n");
-    assert_eq!(root.ok(HOST_STATE), before);
+    // The namespace has copies of other tests' mounts, which may have gone since.
+    let after = root.ok(HOST_STATE);
+    let added: Vec<&str> =
+        after.lines().filter(|it| !before.lines().any(|old| old == *it)).collect();
+    assert!(added.is_empty(), "{added:#?}");
 
     root.ok("kactor cluster exec local-1 -- sh -c 'echo node >/root/note'");
     root.fails("kactor cluster exec local-1 -- touch /src/other", "Read-only");
