@@ -110,7 +110,13 @@ pub struct LocalCluster {
 
 impl LocalCluster {
     pub(crate) fn open(dir: &Path) -> anyhow::Result<Option<Self>> {
-        let Some(metadata) = dir.metadata().ok().filter(|it| it.is_dir()) else { return Ok(None) };
+        let metadata = match dir.metadata() {
+            Ok(metadata) if metadata.is_dir() => metadata,
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                bail!("failed to read {}: {error}", dir.display())
+            }
+            _ => return Ok(None),
+        };
         let advice = "restart the machine to end the cluster's processes, and remove its directory";
         let Some(spec) = stored_file::read(&dir.join(SPEC_FILE), advice)? else { return Ok(None) };
         // Whoever can change the files decides what the commands mount, run and kill.
