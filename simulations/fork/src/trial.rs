@@ -158,7 +158,7 @@ impl Trial {
     }
 
     /// Wakes the controllers whose pods were rejected. Their backoff can be longer than `STUCK_TIME`, so a rejection
-    /// that no longer holds would look final. Returns whether there were any.
+    /// that no longer holds would look final. Returns whether any controller had a rejected pod.
     async fn retry_rejected(&self, state: &ClusterObjects) -> anyhow::Result<bool> {
         let (store, keys) = (self.api.store(), state.with_rejected_pods());
         for key in &keys {

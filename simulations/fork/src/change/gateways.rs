@@ -113,7 +113,7 @@ fn is_foreign(state: &ClusterObjects, owner: &Value) -> bool {
         .is_some_and(is_foreign_class)
 }
 
-/// Returns the false conditions of a status or of one of its entries, which is about the parent `owner`.
+/// Returns the failed conditions in `entry`: a whole status, or the part of one that describes the parent `owner`.
 fn failures<'a>(state: &ClusterObjects, entry: &'a Value, owner: &Value) -> Vec<&'a Value> {
     let (is_foreign, listeners) =
         (is_foreign(state, owner), json::list(status(state, owner), "listeners"));

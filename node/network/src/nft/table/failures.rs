@@ -71,7 +71,7 @@ pub struct FailureCounter {
 }
 
 impl FailureCounter {
-    /// Counts for these pods from now on, and forgets all others.
+    /// Starts counting the failed connections of these pods, and drops the counts of all other pods.
     pub fn update(&mut self, table: TableId<'_>, pods: CountedPods) {
         if self.written.get(&table.family) != Some(&pods) {
             self.write(table, pods, &EntriesBySet::new());

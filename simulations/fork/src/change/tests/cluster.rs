@@ -203,8 +203,9 @@ fn edit(objects: &mut Vec<Value>, edits: &str) {
     }
 }
 
-/// Stands in for the controllers: each workload gets its pods, spread over the nodes. With the field `stuck`, they are
-/// unschedulable; with `rejected`, admission refuses its next pod. They are simulated unless it has `runs`.
+/// Stands in for the controllers: each workload gets its pods, spread over the nodes. Three made-up fields of a
+/// workload change that: `stuck` makes its pods unschedulable, `rejected` makes admission refuse its next pod, and
+/// `runs` makes its pods real instead of simulated.
 fn settle(manifests: &[Value]) -> ClusterObjects {
     let (mut objects, mut replacements) = (Vec::new(), Vec::new());
     for mut object in manifests.iter().cloned() {
