@@ -4,7 +4,7 @@ use std::error::Error;
 
 use bytes::Bytes;
 use http::Request;
-use http::header::{CONTENT_TYPE, HOST};
+use http::header::{CONTENT_TYPE, HOST, HeaderValue};
 use http_body_util::{BodyExt, Full, Limited};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::http::connect_http1;
@@ -35,7 +35,8 @@ pub(crate) async fn call_kubelet(
 ) -> Result<(u16, Bytes), Box<dyn Error + Send + Sync>> {
     let connection = nodes.open_kubelet(node.to_owned()).await?;
     let mut sender = connect_http1(env, Executor::Control, duplex(connection), drop).await?;
-    let request = head.header(HOST, "kubelet").body(Full::new(body))?;
+    let mut request = head.body(Full::new(body))?;
+    request.headers_mut().entry(HOST).or_insert(HeaderValue::from_static("kubelet"));
     let response = sender.send_request(request).await?;
     let code = response.status().as_u16();
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?;

@@ -24,6 +24,7 @@ pub mod fuzz;
 pub mod health;
 mod host_upgrade;
 mod http_request;
+mod image_requests;
 mod in_flight;
 pub mod kubeconfig;
 mod kubelet_post;

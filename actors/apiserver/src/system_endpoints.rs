@@ -10,7 +10,6 @@ use kactor_protocol::time::Deadline;
 use kactor_streams::zpages::{self, ComponentInfo, ZPage};
 
 use crate::actor_metrics;
-use crate::admin_backend::ImageRequest;
 use crate::api_server::ApiServer;
 use crate::cluster_handler::{self, ClusterRequest};
 use crate::dependency_metrics;
@@ -75,12 +74,7 @@ impl ApiServer {
             (SystemEndpoint::Status, "GET" | "HEAD") => {
                 Ok(reply::json(200, &self.admin_backend.status().await))
             }
-            (SystemEndpoint::Images, "POST") => {
-                let body = self.read_body(&request).await?;
-                let image_request: ImageRequest = serde_json::from_slice(&body)
-                    .map_err(|it| Status::bad_request(format!("invalid image request: {it}")))?;
-                Ok(reply::json(200, &self.admin_backend.images(image_request).await?))
-            }
+            (SystemEndpoint::Images, "POST") => self.serve_images(request).await,
             // POST even though it only reads: a client that may GET all paths, such as a monitor, must not get the
             // cluster's private keys, which a snapshot contains.
             (SystemEndpoint::Snapshot, "POST") => {

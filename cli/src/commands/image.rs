@@ -17,8 +17,8 @@ use crate::flags::{ImageCommand, OutputFormat};
 use crate::print::table;
 use crate::progress::Progress;
 
-mod control_hosts;
 mod import;
+mod receivers;
 
 /// Importing may hash several gigabytes and write them to a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(3600);
@@ -74,7 +74,19 @@ fn execute(command: &ImageCommand) -> anyhow::Result<Vec<Image>> {
 }
 
 async fn send(client: &ApiClient, request: &ImageRequest) -> anyhow::Result<Vec<Image>> {
-    parse(&client.post("/kactor/v1/images", &kactor_json::to_value(request)?).await?.json()?)
+    send_to(client, None, request).await
+}
+
+/// Without a node, the host that answers runs the request itself.
+async fn send_to(
+    client: &ApiClient,
+    node: Option<&str>,
+    request: &ImageRequest,
+) -> anyhow::Result<Vec<Image>> {
+    // A Node's name has no character that a query would have to escape.
+    let query = node.map(|it| format!("?node={it}")).unwrap_or_default();
+    let body = kactor_json::to_value(request)?;
+    parse(&client.post(&format!("/kactor/v1/images{query}"), &body).await?.json()?)
 }
 
 fn megabytes(bytes: u64) -> String {

@@ -24,6 +24,7 @@ use crate::auth::{KubeletAuth, KubeletAuthError, KubeletPeer};
 use crate::disk_usage::{DiskUsageByPod, DiskUsageCache};
 use crate::error::KubeletApiError;
 use crate::host_stats::HostStatsSource;
+use crate::image_requests::{self, ImageRequestFn};
 use crate::local_streams::LocalStreams;
 use crate::metrics::{self, ProbeMetric};
 use crate::node_logs::journal::Journal;
@@ -87,6 +88,7 @@ struct KubeletState {
     journal: Option<Journal>,
     requests: KubeletRequestMetrics,
     host_metrics: OnceLock<HostMetricsFn>,
+    image_requests: OnceLock<ImageRequestFn>,
     flags: OnceLock<BTreeMap<String, String>>,
     started_at: Timestamp,
 }
@@ -124,6 +126,7 @@ impl Kubelet {
             journal: backends.settings.is_system_log_query_enabled.then(Journal::default),
             requests: KubeletRequestMetrics::default(),
             host_metrics: OnceLock::new(),
+            image_requests: OnceLock::new(),
             flags: OnceLock::new(),
             started_at: backends.env.wall(),
             backends,
@@ -138,6 +141,11 @@ impl Kubelet {
     /// Adds these metrics to `/metrics`, for a host that has no API server to serve them. Later calls have no effect.
     pub fn set_host_metrics(&self, render: HostMetricsFn) {
         let _ = self.shared.host_metrics.set(render);
+    }
+
+    /// Lets control hosts import images into this node. Later calls have no effect.
+    pub fn set_image_requests(&self, handler: ImageRequestFn) {
+        let _ = self.shared.image_requests.set(handler);
     }
 
     /// Sets what `/flagz` shows, which must not include credentials. Later calls have no effect.
@@ -184,7 +192,7 @@ impl Kubelet {
             };
             return reply::text(code, denied.to_string());
         }
-        match self.serve(request, endpoint).await {
+        match self.serve(request, client, endpoint).await {
             Ok(reply) => reply,
             Err(error) => reply::text(error.code(), error.to_string()),
         }
@@ -193,6 +201,7 @@ impl Kubelet {
     async fn serve(
         &self,
         request: Request<Incoming>,
+        client: &KubeletPeer,
         endpoint: KubeletEndpoint,
     ) -> Result<KubeletResponse, KubeletApiError> {
         let upgrade_target = match endpoint {
@@ -201,6 +210,10 @@ impl Kubelet {
             KubeletEndpoint::PortForward(target) => UpgradeTarget::PortForward(target),
             KubeletEndpoint::Volumes(operation) => {
                 return crate::volume_requests::serve(&self.shared.backends, operation, request)
+                    .await;
+            }
+            KubeletEndpoint::ImageRequests => {
+                return image_requests::serve(self.shared.image_requests.get(), client, request)
                     .await;
             }
             other => return self.serve_get(&request, &other).await,
@@ -321,6 +334,7 @@ impl Kubelet {
             | KubeletEndpoint::Attach(_)
             | KubeletEndpoint::PortForward(_)
             | KubeletEndpoint::Volumes(_)
+            | KubeletEndpoint::ImageRequests
             | KubeletEndpoint::Unknown => return Err(not_found()),
         })
     }

@@ -14,6 +14,7 @@ mod disk_usage;
 mod error;
 
 pub mod host_stats;
+mod image_requests;
 mod imported_images;
 pub mod kubelet;
 mod listeners;

@@ -25,6 +25,7 @@ pub enum KubeletEndpoint {
     /// The health checks as metrics.
     SliMetrics,
     ImportedImage,
+    ImageRequests,
     /// The listening sockets of the pod with this UID.
     Listeners(String),
     /// What the node has observed of a pod.
@@ -79,6 +80,7 @@ pub fn route(path: &str) -> KubeletEndpoint {
         ["metrics", "probes"] => KubeletEndpoint::ProbeMetrics,
         ["metrics", "slis"] => KubeletEndpoint::SliMetrics,
         ["images"] => KubeletEndpoint::ImportedImage,
+        ["image-requests"] => KubeletEndpoint::ImageRequests,
         ["listeners", uid] => KubeletEndpoint::Listeners((*uid).to_owned()),
         ["facts", namespace, pod, uid] => {
             KubeletEndpoint::Facts(stream_target(namespace, pod, uid, ""))
@@ -145,7 +147,7 @@ impl KubeletEndpoint {
             KubeletEndpoint::ResourceMetrics => "metrics/resource",
             KubeletEndpoint::ProbeMetrics => "metrics/probes",
             KubeletEndpoint::SliMetrics => "metrics/slis",
-            KubeletEndpoint::ImportedImage => "images",
+            KubeletEndpoint::ImportedImage | KubeletEndpoint::ImageRequests => "images",
             KubeletEndpoint::Listeners(_) => "listeners",
             KubeletEndpoint::Facts(_) => "facts",
             KubeletEndpoint::Volumes(_) => "volumes",
@@ -227,6 +229,7 @@ mod tests {
             ("/logs/%2e%2e/etc", KubeletEndpoint::Unknown),
             ("/logs/%2fetc", KubeletEndpoint::Unknown),
             ("/healthz", KubeletEndpoint::Healthz),
+            (kactor_streams::node_streams::IMAGE_REQUESTS_PATH, KubeletEndpoint::ImageRequests),
             ("/pods", KubeletEndpoint::Pods),
             ("/runningpods/", KubeletEndpoint::RunningPods),
             ("/metrics", KubeletEndpoint::Metrics),

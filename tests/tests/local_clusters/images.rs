@@ -58,23 +58,23 @@ fn import_reads_standard_input_and_works_through_the_api() {
 }
 
 #[test]
-fn import_through_the_api_reaches_all_control_hosts_and_names_the_other_nodes() {
+fn import_through_the_api_reaches_control_hosts_and_workers() {
     let Some(machine) = Machine::new() else { return };
     let root = machine.root();
     root.ok("kactor cluster create dev --nodes 4");
+    root.soon_prints("kactor cluster exec dev-1 -- kactor status", " worker ");
     // Inside a node, the cluster is like any other.
     let import = "kactor cluster exec dev-1 -- kactor image import --kubeconfig /run/kubeconfig -";
-    let output = root.ok(&format!("{import} <$IMAGE"));
-    let has_image = |node: &&str| {
-        root.ok(&format!("kactor cluster exec {node} -- kactor image list")).contains("busybox:1")
-    };
-    let (with, without): (Vec<_>, Vec<_>) =
-        ["dev-1", "dev-2", "dev-3", "dev-4"].into_iter().partition(has_image);
-    assert!(with.len() >= 3, "{output}");
-    assert!(output.contains(&format!("the image is on {}\n", with.join(", "))), "{output}");
-    assert!(without.iter().all(|it| output.contains(&format!("{it} does not get"))), "{output}");
+    let everywhere = "the image is on dev-1, dev-2, dev-3, dev-4";
+    root.prints(&format!("{import} <$IMAGE"), everywhere);
+    for node in ["dev-1", "dev-2", "dev-3", "dev-4"] {
+        root.prints(&format!("kactor cluster exec {node} -- kactor image list"), "busybox:1");
+    }
     root.fails(&format!("echo nonsense | {import}"), "failed to import the image into dev-1: ");
-    root.prints("kactor image import - <$IMAGE", "the image is on dev-1, dev-2, dev-3, dev-4");
+    root.prints("kactor image import - <$IMAGE", everywhere);
+
+    let proxied = "kubectl create --raw /api/v1/nodes/dev-4/proxy/image-requests -f -";
+    root.fails(&format!("echo '\"list\"' | {proxied}"), "use `kactor image import`");
 }
 
 #[test]

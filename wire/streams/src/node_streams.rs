@@ -20,6 +20,11 @@ pub const CHANNEL_CHUNKS_MAX: usize = 16;
 /// Maximum size of a chunk in a channel. Readers may rely on it.
 pub const CHUNK_BYTES_MAX: usize = 32 * 1024;
 
+/// Where a node's kubelet API takes the requests of `kactor image`.
+pub const IMAGE_REQUESTS_PATH: &str = "/image-requests";
+/// The `Host` header by which a node tells the API server's own request from one that it proxies for a user.
+pub const OWN_REQUEST_HOST: &str = "control-plane";
+
 /// A pod, on the node that runs it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PodTarget {

@@ -28,6 +28,7 @@ use kactor_kubelet::{
     ClientCertificate, Kubelet, KubeletBody, KubeletDeps, KubeletPeer, PodListError,
 };
 use kactor_protocol::{HostId, Timestamp};
+use kactor_registries::requests::run_image_command;
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 use kactor_transport::HostTransport;
@@ -111,13 +112,25 @@ pub fn new_kubelet(
         }
         .boxed()
     };
-    Kubelet::new(KubeletDeps {
+    let kubelet = Kubelet::new(KubeletDeps {
         backends: host.kubelet_backends(dialer.clone()),
         stats: Arc::new(ProcfsStats::new(dir.root())),
         pods: Arc::new(pods),
         listen,
         version: kactor_apiserver::version::GIT_VERSION.to_owned(),
-    })
+    });
+    if !host.driver.is_ephemeral() {
+        let context = (host.env.clone(), dir.clone(), host.driver.clone());
+        kubelet.set_image_requests(Box::new(move |body| {
+            let (env, dir, driver) = context.clone();
+            Box::pin(async move {
+                let request = serde_json::from_slice(&body)
+                    .map_err(|it| format!("invalid image request: {it}"))?;
+                run_image_command(&env, &dir, &driver, request).await.map_err(|it| it.message)
+            })
+        }));
+    }
+    kubelet
 }
 
 /// The kubelet API's address, and its listener once the node has started.

@@ -8,23 +8,27 @@ use std::process::Stdio;
 use anyhow::{Context, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use futures::future::join_all;
+use futures::{StreamExt, stream};
 use kactor_apiserver::ImageRequest;
 use kactor_client::ApiClient;
 use kactor_client::blocking::block_on;
 use kactor_data_dir::DataDir;
 use kactor_drivers::Image;
 use kactor_local::{LocalCluster, NodeState};
+use kactor_model::json;
 use kactor_registries::uploads;
 use kactor_runtime::env::Env;
 use kactor_text::terminal::escape;
 
-use super::{TIMEOUT, control_hosts, send};
+use super::receivers::{self, Receivers};
+use super::{TIMEOUT, send, send_to};
 use crate::flags::remote::RemoteArgs;
 use crate::progress::Progress;
 
 /// In base64, it stays below the API's limit for a request.
 const PART_BYTES: u64 = 2 << 20;
+/// The control host holds a part for each node that it is sending to.
+const NODES_AT_ONCE: usize = 4;
 
 pub(super) fn run(
     env: &Env,
@@ -90,16 +94,16 @@ fn store(env: &Env, path: &Path, input: &mut dyn Read) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sends the input to all control hosts at once. One that fails does not stop the others.
+/// Sends the input to all nodes through a control host. One that fails does not stop the others.
 async fn upload(env: &Env, client: ApiClient, input: &mut dyn Read) -> anyhow::Result<Vec<Image>> {
-    let control_hosts::Receivers { mut nodes, left_out } = control_hosts::find(client).await;
-    for (name, reason) in &left_out {
-        eprintln!("warning: {} does not get the image: {}", escape(name), escape(reason));
+    let list = client.get("/api/v1/nodes").await.and_then(|it| it.json());
+    let list = list.context("failed to list the nodes")?;
+    let Receivers { mut nodes, left_out } = receivers::choose(json::list(&list, "items"));
+    for (name, reason) in left_out {
+        eprintln!("warning: {} does not get the image: {reason}", escape(name));
     }
-    if !left_out.is_empty() {
-        eprintln!("note: import it there too, or run all hosts with --embedded-registry");
-    }
-    ensure!(!nodes.is_empty(), "no control host that can be reached has a node");
+    ensure!(!nodes.is_empty(), "the cluster has no running kactor host with real containers");
+    let client = client.with_timeout(TIMEOUT);
     let (id, mut failures) = (env.random_u64(), Vec::new());
     let to_request = |(offset, bytes)| ImageRequest::Upload {
         id,
@@ -110,21 +114,22 @@ async fn upload(env: &Env, client: ApiClient, input: &mut dyn Read) -> anyhow::R
     let mut images = Vec::new();
     for request in uploads.chain([Ok(ImageRequest::ImportUpload { id })]) {
         let request = request?;
-        let replies = join_all(nodes.iter().map(|it| send(&it.1, &request))).await;
+        let sends = stream::iter(&nodes).map(|it| send_to(&client, Some(it), &request));
+        let replies: Vec<_> = sends.buffered(NODES_AT_ONCE).collect().await;
         for (node, reply) in std::mem::take(&mut nodes).into_iter().zip(replies) {
             match reply {
                 Ok(reply) => {
                     images = reply;
                     nodes.push(node);
                 }
-                Err(error) => failures.push(format!("{}: {error:#}", node.0)),
+                Err(error) => failures.push(format!("{node}: {error:#}")),
             }
         }
         if nodes.is_empty() {
             break;
         }
     }
-    conclude(&Vec::from_iter(nodes.into_iter().map(|it| it.0)), &failures).map(|()| images)
+    conclude(&Vec::from_iter(nodes.into_iter().map(str::to_owned)), &failures).map(|()| images)
 }
 
 /// Names the nodes that have the image, and fails if an import has.
