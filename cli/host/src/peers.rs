@@ -37,12 +37,18 @@ pub fn directory_entries<'a>(
 /// Lists the disconnected hosts with their connection errors (for example, that a host no longer recognizes this one).
 /// The result is a suffix for another message, and is empty if all hosts are connected.
 pub fn describe_disconnected(connections: &HostTransport) -> String {
-    let status = connections.status();
-    let disconnected = status.iter().filter(|it| !it.is_live && it.priority == Priority::Latency);
     let disconnected =
-        disconnected.filter_map(|it| Some(format!("{} ({})", it.host, it.last_error.as_deref()?)));
+        disconnected_hosts(connections).map(|(host, error)| format!("{host} ({error})"));
     let descriptions: Vec<String> = disconnected.take(DISCONNECTED_HOSTS_MAX).collect();
-    list_with_advice(&descriptions, status.iter().all(|it| !it.is_live))
+    list_with_advice(&descriptions, connections.status().iter().all(|it| !it.is_live))
+}
+
+/// Returns each host whose connection has ended or failed, with the error.
+pub fn disconnected_hosts(connections: &HostTransport) -> impl Iterator<Item = (HostId, String)> {
+    let status = connections.status().into_iter();
+    status
+        .filter(|it| !it.is_live && it.priority == Priority::Latency)
+        .filter_map(|it| Some((it.host, it.last_error?)))
 }
 
 fn list_with_advice(descriptions: &[String], is_alone: bool) -> String {

@@ -44,7 +44,7 @@ use parking_lot::Mutex;
 use super::host_metrics;
 use super::hosts_status::HostsSnapshot;
 use super::serving::store_unready_reason;
-use crate::peers::certificate_expiry;
+use crate::peers::{certificate_expiry, disconnected_hosts};
 use crate::rejoin::RejoinFailure;
 use crate::replica::rebuild::PLACEHOLDER_REPLICA;
 use crate::upgrade::upgrade_actor::UpgradeActor;
@@ -267,6 +267,7 @@ impl AdminBackend for ControlAdminBackend {
                 cluster: self.records.cluster(),
                 feature_level: self.store.shared_state().read().feature_level(),
                 certificates: certificate_expiry(&self.connections, self.system.env().wall()),
+                disconnected: disconnected_hosts(&self.connections).map(|it| it.0).collect(),
             };
             let leader = leadership.leader.and_then(|it| members.hosts.get(&it));
             let mut problems = self.problems(&snapshot, is_bootstrapped);

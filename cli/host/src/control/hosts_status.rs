@@ -3,6 +3,7 @@
 //! Pure functions of the host records and the Raft membership as known to this host. Only the leader knows the
 //! replication progress of other members.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kactor_client::admin_api::status::{FeatureLevel, MemberRole, MemberStatus};
@@ -31,6 +32,8 @@ pub(super) struct HostsSnapshot<'a> {
     /// The feature level in the Raft log: a cluster-wide version that gates new behavior, like etcd's cluster version.
     pub feature_level: u32,
     pub certificates: CertificateExpiry,
+    /// The hosts whose connection has ended or failed.
+    pub disconnected: BTreeSet<HostId>,
 }
 
 impl HostsSnapshot<'_> {
@@ -129,8 +132,11 @@ impl HostsSnapshot<'_> {
         let last_ack_age =
             |id: &ReplicaId| self.members.progress.get(id).and_then(|it| it.since_last_ack);
         let unresponsive: Vec<&ReplicaId> = others()
+            .filter(|(id, host)| {
+                self.disconnected.contains(host)
+                    || last_ack_age(id).is_none_or(|it| it >= UNRESPONSIVE_AFTER)
+            })
             .map(|(id, _)| id)
-            .filter(|id| last_ack_age(id).is_none_or(|it| it >= UNRESPONSIVE_AFTER))
             .collect();
         if let Some(id) = unresponsive.first() {
             let since = last_ack_age(id).map_or("since this host became leader".to_owned(), |it| {
@@ -282,6 +288,7 @@ mod tests {
             cluster: "c",
             feature_level: 1,
             certificates: certificates(&[]),
+            disconnected: BTreeSet::new(),
         }
     }
 
@@ -341,6 +348,16 @@ mod tests {
             "c is not responding (for 9s); the cluster can tolerate losing 1 more voter(s)"
         );
         assert_eq!(problem(1, &[None, Some(9)]).unwrap(), "b is not responding (for 9s)");
+    }
+
+    #[test]
+    fn disconnected_member_is_reported_at_once() {
+        let cluster = cluster(3, &[None, Some(0), Some(1)]);
+        let disconnected = ["c", "w"].map(|it| HostId::new(it).unwrap()).into();
+        assert_eq!(
+            HostsSnapshot { disconnected, ..snapshot(&cluster) }.problem().unwrap(),
+            "c is not responding (for 1s); losing one more voter would lose quorum"
+        );
     }
 
     #[test]
