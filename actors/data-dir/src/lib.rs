@@ -451,7 +451,7 @@ impl DataDir {
         }
         holder.with_context(|| {
             format!("kactor is not running with the data directory {}; start it with `kactor up`, or use another \
-                 --data-dir", self.root.display())
+                 --data-dir. If the service has failed to start, `journalctl -u kactor` says why", self.root.display())
         })
     }
 }

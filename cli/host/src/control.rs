@@ -109,7 +109,8 @@ impl ControlHost {
             biased;
             result = self.replica.transfer_leadership() => {
                 if let Err(error) = result {
-                    tracing::warn!(error = %ErrorChain(&error), "failed to transfer leadership; the other hosts will elect a leader after this one stops");
+                    // This is normal when the last control host stops.
+                    tracing::info!(reason = %ErrorChain(&error), "stopping as the leader, because no other voter took over");
                 }
             }
             () = env.sleep(LEADER_TRANSFER_TIMEOUT) => {}

@@ -61,7 +61,9 @@ async fn wait_for_end(switch: &mut OwnedChild) -> anyhow::Result<()> {
             _ = exits.recv() => {}
         }
     }
-    bail!("the switch has ended")
+    bail!(
+        "the cluster's network has ended; stop the cluster with `kactor cluster stop`, and start it again"
+    )
 }
 
 /// Also returns the registry's sockets on the machine and in the switch.

@@ -42,8 +42,8 @@ impl PeerProblems {
         let message = format!(
             "replica {replica} on {host} started from a disk that was rolled back or replaced; it has \
                  stopped participating, and the host will rejoin as a new replica automatically once a quorum \
-                 of the others is available. If they cannot form one, run `kactor recover --force-new-cluster` on the \
-                 host with the newest data"
+                 of the others is available. If they cannot form one, run `kactor down && kactor recover \
+                 --keep-this-cluster` on the host with the newest data"
         );
         if self.lock().data_loss.insert(replica, message.clone()).is_none() {
             tracing::error!(replica, host, "{message}");

@@ -318,8 +318,8 @@ impl RollbackDetector {
 fn retirement_message(finding: &str) -> String {
     format!(
         "this host's store {finding}; it has stopped participating and will rejoin as a new replica once a quorum \
-         of the other control hosts admits it. If they cannot form one, run `kactor recover --force-new-cluster` on the \
-         host with the newest data"
+         of the other control hosts admits it. If they cannot form one, run `kactor down && kactor recover \
+         --keep-this-cluster` on the host with the newest data"
     )
 }
 
