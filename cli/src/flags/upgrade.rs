@@ -7,7 +7,7 @@ use kactor_protocol::upgrade::TRIAL_SECONDS_MAX;
 
 #[derive(Debug, Clone, Args)]
 #[command(
-    after_help = "Examples:\n  kactor upgrade ./kactor-0.2.0-linux-amd64              checked against ./SHA256SUMS\n  kactor upgrade ./kactor --sha256 9f86d0… --host n3     only one host\n  kactor upgrade ./kactor-*-linux-{amd64,arm64}         one binary per architecture"
+    after_help = "Examples:\n  kactor upgrade ./kactor-0.3.0-linux-amd64              checked against ./SHA256SUMS\n  kactor upgrade ./kactor --sha256 9f86d0… --host n3     only one host\n  kactor upgrade ./kactor-*-linux-{amd64,arm64}         one binary per architecture"
 )]
 pub struct UpgradeArgs {
     /// The new kactor binary; one for each architecture in the cluster.
