@@ -12,7 +12,7 @@ use std::os::unix::process::CommandExt;
 
 use anyhow::Context;
 use kactor_lan::{BRIDGE, SWITCH_ADDRESS};
-use nix::sched::{CloneFlags, setns, unshare};
+use nix::sched::CloneFlags;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
@@ -46,8 +46,7 @@ pub fn switch_main(cluster: &LocalCluster) -> anyhow::Result<()> {
 
 fn set_up_switch(cluster: &LocalCluster) -> anyhow::Result<File> {
     user_namespace::become_root()?;
-    unshare(CloneFlags::CLONE_NEWNET).context("failed to create a network namespace")?;
-    ip(&kactor_lan::set_up_switch())?;
+    kactor_lan::enter_new_switch(ip)?;
     // A published port's connections come from the switch's loopback.
     for setting in ["ip_forward".to_owned(), format!("conf/{BRIDGE}/route_localnet")] {
         fs::write(format!("/proc/sys/net/ipv4/{setting}"), "1")
@@ -105,16 +104,7 @@ pub fn uplink_main(cluster: &LocalCluster) -> anyhow::Result<()> {
 
 /// Moves this process from the switch into a new network namespace for the node.
 pub fn enter_new_node_namespace(node: LocalNode<'_>) -> anyhow::Result<()> {
-    let switch_path = node.cluster.switch()?.proc_path("ns/net");
-    let switch = File::open("/proc/self/ns/net")?;
-    // The kernel removes the link of the previous boot only after a while.
-    let _ = ip(&[format!("link del {}", kactor_lan::port(node.number))]);
-    unshare(CloneFlags::CLONE_NEWNET).context("failed to create a network namespace")?;
-    let own = File::open("/proc/self/ns/net")?;
-    ip(&kactor_lan::set_up_host(node.number, &switch_path))?;
-    setns(switch, CloneFlags::CLONE_NEWNET)?;
-    ip(&[kactor_lan::plug(node.number)])?;
-    Ok(setns(own, CloneFlags::CLONE_NEWNET)?)
+    kactor_lan::enter_new_host(node.number, &node.cluster.switch()?.proc_path("ns/net"), ip)
 }
 
 /// Plugs in the nodes that are not cut off, and leads the published ports to the first of them.

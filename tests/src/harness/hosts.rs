@@ -17,7 +17,6 @@ mod tun;
 
 use std::time::Duration;
 
-use nix::sched::{CloneFlags, unshare};
 use tempfile::TempDir;
 
 pub use self::clock::FakeClock;
@@ -25,7 +24,7 @@ pub use self::disk::LoopDisk;
 pub use self::host::TestHost;
 pub use self::link_model::{LinkProfile, LinkStats};
 pub use self::nat::NatRouter;
-use self::netns::TestNetns;
+use self::netns::{TestNetns, run_ip};
 use self::relay::PacketRelay;
 use super::process::ProcessOutput;
 use super::skip::skip;
@@ -57,15 +56,13 @@ impl TestHosts {
         }
         let dir = tempfile::Builder::new().prefix("kactor-hosts-").tempdir();
         let dir = dir.expect("failed to create a temporary directory");
-        unshare(CloneFlags::CLONE_NEWNET).expect("root can create network namespaces");
+        kactor_lan::enter_new_switch(run_ip).expect("root can create network namespaces");
         let client_namespace = TestNetns::of_this_thread();
-        kactor_lan::set_up_switch().iter().for_each(|it| client_namespace.ip(it));
         let hosts = (1..=n).map(|index| {
-            let (namespace, address) = (TestNetns::new(), kactor_lan::address(index));
-            kactor_lan::set_up_host(index, client_namespace.path())
-                .iter()
-                .for_each(|it| namespace.ip(it));
-            client_namespace.ip(&kactor_lan::plug(index));
+            let (switch, address) =
+                (client_namespace.path().to_owned(), kactor_lan::address(index));
+            let namespace =
+                TestNetns::entered_by(move || kactor_lan::enter_new_host(index, &switch, run_ip));
             namespace.nft(
                 "table inet kactor_test {
                     set blocked { type ipv4_addr; }

@@ -22,10 +22,15 @@ impl TestNetns {
     /// # Panics
     /// If the namespace cannot be created.
     pub fn new() -> Self {
+        Self::entered_by(|| Ok(unshare(CloneFlags::CLONE_NEWNET)?))
+    }
+
+    /// Returns the namespace that `enter` moves a new thread into.
+    pub(super) fn entered_by(enter: impl FnOnce() -> anyhow::Result<()> + Send + 'static) -> Self {
         let (alive, dropped) = sync_channel::<()>(0);
         let (result_sender, result_receiver) = sync_channel(0);
         let work = move || {
-            let created = unshare(CloneFlags::CLONE_NEWNET).map(|()| nix::unistd::gettid());
+            let created = enter().map(|()| nix::unistd::gettid());
             let _ = result_sender.send(created);
             let _ = dropped.recv(); // Returns an error when the `TestNetns` is dropped.
         };
@@ -115,6 +120,14 @@ impl TestNetns {
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{command:?} {input}: {stderr}");
     }
+}
+
+/// A `kactor_lan::RunIp`.
+pub(super) fn run_ip(commands: &[String]) -> anyhow::Result<()> {
+    let result =
+        process::run(Command::new("ip").args(["-batch", "-"]), &(commands.join("\n") + "\n"));
+    anyhow::ensure!(result.is_ok(), "{commands:?}: {}", result.combined());
+    Ok(())
 }
 
 /// Uses the PID, because `/proc/self` means something else in other processes.
