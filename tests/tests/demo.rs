@@ -4,15 +4,12 @@
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use kactor_tests::harness::process::{self, ProcessOutput};
 use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
-use kactor_tests::harness::{Kubectl, NodeRuntime, TestCluster, kubectl, skip, wait_until};
+use kactor_tests::harness::{Kubectl, NodeRuntime, TestCluster, kubectl, page, skip, wait_until};
 use nix::sys::signal::Signal;
 
 /// Returns what `up` has printed since its last start.
@@ -42,17 +39,6 @@ fn lines_starting_with<'a>(text: &'a str, keyword: &str) -> Vec<Vec<&'a str>> {
 fn running_pods(text: &str) -> BTreeSet<String> {
     let rows = lines_starting_with(text, "pod");
     rows.iter().filter(|it| it[1] == "Running").map(|it| it[0].to_owned()).collect()
-}
-
-/// Returns the body of `GET /`, or `None` if the request fails.
-fn get(address: &str) -> Option<String> {
-    let address = address.parse().ok()?;
-    let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(5)).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
-    stream.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).ok()?;
-    response.split_once("\r\n\r\n").map(|(_, body)| body.to_owned())
 }
 
 /// Repeats `fetch` until `n` different pods have responded with `hello from NAME`.
@@ -175,7 +161,7 @@ fn demo_serves_from_three_pods_and_purge_leaves_nothing() {
     // From the host, using the printed address.
     let url = lines_starting_with(&text, "service")[0][0].to_owned();
     let address = format!("{}:80", url.strip_prefix("http://").unwrap());
-    assert_eq!(collect_responders(3, || get(&address)), names);
+    assert_eq!(collect_responders(3, || page::body(&address)), names);
     // From a pod, by DNS name, using the client in the image.
     let kubectl = kubectl(&cluster).unwrap();
     for url in ["http://hello", "http://hello.default.svc.cluster.local"] {
@@ -187,7 +173,7 @@ fn demo_serves_from_three_pods_and_purge_leaves_nothing() {
     let before = pods(&kubectl);
     assert!(cluster.stop_with(Signal::SIGINT).success(), "{}", cluster.output());
     assert!(
-        names.is_superset(&collect_responders(1, || get(&address))),
+        names.is_superset(&collect_responders(1, || page::body(&address))),
         "pods serve without kactor"
     );
     cluster.spawn();
@@ -219,7 +205,7 @@ fn demo_serves_from_three_pods_and_purge_leaves_nothing() {
         "kactor created the kubeconfig, so the purge removes it"
     );
     // The request itself may succeed, because some machines have a transparent proxy that responds for every address.
-    let response = get(&address).unwrap_or_default();
+    let response = page::body(&address).unwrap_or_default();
     assert!(!response.contains("hello from"), "a demo pod still responds: {response}");
 }
 

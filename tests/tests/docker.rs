@@ -6,14 +6,12 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
 
 use kactor_tests::harness::kubectl::{Kubectl, kubectl_binaries};
 use kactor_tests::harness::skip::skip;
 use kactor_tests::harness::wait::wait_until;
-use kactor_tests::harness::{NodeRuntime, TestCluster, busybox};
+use kactor_tests::harness::{NodeRuntime, TestCluster, busybox, page};
 use serde_json::Value;
 
 const WEB: &str = r#"
@@ -71,16 +69,6 @@ fn host_label_of_pod(uid: &str) -> String {
     container["Labels"]["io.kactor.instance"].as_str().unwrap().to_owned()
 }
 
-fn get(address: &str) -> Option<String> {
-    let timeout = Duration::from_secs(5);
-    let mut stream = TcpStream::connect_timeout(&address.parse().ok()?, timeout).ok()?;
-    stream.set_read_timeout(Some(timeout)).ok()?;
-    stream.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).ok()?;
-    response.split_once("\r\n\r\n").map(|(_, body)| body.trim().to_owned())
-}
-
 fn pod_fields(kubectl: &Kubectl, path: &str) -> Vec<String> {
     let path = format!("jsonpath={{.items[*]{path}}}");
     let text = kubectl.ok(&["get", "pods", "-l", "app=web", "-o", &path]);
@@ -115,7 +103,7 @@ fn docker_pods_serve_survive_kill_and_are_purged() {
     let address = format!("{}:80", kubectl.field("service/web", ".spec.clusterIP"));
     let mut responders = BTreeSet::new();
     wait_until("the Service routes to all three pods", || {
-        responders.extend(get(&address));
+        responders.extend(page::body(&address));
         if responders.len() == 3 { Ok(()) } else { Err(format!("{responders:?} of {pods:?}")) }
     });
     let in_pod = ["exec", "-i", &pods[0], "--", "sh", "-c", "cat; hostname; exit 7"];

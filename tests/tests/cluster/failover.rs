@@ -3,14 +3,15 @@
 //!
 //! The test prints how long each took, for `tests/benches/failover`. A full run repeats it with all processors busy.
 
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::process::Command;
 use std::time::Duration;
 
 use kactor_tests::harness::process::{self, BackgroundProcess};
 use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
-use kactor_tests::harness::{Kubectl, TestHosts, busybox, is_full_run, kubectl, skip, wait_until};
+use kactor_tests::harness::{
+    Kubectl, TestHosts, busybox, is_full_run, kubectl, page, skip, wait_until,
+};
 
 const FLAGS: [&str; 4] = ["--failover", "fast", "--load-balancer-pool", "10.203.0.64-10.203.0.64"];
 const LOAD_BALANCER: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 203, 0, 64), 8080);
@@ -65,14 +66,7 @@ spec:
 "#;
 
 fn get(address: SocketAddr, timeout: Duration) -> Result<(), String> {
-    let exchange = || -> std::io::Result<String> {
-        let mut stream = TcpStream::connect_timeout(&address, timeout)?;
-        stream.set_read_timeout(Some(timeout))?;
-        stream.write_all(b"GET / HTTP/1.0\r\nHost: web.example.com\r\n\r\n")?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).map(|_| response)
-    };
-    match exchange() {
+    match page::get(address, "web.example.com", "/", timeout) {
         Ok(it) if it.ends_with("hello\n") => Ok(()),
         other => Err(format!("{address}: {other:?}")),
     }

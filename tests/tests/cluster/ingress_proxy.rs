@@ -1,10 +1,10 @@
 //! The Ingress proxy on a real pod network: which NetworkPolicies admit it, and where its UDP ports are open.
 
-use std::io::{self, Read, Write};
-use std::net::{TcpStream, UdpSocket};
+use std::io;
+use std::net::UdpSocket;
 use std::time::Duration;
 
-use kactor_tests::harness::{TestHosts, wait_until};
+use kactor_tests::harness::{TestHosts, page, wait_until};
 
 use super::pod_paths::{start_cluster, wait_for_output};
 use crate::gateway_api::{crds, wait_for_crds};
@@ -50,11 +50,8 @@ fn policy_admitting(peer: &str) -> String {
 #[track_caller]
 fn wait_for_status(hosts: &TestHosts, status: &str, peer: &str) {
     let get = || -> io::Result<String> {
-        let mut stream = TcpStream::connect((hosts.all()[0].address(), 80))?;
-        stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-        stream.write_all(b"GET / HTTP/1.0\r\nHost: site.test\r\n\r\n")?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response)?;
+        let address = (hosts.all()[0].address(), 80).into();
+        let response = page::get(address, "site.test", "/", Duration::from_secs(30))?;
         Ok(response.lines().next().unwrap_or_default().to_owned())
     };
     wait_until(&format!("the proxy responds with {status} under {peer}"), || match get() {

@@ -1,12 +1,11 @@
 //! Hosts that join with nothing but the printed command find a path between their pods, and keep it.
 
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 use std::time::Duration;
 
 use kactor_tests::harness::{
-    Kubectl, TestHost, TestHosts, busybox, kubectl, process, skip, wait_until,
+    Kubectl, TestHost, TestHosts, busybox, kubectl, page, process, skip, wait_until,
 };
 
 use super::nat::{WORKLOAD, check_pods_reach_each_other, wait_for_shell};
@@ -233,14 +232,7 @@ fn node_port_fits_a_direct_path_that_loses_large_packets() {
     wait_for_output(&hosts, &["status"], "direct, MTU 1200");
     let first = &hosts.all()[0];
     let address = SocketAddr::from((first.address(), port));
-    let fetch = || -> std::io::Result<String> {
-        let (timeout, mut page) = (Duration::from_secs(2), String::new());
-        let mut stream = TcpStream::connect_timeout(&address, timeout)?;
-        stream.set_read_timeout(Some(timeout))?;
-        stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-        stream.read_to_string(&mut page)?;
-        Ok(page)
-    };
+    let fetch = || page::get(address, "web", "/", Duration::from_secs(2));
     wait_until("the whole page arrives", || match first.in_netns(fetch) {
         Ok(page) if page.trim_end().ends_with("host-2") => Ok(()),
         other => Err(format!("{other:?}")),

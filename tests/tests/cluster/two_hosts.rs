@@ -1,12 +1,11 @@
 //! Two hosts with real containers: encryption of pod traffic, a NetworkPolicy, and a LoadBalancer address and a PVC
 //! that survive the loss of their host.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
-use kactor_tests::harness::{Kubectl, TestHosts, busybox, kubectl, skip, wait_until};
+use kactor_tests::harness::{Kubectl, TestHosts, busybox, kubectl, page, skip, wait_until};
 
 const LOAD_BALANCER_IP: &str = "10.203.0.64";
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -80,13 +79,7 @@ fn wait_client_served(kubectl: &Kubectl) {
 /// Fetches the page from the test's own network namespace, which is on the same bridge as the hosts.
 fn wait_external_page(page: &str) {
     let address = SocketAddr::new(LOAD_BALANCER_IP.parse().unwrap(), 80);
-    let get = || -> std::io::Result<String> {
-        let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
-        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-        stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).map(|_| response)
-    };
+    let get = || page::get(address, LOAD_BALANCER_IP, "/", Duration::from_secs(2));
     wait_until("the load balancer serves", || match get() {
         Ok(it) if it.ends_with(&format!("\r\n{page}")) => Ok(()),
         other => Err(format!("{other:?}")),

@@ -4,10 +4,10 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use kactor_tests::harness::kubectl::{Kubectl, newest_kubectl};
-use kactor_tests::harness::{TestCluster, leftovers, repetitions, wait_until};
+use kactor_tests::harness::{TestCluster, leftovers, page, repetitions, wait_until};
 use nix::sys::signal::Signal;
 
-use super::services::{WEB, collect_three_responders, get, pod_names};
+use super::services::{WEB, collect_three_responders, pod_names};
 use super::{container_cluster, pod_manifest, wait_node_started, wait_pod_field, wait_pod_ready};
 
 /// The iterations of the kill-and-restart loop in which a container exits while kactor is down.
@@ -62,7 +62,7 @@ fn assert_undisturbed(kubectl: &Kubectl, before: &str) {
     }
     assert_eq!(kubectl.ok(&["exec", "steady", "--", "hostname"]), "steady\n");
     let address = format!("{}:80", kubectl.field("service/web", ".spec.clusterIP"));
-    assert_eq!(collect_three_responders(|| get(&address)), pod_names(kubectl));
+    assert_eq!(collect_three_responders(|| page::body(&address)), pod_names(kubectl));
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn sigint_and_down_leave_pods_running() {
     assert!(cluster.wait_exit().success());
     let address = format!("{}:80", pod_address(&before));
     wait_until("a pod responds while kactor is down", || {
-        get(&address).ok_or_else(|| format!("no response from {address}"))
+        page::body(&address).ok_or_else(|| format!("no response from {address}"))
     });
     cluster.restart();
     wait_node_started(&cluster);

@@ -1,13 +1,13 @@
 //! Reaching pods through a Service's ClusterIP, DNS name and NodePort, and only while they are ready.
 
 use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use kactor_tests::harness::kubectl::{Kubectl, newest_kubectl};
 use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
-use kactor_tests::harness::wait_until;
+use kactor_tests::harness::{page, wait_until};
 
 use super::{container_cluster, pod_manifest, wait_pod_ready};
 
@@ -34,17 +34,6 @@ kind: Service
 metadata: {name: web}
 spec: {type: NodePort, selector: {app: web}, ports: [{port: 80}]}
 "#;
-
-/// Returns the body of `GET /`, or `None` if the request fails.
-pub fn get(address: &str) -> Option<String> {
-    let address = address.parse().ok()?;
-    let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(5)).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
-    stream.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).ok()?;
-    response.split_once("\r\n\r\n").map(|(_, body)| body.trim().to_owned())
-}
 
 #[track_caller]
 pub fn collect_three_responders(mut fetch: impl FnMut() -> Option<String>) -> BTreeSet<String> {
@@ -74,12 +63,16 @@ fn service_reaches_all_pods_by_cluster_ip_name_and_node_port() {
     kubectl.ok(&["rollout", "status", "deployment/web", "--timeout=100s"]);
     let pods = pod_names(&kubectl);
     let address = format!("{}:80", kubectl.field("service/web", ".spec.clusterIP"));
-    assert_eq!(collect_three_responders(|| get(&address)), pods, "from the host");
+    assert_eq!(collect_three_responders(|| page::body(&address)), pods, "from the host");
     let node =
         kubectl.ok(&["get", "nodes", "-o", "jsonpath={.items[0].status.addresses[0].address}"]);
     let port = kubectl.field("service/web", ".spec.ports[0].nodePort");
     let node_address = format!("{node}:{port}");
-    assert_eq!(collect_three_responders(|| get(&node_address)), pods, "through the NodePort");
+    assert_eq!(
+        collect_three_responders(|| page::body(&node_address)),
+        pods,
+        "through the NodePort"
+    );
     let client_pod = pods.iter().next().unwrap();
     let name = format!("web.{}.svc.cluster.local", kubectl.namespace);
     for target in [name.as_str(), address.as_str()] {

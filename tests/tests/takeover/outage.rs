@@ -2,11 +2,11 @@
 
 #![expect(clippy::disallowed_methods, reason = "a client in real time, outside any Env")]
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kactor_tests::harness::page;
 use kactor_tests::harness::wait::wait_up_to;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -22,22 +22,14 @@ const STEADY_REQUESTS: usize = 30;
 /// When each request ended, and whether it was answered.
 type Requests = Arc<Mutex<Vec<(Instant, bool)>>>;
 
-fn request(address: SocketAddr) -> std::io::Result<bool> {
-    let mut stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)?;
-    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response)?;
-    Ok(response.ends_with("served\n"))
-}
-
 /// The client stops when the result is dropped.
 fn start_client(address: SocketAddr) -> Requests {
     let requests = Requests::default();
     let weak = Arc::downgrade(&requests);
     std::thread::spawn(move || {
         while let Some(requests) = weak.upgrade() {
-            let is_answered = request(address).unwrap_or(false);
+            let response = page::get(address, "served", "/", REQUEST_TIMEOUT);
+            let is_answered = response.is_ok_and(|it| it.ends_with("served\n"));
             requests.lock().push((Instant::now(), is_answered));
             std::thread::sleep(INTERVAL);
         }
