@@ -1,5 +1,7 @@
 //! Upgrades a three-host cluster of a released version, with real pods and under load. `tests/upgrade` runs this.
 
+mod serving;
+
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -160,17 +162,20 @@ fn copy_of_this_build(host: &TestHost, name: &str) -> PathBuf {
     path
 }
 
-#[test]
-#[ignore = "needs the binary of a released version; run tests/upgrade"]
-fn loses_no_write_and_restarts_no_container() {
-    let old = PathBuf::from(std::env::var_os("KACTOR_OLD_BIN").expect("tests/upgrade sets it"));
+fn released_binary() -> PathBuf {
+    std::env::var_os("KACTOR_OLD_BIN").expect("tests/upgrade sets it").into()
+}
+
+/// Starts three control hosts with real containers, each with its own copy of the released binary.
+fn start_released_cluster() -> Option<(TestHosts, Kubectl)> {
     let (Some(kubectl), true) = (kubectl::kubectl_binaries().pop(), busybox::is_available()) else {
-        return skip("this needs kubectl and the package busybox-static");
+        skip("this needs kubectl and the package busybox-static");
+        return None;
     };
-    let Some(mut hosts) = TestHosts::new(N_HOSTS as u8) else { return };
+    let mut hosts = TestHosts::new(N_HOSTS as u8)?;
     for index in 0..N_HOSTS {
         let host = hosts.host(index);
-        install(&old, &installed_binary(host));
+        install(&released_binary(), &installed_binary(host));
         host.set_program(&installed_binary(host));
         host.set_runtime("embedded");
         if index == 0 {
@@ -185,6 +190,13 @@ fn loses_no_write_and_restarts_no_container() {
     }
     hosts.wait_voters(N_HOSTS);
     let kubectl = Kubectl::for_host(kubectl, &hosts.all()[0], "default");
+    Some((hosts, kubectl))
+}
+
+#[test]
+#[ignore = "needs the binary of a released version; run tests/upgrade"]
+fn loses_no_write_and_restarts_no_container() {
+    let Some((mut hosts, kubectl)) = start_released_cluster() else { return };
     kubectl.apply(&[POLICY, WORKLOAD].join("---"));
     let (before, links) = (observe_pods(&kubectl), pod_links(&hosts));
     assert_eq!(links.len(), N_HOSTS);
@@ -228,7 +240,7 @@ fn loses_no_write_and_restarts_no_container() {
     assert_eq!(observe_pods(&kubectl), before);
     println!("no container restarted");
     check_released_pods(&hosts, &kubectl, &links);
-    check_new_pods_and_rollback(&mut hosts, &kubectl, &old);
+    check_new_pods_and_rollback(&mut hosts, &kubectl, &released_binary());
     hosts.host(1).set_env(LEVEL_VARIABLE, &FEATURE_LEVEL_MAX.to_string());
     restart_with(&mut hosts, 1, &next);
     wait_until("the feature level rises", || {
@@ -240,7 +252,7 @@ fn loses_no_write_and_restarts_no_container() {
 #[test]
 #[ignore = "needs the binary of a released version; run tests/upgrade"]
 fn inspection_names_the_host_that_cannot_report_its_work() {
-    let old = PathBuf::from(std::env::var_os("KACTOR_OLD_BIN").expect("tests/upgrade sets it"));
+    let old = released_binary();
     let Some(mut hosts) = TestHosts::new(2) else { return };
     hosts.host(0).set_program(&old);
     hosts.host(0).start();
@@ -259,7 +271,7 @@ fn inspection_names_the_host_that_cannot_report_its_work() {
 
 /// Starts a control host and a worker of the released version, and upgrades one. Commands run on the control host.
 fn check_volumes_in_mixed_cluster(upgraded: usize) {
-    let old = PathBuf::from(std::env::var_os("KACTOR_OLD_BIN").expect("tests/upgrade sets it"));
+    let old = released_binary();
     let Some(mut site) = Site::new(2, &[]) else { return };
     let flags = site.flags.join(" ");
     site.hosts.host(0).set_program(&old);
