@@ -84,6 +84,13 @@ stop_keeps_dns() {
     systemctl start kactor && eventually kactor status --wait
 }
 
+demo_responds() { kubectl exec deployment/hello -- kactor demo-client http://hello | grep 'hello from'; }
+
+run_demo() {
+  echo 'KACTOR_UP_FLAGS="--demo"' >/etc/default/kactor && systemctl restart kactor &&
+    eventually kubectl rollout status --timeout=10s deployment/hello && eventually demo_responds
+}
+
 purge_leaves_nothing() {
   dpkg --purge kactor && [ ! -e /var/lib/kactor ] && ! pgrep -a 'kactor|httpd' && ! grep kactor /proc/self/mountinfo &&
     ! ip -oneline link | grep -vE ': (lo|dummy0):'
@@ -144,6 +151,7 @@ elif [ ! -e installed ]; then
   dmesg --console-level debug
 else
   check "the pod responds again after a reboot" eventually web_responds
+  check "the package runs the demo" run_demo
   check "purging the package leaves nothing behind" purge_leaves_nothing
   if [ "$architecture" = amd64 ]; then
     check "Docker starts" systemctl start docker
