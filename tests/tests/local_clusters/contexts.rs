@@ -48,7 +48,9 @@ fn a_second_host_on_the_machine_leaves_the_first_ones_ports_alone_and_says_so() 
     root.soon_prints(status, "the Ingress proxy of this host cannot listen on");
     root.prints(&balancer, "first");
     root.prints(&node_port, "first");
-    root.prints("kactor status --data-dir first", "no problems found");
+    // Not "no problems found": other tests can make the disk slow.
+    let report = root.ok("kactor status --data-dir first");
+    assert!(!report.contains("another kactor") && !report.contains("cannot listen"), "{report}");
 
     drop(first);
     root.soon_prints(&balancer, "second");
