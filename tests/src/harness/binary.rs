@@ -22,6 +22,17 @@ pub fn kactor() -> &'static Path {
     BINARY.get_or_init(find_or_build)
 }
 
+/// # Panics
+/// If `variable` is a test hook that the binary in `KACTOR_BIN` lacks. The test would wait for its effect in vain.
+pub(super) fn assert_reads_if_hook(variable: &str) {
+    if variable.starts_with("KACTOR_TEST_") && std::env::var_os("KACTOR_BIN").is_some() {
+        let mut grep = Command::new("grep");
+        grep.env("LC_ALL", "C").args(["-qF", variable]).arg(kactor());
+        let has_hook = grep.status().expect("grep starts").success();
+        assert!(has_hook, "this test sets {variable}, so KACTOR_BIN must be a debug build");
+    }
+}
+
 fn find_or_build() -> PathBuf {
     if let Some(configured) = std::env::var_os("KACTOR_BIN") {
         let path = PathBuf::from(configured);

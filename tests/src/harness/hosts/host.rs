@@ -175,6 +175,7 @@ impl TestHost {
 
     /// Sets an environment variable for `kactor up`, effective from the next start.
     pub fn set_env(&mut self, name: &str, value: &str) {
+        binary::assert_reads_if_hook(name);
         self.env_vars.push((name.to_owned(), value.to_owned()));
     }
 
