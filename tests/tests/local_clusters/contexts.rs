@@ -1,5 +1,7 @@
 //! Which cluster a command uses, with several clusters on one machine and under `sudo`.
 
+use kactor_tests::harness::health::check_healthy;
+
 use super::machine::{ADD_LAN, ADDRESS, Machine, USER_ID};
 
 #[test]
@@ -48,9 +50,8 @@ fn a_second_host_on_the_machine_leaves_the_first_ones_ports_alone_and_says_so() 
     root.soon_prints(status, "the Ingress proxy of this host cannot listen on");
     root.prints(&balancer, "first");
     root.prints(&node_port, "first");
-    // Not "no problems found": other tests can make the disk slow.
-    let report = root.ok("kactor status --data-dir first");
-    assert!(!report.contains("another kactor") && !report.contains("cannot listen"), "{report}");
+    let report = root.run("kactor status --data-dir first -o json").stdout;
+    assert_eq!(check_healthy(&serde_json::from_str(&report).unwrap()), Ok(()));
 
     drop(first);
     root.soon_prints(&balancer, "second");
