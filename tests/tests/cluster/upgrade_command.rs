@@ -37,7 +37,7 @@ pub(super) fn write_checksums(binary: &Path) {
     fs::write(binary.with_file_name("SHA256SUMS"), checksums).unwrap();
 }
 
-fn is_same_file(a: &Path, b: &Path) -> bool {
+pub(super) fn is_same_file(a: &Path, b: &Path) -> bool {
     process::run(Command::new("cmp").arg(a).arg(b), "").is_ok()
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use kactor_tests::harness::wait::WAIT_TIMEOUT;
 use kactor_tests::harness::{Kubectl, TestHosts, page, wait_until};
 
 use super::{N_HOSTS, copy_of_this_build, pod_names, start_released_cluster};
-use crate::cluster::upgrade_command::{install, upgrade, write_checksums};
+use crate::cluster::upgrade_command::{install, is_same_file, upgrade, write_checksums};
 
 const PORTS: [u16; 2] = [30_080, 80];
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -120,6 +120,10 @@ fn upgrade_and_rollback_fail_no_request_and_lose_no_row() {
         let result = upgrade(&hosts.all()[0], binary, &["--host", names, "--min-ready", "3"]);
         let summary = format!("upgraded {} host(s)", names.split(',').count());
         assert!(result.stdout.contains(&summary), "{}", result.combined());
+        for host in hosts.all().iter().filter(|it| names.contains(it.name())) {
+            let program = PathBuf::from(format!("/proc/{}/exe", host.pid()));
+            assert!(is_same_file(&program, binary), "{} does not run {binary:?}", host.name());
+        }
         let goal = n_sent.load(Ordering::Relaxed) + REQUESTS_BETWEEN_STEPS;
         wait_until("the client goes on", || match n_sent.load(Ordering::Relaxed) {
             n if n < goal => Err(format!("{n} of {goal} requests")),
