@@ -50,6 +50,9 @@ impl HostInfo {
     }
 }
 
+/// Receives the host records, and a revision that they are at least as new as.
+pub type OnHosts = Arc<dyn Fn(&Hosts, Revision) + Send + Sync>;
+
 /// The local host's identity and callbacks.
 #[derive(Clone)]
 pub struct LocalHost {
@@ -61,7 +64,7 @@ pub struct LocalHost {
     /// Polled periodically, because the address may change.
     pub info: Arc<dyn Fn() -> HostInfo + Send + Sync>,
     /// Called on start and whenever a host record changes.
-    pub on_hosts: Arc<dyn Fn(&Hosts) + Send + Sync>,
+    pub on_hosts: OnHosts,
 }
 
 pub struct HostsActor {
@@ -99,33 +102,30 @@ impl HostsActor {
         }));
     }
 
-    /// Watches host records and calls `on_hosts` after each change. With `after` unset, also calls it immediately.
-    fn watch_hosts(&mut self, ctx: &mut Context<Self>, after: Option<Revision>) {
-        if after.is_none() {
-            self.notify();
-        }
-        let after = after.unwrap_or_else(|| self.records.store().revision());
+    /// Calls `on_hosts` now and after each change of a host record.
+    fn watch_hosts(&mut self, ctx: &mut Context<Self>) {
+        // The revision is read before the records, because the store goes on meanwhile: after a start, it replays its
+        // log. A host that misses another one's record rejects that host, even if it is the leader.
+        let after = self.records.store().revision();
+        self.notify(after);
         let (store, env) = (self.records.store().clone(), self.env().clone());
         let changed = async move {
-            let Ok(mut watch) = store.watch(&HostRecord::prefix(), after) else { return None };
+            let Ok(mut watch) = store.watch(&HostRecord::prefix(), after) else { return };
             loop {
                 match watch.next().await {
-                    Ok(WatchItem::Change(change)) => return Some(change.revision),
+                    Ok(WatchItem::Change(_)) => return,
                     Ok(WatchItem::Progress(_)) => {}
                     Err(_) => {
                         env.sleep(RETRY_DELAY).await; // The store is stopping or was restored; start over.
-                        return None;
+                        return;
                     }
                 }
             }
         };
-        ctx.spawn(changed.into_actor(self).map(|revision, actor, ctx| {
-            actor.notify();
-            actor.watch_hosts(ctx, revision);
-        }));
+        ctx.spawn(changed.into_actor(self).map(|(), actor, ctx| actor.watch_hosts(ctx)));
     }
 
-    fn notify(&mut self) {
+    fn notify(&mut self, revision: Revision) {
         let hosts = self.records.hosts();
         // A new replica replays the log. Before it reaches its own join, it sees records of an earlier host or replica
         // with its name, from a time when the current leader may not have joined yet. Applying those records would drop
@@ -137,7 +137,7 @@ impl HostsActor {
             return;
         }
         self.n_notifications += 1;
-        (self.local.on_hosts)(&hosts);
+        (self.local.on_hosts)(&hosts, revision);
     }
 }
 
@@ -230,7 +230,7 @@ impl Actor for HostsActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.watch_hosts(ctx, None);
+        self.watch_hosts(ctx);
         self.update_own_record(ctx);
     }
 }
@@ -283,3 +283,6 @@ impl Inspect for HostsActor {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -451,7 +451,7 @@ impl SimControlHost {
                 feature_level: kactor_state::FEATURE_LEVEL_MAX,
                 started_at,
             }),
-            on_hosts: Arc::new(|_| {}),
+            on_hosts: Arc::new(|_, _| {}),
         }
     }
 

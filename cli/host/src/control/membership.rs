@@ -12,7 +12,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use kactor_api::ServiceRange;
 use kactor_cluster::host::{HostRecord, HostRole, Hosts, KeyHash, KnownHost, known_hosts};
-use kactor_cluster::hosts_actor::{HostInfo, LocalHost};
+use kactor_cluster::hosts_actor::{HostInfo, LocalHost, OnHosts};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::HostActorsConfig;
 use kactor_data_dir::copies::ProtectedFile;
@@ -292,7 +292,7 @@ impl LocalControlHost {
         records: &ClusterRecords,
         pki: &SharedPki,
         serving_cert: ApiServingCert,
-    ) -> Arc<dyn Fn(&Hosts) + Send + Sync> {
+    ) -> OnHosts {
         let sync = HostRecordSync {
             dir: config.dir.clone(),
             host: self.system.host().clone(),
@@ -322,7 +322,7 @@ impl LocalControlHost {
         let sync = Arc::new(sync);
         let record_sync = sync.clone();
         pki.on_change(move |pki| record_sync.save_ca(pki.ca_pem()));
-        Arc::new(move |hosts| sync.update(hosts))
+        Arc::new(move |hosts, revision| sync.update(hosts, revision))
     }
 }
 
@@ -344,11 +344,10 @@ impl HostRecordSync {
         if identity.hosts.is_empty() { Ok(()) } else { identity.write(&self.dir) }
     }
 
-    fn update(&self, hosts: &Hosts) {
+    fn update(&self, hosts: &Hosts, Revision(read_at): Revision) {
         let mut identity = self.identity.lock();
         // A store that is behind the saved list has outdated addresses, and a new one has no hosts at all.
-        let Revision(revision) = self.records.store().revision();
-        if revision < identity.revision || !hosts.contains_key(&self.host) {
+        if read_at < identity.revision || !hosts.contains_key(&self.host) {
             return;
         }
         self.serving_cert.update_hosts(hosts);
@@ -368,6 +367,8 @@ impl HostRecordSync {
         directory_hosts.remove(&self.host);
         self.connections.directory().set(directory_hosts);
         let has_changed = identity.hosts != hosts;
+        // The records may be newer than `read_at`, and the next start must not replace them with older ones.
+        let Revision(revision) = self.records.store().revision();
         (identity.revision, identity.hosts) = (revision, hosts);
         if has_changed && let Err(error) = identity.write(&self.dir) {
             // Not fatal: the store has the list. The file is needed only to find the other hosts at startup.
