@@ -82,12 +82,15 @@ impl Drop for Containerd {
     }
 }
 
-/// Sets `restrict_oom_score_adj`, because OOM scores cannot be lowered on hosts without `CAP_SYS_RESOURCE`.
+/// Sets `restrict_oom_score_adj`, because OOM scores cannot be lowered on hosts without `CAP_SYS_RESOURCE`. When a shim
+/// on a busy machine misses the default timeout of 2 s, containerd takes 0 for the sandbox's PID, and the start fails.
 fn config(dir: &str) -> String {
     format!(
         r#"version = 2
 root = "{dir}/root"
 state = "{dir}/state"
+[timeouts]
+  "io.containerd.timeout.task.state" = "60s"
 [grpc]
   address = "{dir}/containerd.sock"
 [plugins."io.containerd.grpc.v1.cri"]
