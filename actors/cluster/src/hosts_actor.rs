@@ -50,7 +50,7 @@ impl HostInfo {
     }
 }
 
-/// Receives the host records, and a revision that they are at least as new as.
+/// Receives the host records and a revision of the store. The records include every change up to that revision.
 pub type OnHosts = Arc<dyn Fn(&Hosts, Revision) + Send + Sync>;
 
 /// The local host's identity and callbacks.

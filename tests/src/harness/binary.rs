@@ -22,8 +22,10 @@ pub fn kactor() -> &'static Path {
     BINARY.get_or_init(find_or_build)
 }
 
+/// Only debug builds read the `KACTOR_TEST_*` variables, so a test that sets one would time out with a release build.
+///
 /// # Panics
-/// If `variable` is a test hook that the binary in `KACTOR_BIN` lacks. The test would wait for its effect in vain.
+/// If `variable` is one of them, and the binary in `KACTOR_BIN` does not contain its name.
 pub(super) fn assert_reads_if_hook(variable: &str) {
     if variable.starts_with("KACTOR_TEST_") && std::env::var_os("KACTOR_BIN").is_some() {
         let mut grep = Command::new("grep");

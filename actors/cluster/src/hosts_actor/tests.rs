@@ -13,7 +13,7 @@ use crate::host::FIRST_REPLICA;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A host that has no record until it may create one, with `bootstrap_replica`.
+/// Returns a host that does not create its own record, unless the caller sets `bootstrap_replica`.
 fn local_host(name: &str, on_hosts: OnHosts) -> LocalHost {
     let info = || HostInfo {
         address: ([192, 0, 2, 1], 6443).into(),

@@ -82,8 +82,10 @@ impl Drop for Containerd {
     }
 }
 
-/// Sets `restrict_oom_score_adj`, because OOM scores cannot be lowered on hosts without `CAP_SYS_RESOURCE`. When a shim
-/// on a busy machine misses the default timeout of 2 s, containerd takes 0 for the sandbox's PID, and the start fails.
+/// Sets `restrict_oom_score_adj`, because OOM scores cannot be lowered on hosts without `CAP_SYS_RESOURCE`.
+///
+/// Also raises `task.state`, the time that containerd waits for a shim's status. A busy machine can exceed the default
+/// of 2 s; containerd then uses 0 as the sandbox's PID, and the container fails to start.
 fn config(dir: &str) -> String {
     format!(
         r#"version = 2
