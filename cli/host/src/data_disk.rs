@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 use kactor_data_dir::copies::remove_durably;
 use kactor_data_dir::{DataDir, data_dir_id, stored_file};
-use kactor_runtime::env::durable;
+use kactor_replica::data_dir::read_identity;
+use kactor_runtime::env::{Env, durable};
 use kactor_text::format::error_chain;
 use kactor_volumes::host::is_mount_point;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
@@ -47,7 +48,9 @@ pub fn check_mounted(dir: &DataDir) -> anyhow::Result<()> {
         DataDiskRecord::read(&path).filter(|it| it.data_dir == dir.root() && it.is_unmounted());
     let Some(record) = record else { return Ok(()) };
     let (root, mount_point) = (dir.root().display(), record.mount_point.display());
-    if dir.store().exists() || dir.hosts_file().exists() {
+    // A store without an identity holds no cluster. A damaged one is reported later.
+    let has_store = !matches!(read_identity(Env::host().disk.as_ref(), &dir.store()), Ok(None));
+    if has_store || dir.hosts_file().exists() {
         // The data was moved or restored here.
         tracing::warn!(%mount_point, "the data directory's earlier disk is not mounted; using the data in its place");
         return Ok(());

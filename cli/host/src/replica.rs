@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use kactor_cluster::host::FIRST_REPLICA;
 use kactor_data_dir::DataDir;
 use kactor_protocol::ids::ReplicaId;
@@ -89,6 +89,23 @@ pub fn identity(env: &Env, dir: &DataDir) -> anyhow::Result<Option<ReplicaIdenti
         ),
         _ => Ok(identity),
     }
+}
+
+/// Locks and opens the database of a stopped host for a repair. Unlike a start, it never creates a store.
+pub fn open_stopped(env: &Env, dir: &DataDir) -> anyhow::Result<(DirLock, SledStateDb)> {
+    require_store(env, dir)?;
+    let lock = DirLock::acquire(&dir.store())?;
+    Ok((lock, SledStateDb::open(&dir.store().join("applied"))?))
+}
+
+/// Changes nothing, so it comes before the directory's lock, which creates the directory.
+pub fn require_store(env: &Env, dir: &DataDir) -> anyhow::Result<()> {
+    ensure!(
+        identity(env, dir)?.is_some(),
+        "{} contains no store; nothing was changed. Run this on a control host, with its --data-dir",
+        dir.root().display()
+    );
+    Ok(())
 }
 
 /// The store contains every object, so no other user on this host may read its files.

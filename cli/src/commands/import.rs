@@ -31,6 +31,7 @@ pub(super) mod settings_check;
 pub fn run(args: &ImportArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
     if !args.dry_run {
+        kactor_host::data_disk::check_mounted(&dir)?;
         destination::check(&dir)?;
     }
     let runtime = HostRuntime::start();

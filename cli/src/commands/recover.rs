@@ -23,10 +23,11 @@ use kactor_data_dir::store_swap::{
     backup_dir_name, create_private_dir, ensure_stopped, sync_staged,
 };
 use kactor_data_dir::{DataDir, integrity, stored_file};
+use kactor_host::data_disk;
 use kactor_host::replica::{self, rebuild};
 use kactor_pki::key_hash;
 use kactor_protocol::Timestamp;
-use kactor_replica::data_dir::{DirLock, ReplicaIdentity};
+use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::recovery::{self, RecoveredReplica};
 use kactor_replica::snapshot_file;
 use kactor_replica::state_db::SledStateDb;
@@ -48,6 +49,7 @@ const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub fn run(args: &RecoverArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
+    data_disk::check_mounted(&dir)?;
     ensure_stopped(&dir)?;
     if let Some(index) = args.reject_entry {
         return reject_entry::run(&dir, index, args.yes);
@@ -137,11 +139,10 @@ async fn recover(
     if origin_kind == OriginKind::Recovered {
         ensure_others_are_down(&host_identity).await?;
     }
-    replica::identity(env, dir)?;
+    replica::require_store(env, dir)?;
     let last_written_at = journal_last_written(dir);
     let local_state = async {
-        let _store_lock = DirLock::acquire(&dir.store())?;
-        let mut database = SledStateDb::open(&dir.store().join("applied"))?;
+        let (_store_lock, mut database) = replica::open_stopped(env, dir)?;
         anyhow::Ok(recovery::recover_replica(env, &dir.store(), &mut database).await?)
     };
     let local_state = local_state.await.map_err(|it| rebuild::with_advice(dir, it))?;

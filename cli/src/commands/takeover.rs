@@ -55,6 +55,7 @@ pub fn run(args: &TakeoverArgs) -> anyhow::Result<ExitCode> {
     if args.back {
         return go_back(&dir, &k3s, args.yes);
     }
+    kactor_host::data_disk::check_mounted(&dir)?;
     let (env, mut args) = (Env::host(), args.clone());
     if args.k3s_dir == Path::new(DEFAULT_K3S_DIR) {
         args.k3s_dir = k3s_config::configured_data_dir()?.unwrap_or(args.k3s_dir);

@@ -6,6 +6,29 @@ use kactor_tests::harness::skip;
 use super::*;
 use crate::backup::assert_fails;
 
+/// These work on the files of a stopped host.
+const OFFLINE_COMMANDS: [&str; 8] = [
+    "recover --reject-entry 9 --yes",
+    "recover --force-new-cluster --yes",
+    "recover --keep-this-cluster --yes",
+    "recover --rebuild-store --yes",
+    "recover --join-again --yes",
+    "snapshot save -",
+    "kubeconfig",
+    "leave --yes",
+];
+
+#[test]
+fn offline_commands_leave_a_directory_without_a_cluster_empty() {
+    let cluster = TestCluster::new_stopped(NodeRuntime::None);
+    fs::create_dir(cluster.data_dir()).unwrap();
+    for line in OFFLINE_COMMANDS {
+        let output = cluster.kactor(&Vec::from_iter(line.split(' ')));
+        assert!(!output.is_ok() && !output.stderr.contains("Usage"), "{line}: {}", output.stderr);
+        assert!(snapshot_tree(&cluster.data_dir()).is_empty(), "{line}");
+    }
+}
+
 #[test]
 fn no_cluster_is_created_below_the_mount_point() {
     if !nix::unistd::geteuid().is_root() {
@@ -24,6 +47,15 @@ fn no_cluster_is_created_below_the_mount_point() {
     let kubeconfig = fs::read(cluster.kubeconfig()).unwrap();
     disk.remount_after(|| {
         assert_fails(&process::run(&mut cluster.up_command(), ""), "is not mounted");
+        for line in OFFLINE_COMMANDS {
+            let words = Vec::from_iter(line.split(' '));
+            assert!(!cluster.kactor(&words).is_ok(), "{line}");
+            assert!(snapshot_tree(&data).is_empty(), "{line}");
+        }
+        assert_fails(&cluster.kactor(&["recover", "--reject-entry", "9"]), "is not mounted");
+        fs::create_dir(data.join("store")).unwrap();
+        assert_fails(&process::run(&mut cluster.up_command(), ""), "is not mounted");
+        fs::remove_dir(data.join("store")).unwrap();
         assert!(snapshot_tree(&data).is_empty());
     });
     assert_eq!(fs::read(cluster.kubeconfig()).unwrap(), kubeconfig);

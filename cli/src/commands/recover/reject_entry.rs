@@ -11,10 +11,8 @@ use anyhow::Context;
 use kactor_data_dir::DataDir;
 use kactor_host::replica;
 use kactor_protocol::store::{Key, Write};
-use kactor_replica::data_dir::DirLock;
 use kactor_replica::recovery::{self, FailingCommand};
 use kactor_replica::rejected_entries;
-use kactor_replica::state_db::SledStateDb;
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_store::Command;
 use kactor_text::terminal::escape;
@@ -33,18 +31,20 @@ pub fn run(dir: &DataDir, index: u64, yes: bool) -> anyhow::Result<ExitCode> {
         println!("nothing was changed");
         return Ok(ExitCode::FAILURE);
     }
-    println!("entry {index} will be skipped; start this host with: kactor up");
+    println!(
+        "entry {index} will be skipped; start this host with: kactor up --data-dir {}",
+        dir.root().display()
+    );
     println!("the other control hosts will adopt this decision and restart automatically");
     Ok(ExitCode::SUCCESS)
 }
 
 async fn reject(env: &Env, dir: &DataDir, index: u64, yes: bool) -> anyhow::Result<bool> {
+    replica::require_store(env, dir)?;
     let _lock = dir.lock_for_command("recover")?;
-    replica::identity(env, dir)?;
-    let store = dir.store();
-    let _store_lock = DirLock::acquire(&store)?;
+    let (store, (_store_lock, database)) = (dir.store(), replica::open_stopped(env, dir)?);
     let FailingCommand { id, command, cause } = {
-        let mut database = SledStateDb::open(&store.join("applied"))?;
+        let mut database = database;
         let _silencer = PanicSilencer::new();
         recovery::find_failing_command(env, &store, &mut database, index).await?
     };

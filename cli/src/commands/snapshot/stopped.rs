@@ -39,6 +39,7 @@ pub(super) fn encode(
     let cidrs = identity.map_or_else(Vec::new, |it| {
         vec![("pod_cidr".to_owned(), it.pod_cidr), ("service_cidr".to_owned(), it.service_cidr)]
     });
+    kactor_host::replica::require_store(&Env::host(), dir)?;
     let _lock = dir.lock_for_command(command)?;
     let runtime = HostRuntime::start();
     let env = runtime.env().clone();
