@@ -16,7 +16,7 @@ impl Revision {
     pub const ZERO: Revision = Revision(0);
 
     pub fn next(self) -> Revision {
-        Revision(self.0 + 1)
+        Revision(self.0.checked_add(1).expect("the revision overflows"))
     }
 }
 
