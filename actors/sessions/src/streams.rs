@@ -259,6 +259,9 @@ impl SessionStreams {
         match reply {
             Ok(Ok(())) => Ok(opened),
             Ok(Err(error)) => Err(to_stream_error(target, error)),
+            Err(Rejection::NoSuchActor { .. }) => {
+                Err(unreachable("its node agent is not running".to_owned()))
+            }
             Err(rejection) => Err(unreachable(rejection.to_string())),
         }
     }

@@ -500,7 +500,8 @@ impl Log for RaftLog {
             (None, Some(failure), _) => Some(format!(
                 "the store stopped because it failed to apply entry {} ({}); writes and consistent reads \
                      are rejected. If a newer kactor cannot apply it either, stop one \
-                     control host and run `kactor recover --reject-entry {}` there",
+                     control host and run `kactor recover --reject-entry {}` there, with its --data-dir if it \
+                     has one",
                 failure.index, failure.cause, failure.index
             )),
             _ if damage.is_some() => damage,

@@ -248,6 +248,7 @@ fn single_host_needs_neither_its_host_key_nor_its_hosts_file() {
         assert!(is_stored(&host, "kept"));
     }
     assert!(host.stderr().contains("making a new host key"));
+    assert!(!host.stderr().contains("host.key is damaged"), "{}", host.stderr());
     wait_healthy([&host], 1);
 }
 

@@ -129,9 +129,15 @@ impl LocalControlHost {
         let pki = shared_pki.current();
         let name = &config.node_name;
         let host = HostId::new(name).with_context(|| format!("--node-name {name}"))?;
+        let is_key_lost =
+            config.identity.is_some() && !ProtectedFile::HostKey.path(&config.dir).exists();
         let key = kactor_apiserver::open_host_key(env, &config.dir.host_dir(), HOST_KEY)
             .await
             .context("failed to load the host key")?;
+        if is_key_lost {
+            // Without its copy, the new key would count as damaged until `hosts.json` names it.
+            ProtectedFile::HostKey.write(&config.dir, key.pem().as_bytes())?;
+        }
         let request = key.csr(name, RequestedUsage::Both)?;
         let certificate = startup_certificate(env.wall(), config, &pki, &request)?;
         let directory = HostDirectory::new();
