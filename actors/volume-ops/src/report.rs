@@ -16,6 +16,7 @@ use kactor_volume_model::survey::{
     BACKUP_CHECK_ANNOTATION, NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION,
 };
 
+use kactor_volume_model::mount::ROLLED_BACK_ADVICE;
 use kactor_volume_model::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 
 /// Within this time, a daily schedule should have seen a labeled PVC.
@@ -171,7 +172,13 @@ impl CopyStatus {
         for (host, summary) in &self.hosts {
             problems
                 .extend(summary.missing_disks.iter().map(|it| format!("on {host}, {}", it.advice)));
-            let HostSummary { lost_volumes, unmounted_volumes, .. } = summary;
+            let HostSummary { lost_volumes, unmounted_volumes, rolled_back, .. } = summary;
+            if *rolled_back > 0 {
+                problems.push(format!(
+                    "{host} has volumes that are older than their last backup ({rolled_back}), so its disk was \
+                     probably rolled back; for each, {ROLLED_BACK_ADVICE}"
+                ));
+            }
             if *unmounted_volumes > 0 {
                 problems.push(format!(
                     "{host} has volumes whose own disk is not mounted ({unmounted_volumes}); `kactor volume list` \
@@ -278,6 +285,7 @@ mod tests {
                     orphans: 2,
                     lost_volumes: 3,
                     unmounted_volumes: 4,
+                    rolled_back: 5,
                     ..HostSummary::default()
                 },
             )],
@@ -301,6 +309,7 @@ mod tests {
             "(2)",
             "directory is missing (3)",
             "not mounted (4)",
+            "last backup (5)",
             "_disks_missing 4",
             "unconfirmed copy on b",
             "_diverged 2",

@@ -2,7 +2,7 @@
 
 use kactor_json::Value;
 use kactor_model::meta;
-use kactor_volume_model::mount::{DISK_MISSING_TEXT, WRONG_COPY_TEXT};
+use kactor_volume_model::mount::{DISK_MISSING_TEXT, ROLLED_BACK_TEXT, WRONG_COPY_TEXT};
 use kactor_volume_model::records::{BackupRecord, RestoreOrder, claim_of};
 use kactor_volume_model::report::{HostSummary, SUMMARY_ANNOTATION};
 use kactor_volume_model::survey::{HOLD_FOR_SURVEY, SurveyRecord};
@@ -63,6 +63,10 @@ pub(crate) fn mount_fix(message: &str) -> Option<&'static str> {
     let fixes = [
         (DISK_MISSING_TEXT, MOUNT_DISK),
         (WRONG_COPY_TEXT, CHOOSE_COPY),
+        (
+            ROLLED_BACK_TEXT,
+            "`kactor volume backups PVC` shows the times of its backups; choose the data to keep.",
+        ),
         (HOLD_FOR_SURVEY, "`kactor status` tells an administrator what the volume waits for."),
         ("the volume's directory", lost),
     ];

@@ -141,13 +141,14 @@ impl Repository {
 
     /// Returns the backups, oldest first. A repository that does not exist has none.
     pub async fn list(&self) -> Result<StoredBackups, EngineError> {
-        self.list_with(FirstContact::FailFast).await
+        self.list_with(FirstContact::FailFast, &mut |_| ()).await
     }
 
     /// Like `list`. As a step of a backup or a restore, it should wait for the bucket, as the other operations do.
     pub async fn list_with(
         &self,
         first_contact: FirstContact,
+        on_event: EventHandler<'_>,
     ) -> Result<StoredBackups, EngineError> {
         let job = Job {
             repositories: vec![self.for_job()?],
@@ -155,7 +156,7 @@ impl Repository {
             first_contact,
             reserves_space: false,
         };
-        match run_job(&job, None, None, &mut |_| ()).await {
+        match run_job(&job, None, None, on_event).await {
             Ok(Outcome::List(backups)) => Ok(backups),
             Ok(_) => Err(unexpected_outcome()),
             Err(error) if error.kind == EngineErrorKind::NoRepository => {

@@ -54,8 +54,13 @@ impl Repositories for ResticRepositories {
         self.of(claim).map(|it| it.location()).unwrap_or_default()
     }
 
-    async fn list(&self, claim: &ClaimName, on_outage: OnOutage) -> Result<StoredBackups, Error> {
-        self.of(claim)?.list_with(first_contact(on_outage)).await
+    async fn list(
+        &self,
+        claim: &ClaimName,
+        on_outage: OnOutage,
+        on_event: EventHandler<'_>,
+    ) -> Result<StoredBackups, Error> {
+        self.of(claim)?.list_with(first_contact(on_outage), on_event).await
     }
 
     async fn back_up(

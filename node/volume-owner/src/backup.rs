@@ -243,10 +243,13 @@ impl Owner {
         started: Timestamp,
     ) -> anyhow::Result<(Verified, Vec<Backup>)> {
         let (assigned, store) = (&member.context.volume, captured.store.as_ref());
+        // Also after a failure, so that the gate learns of a rollback that only the repository shows.
+        record.labeled = captured.labeled.remove(&assigned.name).or(record.labeled);
         let report =
             captured.reports.remove(&assigned.name).context("the backup reported nothing")??;
         self.backups.stored_but_failed.borrow_mut().insert(assigned.name.clone(), started);
         record.generation = report.backup.tagged_identity().map(|it| it.generation.id);
+        record.labeled = report.backup.labeled_identity().map(|it| it.version()).or(record.labeled);
         let (no_guarantee, mut warnings) = (
             missing_guarantee(&report, &member.context, captured.relied_on_hooks),
             report.warnings.clone(),
@@ -313,6 +316,7 @@ impl Owner {
             problem: report.problem,
             pause_ms,
             generation: record.generation,
+            labeled: record.labeled,
             ..BackupRecord::default()
         };
         Ok(JobResult {
@@ -349,7 +353,7 @@ impl Owner {
     ) -> anyhow::Result<Vec<Backup>> {
         let (volume, newest, jobs) = (&member.context.volume, &report.backup, &self.jobs);
         let mut on_event = |event: Event| member.jobs.iter().for_each(|it| jobs.report(it, event));
-        let backups = store.list(&volume.claim, OnOutage::Wait).await?.backups;
+        let backups = store.list(&volume.claim, OnOutage::Wait, &mut on_event).await?.backups;
         let percent =
             if member.verify_all { 100 } else { self.host.setup.backups.policy().verify_percent };
         let level =
@@ -391,7 +395,7 @@ impl Owner {
                 }
                 let claim =
                     ClaimName { namespace: volume.claim.namespace.clone(), name: name.to_owned() };
-                let mut stored = store.list(&claim, OnOutage::Fail).await?.backups;
+                let mut stored = store.list(&claim, OnOutage::Fail, &mut |_| ()).await?.backups;
                 let other = volumes.iter().find(|it| it.claim == claim);
                 if let Some(time) = other.and_then(|it| it.record().last_success) {
                     // The first one since then is that success. Later ones may be damaged.

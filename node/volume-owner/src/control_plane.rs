@@ -194,6 +194,7 @@ impl Owner {
             claim: Some(claim_of(pv)).filter(|it| !it.name.is_empty()),
             capacity_bytes: capacity.and_then(|it| u64::try_from(it.value()).ok()),
             identity: CopyIdentity::of(pv),
+            last_backup: BackupRecord::of(pv).and_then(|it| it.labeled),
             is_undecided: SurveyRecord::of(pv).is_some(),
             cluster: self.cluster_uid(),
         })
@@ -212,6 +213,7 @@ impl Owner {
             uid: assigned.uid.clone(),
             claim: Some(assigned.claim.clone()),
             capacity_bytes: Some(assigned.capacity_bytes),
+            last_backup: assigned.record().labeled,
             is_undecided: false,
             // A control host of 0.2 does not pass the annotation on.
             identity: assigned.identity().or_else(|| CopyIdentity::of(&self.observed_pv(name)?)),

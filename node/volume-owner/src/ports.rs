@@ -139,7 +139,12 @@ pub trait BackupSpace: Send + Sync {
 pub trait Repositories: Send + Sync {
     fn location(&self, claim: &ClaimName) -> String;
     /// Oldest first. A repository that does not exist has no backups.
-    async fn list(&self, claim: &ClaimName, on_outage: OnOutage) -> Result<StoredBackups, Error>;
+    async fn list(
+        &self,
+        claim: &ClaimName,
+        on_outage: OnOutage,
+        on_event: EventHandler<'_>,
+    ) -> Result<StoredBackups, Error>;
     /// Returns one result for each volume.
     async fn back_up(
         &self,

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use kactor_json::json;
+use kactor_json::{Value, json};
 use kactor_model::meta;
 use kactor_model::volume_trash::{self, DeletedVolume, TRASH_ANNOTATION};
 use kactor_protocol::Timestamp;
@@ -18,8 +18,8 @@ use kactor_volumes::local_dir::LocalVolume;
 
 use crate::agenda::{Work, WorkResult};
 use crate::owner::Owner;
-use crate::store::Store;
 use crate::store::trash::TrashRecord;
+use crate::store::{Store, Volume};
 
 /// Changes that come together are published together.
 pub(crate) const PUBLISH_DELAY: Duration = Duration::from_millis(250);
@@ -108,9 +108,26 @@ impl Owner {
         look.await
     }
 
+    async fn find_rolled_back(&self) -> anyhow::Result<Vec<String>> {
+        let pvs: Vec<Value> = self.host.observed.lock().volumes.values().cloned().collect();
+        let volumes = pvs.iter().filter_map(|it| self.volume_of(it).ok());
+        let volumes: Vec<Volume> = volumes.filter(|it| it.last_backup.is_some()).collect();
+        let look = self.on_disk(move |store| {
+            let mut dirs = Vec::new();
+            for volume in volumes {
+                if store.label(&volume.dir)?.is_some_and(|it| it.is_rolled_back(&volume)) {
+                    dirs.push(volume.dir.display().to_string());
+                }
+            }
+            Ok(dirs)
+        });
+        look.await
+    }
+
     /// Calls no control host while the Node's summary is right.
     pub async fn watch_directories(&self) -> WorkResult {
         let (n_lost, unmounted) = self.find_absent().await?;
+        let n_rolled_back = self.find_rolled_back().await?.len();
         let (summary, has_volumes) = {
             let observed = self.host.observed.lock();
             let [_, _, summary] = &observed.node;
@@ -119,11 +136,11 @@ impl Owner {
                 !observed.volumes.is_empty(),
             )
         };
-        let counts = (n_lost, unmounted.len());
-        if counts != (summary.lost_volumes, summary.unmounted_volumes) {
+        let counts = (n_lost, unmounted.len(), n_rolled_back);
+        if counts != (summary.lost_volumes, summary.unmounted_volumes, summary.rolled_back) {
             self.host.wake(Work::Publish);
         }
-        Ok(has_volumes.then_some(if counts == (0, 0) {
+        Ok(has_volumes.then_some(if counts == (0, 0, 0) {
             DIRECTORY_INTERVAL
         } else {
             MISSING_DISK_INTERVAL
@@ -144,6 +161,7 @@ impl Owner {
             has_backup_store: self.host.setup.backups.policy().has_store,
             lost_volumes,
             unmounted_volumes,
+            rolled_back: self.find_rolled_back().await?,
             ..HostReport::default()
         };
         let read = move |store: &Store, entries: Vec<TrashRecord>| -> anyhow::Result<HostReport> {

@@ -179,7 +179,7 @@ impl Owner {
             }
             HostCommand::ListBackups { claim } => {
                 let store = self.open_store(StoreAccess::Read).await?;
-                let stored = store.list(&claim, OnOutage::Fail).await?;
+                let stored = store.list(&claim, OnOutage::Fail, &mut |_| ()).await?;
                 let (backups, unreadable) = (stored.backups, stored.unreadable);
                 let (repository, cluster) = (store.location(&claim), self.read_cluster().await?);
                 let listing = BackupListing { claim, repository, backups, unreadable, cluster };

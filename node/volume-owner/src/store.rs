@@ -14,7 +14,7 @@ use std::sync::Arc;
 use kactor_protocol::fnv;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_volume_model::disk_marker::DiskMarker;
-use kactor_volume_model::identity::CopyIdentity;
+use kactor_volume_model::identity::{CopyIdentity, Version};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
@@ -38,6 +38,8 @@ pub(crate) struct Volume {
     pub claim: Option<ClaimName>,
     pub capacity_bytes: Option<u64>,
     pub identity: Option<CopyIdentity>,
+    /// The latest backup that the directory's label must know of.
+    pub last_backup: Option<Version>,
     /// Whether its copies have diverged, or are still to be compared.
     pub is_undecided: bool,
     /// The UID of this host's cluster, once that is known.

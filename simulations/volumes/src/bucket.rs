@@ -164,7 +164,12 @@ impl Repositories for HostPorts {
         format!("bucket/{claim}")
     }
 
-    async fn list(&self, claim: &ClaimName, _: OnOutage) -> Result<StoredBackups, Error> {
+    async fn list(
+        &self,
+        claim: &ClaimName,
+        _: OnOutage,
+        _: EventHandler<'_>,
+    ) -> Result<StoredBackups, Error> {
         self.use_bucket(REQUEST_MS).await?;
         let backups = self.stored_backups(claim).into_iter().map(|it| it.listed).collect();
         Ok(StoredBackups { backups, unreadable: Vec::new() })

@@ -42,6 +42,7 @@ pub struct Directory {
     pub files: Files,
 }
 
+#[derive(Clone)]
 pub enum Entry {
     Directory(Directory),
     File(Vec<u8>),
@@ -73,7 +74,7 @@ pub fn split(path: &str) -> (&str, &str) {
 }
 
 /// Paths are strings, which an unoptimized build compares much faster.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct FileTree {
     /// Includes those of an unmounted disk.
     pub entries: BTreeMap<String, Entry>,

@@ -7,6 +7,7 @@ use crate::random::random_sequence;
 use crate::run::run;
 
 mod injected_bugs;
+mod rollbacks;
 mod scenarios;
 
 const SEED_VARIABLE: &str = "KACTOR_VOLUME_SEED";

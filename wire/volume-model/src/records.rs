@@ -11,7 +11,7 @@ use kactor_protocol::node_calls::{ClaimName, VolumeAssignment};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::RepositoryProblem;
-use crate::identity::{CopyIdentity, GenerationId};
+use crate::identity::{CopyIdentity, GenerationId, Version};
 use crate::report::CopyRef;
 
 /// On a local PV: a [`BackupRecord`].
@@ -55,6 +55,9 @@ pub struct BackupRecord {
     /// That of the latest backup that was stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub generation: Option<GenerationId>,
+    /// The latest backup that the directory's label knew of. A label that knows less was rolled back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub labeled: Option<Version>,
 }
 
 impl BackupRecord {
@@ -281,6 +284,14 @@ mod tests {
         let golden: Golden = serde_json::from_str(text).unwrap();
         let written = serde_json::to_value(&golden).unwrap();
         assert_eq!(written, serde_json::from_str::<serde_json::Value>(text).unwrap());
+    }
+
+    #[test]
+    fn reads_and_writes_a_labeled_backup() {
+        let text = include_str!("formats/labeled-backup.1.json").trim_end();
+        let record = BackupRecord::parse(Some(text)).unwrap();
+        assert_eq!(record.labeled.map(|it| it.generation), Some(GenerationId(7)));
+        assert_eq!(serde_json::to_string(&record).unwrap(), text);
     }
 
     #[test]

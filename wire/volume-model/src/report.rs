@@ -68,6 +68,9 @@ pub struct HostReport {
     pub lost_volumes: usize,
     /// The missing disks of single volumes. Their labels still say what they hold, so they are among `copies`.
     pub unmounted_volumes: Vec<MissingDisk>,
+    /// The directories that are older than the backup which their PV has recorded.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rolled_back: Vec<String>,
     /// 0 if the trash is switched off.
     pub trash_retention_ms: u64,
     /// Whether the host knows of a bucket or a directory for backups, even one that it cannot read.
@@ -148,9 +151,15 @@ pub struct HostSummary {
     pub orphans: usize,
     pub lost_volumes: usize,
     pub unmounted_volumes: usize,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub rolled_back: usize,
     /// A digest of each trash entry that a restore has replaced, and of each orphan, which a takeover leaves.
     pub replaced: Vec<String>,
     pub missing_disks: Vec<MissingDisk>,
+}
+
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 fn state_digest(identity: &CopyIdentity) -> String {
@@ -193,7 +202,7 @@ impl HostReport {
         });
         let mut ids: Vec<String> = notable.map(|it| it.id("")).collect();
         let n_absent = self.missing_disks.len() + self.unmounted_volumes.len() + self.lost_volumes;
-        if ids.is_empty() && n_absent == 0 {
+        if ids.is_empty() && n_absent == 0 && self.rolled_back.is_empty() {
             return None;
         }
         ids.sort();
@@ -213,6 +222,7 @@ impl HostReport {
             orphans: self.copies.iter().filter(|it| it.state == CopyState::Orphan).count(),
             lost_volumes: self.lost_volumes,
             unmounted_volumes: self.unmounted_volumes.len(),
+            rolled_back: self.rolled_back.len(),
             missing_disks: self.missing_disks.clone(),
         };
         serde_json::to_string(&summary).ok()

@@ -10,6 +10,8 @@ pub const CLAIM_UID_TAG: &str = "claim-uid=";
 /// The application has opted out of the freeze, and its pre hooks succeeded. That is its own guarantee. The engine
 /// stores this tag only if the host confirms it after the read.
 pub const HOOKS_TAG: &str = "guarantee=hooks";
+/// The directory's label had this backup's point on the disk before the backup began. A full disk can prevent that.
+pub const LABELED_TAG: &str = "labeled=true";
 /// The identity's JSON, with semicolons for the commas that a tag cannot contain.
 const COPY_TAG: &str = "copy=";
 /// The other PVCs that were captured with this one, separated by semicolons.
@@ -55,6 +57,11 @@ impl Backup {
     /// `None` for a backup of 0.2 or of another program.
     pub fn tagged_identity(&self) -> Option<CopyIdentity> {
         CopyIdentity::parse(Some(&self.tag(COPY_TAG)?.replace(';', ",")))
+    }
+
+    /// The identity, if a label without this backup's point proves that the directory was rolled back.
+    pub fn labeled_identity(&self) -> Option<CopyIdentity> {
+        self.tagged_identity().filter(|_| self.tags.iter().any(|it| it == LABELED_TAG))
     }
 
     /// `None` if another program made the backup.

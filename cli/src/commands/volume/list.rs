@@ -195,7 +195,11 @@ fn rows_of(volumes: &[Value], evidence: &Evidence) -> Vec<VolumeRow> {
             {
                 row.notes.push("disk missing")
             }
-            (Some(copy), _) => row = with_copy(row, copy),
+            (Some(copy), report) => {
+                let is_rolled_back = report.is_some_and(|it| it.rolled_back.contains(&copy.path));
+                row.notes.extend(is_rolled_back.then_some("rolled back"));
+                row = with_copy(row, copy);
+            }
             (None, Some(report)) if !report.missing_disks.is_empty() => {
                 row.notes.push("disk missing")
             }

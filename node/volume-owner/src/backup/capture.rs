@@ -5,17 +5,17 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use futures::channel::oneshot;
 use kactor_disk_budget::Space;
 use kactor_protocol::node_calls::{BackupContext, PodHooks, VolumeUser};
 use kactor_text::format::error_chain;
 use kactor_volume_model::backup::{
-    BackupGroup, BackupReport, BackupRequest, Error, ErrorKind, Event, FREEZE_LIMIT_DEFAULT,
+    Backup, BackupGroup, BackupReport, BackupRequest, Error, ErrorKind, Event, FREEZE_LIMIT_DEFAULT,
 };
-use kactor_volume_model::identity::Point;
+use kactor_volume_model::identity::{Point, Version};
 use kactor_volume_model::records::{RECORD_ANNOTATION, VolumeRecords};
-use kactor_volume_model::tags::{HOOKS_TAG, backup_tags, group_tag};
+use kactor_volume_model::tags::{HOOKS_TAG, LABELED_TAG, backup_tags, group_tag};
 
 use super::Member;
 use super::hooks::UNSAVED_WARNING;
@@ -24,7 +24,7 @@ use crate::agenda::WorkResult;
 use crate::owner::{Owner, Permit};
 use crate::ports::{FreezeTargets, GroupBackup, OnOutage, Repositories, StoreAccess};
 use crate::space::CHECK_INTERVAL;
-use crate::store::unless_full;
+use crate::store::{Volume, unless_full};
 
 /// Beside the volumes, so that file system snapshots and reflinks are possible.
 const SCRATCH_DIR: &str = ".backup";
@@ -38,6 +38,8 @@ pub(super) struct Captured {
     pub store: Box<dyn Repositories>,
     /// By volume.
     pub reports: BTreeMap<String, anyhow::Result<BackupReport>>,
+    /// By volume, the latest earlier backup that its label must know of.
+    pub labeled: BTreeMap<String, Version>,
     /// The warnings of all hooks, or the failure of a post hook.
     pub hooks: Result<Vec<String>, String>,
     /// Whether the pre hooks succeeded in place of a freeze. Only a backup's tag says that they held.
@@ -83,6 +85,15 @@ impl GroupPods {
     }
 }
 
+/// The latest backup that the directory's label must know of. The PV's record may have been rolled back with the disk.
+fn last_labeled(volume: &Volume, stored: &[Backup]) -> Option<Version> {
+    let own = volume.current();
+    let identities = stored.iter().filter_map(Backup::labeled_identity);
+    let versions = identities.filter(|it| it.lineage == own.lineage).map(|it| it.version());
+    let all = versions.chain(volume.last_backup);
+    all.filter(|it| it.generation == own.generation.id).max_by_key(|it| it.extent)
+}
+
 fn explain(error: Error, location: &str, volume: &str) -> anyhow::Error {
     match error.kind {
         ErrorKind::NoRepository => anyhow!(
@@ -101,13 +112,30 @@ impl Owner {
     ) -> anyhow::Result<Captured> {
         let store = permit.run(self.open_store(StoreAccess::Write)).await??;
         self.read_cluster().await?;
-        let (reports, hooks) = (BTreeMap::new(), Ok(Vec::new()));
-        let mut captured = Captured { store, reports, hooks, relied_on_hooks: false };
+        let (reports, labeled, hooks) = (BTreeMap::new(), BTreeMap::new(), Ok(Vec::new()));
+        let mut captured = Captured { store, reports, labeled, hooks, relied_on_hooks: false };
         let (mut readable, mut requests) = (Vec::new(), Vec::new());
         let claims: Vec<&str> =
             members.iter().map(|it| it.context.volume.claim.name.as_str()).collect();
+        let pods = GroupPods::of(&Vec::from_iter(members.iter().map(|it| &it.context)));
+        let is_requested = members.iter().any(|it| !it.jobs.is_empty());
+        // The schedule tries again, and a hook may have paused the application.
+        let may_wait = pods.hooks.is_empty() && is_requested;
+        let on_outage = if may_wait { OnOutage::Wait } else { OnOutage::Fail };
+        let jobs = &self.jobs;
+        let mut on_event = |event: Event| {
+            members.iter().flat_map(|it| &it.jobs).for_each(|it| jobs.report(it, event))
+        };
         for member in members {
-            match self.request_for(captured.store.as_ref(), member).await {
+            let list = captured.store.list(&member.context.volume.claim, on_outage, &mut on_event);
+            let listed = permit.run(list).await?;
+            let request = match listed {
+                Ok(stored) => self.request_for(&mut captured, member, &stored.backups).await,
+                // The other members would wait as long again.
+                Err(error) if error.kind == ErrorKind::Unavailable => bail!(error),
+                Err(error) => Err(error.into()),
+            };
+            match request {
                 Ok(mut request) => {
                     request.tags.extend(group_tag(&claims, &member.context.volume.claim.name));
                     readable.push(member);
@@ -123,9 +151,14 @@ impl Owner {
         }
         let scratch_bytes = self.reserve_scratch(permit, &mut requests).await?;
         let space = BackupReservation::new(&self.host, permit, scratch_bytes);
-        let pods = GroupPods::of(&Vec::from_iter(members.iter().map(|it| &it.context)));
         let result = self
-            .store_between_hooks(permit, &space, (&readable[..], requests), &pods, &mut captured)
+            .store_between_hooks(
+                permit,
+                &space,
+                (&readable[..], requests),
+                (&pods, on_outage),
+                &mut captured,
+            )
             .await;
         let _ = self.clear_scratch().await; // `clear_leftovers` retries and reports it.
         result.map(|()| captured)
@@ -134,16 +167,21 @@ impl Owner {
     /// Its `scratch_bytes_max` is what the volume could need.
     async fn request_for(
         &self,
-        store: &dyn Repositories,
+        captured: &mut Captured,
         member: &Member,
+        stored: &[Backup],
     ) -> anyhow::Result<BackupRequest> {
         let (context, assigned) = (&member.context, &member.context.volume);
-        let (volume, record, now) =
+        let (mut volume, record, now) =
             (self.assigned_volume(assigned)?, assigned.record(), self.host.env.wall());
+        volume.last_backup = last_labeled(&volume, stored).or(volume.last_backup);
+        captured.labeled.extend(volume.last_backup.map(|it| (volume.name.clone(), it)));
         let recorded = Point(record.last_success.map_or(0, |it| it.0));
         let prepare = self.on_volume(&volume, move |store, volume| {
-            let label = store
-                .settle(volume, |it| it.last_point = it.last_point.max(recorded).next(now.0))?;
+            let label = store.settle(volume, |it| {
+                it.last_point = it.last_point.max(recorded).next(now.0);
+                it.last_backup = Some(it.last_point);
+            })?;
             // An administrator may have moved the data and left a symlink. No pod can do that.
             let source = store.disk.resolve(&volume.dir)?;
             let parent = source.with_file_name(SCRATCH_DIR);
@@ -161,17 +199,20 @@ impl Owner {
         let (label, request) = prepare.await?;
         // Other settings, or another host after a move, may have another place for backups.
         let is_same_place = match &label.repository {
-            Some(location) => *location == store.location(&assigned.claim),
+            Some(location) => *location == captured.store.location(&assigned.claim),
             None => label.identity.generation.number == 0,
         };
         let identity = label.identity.copied_at(label.last_point);
+        let mut tags =
+            backup_tags(&identity, &context.cluster, &assigned.name, &assigned.claim_uid);
+        tags.extend(label.last_backup.map(|_| LABELED_TAG.to_owned()));
         Ok(BackupRequest {
             // The remedy for a damaged repository is to move it away.
             requires_repository: is_same_place
                 && record.last_success.is_some()
                 && !record.is_damaged,
             hostname: self.host.setup.host.clone(),
-            tags: backup_tags(&identity, &context.cluster, &assigned.name, &assigned.claim_uid),
+            tags,
             description: Some(context.description.clone()),
             ..request
         })
@@ -272,7 +313,7 @@ impl Owner {
         permit: &Permit,
         space: &BackupReservation<'_>,
         (members, mut volumes): (&[&Member], Vec<BackupRequest>),
-        pods: &GroupPods,
+        (pods, on_outage): (&GroupPods, OnOutage),
         captured: &mut Captured,
     ) -> anyhow::Result<()> {
         let (first, store, jobs) =
@@ -294,8 +335,6 @@ impl Owner {
                 Event::Captured => drop(reading.take()),
                 _ => members.iter().flat_map(|it| &it.jobs).for_each(|it| jobs.report(it, event)),
             };
-            // The schedule tries again, and a hook may have paused the application.
-            let may_wait = pods.hooks.is_empty() && members.iter().any(|it| !it.jobs.is_empty());
             let (ask_for_pods, question) = oneshot::channel();
             let (ask_about_hooks, hooks_question) = oneshot::channel::<oneshot::Sender<bool>>();
             let confirm_hooks = async {
@@ -311,7 +350,7 @@ impl Owner {
                 group: BackupGroup { volumes, freeze_limit: pods.freeze_limit },
                 pods: ask_for_pods,
                 hooks: ask_about_hooks,
-                on_outage: if may_wait { OnOutage::Wait } else { OnOutage::Fail },
+                on_outage,
             };
             let results = tokio::select! {
                 biased;

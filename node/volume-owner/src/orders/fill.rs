@@ -122,8 +122,11 @@ impl Owner {
             Some(id) => id.clone(),
             None => {
                 // An earlier PVC of this name may have belonged to somebody else.
-                let mut backups =
-                    store.list(&order.source, OnOutage::Wait).await?.backups.into_iter();
+                let mut backups = store
+                    .list(&order.source, OnOutage::Wait, &mut |_| ())
+                    .await?
+                    .backups
+                    .into_iter();
                 let newest = backups.rfind(|it| it.is_of(&target.name, claim_uid));
                 let location = store.location(&order.source);
                 newest.with_context(|| format!("{location} has no backup of this volume"))?.id

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{bail, ensure};
 use kactor_protocol::node_calls::ClaimName;
 use kactor_text::format::error_chain;
-use kactor_volume_model::identity::{CopyIdentity, Point};
+use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
 use kactor_volume_model::mount::MountRefusal;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +25,10 @@ pub(crate) struct Label {
     pub is_retained: bool,
     /// Of the latest copy that was made of the directory.
     pub last_point: Point,
+    /// Of the latest backup that has begun. It is written first, so a backup with a later point shows a rollback.
+    /// `None` until the label is settled: a directory that has just arrived, or has no label, is accepted as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_backup: Option<Point>,
     /// Where its latest backup went.
     pub repository: Option<String>,
     pub own_disk: Option<OwnDisk>,
@@ -46,9 +50,24 @@ impl Label {
             capacity_bytes: volume.capacity_bytes,
             is_retained: false,
             last_point: Point(0),
+            last_backup: None,
             repository: None,
             own_disk: None,
         }
+    }
+
+    /// The point of the volume's last backup, if that was made of this directory.
+    fn known_backup(&self, volume: &Volume) -> Option<Point> {
+        let version =
+            volume.last_backup.filter(|it| it.generation == self.identity.generation.id)?;
+        match version.extent {
+            Extent::UpTo(point) => Some(point),
+            Extent::All => None,
+        }
+    }
+
+    pub fn is_rolled_back(&self, volume: &Volume) -> bool {
+        self.last_backup.zip(self.known_backup(volume)).is_some_and(|(own, known)| own < known)
     }
 }
 
@@ -154,6 +173,7 @@ impl Store {
     }
 
     /// Fails unless the directory is the PV's current copy. Brings its label up to date, and applies `change` to it.
+    /// The result has a `last_backup` only if that is on the disk.
     pub fn settle(
         &self,
         volume: &Volume,
@@ -177,7 +197,11 @@ impl Store {
         if let Some(old) = old.clone() {
             (label.last_point, label.repository) = (old.last_point, old.repository);
             label.claim = label.claim.or(old.claim);
+            label.last_backup = old.last_backup;
         }
+        ensure!(!label.is_rolled_back(volume), MountRefusal::RolledBack);
+        label.last_backup = label.last_backup.max(label.known_backup(volume)).or(Some(Point(0)));
+        label.last_point = label.last_point.max(label.last_backup.unwrap_or_default());
         change(&mut label);
         if old.as_ref() != Some(&label)
             && let Err(error) = self.set_label(volume, Some(&label))
@@ -187,6 +211,7 @@ impl Store {
                 return Err(error.context("failed to label the volume's directory"));
             }
             tracing::warn!(volume = volume.name, error = %error_chain(&error), "failed to update a volume's label");
+            label.last_backup = None;
         }
         Ok(label)
     }
@@ -226,7 +251,29 @@ mod tests {
     }
 
     #[test]
+    fn only_a_later_backup_of_the_same_generation_shows_a_rollback() {
+        let first = CopyIdentity::first(None, "pvc-1");
+        let restored = first.copied_at(Point(1)).succeed(GenerationId(1), &[&first]);
+        for (case, identity, own, known, expected) in [
+            ("the last backup", &first, Some(5), Some(5), false),
+            ("the PV is out of date", &first, Some(5), Some(4), false),
+            ("no backup", &first, Some(0), None, false),
+            ("before the last backup", &first, Some(4), Some(5), true),
+            ("before the first backup", &first, Some(0), Some(5), true),
+            ("put there by hand", &first, None, Some(5), false),
+            ("restored since", &restored, Some(0), Some(5), false),
+        ] {
+            let last_backup = known.map(|it| first.copied_at(Point(it)).version());
+            let volume = Volume { last_backup, ..Volume::at("/v/pvc-1".into()) };
+            let label =
+                Label { last_backup: own.map(Point), ..Label::new(&volume, identity.clone()) };
+            assert_eq!(label.is_rolled_back(&volume), expected, "{case}");
+        }
+    }
+
+    #[test]
     fn reads_and_writes_first_format() {
         crate::tests::check_format::<Label>(include_str!("../formats/label.1.json"));
+        crate::tests::check_format::<Label>(include_str!("../formats/label-with-backup.json"));
     }
 }

@@ -61,6 +61,8 @@ pub(crate) struct TrashRecord {
     identity: Option<CopyIdentity>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_point: Option<Point>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_backup: Option<Point>,
     /// As in `Volume`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_undecided: bool,
@@ -254,6 +256,7 @@ impl Store {
             cause: Some(cause),
             identity: Some(CopyIdentity { extent, ..label.identity }),
             last_point: Some(label.last_point),
+            last_backup: label.last_backup,
             is_main: true,
             is_condemned: false,
         };
@@ -333,7 +336,9 @@ impl Store {
         identity: CopyIdentity,
     ) -> anyhow::Result<()> {
         let last_point = record.last_point.unwrap_or_default();
-        let label = Label { last_point, ..Label::new(volume, identity) };
+        // Under another identity, the user has chosen this data in spite of any backup.
+        let last_backup = record.last_backup.filter(|_| identity.is_same_state(&record.identity()));
+        let label = Label { last_point, last_backup, ..Label::new(volume, identity) };
         self.move_in(&self.data_dir(record), volume, Some(&label))?;
         self.forget(record)
     }

@@ -10,15 +10,15 @@ use crate::run::run;
 use crate::step::Step::{self, *};
 use crate::truth::Fault;
 
-const DB: &str = "db";
-const NEWEST: Option<usize> = None;
+pub(super) const DB: &str = "db";
+pub(super) const NEWEST: Option<usize> = None;
 /// Longer than an operation without faults, with a pod's next try at the gate.
 const STEP_MS: u64 = 15_000;
 /// Longer than the usual retries.
 const LONG_MS: u64 = 70_000;
 
 /// Begins with a claim on the host `b` that has one backup and newer rows, and a snapshot.
-fn check(bug: Option<Bug>, scenario: impl AsyncFnOnce(&Cluster) + Copy) {
+pub(super) fn check(bug: Option<Bug>, scenario: impl AsyncFnOnce(&Cluster) + Copy) {
     let report = run(1, (), async move |it: &Cluster| prepare_and_run(it, scenario).await);
     assert!(report.failure.is_none(), "{}", report.describe());
     if let Some(bug) = bug {
@@ -33,7 +33,7 @@ async fn prepare_and_run(cluster: &Cluster, scenario: impl AsyncFnOnce(&Cluster)
 }
 
 impl Cluster {
-    async fn play(&self, steps: &[Step]) {
+    pub(super) async fn play(&self, steps: &[Step]) {
         for step in steps {
             self.overlap(&[*step], 0).await;
         }
@@ -54,12 +54,12 @@ impl Cluster {
         assert!(result.as_ref().is_err_and(|it| it.to_string().contains(text)), "{result:?}");
     }
 
-    fn last_row(&self) -> Row {
+    pub(super) fn last_row(&self) -> Row {
         self.model.truth().running(DB).expect("the pod runs").1
     }
 
     #[track_caller]
-    fn assert_runs(&self, claim: &str, host: &str, row: Row) {
+    pub(super) fn assert_runs(&self, claim: &str, host: &str, row: Row) {
         let truth = self.model.truth();
         let running = truth.running(claim);
         assert!(running.is_some_and(|it| it.0 == host && truth.has_row(it.1, row)), "{running:?}");
@@ -67,7 +67,7 @@ impl Cluster {
 
     /// The pod has written one row since it started on `row`.
     #[track_caller]
-    fn assert_restored(&self, row: Row) {
+    pub(super) fn assert_restored(&self, row: Row) {
         let last = self.last_row();
         assert_eq!(self.model.truth().rows[&last].previous, row);
     }

@@ -225,6 +225,7 @@ fn refuses_a_symlink_in_place_of_the_trash() {
 #[test]
 fn reads_the_released_record_and_limits_the_largest_namespace() {
     check_format::<TrashRecord>(include_str!("../../formats/trash-record-with-identity.json"));
+    check_format::<TrashRecord>(include_str!("../../formats/trash-record-with-backup.json"));
     let record: TrashRecord = check_format(include_str!("../../formats/trash-record-v1.json"));
     for (name, capacity_bytes, cause, extent) in [
         ("db", Some(1), TrashCause::Deleted, Extent::All),
