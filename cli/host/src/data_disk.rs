@@ -3,7 +3,7 @@
 //! A record in the user's home directory names the mount point that the data directory was on. An empty directory is
 //! refused only while nothing is mounted there, so deleting the directory or replacing the disk needs no further step.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use anyhow::bail;
 use kactor_data_dir::copies::remove_durably;
@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 
 /// In the home directory.
 const RECORDS_DIR: &str = ".local/state/kactor/data-disks";
+/// The kernel's limit.
+const LINKS_MAX: u32 = 40;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -36,60 +38,102 @@ impl DataDiskRecord {
     }
 }
 
-fn record_path(dir: &DataDir) -> Option<PathBuf> {
-    let home = std::env::home_dir().filter(|it| it.is_absolute())?;
-    Some(home.join(RECORDS_DIR).join(format!("{}.json", data_dir_id(dir))))
+fn records_dir() -> Option<PathBuf> {
+    Some(std::env::home_dir().filter(|it| it.is_absolute())?.join(RECORDS_DIR))
+}
+
+/// Like `canonicalize`, but the path and the targets of its links may be missing, as they are without their disk.
+fn resolve(path: &Path) -> PathBuf {
+    fn follow(mut resolved: PathBuf, path: &Path, links_left: &mut u32) -> PathBuf {
+        for component in path.components() {
+            match component {
+                Component::CurDir => {}
+                Component::ParentDir => _ = resolved.pop(),
+                _ => resolved.push(component),
+            }
+            if let Some(target) = resolved.read_link().ok().filter(|_| *links_left > 0) {
+                *links_left -= 1;
+                resolved.pop();
+                resolved = follow(resolved, &target, links_left);
+            }
+        }
+        resolved
+    }
+    follow(PathBuf::new(), path, &mut { LINKS_MAX })
+}
+
+/// The records with their files.
+fn all_records() -> Vec<(PathBuf, DataDiskRecord)> {
+    let entries = records_dir().and_then(|it| std::fs::read_dir(it).ok()).into_iter().flatten();
+    let files = entries.flatten().map(|it| it.path());
+    files.filter_map(|file| DataDiskRecord::read(&file).map(|it| (file, it))).collect()
+}
+
+/// A file's name depends on how the directory was spelled, so its content decides.
+fn records_of(dir: &DataDir) -> impl Iterator<Item = (PathBuf, DataDiskRecord)> {
+    let root = resolve(dir.root());
+    all_records().into_iter().filter(move |it| resolve(&it.1.data_dir) == root)
+}
+
+fn find_unmounted(dir: &DataDir) -> Option<(PathBuf, DataDiskRecord)> {
+    records_of(dir).find(|it| it.1.is_unmounted())
+}
+
+/// The mount point of the directory's disk, if nothing is mounted there.
+pub fn missing_mount(dir: &DataDir) -> Option<PathBuf> {
+    find_unmounted(dir).map(|it| it.1.mount_point)
 }
 
 /// Fails if the directory holds no host, and the disk on which it held one is not mounted. Changes nothing.
 pub fn check_mounted(dir: &DataDir) -> anyhow::Result<()> {
-    let Some(path) = record_path(dir) else { return Ok(()) };
-    let record =
-        DataDiskRecord::read(&path).filter(|it| it.data_dir == dir.root() && it.is_unmounted());
-    let Some(record) = record else { return Ok(()) };
-    let (root, mount_point) = (dir.root().display(), record.mount_point.display());
+    let Some((file, record)) = find_unmounted(dir) else { return Ok(()) };
     // A store without an identity holds no cluster. A damaged one is reported later.
     let has_store = !matches!(read_identity(Env::host().disk.as_ref(), &dir.store()), Ok(None));
     if has_store || dir.hosts_file().exists() {
-        // The data was moved or restored here.
-        tracing::warn!(%mount_point, "the data directory's earlier disk is not mounted; using the data in its place");
-        return Ok(());
+        return Ok(()); // The data was moved or restored here.
     }
     bail!(
-        "{root} holds no cluster, and the disk that it was on is not mounted at {mount_point}; nothing was \
-         changed. Mount that disk or its replacement. To go on without it, remove {}",
-        path.display()
+        "{} holds no cluster, and the disk that it was on is not mounted at {}; nothing was changed. Mount that \
+         disk or its replacement. To go on without it, remove {}",
+        dir.root().display(),
+        record.mount_point.display(),
+        file.display()
     )
 }
 
 /// Records the disk of an existing directory. A host must also start without a writable home directory.
 pub fn remember(dir: &DataDir) {
-    if let Some(Err(error)) = record_path(dir).map(|it| update_record(dir, &it)) {
+    if let Some(mount_point) = missing_mount(dir) {
+        let mount_point = mount_point.display();
+        tracing::warn!(%mount_point, "the data directory's earlier disk is not mounted; using the data in its place");
+    }
+    if let Some(Err(error)) = records_dir().map(|it| update_record(dir, &it)) {
         tracing::warn!(error = %error_chain(&error), "failed to record the disk of the data directory");
     }
 }
 
-fn update_record(dir: &DataDir, path: &Path) -> anyhow::Result<()> {
+fn update_record(dir: &DataDir, records: &Path) -> anyhow::Result<()> {
     // A record on the same disk would vanish with it, and memory is expected to be empty after a boot.
     let mount_point = mount_point_of(dir.root()).filter(|it| {
-        !path.starts_with(it) && statfs(it).is_ok_and(|it| it.filesystem_type() != TMPFS_MAGIC)
+        !records.starts_with(it) && statfs(it).is_ok_and(|it| it.filesystem_type() != TMPFS_MAGIC)
     });
-    let record = mount_point
-        .map(|mount_point| DataDiskRecord { data_dir: dir.root().to_owned(), mount_point });
-    if record == DataDiskRecord::read(path) {
+    let Some(mount_point) = mount_point else { return forget(dir) };
+    let record = DataDiskRecord { data_dir: dir.root().to_owned(), mount_point };
+    let own_file = records.join(format!("{}.json", data_dir_id(dir)));
+    if DataDiskRecord::read(&own_file).as_ref() == Some(&record) {
         return Ok(());
     }
-    let (Some(record), Some(parent)) = (record, path.parent()) else { return forget(dir) };
-    durable::create_dir_all(parent)?;
-    // Directories that were deleted without a purge must not leave their records forever.
-    for other in std::fs::read_dir(parent)?.flatten().map(|it| it.path()) {
-        if DataDiskRecord::read(&other)
-            .is_some_and(|it| !it.is_unmounted() && !it.data_dir.exists())
-        {
-            remove_durably(&other)?;
+    durable::create_dir_all(records)?;
+    stored_file::write(&own_file, &record)?;
+    let root = resolve(dir.root());
+    for (file, other) in all_records().into_iter().filter(|it| it.0 != own_file) {
+        // Directories that were deleted without a purge must not leave their records forever.
+        let is_deleted = !other.is_unmounted() && !other.data_dir.exists();
+        if is_deleted || resolve(&other.data_dir) == root {
+            remove_durably(&file)?;
         }
     }
-    stored_file::write(path, &record)
+    Ok(())
 }
 
 fn mount_point_of(path: &Path) -> Option<PathBuf> {
@@ -99,12 +143,27 @@ fn mount_point_of(path: &Path) -> Option<PathBuf> {
 
 /// For a directory that is purged.
 pub fn forget(dir: &DataDir) -> anyhow::Result<()> {
-    record_path(dir).filter(|it| it.exists()).map_or(Ok(()), |it| remove_durably(&it))
+    records_of(dir).try_for_each(|it| remove_durably(&it.0))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_spellings_of_a_missing_directory_are_equal() {
+        let temp = tempfile::tempdir().unwrap();
+        let base = temp.path().canonicalize().unwrap();
+        std::fs::create_dir(base.join("mnt")).unwrap();
+        for (link, target) in [("near", "mnt"), ("dangling", "near/data"), ("loop", "loop")] {
+            std::os::unix::fs::symlink(target, base.join(link)).unwrap();
+        }
+        std::os::unix::fs::symlink(base.join("mnt"), base.join("absolute")).unwrap();
+        for path in ["mnt/data/", "mnt/../mnt/./data", "near/data", "dangling", "absolute/data"] {
+            assert_eq!(resolve(&base.join(path)), base.join("mnt/data"), "{path}");
+        }
+        assert_eq!(resolve(&base.join("loop")), base.join("loop"));
+    }
 
     #[test]
     fn reads_first_format() {

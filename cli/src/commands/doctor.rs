@@ -73,7 +73,10 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     results.extend((!has_failed).then(check_container));
     results.extend([
         block_on(async { Ok(check_disk_sync(&env, dir.root()).await) })?,
-        check_disk_space(&env, dir.root()),
+        match kactor_host::data_disk::check_mounted(&dir) {
+            Ok(()) => check_disk_space(&env, dir.root()),
+            Err(error) => check_result("disk space", CheckVerdict::Fail, error.to_string()),
+        },
         block_on(async { Ok(check_docker().await) })?,
         block_on(async { Ok(check_cri(&env, &dir).await) })?,
         check_port(

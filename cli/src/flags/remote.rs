@@ -7,6 +7,7 @@ use clap::Args;
 use kactor_client::ApiClient;
 use kactor_client::kubeconfig::Kubeconfig;
 use kactor_data_dir::DataDir;
+use kactor_host::data_disk::check_mounted;
 use kactor_local::{LocalCluster, NodeState};
 
 use crate::current_context;
@@ -70,7 +71,11 @@ impl RemoteArgs {
         let mut client = match (&self.kubeconfig, self.context(data_dir)) {
             (Some(file), context) => Kubeconfig::read(file)?.into_client(context)?,
             (None, Some(context)) => client_for_context(context)?,
-            (None, None) => ApiClient::for_data_dir(&DataDir::find(data_dir)?)?,
+            (None, None) => {
+                let dir = DataDir::find(data_dir)?;
+                ApiClient::for_data_dir(&dir)
+                    .map_err(|error| check_mounted(&dir).err().unwrap_or(error))?
+            }
         };
         if let Some(namespace) = &self.namespace {
             client.namespace.clone_from(namespace);

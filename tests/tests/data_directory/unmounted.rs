@@ -52,7 +52,19 @@ fn no_cluster_is_created_below_the_mount_point() {
             assert!(!cluster.kactor(&words).is_ok(), "{line}");
             assert!(snapshot_tree(&data).is_empty(), "{line}");
         }
-        assert_fails(&cluster.kactor(&["recover", "--reject-entry", "9"]), "is not mounted");
+        for line in
+            ["recover --reject-entry 9", "status", "doctor", "snapshot list", "snapshot save -"]
+        {
+            let output = cluster.kactor(&Vec::from_iter(line.split(' ')));
+            assert!(!output.is_ok() && output.combined().contains("is not mounted"), "{line}");
+        }
+        let link = cluster.dir().join("link");
+        std::os::unix::fs::symlink(&data, &link).unwrap();
+        for spelling in [data.join(""), data.join("../link"), link] {
+            let mut command = cluster.command(&["up", "--runtime=none", "--listen=127.0.0.1:0"]);
+            command.arg("--kubeconfig").arg(cluster.kubeconfig()).arg("--data-dir").arg(spelling);
+            assert_fails(&process::run(&mut command, ""), "is not mounted");
+        }
         fs::create_dir(data.join("store")).unwrap();
         assert_fails(&process::run(&mut cluster.up_command(), ""), "is not mounted");
         fs::remove_dir(data.join("store")).unwrap();

@@ -64,7 +64,9 @@ fn list_directory(args: &SnapshotListArgs) -> anyhow::Result<SnapshotListing> {
         return SnapshotListing::of_dir(dir);
     }
     if !args.remote.is_remote() {
-        return SnapshotListing::of_host(&DataDir::find(args.data_dir.as_deref())?);
+        let dir = DataDir::find(args.data_dir.as_deref())?;
+        kactor_host::data_disk::check_mounted(&dir)?;
+        return SnapshotListing::of_host(&dir);
     }
     let response = block_on(async { args.remote.client(None)?.get(SNAPSHOTS_PATH).await })?;
     ensure!(

@@ -70,6 +70,13 @@ pub fn run(args: &SnapshotRestoreArgs) -> anyhow::Result<ExitCode> {
     if !existing.is_empty() {
         println!("  - the existing {} will be moved aside, not deleted", existing.join(", "));
     }
+    if let Some(mount_point) = kactor_host::data_disk::missing_mount(&dir) {
+        println!(
+            "  - its disk is not mounted at {}, so this writes to the disk below; if the cluster is on the missing \
+             disk, mount that instead",
+            mount_point.display()
+        );
+    }
     println!("  - revisions jump ahead, which forces every client to relist");
     println!("  - writes made after the snapshot was saved are lost");
     println!(

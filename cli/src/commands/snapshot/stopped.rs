@@ -20,6 +20,7 @@ pub(super) fn encode(
     command: &str,
     on_chunk: &mut dyn FnMut(&[u8]) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
+    kactor_host::data_disk::check_mounted(dir)?;
     ensure!(
         dir.store().exists(),
         "{} contains no cluster and no kactor is running with it; use another --data-dir",
