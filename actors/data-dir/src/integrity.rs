@@ -29,6 +29,8 @@ pub const CLUSTER_KEY_REMEDY: &str = "with kactor stopped, copy the files in `pk
      them from a snapshot with `kactor recover --keys-from FILE`";
 const HOST_KEY_REMEDY: &str = "with kactor stopped, take it from a snapshot that this control host saved (`kactor \
      recover --keys-from FILE`), or run `kactor recover --join-again`, which keeps the volumes";
+const WORKER_KEY_REMEDY: &str =
+    "with kactor stopped, run `kactor recover --join-again`, which keeps the volumes";
 const WORKER_REMEDY: &str = "restart this worker with its --node-name and the command that `kactor token create --role \
      worker` prints on a control host; its pods and volumes are kept";
 pub const HOSTS_REMEDY: &str = "start kactor without the file and with this host's original flags, except \
@@ -342,6 +344,7 @@ impl<'a> Inspection<'a> {
             ProtectedFile::PodNetwork | ProtectedFile::PodEncryption => {
                 Remedy::Manual(NETWORK_REMEDY)
             }
+            ProtectedFile::HostKey if is_worker => Remedy::Manual(WORKER_KEY_REMEDY),
             ProtectedFile::HostKey if has_other_control_hosts => Remedy::Manual(HOST_KEY_REMEDY),
             ProtectedFile::HostKey => Remedy::Discard(
                 "making a new host key; restart each worker with the command that `kactor token create --role \

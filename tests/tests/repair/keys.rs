@@ -120,6 +120,22 @@ fn keys_from_a_snapshot_do_not_replace_the_copy_of_newer_cas() {
 }
 
 #[test]
+fn keys_from_a_snapshot_replace_those_of_another_cluster() {
+    let [mut host, other] = [(); 2].map(|()| TestCluster::start(NodeRuntime::None));
+    write(&host, "kept");
+    let file = host.dir().join("saved").display().to_string();
+    follow_advice(&mut host, &format!("kactor snapshot save {file}"));
+    host.kill();
+    remove_copies(&host);
+    for entry in fs::read_dir(other.data_dir().join("pki")).unwrap().map(Result::unwrap) {
+        fs::copy(entry.path(), host.data_dir().join("pki").join(entry.file_name())).unwrap();
+    }
+    follow_advice(&mut host, &format!("kactor recover --keys-from {file}"));
+    host.restart();
+    assert!(is_stored(&host, "kept"));
+}
+
+#[test]
 fn snapshot_from_before_a_ca_rotation_is_refused_with_advice_that_works() {
     let mut host = TestCluster::start(NodeRuntime::None);
     write(&host, "kept");

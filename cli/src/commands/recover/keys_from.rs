@@ -27,6 +27,12 @@ pub fn run(dir: &DataDir, snapshot: &Path, args: &RecoverArgs) -> anyhow::Result
     check_keys(&header.keys)?;
     let cluster = read_identity(env.disk.as_ref(), &dir.store())?.map(|it| it.cluster);
     ensure!(
+        cluster.is_some(),
+        "{} contains no store; nothing was changed. This is for a control host; a worker gets new keys with \
+         `kactor recover --join-again`",
+        dir.root().display()
+    );
+    ensure!(
         cluster.as_ref() == Some(&header.cluster),
         "the store in {} does not belong to the snapshot's cluster {}; use a snapshot that was saved after the \
          last restore or recovery, or run `kactor snapshot restore FILE --force`",
@@ -58,13 +64,19 @@ pub fn run(dir: &DataDir, snapshot: &Path, args: &RecoverArgs) -> anyhow::Result
     let files = ProtectedFile::CLUSTER_KEYS
         .into_iter()
         .chain([ProtectedFile::RotatedCas, ProtectedFile::HostKey]);
-    let replacements: Vec<(ProtectedFile, &[u8])> = files
+    let name = format!("{}\n", header.cluster);
+    let mut replacements: Vec<(ProtectedFile, &[u8])> = files
         .filter_map(|file| {
             let key = header.keys.iter().find(|it| Path::new(file.name()).ends_with(&it.name))?;
             let differs = std::fs::read(file.path(dir)).ok().as_deref() != Some(&key.content[..]);
             (differs && is_wanted(file, &key.content)).then_some((file, &key.content[..]))
         })
         .collect();
+    // Another cluster's keys come with its name.
+    if std::fs::read_to_string(dir.cluster_name_file()).is_ok_and(|it| it.trim() != header.cluster)
+    {
+        replacements.push((ProtectedFile::ClusterName, name.as_bytes()));
+    }
     if replacements.is_empty() {
         println!("the snapshot has no key that this host lacks; nothing was changed");
         return Ok(ExitCode::SUCCESS);
