@@ -175,7 +175,7 @@ impl CopyStatus {
             let HostSummary { lost_volumes, unmounted_volumes, rolled_back, .. } = summary;
             if *rolled_back > 0 {
                 problems.push(format!(
-                    "{host} has volumes that are older than their last backup ({rolled_back}), so its disk was \
+                    "{host} has volumes that are older than their last backup or restore ({rolled_back}), so its disk was \
                      probably rolled back; for each, {ROLLED_BACK_ADVICE}"
                 ));
             }
@@ -309,7 +309,7 @@ mod tests {
             "(2)",
             "directory is missing (3)",
             "not mounted (4)",
-            "last backup (5)",
+            "or restore (5)",
             "_disks_missing 4",
             "unconfirmed copy on b",
             "_diverged 2",

@@ -16,6 +16,7 @@ use kactor_protocol::node_calls::{
 use kactor_text::format::error_chain;
 use kactor_volume_model::backup::{Backup, BackupReport, Error, ErrorKind, Event, Progress};
 use kactor_volume_model::commands::JobResult;
+use kactor_volume_model::mount::MountRefusal;
 use kactor_volume_model::records::{BackupRecord, VolumeRecords};
 use kactor_volume_model::tags::HOOKS_TAG;
 
@@ -210,9 +211,18 @@ impl Owner {
             if let Err(error) = &result {
                 record.is_damaged |=
                     error.downcast_ref::<Error>().is_some_and(|it| it.kind == ErrorKind::Damaged);
-                record.error = Some(error_chain(error));
+                // The host reports the remedy, and only while it applies.
+                let is_rolled_back = error.downcast_ref() == Some(&MountRefusal::RolledBack);
+                record.error = Some(match is_rolled_back {
+                    true => "the volume was rolled back at that time".to_owned(),
+                    false => error_chain(error),
+                });
                 failures.push((member.context.volume.claim.clone(), error_chain(error)));
-                tracing::warn!(volume = name, error = record.error, "failed to back up a volume");
+                tracing::warn!(
+                    volume = name,
+                    error = error_chain(error),
+                    "failed to back up a volume"
+                );
             }
             // Without a place for backups, only a mistaken command gets here.
             let is_expected = self.host.setup.backups.policy().has_store || member.jobs.is_empty();

@@ -10,6 +10,7 @@ use kactor_model::meta;
 use kactor_model::volume_trash::{self, DeletedVolume, TRASH_ANNOTATION};
 use kactor_protocol::Timestamp;
 use kactor_volume_model::identity::CopyIdentity;
+use kactor_volume_model::records::RestoreOrder;
 use kactor_volume_model::report::{
     CopyRef, CopyState, HostCopy, HostReport, HostSummary, MissingDisk, SUMMARY_ANNOTATION,
     TrashCause,
@@ -17,7 +18,9 @@ use kactor_volume_model::report::{
 use kactor_volumes::local_dir::LocalVolume;
 
 use crate::agenda::{Work, WorkResult};
+use crate::gate::hold_of;
 use crate::owner::Owner;
+use crate::store::labels::writable_identity;
 use crate::store::trash::TrashRecord;
 use crate::store::{Store, Volume};
 
@@ -108,14 +111,22 @@ impl Owner {
         look.await
     }
 
+    /// Includes the directories from before a restore or move that their PV knows of.
     async fn find_rolled_back(&self) -> anyhow::Result<Vec<String>> {
-        let pvs: Vec<Value> = self.host.observed.lock().volumes.values().cloned().collect();
-        let volumes = pvs.iter().filter_map(|it| self.volume_of(it).ok());
-        let volumes: Vec<Volume> = volumes.filter(|it| it.last_backup.is_some()).collect();
+        let is_at_rest = |it: &&Value| hold_of(it).is_none() && RestoreOrder::of(it).is_none();
+        let pvs: Vec<Value> =
+            self.host.observed.lock().volumes.values().filter(is_at_rest).cloned().collect();
+        let volumes: Vec<Volume> = pvs.iter().filter_map(|it| self.volume_of(it).ok()).collect();
+        if volumes.is_empty() {
+            return Ok(Vec::new());
+        }
         let look = self.on_disk(move |store| {
             let mut dirs = Vec::new();
             for volume in volumes {
-                if store.label(&volume.dir)?.is_some_and(|it| it.is_rolled_back(&volume)) {
+                let Some(label) = store.label(&volume.dir)? else { continue };
+                let is_outdated = writable_identity(Some(&label.identity), &volume).is_none()
+                    && volume.current().outdates(&label.identity);
+                if is_outdated || label.is_rolled_back(&volume) {
                     dirs.push(volume.dir.display().to_string());
                 }
             }

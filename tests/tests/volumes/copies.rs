@@ -156,7 +156,7 @@ fn volume_on_a_rolled_back_disk_waits_for_a_choice() {
     site.shell("rm -r disk/volumes && cp -a image disk/volumes");
     site.boot(0);
 
-    site.wait_output("status", "older than their last backup (2)");
+    site.wait_output("status", "older than their last backup or restore (2)");
     site.wait_output("why pod/kept-0", "older than its last backup");
     assert_fails(&site.kactor("volume backup kept"), "older than its last backup");
     site.ok("volume restore restored --yes");

@@ -4,7 +4,7 @@ pub const DISK_MISSING_TEXT: &str = "the volume's disk is not mounted";
 pub const WRONG_COPY_TEXT: &str = "is not the volume's current copy";
 pub const ROLLED_BACK_TEXT: &str = "the volume is older than its last backup";
 /// What to do about [`MountRefusal::RolledBack`].
-pub const ROLLED_BACK_ADVICE: &str = "take that backup with `kactor volume restore PVC`, or keep the older data \
+pub const ROLLED_BACK_ADVICE: &str = "take the newest backup with `kactor volume restore PVC`, or keep the older data \
                                       with `kactor volume use PVC ID` and the ID from `kactor volume list`";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -68,7 +68,7 @@ pub struct HostReport {
     pub lost_volumes: usize,
     /// The missing disks of single volumes. Their labels still say what they hold, so they are among `copies`.
     pub unmounted_volumes: Vec<MissingDisk>,
-    /// The directories that are older than the backup which their PV has recorded.
+    /// The directories that are older than their last backup, restore or move.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rolled_back: Vec<String>,
     /// 0 if the trash is switched off.

@@ -127,7 +127,7 @@ impl Orders<'_> {
             .map_or_else(|| "its unfinished restore".to_owned(), ToString::to_string);
         let Some(order) = &plan.order else {
             eprintln!(
-                "{claim} keeps {}; its other copies stay where they are, as outdated",
+                "{claim} keeps {}; its other copies become outdated, so retention removes such backups in time",
                 escape(&what)
             );
             return Ok(());

@@ -13,9 +13,9 @@ use kactor_text::format::error_chain;
 use kactor_volume_model::backup::{
     Backup, BackupGroup, BackupReport, BackupRequest, Error, ErrorKind, Event, FREEZE_LIMIT_DEFAULT,
 };
-use kactor_volume_model::identity::{Point, Version};
+use kactor_volume_model::identity::{CopyIdentity, Extent, Point, Version};
 use kactor_volume_model::records::{RECORD_ANNOTATION, VolumeRecords};
-use kactor_volume_model::tags::{HOOKS_TAG, LABELED_TAG, backup_tags, group_tag};
+use kactor_volume_model::tags::{HOOKS_TAG, LABELED_TAG, STORE_TAG, backup_tags, group_tag};
 
 use super::Member;
 use super::hooks::UNSAVED_WARNING;
@@ -24,7 +24,8 @@ use crate::agenda::WorkResult;
 use crate::owner::{Owner, Permit};
 use crate::ports::{FreezeTargets, GroupBackup, OnOutage, Repositories, StoreAccess};
 use crate::space::CHECK_INTERVAL;
-use crate::store::{Volume, unless_full};
+use crate::store::labels::writable_identity;
+use crate::store::unless_full;
 
 /// Beside the volumes, so that file system snapshots and reflinks are possible.
 const SCRATCH_DIR: &str = ".backup";
@@ -85,13 +86,19 @@ impl GroupPods {
     }
 }
 
-/// The latest backup that the directory's label must know of. The PV's record may have been rolled back with the disk.
-fn last_labeled(volume: &Volume, stored: &[Backup]) -> Option<Version> {
-    let own = volume.current();
-    let identities = stored.iter().filter_map(Backup::labeled_identity);
-    let versions = identities.filter(|it| it.lineage == own.lineage).map(|it| it.version());
-    let all = versions.chain(volume.last_backup);
-    all.filter(|it| it.generation == own.generation.id).max_by_key(|it| it.extent)
+/// How much of the generation `own` the repository shows. The PV may have been rolled back with the disk.
+fn last_stored(own: &CopyIdentity, store: &str, stored: &[Backup]) -> Option<Version> {
+    let generation = own.generation.id;
+    let extent_of = |backup: &Backup| {
+        let identity = backup.tagged_identity().filter(|it| it.lineage == own.lineage)?;
+        if identity.generation.id == generation {
+            return backup.labeled_identity().map(|it| it.extent);
+        }
+        // This cluster has restored or moved the volume, and has forgotten that. Another store may be a trial.
+        let is_later = identity.generation.ancestors.iter().any(|it| it.generation == generation);
+        (is_later && backup.tag(STORE_TAG) == Some(store)).then_some(Extent::All)
+    };
+    stored.iter().filter_map(extent_of).max().map(|extent| Version { generation, extent })
 }
 
 fn explain(error: Error, location: &str, volume: &str) -> anyhow::Error {
@@ -174,7 +181,14 @@ impl Owner {
         let (context, assigned) = (&member.context, &member.context.volume);
         let (mut volume, record, now) =
             (self.assigned_volume(assigned)?, assigned.record(), self.host.env.wall());
-        volume.last_backup = last_labeled(&volume, stored).or(volume.last_backup);
+        // The label may be ahead of the PV.
+        let label = self.on_volume(&volume, |store, it| store.identity(&it.dir)).await?;
+        let own = writable_identity(label.as_ref(), &volume);
+        if let Some(found) = own.and_then(|it| last_stored(&it, &context.cluster, stored)) {
+            let is_later =
+                |it: &Version| it.generation == found.generation && it.extent > found.extent;
+            volume.last_backup = volume.last_backup.filter(is_later).or(Some(found));
+        }
         captured.labeled.extend(volume.last_backup.map(|it| (volume.name.clone(), it)));
         let recorded = Point(record.last_success.map_or(0, |it| it.0));
         let prepare = self.on_volume(&volume, move |store, volume| {

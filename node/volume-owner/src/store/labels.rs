@@ -56,18 +56,27 @@ impl Label {
         }
     }
 
-    /// The point of the volume's last backup, if that was made of this directory.
-    fn known_backup(&self, volume: &Volume) -> Option<Point> {
-        let version =
-            volume.last_backup.filter(|it| it.generation == self.identity.generation.id)?;
-        match version.extent {
-            Extent::UpTo(point) => Some(point),
-            Extent::All => None,
-        }
+    /// How much of this directory's generation the volume's last backup has.
+    fn known_backup(&self, volume: &Volume) -> Option<Extent> {
+        let generation = self.identity.generation.id;
+        volume.last_backup.filter(|it| it.generation == generation).map(|it| it.extent)
     }
 
+    /// A settled label lacks a part of its generation only if it came back from the trash as [`Self::proven_extent`].
     pub fn is_rolled_back(&self, volume: &Volume) -> bool {
-        self.last_backup.zip(self.known_backup(volume)).is_some_and(|(own, known)| own < known)
+        let is_behind = self.last_backup.is_some_and(|own| {
+            self.identity.extent != Extent::All
+                || Some(Extent::UpTo(own)) < self.known_backup(volume)
+        });
+        // The user has chosen it if the PV names a generation that begins with it.
+        let next = writable_identity(Some(&self.identity), volume);
+        is_behind && next.is_none_or(|it| it.generation.id == self.identity.generation.id)
+    }
+
+    /// A directory that was rolled back must not pass for all of its generation once its PV is gone.
+    pub fn proven_extent(&self, volume: &Volume) -> Extent {
+        let own = self.last_backup.filter(|_| self.is_rolled_back(volume));
+        own.map_or(self.identity.extent, Extent::UpTo)
     }
 }
 
@@ -199,9 +208,15 @@ impl Store {
             label.claim = label.claim.or(old.claim);
             label.last_backup = old.last_backup;
         }
-        ensure!(!label.is_rolled_back(volume), MountRefusal::RolledBack);
-        label.last_backup = label.last_backup.max(label.known_backup(volume)).or(Some(Point(0)));
-        label.last_point = label.last_point.max(label.last_backup.unwrap_or_default());
+        ensure!(
+            !old.as_ref().is_some_and(|it| it.is_rolled_back(volume)),
+            MountRefusal::RolledBack
+        );
+        let accepted = match label.known_backup(volume) {
+            Some(Extent::UpTo(point)) => point,
+            Some(Extent::All) | None => Point(0),
+        };
+        label.last_point = label.last_point.max(*label.last_backup.get_or_insert(accepted));
         change(&mut label);
         if old.as_ref() != Some(&label)
             && let Err(error) = self.set_label(volume, Some(&label))

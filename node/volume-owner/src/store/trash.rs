@@ -239,9 +239,14 @@ impl Store {
         );
         let label =
             self.label(&volume.dir)?.unwrap_or_else(|| Label::new(volume, volume.current()));
+        // An undo finds what a restore has replaced by its identity, so that stays as it is.
+        let own_extent = match cause {
+            TrashCause::Deleted => label.proven_extent(volume),
+            TrashCause::Replaced | TrashCause::Moved => label.identity.extent,
+        };
         let claim = volume.claim.clone().or(label.claim);
         let (namespace, claim) = claim.map(|it| (it.namespace, it.name)).unwrap_or_default();
-        let extent = label.identity.extent.min(extent);
+        let extent = own_extent.min(extent);
         let mut record = TrashRecord {
             is_undecided: volume.is_undecided,
             version: RECORD_VERSION,
@@ -305,6 +310,10 @@ impl Store {
         };
         if let (Some(old), Some(new)) = (record.capacity_bytes, volume.capacity_bytes) {
             ensure!(new >= old, ClaimTooSmall(old.div_ceil(1 << 20)));
+        }
+        if record.last_backup.is_some() && record.identity().extent != Extent::All {
+            // It was rolled back, and undoing a deletion is no choice between it and its backups.
+            return self.leave(record, volume, record.identity()).map(|()| true);
         }
         if volume.identity.is_none() && volume.uid != record.uid {
             ensure!(!record.is_undecided, MountRefusal::Undecided);

@@ -1,6 +1,7 @@
 //! A host returns from an older copy of its disks.
 
 use kactor_json::json;
+use kactor_model::well_known::COPY_ANNOTATION;
 use kactor_volume_model::records::{BackupRecord, RECORD_ANNOTATION};
 
 use super::scenarios::{DB, NEWEST, check};
@@ -63,6 +64,33 @@ fn repository_shows_the_rollback_if_the_pv_was_rolled_back_too() {
         assert!(error.contains("rolled back"), "{error}");
         // The oracles object if the pod, which is scaled up at the end, starts on the older data.
         it.play(&[Restore(DB, NEWEST, "b")]).await;
+    });
+}
+
+#[test]
+fn repository_shows_a_restore_that_the_pv_has_forgotten() {
+    check(None, async |it: &Cluster| {
+        let record = it.volume(DB).unwrap()["metadata"]["annotations"][RECORD_ANNOTATION].clone();
+        it.roll_back_after(&[Restore(DB, NEWEST, "b"), Write(DB), ScaleDown(DB)]).await;
+        let (volume, n_backups) = (it.volume(DB).unwrap(), it.n_backups());
+        let annotations = json!({ RECORD_ANNOTATION: record, COPY_ANNOTATION: null });
+        it.annotate(&volume, &annotations).await.unwrap();
+        it.play(&[Repair("b"), BackUp(DB), Restore(DB, NEWEST, "b")]).await;
+        assert_eq!(it.n_backups(), n_backups);
+    });
+}
+
+#[test]
+fn undoing_a_deletion_does_not_end_the_hold() {
+    check(None, async |it: &Cluster| {
+        it.roll_back_after(&[Write(DB)]).await;
+        let row = it.model.truth().rows.len();
+        let n_backups = it.n_backups();
+        it.play(&[Repair("b"), Delete(DB), Undelete(DB), BackUp(DB)]).await;
+        assert_eq!(it.model.truth().running(DB), None);
+        assert_eq!(it.n_backups(), n_backups);
+        it.play(&[Restore(DB, NEWEST, "b")]).await;
+        it.assert_runs(DB, "b", row);
     });
 }
 
