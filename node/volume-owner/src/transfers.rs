@@ -262,6 +262,7 @@ impl Owner {
             is_verifying: kind == PassKind::Verify,
             identity: session.measured.as_ref().map(|it| it.identity.clone()),
             point: session.measured.as_ref().map(|it| it.last_point).unwrap_or_default(),
+            last_backup: session.measured.as_ref().and_then(|it| it.last_backup),
             ..TransferReply::default()
         };
         Ok((reply, progress.output))

@@ -67,6 +67,10 @@ pub struct Generation {
     /// The part of `ancestors` that it contains. Oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub contents: Vec<Version>,
+    /// The last backup that the directory knew of in each generation which it has left without the user's choice. A
+    /// later one shows that it had been rolled back. Oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub last_backups: Vec<Version>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,9 +138,24 @@ impl CopyIdentity {
         let mut contents = self.generation.contents.clone();
         contents.push(self.version());
         contents.drain(..contents.len().saturating_sub(ANCESTORS_MAX));
-        let generation =
-            Generation { id, number, ancestors, source: Some(self.version()), contents };
+        let generation = Generation {
+            id,
+            number,
+            ancestors,
+            source: Some(self.version()),
+            contents,
+            last_backups: Vec::new(),
+        };
         Self { generation, extent: Extent::All, ..self.clone() }
+    }
+
+    /// For a generation that `earlier` has led to without the user's choice.
+    pub fn knowing_backup(mut self, earlier: &Self, last_backup: Option<Point>) -> Self {
+        let mut versions = earlier.generation.last_backups.clone();
+        versions.extend(last_backup.map(|it| earlier.copied_at(it).version()));
+        versions.drain(..versions.len().saturating_sub(ANCESTORS_MAX));
+        self.generation.last_backups = versions;
+        self
     }
 
     /// The identity after a move whose copy has this point. It is read from a stopped source, so it contains all of it.

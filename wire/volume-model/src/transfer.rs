@@ -117,4 +117,7 @@ pub struct TransferReply {
     pub identity: Option<CopyIdentity>,
     /// Of `Measure`: a point that is later than all backups of the directory.
     pub point: Point,
+    /// Of `Measure`: the last backup that the directory's label knows of.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_backup: Option<Point>,
 }

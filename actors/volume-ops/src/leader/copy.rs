@@ -99,7 +99,7 @@ impl Transfer<'_> {
         let message = format!("copying {size} from host {source_host} to host {target_host}");
         self.record_event("Normal", reason, &message).await;
 
-        let inode = {
+        let copied = {
             let (source, target) = (self.host(source_host, from), self.host(&target_host, to));
             if is_move {
                 source.call(&TransferStep::Measure, 0).await?; // It ends a backup while its hooks can still run.
@@ -113,11 +113,17 @@ impl Transfer<'_> {
                 );
                 source.call(&TransferStep::Depart { target: target_host.clone() }, 0).await?;
             }
-            copied.inode
+            copied
         };
         let mut next = self.record.in_phase(TransferPhase::Switched);
+        if is_move {
+            // A backup may have begun between the estimate and the hold.
+            let known = identities.next.knowing_backup(&identities.source, copied.last_backup);
+            let identities = TransferIdentities { next: known, ..identities };
+            next.identities = Some(kactor_json::to_value(&identities)?);
+        }
         if let Some(source) = &mut next.source {
-            source.inode = inode; // A restore may have replaced the directory before the hold.
+            source.inode = copied.inode; // A restore may have replaced the directory before the hold.
         }
         let mut spec = spec_at(&self.volume, &path);
         json::set(&mut spec, "nodeAffinity", node_affinity(&node));

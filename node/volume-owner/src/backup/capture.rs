@@ -15,7 +15,9 @@ use kactor_volume_model::backup::{
 };
 use kactor_volume_model::identity::{CopyIdentity, Extent, Point, Version};
 use kactor_volume_model::records::{RECORD_ANNOTATION, VolumeRecords};
-use kactor_volume_model::tags::{HOOKS_TAG, LABELED_TAG, STORE_TAG, backup_tags, group_tag};
+use kactor_volume_model::tags::{
+    HOOKS_TAG, LABELED_TAG, STORE_TAG, VOLUME_TAG, backup_tags, group_tag,
+};
 
 use super::Member;
 use super::hooks::UNSAVED_WARNING;
@@ -87,16 +89,25 @@ impl GroupPods {
 }
 
 /// How much of the generation `own` the repository shows. The PV may have been rolled back with the disk.
-fn last_stored(own: &CopyIdentity, store: &str, stored: &[Backup]) -> Option<Version> {
+fn last_stored(own: &CopyIdentity, context: &BackupContext, stored: &[Backup]) -> Option<Version> {
     let generation = own.generation.id;
     let extent_of = |backup: &Backup| {
         let identity = backup.tagged_identity().filter(|it| it.lineage == own.lineage)?;
         if identity.generation.id == generation {
             return backup.labeled_identity().map(|it| it.extent);
         }
+        let is_missed = |known: &Version| {
+            known.generation == identity.generation.id && known.extent < identity.extent
+        };
+        if backup.labeled_identity().is_some() && own.generation.last_backups.iter().any(is_missed)
+        {
+            return Some(Extent::All);
+        }
         // This cluster has restored or moved the volume, and has forgotten that. Another store may be a trial.
         let is_later = identity.generation.ancestors.iter().any(|it| it.generation == generation);
-        (is_later && backup.tag(STORE_TAG) == Some(store)).then_some(Extent::All)
+        let is_own = backup.tag(STORE_TAG) == Some(&context.cluster)
+            && backup.tag(VOLUME_TAG) == Some(&context.volume.name);
+        (is_later && is_own).then_some(Extent::All)
     };
     stored.iter().filter_map(extent_of).max().map(|extent| Version { generation, extent })
 }
@@ -184,7 +195,7 @@ impl Owner {
         // The label may be ahead of the PV.
         let label = self.on_volume(&volume, |store, it| store.identity(&it.dir)).await?;
         let own = writable_identity(label.as_ref(), &volume);
-        if let Some(found) = own.and_then(|it| last_stored(&it, &context.cluster, stored)) {
+        if let Some(found) = own.and_then(|it| last_stored(&it, context, stored)) {
             let is_later =
                 |it: &Version| it.generation == found.generation && it.extent > found.extent;
             volume.last_backup = volume.last_backup.filter(is_later).or(Some(found));

@@ -319,8 +319,8 @@ impl Store {
             ensure!(!record.is_undecided, MountRefusal::Undecided);
             // A PVC that was made from a backup meanwhile has outdated the old generation, with all later writes.
             let seed = format!("{} {}", volume.uid, identity.generation.id.0);
-            identity =
-                identity.succeed(GenerationId::from_random(fnv::hash_64(seed.as_bytes())), &[]);
+            let id = GenerationId::from_random(fnv::hash_64(seed.as_bytes()));
+            identity = identity.succeed(id, &[]).knowing_backup(&identity, record.last_backup);
         }
         self.leave(record, volume, identity).map(|()| true)
     }

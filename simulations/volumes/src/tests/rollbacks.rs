@@ -20,6 +20,14 @@ impl Cluster {
         row
     }
 
+    /// The pod is scaled down, because nothing could keep it from the older data.
+    async fn roll_back_with_the_pv(&self, steps: &[Step]) {
+        let before = self.volume(DB).unwrap()["metadata"]["annotations"][RECORD_ANNOTATION].clone();
+        self.roll_back_after(&[steps, &[ScaleDown(DB)]].concat()).await;
+        let annotations = json!({ RECORD_ANNOTATION: before, COPY_ANNOTATION: null });
+        self.annotate(&self.volume(DB).unwrap(), &annotations).await.unwrap();
+    }
+
     fn n_backups(&self) -> usize {
         self.model.truth().backups.len()
     }
@@ -54,10 +62,8 @@ fn user_can_keep_the_older_data() {
 #[test]
 fn repository_shows_the_rollback_if_the_pv_was_rolled_back_too() {
     check(None, async |it: &Cluster| {
-        let record = it.volume(DB).unwrap()["metadata"]["annotations"][RECORD_ANNOTATION].clone();
-        it.roll_back_after(&[Write(DB), ScaleDown(DB)]).await;
-        let (volume, n_backups) = (it.volume(DB).unwrap(), it.n_backups());
-        it.annotate(&volume, &json!({ RECORD_ANNOTATION: record })).await.unwrap();
+        it.roll_back_with_the_pv(&[Write(DB)]).await;
+        let n_backups = it.n_backups();
         it.play(&[Repair("b"), BackUp(DB), BackUp(DB)]).await;
         assert_eq!(it.n_backups(), n_backups);
         let error = BackupRecord::of(&it.volume(DB).unwrap()).unwrap().error.unwrap();
@@ -68,13 +74,24 @@ fn repository_shows_the_rollback_if_the_pv_was_rolled_back_too() {
 }
 
 #[test]
+fn move_or_undone_deletion_does_not_hide_an_unnoticed_rollback() {
+    for steps in [&[Move(DB, "c"), Move(DB, "a")][..], &[Delete(DB), Undelete(DB)]] {
+        check(None, async move |it: &Cluster| {
+            it.roll_back_with_the_pv(&[Write(DB)]).await;
+            let n_backups = it.n_backups();
+            it.play(&[Repair("b")]).await;
+            it.play(steps).await;
+            it.play(&[BackUp(DB), BackUp(DB), Restore(DB, NEWEST, "b")]).await;
+            assert_eq!(it.n_backups(), n_backups);
+        });
+    }
+}
+
+#[test]
 fn repository_shows_a_restore_that_the_pv_has_forgotten() {
     check(None, async |it: &Cluster| {
-        let record = it.volume(DB).unwrap()["metadata"]["annotations"][RECORD_ANNOTATION].clone();
-        it.roll_back_after(&[Restore(DB, NEWEST, "b"), Write(DB), ScaleDown(DB)]).await;
-        let (volume, n_backups) = (it.volume(DB).unwrap(), it.n_backups());
-        let annotations = json!({ RECORD_ANNOTATION: record, COPY_ANNOTATION: null });
-        it.annotate(&volume, &annotations).await.unwrap();
+        it.roll_back_with_the_pv(&[Restore(DB, NEWEST, "b"), Write(DB)]).await;
+        let n_backups = it.n_backups();
         it.play(&[Repair("b"), BackUp(DB), Restore(DB, NEWEST, "b")]).await;
         assert_eq!(it.n_backups(), n_backups);
     });
