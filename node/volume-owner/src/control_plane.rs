@@ -9,7 +9,7 @@ use kactor_pod::kubelet_event::kubelet_event;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_protocol::node_calls::{BackupCall, BackupReply, ClusterIds, VolumeAssignment};
 use kactor_text::format::error_chain;
-use kactor_volume_model::identity::CopyIdentity;
+use kactor_volume_model::identity::{CopyIdentity, Point};
 use kactor_volume_model::records::{BackupRecord, VolumeRecords, claim_of, host_of};
 use kactor_volume_model::survey::SurveyRecord;
 use kactor_volumes::local_dir::LocalVolume;
@@ -195,6 +195,7 @@ impl Owner {
             capacity_bytes: capacity.and_then(|it| u64::try_from(it.value()).ok()),
             identity: CopyIdentity::of(pv),
             last_backup: BackupRecord::of(pv).and_then(|it| it.labeled),
+            read_at: Point(self.host.env.wall().0),
             is_undecided: SurveyRecord::of(pv).is_some(),
             cluster: self.cluster_uid(),
         })
@@ -214,6 +215,7 @@ impl Owner {
             claim: Some(assigned.claim.clone()),
             capacity_bytes: Some(assigned.capacity_bytes),
             last_backup: assigned.record().labeled,
+            read_at: Point(self.host.env.wall().0),
             is_undecided: false,
             // A control host of 0.2 does not pass the annotation on.
             identity: assigned.identity().or_else(|| CopyIdentity::of(&self.observed_pv(name)?)),

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use kactor_protocol::fnv;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_volume_model::disk_marker::DiskMarker;
-use kactor_volume_model::identity::{CopyIdentity, Version};
+use kactor_volume_model::identity::{CopyIdentity, Point, Version};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
@@ -40,6 +40,8 @@ pub(crate) struct Volume {
     pub identity: Option<CopyIdentity>,
     /// The latest backup that the directory's label must know of.
     pub last_backup: Option<Version>,
+    /// When the PV was read.
+    pub read_at: Point,
     /// Whether its copies have diverged, or are still to be compared.
     pub is_undecided: bool,
     /// The UID of this host's cluster, once that is known.

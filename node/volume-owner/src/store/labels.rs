@@ -212,9 +212,10 @@ impl Store {
             !old.as_ref().is_some_and(|it| it.is_rolled_back(volume)),
             MountRefusal::RolledBack
         );
+        // The record may lack earlier backups: a control host of 0.2 does not keep their points.
         let accepted = match label.known_backup(volume) {
-            Some(Extent::UpTo(point)) => point,
-            Some(Extent::All) | None => Point(0),
+            Some(Extent::UpTo(point)) => point.max(volume.read_at),
+            Some(Extent::All) | None => volume.read_at,
         };
         label.last_point = label.last_point.max(*label.last_backup.get_or_insert(accepted));
         change(&mut label);

@@ -1,6 +1,7 @@
 //! A host returns from an older copy of its disks.
 
 use kactor_json::json;
+use kactor_model::meta;
 use kactor_model::well_known::COPY_ANNOTATION;
 use kactor_volume_model::records::{BackupRecord, RECORD_ANNOTATION};
 
@@ -108,6 +109,20 @@ fn undoing_a_deletion_does_not_end_the_hold() {
         assert_eq!(it.n_backups(), n_backups);
         it.play(&[Restore(DB, NEWEST, "b")]).await;
         it.assert_runs(DB, "b", row);
+    });
+}
+
+#[test]
+fn directory_without_label_and_record_is_accepted_as_it_is() {
+    check(None, async |it: &Cluster| {
+        let (volume, n_backups) = (it.volume(DB).unwrap(), it.n_backups());
+        it.play(&[PowerOff("b")]).await;
+        let label = format!("/disk/volumes/.copies/{}.json", meta::name(&volume));
+        assert!(it.model.truth().machine("b").tree.get(&label).is_some());
+        it.model.truth().machine("b").tree.remove(&label);
+        it.annotate(&volume, &json!({ RECORD_ANNOTATION: null })).await.unwrap();
+        it.play(&[Repair("b"), BackUp(DB)]).await;
+        assert_eq!(it.n_backups(), n_backups + 1);
     });
 }
 
