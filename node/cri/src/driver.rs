@@ -352,6 +352,24 @@ impl CriDriverInner {
         Ok(used.and_then(|it| u64::try_from(it).ok()).unwrap_or_default())
     }
 
+    /// Has the runtime create a running container's log again.
+    pub async fn reopen_log(&self, cri_container: &CriContainer) -> Result<(), DriverError> {
+        let (id, path) = (&cri_container.id, &cri_container.spec.log_path);
+        let operation = format!("reopening the log of {id}");
+        if let Some(Err(error)) = path.parent().map(std::fs::create_dir_all) {
+            return Err(DriverError::io(operation, error));
+        }
+        let request = api::IdMessage { id: cri_container.cri_id.clone() };
+        let reopened: Result<(), GrpcCallError> =
+            self.runtime.call("ReopenContainerLog", &request, QUERY_TIMEOUT).await;
+        match reopened {
+            Err(error) if self.require_container(id).await?.is_running() => {
+                Err(self.runtime.convert_error(operation, error))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Rotates a container's log: renames the files, then requests that the runtime reopen the log path.
     pub async fn rotate_log(&self, cri_container: &CriContainer) -> Result<(), DriverError> {
         let (id, spec) = (&cri_container.id, &cri_container.spec);

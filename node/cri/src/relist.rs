@@ -41,7 +41,7 @@ impl Task for Relister {
         let (events, current) = diff_events(previous.as_ref(), &pods, &containers);
         events.into_iter().for_each(|it| inner.events.publish(it));
         self.previous = Some(current);
-        rotate_full_logs(inner, &containers).await;
+        maintain_logs(inner, &containers).await;
         Ok(Next::After(RELIST_INTERVAL))
     }
 
@@ -85,13 +85,18 @@ fn diff_events(
     (events, current)
 }
 
-async fn rotate_full_logs(inner: &CriDriverInner, containers: &[CriContainer]) {
+/// Rotates the logs that are full, and brings back those that someone has deleted.
+async fn maintain_logs(inner: &CriDriverInner, containers: &[CriContainer]) {
     for it in containers.iter().filter(|it| it.is_running()) {
-        let len = std::fs::metadata(&it.spec.log_path).map_or(0, |it| it.len());
-        if len > it.spec.log_bytes_max
-            && let Err(error) = inner.rotate_log(it).await
-        {
-            report::warn("failed to rotate container log", ErrorChain(&error));
+        let result = match std::fs::metadata(&it.spec.log_path) {
+            Ok(file) if file.len() > it.spec.log_bytes_max => inner.rotate_log(it).await,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                inner.reopen_log(it).await
+            }
+            _ => Ok(()),
+        };
+        if let Err(error) = result {
+            report::warn("failed to rotate or reopen a container's log", ErrorChain(&error));
         }
     }
 }

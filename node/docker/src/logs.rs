@@ -253,6 +253,7 @@ impl LogCopier {
                 Some(Err(error)) => return CopyOutcome::Failed(error.to_string()),
                 None => {}
             }
+            log.reopen_if_moved();
             if let Err(error) = drain(&mut splitter, is_eof, &mut log, &mut resume) {
                 return CopyOutcome::Failed(error.to_string());
             }

@@ -6,7 +6,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use kactor_runtime::env::durable::rename_disposable;
@@ -32,6 +32,22 @@ impl CriLog {
         let n_bytes = file.metadata()?.len();
         let bytes_max = bytes_max.max(LINE_BYTES_MAX as u64 * 2);
         Ok(Self { path: path.to_owned(), file, n_bytes, bytes_max, files_max })
+    }
+
+    /// Follows the path again after someone has deleted, renamed or emptied the file, for example to free disk space.
+    /// If that fails, entries still go to the old file, and the next call tries again.
+    pub fn reopen_if_moved(&mut self) {
+        let identity = |it: &fs::Metadata| (it.dev(), it.ino());
+        match (fs::symlink_metadata(&self.path), self.file.metadata()) {
+            (Ok(named), Ok(open)) if identity(&named) == identity(&open) => {
+                self.n_bytes = open.len();
+            }
+            _ => {
+                if let Ok(reopened) = Self::open(&self.path, self.bytes_max, self.files_max) {
+                    *self = reopened;
+                }
+            }
+        }
     }
 
     /// Writes one entry with a single write call.
@@ -66,9 +82,11 @@ impl CriLog {
     }
 }
 
-/// Follows no link: a log collector's pod may write to the directory, and must not redirect the log to another file.
+/// Follows no link: a log collector's pod may write to the directory, and must not redirect the log to another file,
+/// or block the writer with a FIFO.
 fn open_for_appending(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).custom_flags(libc::O_NOFOLLOW).open(path)
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    OpenOptions::new().create(true).append(true).custom_flags(flags).open(path)
 }
 
 /// Returns the path of a rotated file; 1 is the newest.
@@ -81,6 +99,27 @@ pub fn rotated_path(path: &Path, n: u32) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn log_returns_after_it_is_deleted_or_moved() {
+        let changes: [fn(&Path) -> io::Result<()>; 4] = [
+            |it| fs::remove_file(it),
+            |it| fs::remove_dir_all(it.parent().unwrap()),
+            |it| fs::rename(it, it.with_extension("old")),
+            |it| fs::write(it, ""),
+        ];
+        for change in changes {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("app/0.log");
+            let mut log = CriLog::open(&path, 1, 1).unwrap();
+            log.write("t", "stdout", 'F', b"old").unwrap();
+            change(&path).unwrap();
+            log.reopen_if_moved();
+            log.write("t", "stdout", 'F', b"new").unwrap();
+            assert_eq!(fs::read_to_string(&path).unwrap(), "t stdout F new\n");
+            assert_eq!(log.n_bytes, 15);
+        }
+    }
 
     #[test]
     fn log_is_not_written_through_a_link() {

@@ -25,6 +25,7 @@ impl ContainerLogWriter {
 
     /// Buffers output and writes the complete lines. A write error loses the line but never affects the container.
     pub fn append(&mut self, stream: &str, line: &mut LineBuffer, bytes: &[u8]) {
+        self.file.reopen_if_moved();
         for chunk in bytes.split_inclusive(|it| *it == b'\n') {
             let mut rest = chunk;
             while line.bytes.len() + rest.len() > LINE_BYTES_MAX {
