@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use crate::cpu_set::CpuSet;
 use crate::features::is_in_user_namespace;
-use crate::spec::{CgroupLimits, QosCgroup, SandboxId};
+use crate::spec::{CgroupLimits, NO_QUOTA, QosCgroup, SandboxId};
 use crate::status::ContainerStats;
 use crate::usage_counters::{IoUnit, UsageCounters, unreclaimable_bytes};
 
@@ -162,6 +162,11 @@ impl Hierarchy {
 
     /// Updates the limits of an existing cgroup.
     pub fn update(&self, path: &str, limits: &CgroupLimits) -> io::Result<()> {
+        if let (Hierarchy::V1(_), Some(dir), Some(quota @ 0..)) =
+            (self, self.dir("cpu", path), limits.cpu_quota_us)
+        {
+            lift_unused_quotas(&dir, quota);
+        }
         let memsw = match (self.swap_accounting(path), limits.memory_limit_bytes) {
             (Some(SwapAccounting::Combined), Some(limit)) => self
                 .dir("memory", path)
@@ -340,6 +345,18 @@ impl Hierarchy {
             }
         }
         counters
+    }
+}
+
+/// cgroup v1 refuses a CPU quota below that of a child. A container that has exited keeps its cgroup, and its quota from
+/// before a resize, for as long as its log is kept.
+fn lift_unused_quotas(dir: &Path, parent_quota_us: i64) {
+    for child in child_dirs(dir).iter().filter(|it| pids_below(it).is_empty()) {
+        let file = child.join("cpu.cfs_quota_us");
+        let quota = fs::read_to_string(&file).ok().and_then(|it| it.trim().parse::<i64>().ok());
+        if quota.is_some_and(|it| it > parent_quota_us) {
+            let _ = fs::write(file, NO_QUOTA.to_string()); // Writing the parent's quota then fails too.
+        }
     }
 }
 

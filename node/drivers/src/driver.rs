@@ -133,7 +133,7 @@ pub trait Driver: Send + Sync {
     /// Returns one sandbox with its containers, or `SandboxNotFound`.
     async fn sandbox(&self, id: &SandboxId) -> Result<SandboxStatus, DriverError>;
 
-    /// Updates the pod-level limits of a running sandbox; its status then reports the new limits. Fields that are
+    /// Updates the pod-level limits of a running sandbox. Its status may keep reporting the old ones. Fields that are
     /// `None` are unchanged. A driver without pod-level cgroups may do nothing.
     async fn resize_sandbox(
         &self,

@@ -34,7 +34,7 @@ impl ExecSpec {
 /// What happens to a running process when its session is dropped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum OnDrop {
-    /// The process keeps running and sees its pipes close, as with `kubectl exec`.
+    /// The process keeps running, as with `kubectl exec`. Its input ends, and its output is discarded.
     #[default]
     Detach,
     /// The process and its process group get SIGKILL. Used for the node's own commands (probes, hooks), which must not

@@ -147,10 +147,15 @@ pub fn has_seccomp_filter(security: &Security) -> bool {
     security.seccomp != Seccomp::Unconfined && !security.privileged
 }
 
+/// runc treats an empty value as none.
+pub fn lacks_home(env: &[String]) -> bool {
+    !env.iter().any(|it| it.strip_prefix("HOME=").is_some_and(|it| !it.is_empty()))
+}
+
 fn env_with_defaults(input: &RuntimeSpecInput<'_>) -> Vec<String> {
     let mut env = input.env.clone();
-    env.retain(|it| it != "HOME="); // runc treats an empty value as none.
-    if !env.iter().any(|line| line.starts_with("HOME=")) {
+    env.retain(|it| it != "HOME=");
+    if lacks_home(&env) {
         env.push(format!("HOME={}", input.identity.home));
     }
     if input.container.terminal == Terminal::Tty

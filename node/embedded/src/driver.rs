@@ -499,7 +499,7 @@ impl Driver for EmbeddedDriver {
 
     fn freezer_cgroups(&self, sandbox: &SandboxSpec) -> Vec<PathBuf> {
         let pod = self.inner.hierarchy.dir("freezer", &self.inner.cgroup(sandbox));
-        // The shim must keep answering.
+        // Up to kactor 0.3 the shim is in the pod's cgroup, and it must keep answering.
         pod.iter().flat_map(|it| child_dirs(it)).filter(|it| !it.ends_with("shim")).collect()
     }
 

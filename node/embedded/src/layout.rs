@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use kactor_drivers::cgroups::instance_path;
 use kactor_drivers::{ContainerId, SandboxId};
 use kactor_runtime::env::durable::{self, FileAccess};
 
@@ -12,6 +13,13 @@ use kactor_runtime::env::durable::{self, FileAccess};
 pub const PINNED_PROCFS: &str = "proc";
 /// The name of a gVisor sandbox's cgroup, in the pod's cgroup.
 pub const GVISOR_CGROUP: &str = "sandbox";
+/// The name of the pause process's cgroup, in the pod's cgroup.
+pub const PAUSE_CGROUP: &str = "pause";
+
+/// A shim is outside its pod's cgroup, so that it survives and answers when the pod is at its limits.
+pub fn shim_cgroup(node_id: &str, pod: &SandboxId) -> String {
+    format!("{}/shims/pod{pod}", instance_path(node_id))
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLayout {

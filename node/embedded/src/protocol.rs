@@ -36,6 +36,9 @@ pub struct ShimConfig {
     pub sysctls: BTreeMap<String, String>,
     /// The cgroup directories that the shim itself joins.
     pub cgroups: Vec<PathBuf>,
+    /// The cgroup directories of the pause process, inside the pod's cgroup. Up to kactor 0.3 it shares the shim's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pause_cgroups: Vec<PathBuf>,
     /// With a user namespace, the host ID of the pod's root user. The range has `IDS_PER_POD` IDs. The JSON key
     /// `first_user` is fixed by the protocol.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -127,6 +130,10 @@ pub struct ContainerLaunchConfig {
     /// the container's CPUs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_cpuset: bool,
+    /// Whether neither the image nor the pod sets `HOME`. Each process then takes it from the container's /etc/passwd.
+    /// The value in `config.json` is that of the image's file, for the shims of 0.3 and earlier.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_default_home: bool,
 }
 
 fn default_stop_signal() -> i32 {
@@ -281,6 +288,20 @@ pub enum ShimErrorKind {
 }
 
 impl ShimRequest {
+    /// The container that the request is about.
+    pub fn container(&self) -> Option<&str> {
+        match self {
+            Self::Hello | Self::Watch => None,
+            Self::Start { container }
+            | Self::Kill { container, .. }
+            | Self::Wait { container }
+            | Self::Exec { container, .. }
+            | Self::Attach { container, .. }
+            | Self::RotateLog { container }
+            | Self::Forget { container } => Some(container),
+        }
+    }
+
     pub fn decode(bytes: &[u8]) -> Result<Self, ShimReply> {
         serde_json::from_slice(bytes).map_err(|error| ShimReply::Rejected {
             kind: ShimErrorKind::Unsupported,

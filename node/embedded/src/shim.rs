@@ -4,6 +4,8 @@
 //! pod's namespaces. A container's exit is written to `state.json` before it is reported. The shim has no tokio runtime
 //! and allocates little, because there is one per pod. It has no policy for restarts, grace periods or images. If the
 //! shim dies, its containers are killed: by PDEATHSIG, or else when the driver removes the lost pod.
+//!
+//! The main loop never waits for another process. Whatever has to is a [task].
 
 #![expect(
     clippy::disallowed_methods,
@@ -17,23 +19,26 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::process::ExitCode;
+use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use nix::sys::signalfd::SignalFd;
 use rustix::fs::Mode;
-use rustix::process::{Pid, WaitOptions, WaitStatus};
+use rustix::process::{Resource, getrlimit};
 
 use crate::layout::{ContainerLayout, PodLayout, read_json};
 use crate::protocol::wire::{FrameReader, frame, send};
 use crate::protocol::{
-    KillScope, ProcessExit, ShimConfig, ShimErrorKind, ShimReply, ShimRequest, VERSION,
+    KillScope, PidScope, ProcessExit, ShimConfig, ShimErrorKind, ShimReply, ShimRequest, VERSION,
 };
 
 mod builtin;
 mod cgroup;
+mod child;
 mod container;
 mod credentials;
 mod error_context;
+mod exec;
 mod external;
 mod guard;
 mod launcher;
@@ -47,20 +52,32 @@ mod requests;
 mod runtime;
 mod stdio;
 mod subprocess;
+mod sysctls;
+mod task;
+mod transitions;
 
+use child::Child;
 use container::ShimContainer;
 use error_context::with_context;
+use exec::ShimExec;
 pub(crate) use guard::GUARD_FLAG;
 use launcher::{LAUNCHER_FLAG, LaunchRequest};
 use poll::{PollEvent, PollSet};
 use runtime::OciRuntime;
+use transitions::Transition;
 
-/// Maximum number of concurrent connections. Further ones are closed.
-const CLIENTS_MAX: usize = 64;
+/// Maximum number of a pod's exec and attach sessions. It is twice a node's limit of streams, because commands whose
+/// client is gone count too.
+const SESSIONS_MAX: usize = 512;
+/// The connections that sessions cannot take: for probes, hooks, starts and stops. Further ones are closed.
+const NODE_CLIENTS_MAX: usize = 128;
+/// The most descriptors that a client takes, which is during the setup of an exec.
+const DESCRIPTORS_PER_CLIENT: usize = 6;
 /// How long containers get after their stop signal at host shutdown. Without a limit, systemd waits 90 s for an init
 /// process that ignores the signal, and starts warning after 10 s.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(8);
-/// How often the shim wakes up while a container's state still has to be saved, or the host is shutting down.
+/// How often the shim wakes up while a container's state still has to be saved, the host is shutting down, or the pause
+/// process is gone.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs the hidden command `kactor shim`: the guard (which keeps the binary from being overwritten) or the launcher
@@ -102,24 +119,21 @@ struct Shim {
     listener: UnixListener,
     signals: SignalFd,
     clients: BTreeMap<u64, ShimClient>,
-    next_client_id: u64,
+    /// For clients and execs.
+    next_id: u64,
+    sessions_max: usize,
+    /// The containers that have started. Like `transitions`, by name.
     containers: BTreeMap<String, ShimContainer>,
-    /// Exec processes, by PID.
-    execs: BTreeMap<i32, ExecProcess>,
-    pause_pid: Option<i32>,
-    runtime: Box<dyn OciRuntime>,
+    transitions: BTreeMap<String, Transition>,
+    execs: BTreeMap<u64, ShimExec>,
+    pause: Child,
+    has_network_sysctls: bool,
+    runtime: Rc<dyn OciRuntime>,
     /// The host is shutting down or the runtime is lost, so the shim exits with its last container.
     is_terminating: bool,
     trim_heap: fn(),
     /// Held for as long as this process lives.
     _lock: File,
-}
-
-/// A process started in a container by exec.
-struct ExecProcess {
-    /// The client to notify when it exits.
-    client_id: u64,
-    kill_on_disconnect: bool,
 }
 
 /// A client connection.
@@ -168,7 +182,7 @@ impl Shim {
         listener.set_nonblocking(true)?;
         let runtime = match &launch.runtime {
             Some(installed) => external::new(installed, &layout, &launch),
-            None => Box::new(builtin::BuiltinRuntime),
+            None => Rc::new(builtin::BuiltinRuntime),
         };
         Ok(Self {
             layout,
@@ -176,10 +190,13 @@ impl Shim {
             listener,
             signals,
             clients: BTreeMap::new(),
-            next_client_id: 0,
+            next_id: 0,
+            sessions_max: sessions_max(getrlimit(Resource::Nofile).current),
             containers: BTreeMap::new(),
+            transitions: BTreeMap::new(),
             execs: BTreeMap::new(),
-            pause_pid: pause,
+            pause,
+            has_network_sysctls: false,
             runtime,
             is_terminating: false,
             trim_heap,
@@ -187,50 +204,88 @@ impl Shim {
         })
     }
 
-    /// Runs until the pause process dies, the agent kills this process, or all containers have exited after a
-    /// termination signal.
+    /// Runs until the pod is lost, the agent kills this process, or all containers have exited after a termination
+    /// signal.
     fn run(mut self) -> io::Result<()> {
-        let (mut kill_at, mut timeout) = (None, None);
+        let (mut kill_at, mut needs_tick) = (None, false);
         loop {
-            for ready in self.poll_set().wait(timeout)? {
-                match ready {
-                    PollEvent::Signals => {
-                        if poll::received_sigterm(&self.signals) {
-                            self.is_terminating = true;
-                            kill_at = kill_at.or(Some(Instant::now() + SHUTDOWN_GRACE));
-                            self.containers.values().for_each(|it| it.stop(&mut *self.runtime));
-                        }
-                        self.reap()?;
-                    }
-                    PollEvent::Listener => self.accept(),
-                    PollEvent::Client(id) => self.read_client_requests(id),
-                    PollEvent::Output(name, index) => {
-                        if let Some(it) = self.containers.get_mut(&name) {
-                            it.handle_output(index);
-                        }
-                    }
-                    PollEvent::ClientWritable(name, index) => {
-                        if let Some(it) = self.containers.get_mut(&name) {
-                            it.unblock(index);
-                        }
-                    }
-                }
+            let mut set = self.poll_set();
+            if needs_tick {
+                set.wake_at(Instant::now() + TICK_INTERVAL);
             }
+            let events = set.wait()?;
+            if events.contains(&PollEvent::Signals) {
+                if poll::received_sigterm(&self.signals) {
+                    self.is_terminating = true;
+                    kill_at = kill_at.or(Some(Instant::now() + SHUTDOWN_GRACE));
+                    self.containers.values().for_each(|it| it.stop(&*self.runtime));
+                }
+                child::reap_all();
+            }
+            if events.contains(&PollEvent::Task) {
+                self.advance_transitions();
+                self.advance_execs();
+            }
+            self.handle_container_exits();
+            self.handle_exec_exits();
+            self.check_pause()?;
+            events.into_iter().for_each(|it| self.handle_io(it));
+
             let must_kill = kill_at.is_some_and(|it| Instant::now() >= it);
             self.is_terminating |= self.runtime.is_lost();
-            let mut needs_tick = self.is_terminating;
+            needs_tick = self.is_terminating || self.pause.is_reaped();
             for container in self.containers.values_mut() {
                 container.drop_closed_streams();
                 needs_tick |= container.retry_save();
                 if must_kill {
-                    let _ = container.signal(&mut *self.runtime, libc::SIGKILL, KillScope::All);
+                    let _ = container.signal(&*self.runtime, libc::SIGKILL, KillScope::All);
                 }
             }
-            timeout = needs_tick.then_some(TICK_INTERVAL);
-            if self.is_terminating && self.containers.values().all(|it| it.pid().is_none()) {
+            let is_idle = self.containers.values().all(|it| it.init().is_none());
+            if self.is_terminating && is_idle && (must_kill || self.transitions.is_empty()) {
                 return Ok(());
             }
         }
+    }
+
+    fn handle_io(&mut self, event: PollEvent) {
+        match event {
+            PollEvent::Signals | PollEvent::Task => {}
+            PollEvent::Listener => self.accept(),
+            PollEvent::Client(id) => self.read_client_requests(id),
+            PollEvent::Output(name, index) => {
+                if let Some(it) = self.containers.get_mut(&name) {
+                    it.handle_output(index);
+                }
+            }
+            PollEvent::ClientWritable(name, index) => {
+                if let Some(it) = self.containers.get_mut(&name) {
+                    it.unblock(index);
+                }
+            }
+            PollEvent::ExecOutput(id) => {
+                if let Some(it) = self.execs.get_mut(&id) {
+                    it.discard_output();
+                }
+            }
+        }
+    }
+
+    /// Fails if the pod has ended with its pause process. Without a shared PID namespace, containers run on, until the
+    /// pod's cgroup is removed. That is how kactor 0.3 removes a pod after a rollback, which does not reach this shim.
+    fn check_pause(&self) -> io::Result<()> {
+        let is_pod_removed = || self.config.pause_cgroups.iter().any(|it| !it.exists());
+        match self.pause.is_reaped() && (self.config.pid == PidScope::Pod || is_pod_removed()) {
+            true => {
+                Err(io::Error::other("the pause process exited, which terminated the whole pod"))
+            }
+            false => Ok(()),
+        }
+    }
+
+    fn new_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id
     }
 
     fn poll_set(&self) -> PollSet<'_> {
@@ -243,6 +298,12 @@ impl Shim {
         for container in self.containers.values() {
             container.add_to_poll_set(&mut set);
         }
+        for transition in self.transitions.values() {
+            transition.add_to_poll_set(&mut set);
+        }
+        for (id, exec) in &self.execs {
+            exec.add_to_poll_set(*id, &mut set);
+        }
         set
     }
 
@@ -250,7 +311,8 @@ impl Shim {
         let Ok((stream, _)) = self.listener.accept() else {
             return; // The client disconnected, or there are no free descriptors. The client will retry.
         };
-        if self.clients.len() >= CLIENTS_MAX || stream.set_nonblocking(true).is_err() {
+        let clients_max = self.sessions_max + NODE_CLIENTS_MAX;
+        if self.clients.len() >= clients_max || stream.set_nonblocking(true).is_err() {
             return;
         }
         let client = ShimClient {
@@ -258,8 +320,8 @@ impl Shim {
             reader: FrameReader::default(),
             subscription: ExitSubscription::Nothing,
         };
-        self.clients.insert(self.next_client_id, client);
-        self.next_client_id += 1;
+        let id = self.new_id();
+        self.clients.insert(id, client);
     }
 
     fn read_client_requests(&mut self, id: u64) {
@@ -288,13 +350,7 @@ impl Shim {
 
     fn handle_request(&mut self, id: u64, body: &[u8]) {
         match ShimRequest::decode(body) {
-            Ok(request) => {
-                let is_start = matches!(request, ShimRequest::Start { .. });
-                requests::handle(self, id, request);
-                if is_start {
-                    (self.trim_heap)(); // The shim may now be idle for the rest of the pod's life.
-                }
-            }
+            Ok(request) => requests::handle(self, id, request),
             Err(error_reply) => self.reply(id, &error_reply, &[]),
         }
     }
@@ -322,39 +378,38 @@ impl Shim {
         for container in self.containers.values_mut() {
             container.detach(id);
         }
-        let orphaned =
-            self.execs.iter().filter(|(_, it)| it.client_id == id && it.kill_on_disconnect);
-        for pid in orphaned.filter_map(|(pid, _)| Pid::from_raw(*pid)) {
-            let _ = self.runtime.signal(pid, libc::SIGKILL, KillScope::All);
+        for transition in self.transitions.values_mut() {
+            transition.disconnect(id);
+        }
+        self.execs.retain(|_, it| it.client_id() != Some(id) || it.disconnect(&*self.runtime));
+    }
+
+    fn advance_execs(&mut self) {
+        for id in Vec::from_iter(self.execs.keys().copied()) {
+            let Some(exec) = self.execs.get_mut(&id) else { continue };
+            let Some(result) = exec.advance(&*self.runtime) else { continue };
+            let client_id = exec.client_id();
+            if result.is_err() {
+                self.execs.remove(&id);
+            }
+            let Some(client_id) = client_id else { continue };
+            match result {
+                Ok(it) => self.reply(client_id, &it.reply, &Vec::from_iter(&it.descriptors)),
+                Err(error) => self.reply_error(client_id, ShimErrorKind::StartFailed, error),
+            }
         }
     }
 
-    /// Reaps all exited children.
-    fn reap(&mut self) -> io::Result<()> {
-        while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
-            let exit = self.runtime.on_reaped(pid, decode_wait_status(status));
-            let pid = pid.as_raw_pid();
-            if Some(pid) == self.pause_pid {
-                return Err(io::Error::other(
-                    "the pause process exited, which terminated the whole pod",
-                ));
-            }
-            if let Some(exec) = self.execs.remove(&pid) {
-                self.reply(
-                    exec.client_id,
-                    &ShimReply::Exited { container: String::new(), exit },
-                    &[],
-                );
-                continue;
-            }
-            let exited = self.containers.values_mut().find(|it| it.has_pid(pid));
-            if let Some(container) = exited {
-                let exit = container.handle_exit(&mut *self.runtime, exit);
-                let name = container.name().to_owned();
-                self.notify_exit(&name, &exit);
-            }
+    fn handle_exec_exits(&mut self) {
+        let mut exits = Vec::new();
+        self.execs.retain(|_, exec| {
+            let Some(exit) = exec.take_exit(&*self.runtime) else { return true };
+            exits.extend(exec.client_id().map(|id| (id, exit)));
+            false
+        });
+        for (client_id, exit) in exits {
+            self.reply(client_id, &ShimReply::Exited { container: String::new(), exit }, &[]);
         }
-        Ok(())
     }
 
     fn notify_exit(&mut self, name: &str, exit: &ProcessExit) {
@@ -389,10 +444,10 @@ fn acquire_lock(lock: &File) -> io::Result<()> {
     Err(io::Error::other("another shim is already running for this pod"))
 }
 
-fn decode_wait_status(status: WaitStatus) -> ProcessExit {
-    let signal = status.terminating_signal();
-    let code = signal.map_or_else(|| status.exit_status().unwrap_or_default(), |it| 128 + it);
-    ProcessExit { finished_ms: now_ms(), code, signal, oom_killed: false }
+/// Lowers the limit of sessions if they could use up the descriptors that the node's own requests need.
+fn sessions_max(open_files_max: Option<u64>) -> usize {
+    let open_files_max = open_files_max.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
+    SESSIONS_MAX.min(open_files_max / 2 / DESCRIPTORS_PER_CLIENT)
 }
 
 /// Exits on panic instead of unwinding. A forked child that unwound would continue as a second shim.

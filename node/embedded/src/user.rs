@@ -9,7 +9,7 @@ use std::path::Path;
 use kactor_drivers::{ContainerUser, DriverError, Security, validation};
 use kactor_images::rooted_dir::RootedDir;
 
-const PASSWD_BYTES_MAX: u64 = 1 << 20;
+pub const PASSWD_BYTES_MAX: u64 = 1 << 20;
 
 /// The resolved IDs and home directory of a container's user.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +58,7 @@ fn resolve(
     };
     validation::validate_run_as_non_root(security, image_user)?;
     let invalid = |reason: String| DriverError::Invalid { field: "image.config.User", reason };
-    let users = || passwd.lines().filter_map(parse_user);
+    let users = || entries(passwd).filter_map(parse_user);
     let by_id = |uid: u32| users().find(|it| it.uid == uid).unwrap_or(PasswdEntry::unlisted(uid));
     let entry = match security.run_as_user {
         Some(uid) => by_id(uid),
@@ -90,6 +90,17 @@ fn resolve(
     Ok(UserIdentity { uid: entry.uid, gid, groups, home: entry.home })
 }
 
+/// Returns the home directory of a user ID, or `/` if the file has none.
+pub fn find_home(passwd: &str, uid: u32) -> String {
+    let entry = entries(passwd).filter_map(parse_user).find(|it| it.uid == uid);
+    entry.unwrap_or(PasswdEntry::unlisted(uid)).home
+}
+
+/// Returns the lines of a passwd or group file as runc reads them: trimmed, and without comments.
+fn entries(file: &str) -> impl Iterator<Item = &str> {
+    file.lines().map(str::trim).filter(|it| !it.starts_with('#'))
+}
+
 struct PasswdEntry {
     name: String,
     uid: u32,
@@ -117,26 +128,28 @@ fn parse_id(text: &str) -> Option<u32> {
 
 fn parse_user(line: &str) -> Option<PasswdEntry> {
     let fields: Vec<&str> = line.split(':').collect();
-    let [name, _, uid, gid, _, home, ..] = fields.as_slice() else {
+    let [name, _, uid, gid, rest @ ..] = fields.as_slice() else {
         return None;
     };
+    // A variable cannot hold a NUL.
+    let home = rest.get(1).filter(|it| !it.is_empty() && !it.contains('\0'));
     Some(PasswdEntry {
         name: (*name).to_owned(),
         uid: parse_id(uid)?,
         gid: parse_id(gid)?,
-        home: if home.is_empty() { "/".to_owned() } else { (*home).to_owned() },
+        home: (*home.unwrap_or(&"/")).to_owned(),
     })
 }
 
 fn find_group(group_file: &str, name: &str) -> Option<u32> {
-    group_file.lines().find_map(|line| {
+    entries(group_file).find_map(|line| {
         let fields: Vec<&str> = line.split(':').collect();
         (fields.first() == Some(&name)).then(|| parse_id(fields.get(2)?)).flatten()
     })
 }
 
 fn memberships<'a>(group_file: &'a str, user: &'a str) -> impl Iterator<Item = u32> + 'a {
-    group_file.lines().filter(|_| !user.is_empty()).filter_map(move |line| {
+    entries(group_file).filter(|_| !user.is_empty()).filter_map(move |line| {
         let fields: Vec<&str> = line.split(':').collect();
         let is_member = fields.get(3)?.split(',').any(|it| it == user);
         is_member.then(|| parse_id(fields[2])).flatten()
@@ -186,6 +199,16 @@ mod tests {
             ..Security::default()
         };
         check("web", &strict, 100, 101, &[7], "/srv");
+    }
+
+    #[test]
+    fn files_are_read_as_people_edit_them() {
+        let passwd = "#app:x:7:7::/old:\r\n  app:x:7:8::/home/app\r\nshort:x:9:10\n";
+        let group = "#old:x:3000:app\n new:x:4000:app \r\n";
+        let identity = |user| resolve(passwd, group, user, &Security::default()).unwrap();
+        let home = "/home/app".to_owned();
+        assert_eq!(identity("7"), UserIdentity { uid: 7, gid: 8, groups: vec![4000], home });
+        assert_eq!((identity("short").gid, find_home(passwd, 9).as_str()), (10, "/"));
     }
 
     #[test]

@@ -20,10 +20,16 @@ use rustix::process::{Pid, Signal, kill_process};
 
 #[path = "suite/cgroup_mounts.rs"]
 mod cgroup_mounts;
+#[path = "suite/late_setup.rs"]
+mod late_setup;
 #[path = "suite/lost_records.rs"]
 mod lost_records;
 #[path = "suite/node.rs"]
 mod node;
+#[path = "suite/pod_limits.rs"]
+mod pod_limits;
+#[path = "suite/sessions.rs"]
+mod sessions;
 #[path = "suite/shim_processes.rs"]
 mod shim_processes;
 
@@ -55,7 +61,7 @@ fn leftovers(uid: &str, dirs: &[PathBuf]) -> Vec<String> {
 }
 
 fn pid_of_shim(node_id: &str, uid: &str) -> Option<i32> {
-    let file = format!("kactor-{node_id}/kubepods/besteffort/pod{uid}/shim/cgroup.procs");
+    let file = format!("kactor-{node_id}/shims/pod{uid}/cgroup.procs");
     let trees = ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"];
     let pids = trees.iter().find_map(|it| std::fs::read_to_string(Path::new(it).join(&file)).ok());
     let name =

@@ -44,8 +44,8 @@ const DIFFERENCES: [(&str, &str, &[&str]); 13] = [
     ("pause", "Gid", &["Gid: 65535 65535 65535 65535"]),
     ("pause", "Groups", &["Groups: 65535"]),
     ("pause", "Seccomp:", &["Seccomp: 2"]),
-    // Its filter lets it open no device and start no process, so it saves the memory of a cgroup of its own.
-    ("pause", "cgroup ", &["cgroup POD/shim", "cgroup outside"]),
+    // Its filter lets it open no device and start no process, so it needs a cgroup only where the pod has limits.
+    ("pause", "cgroup ", &["cgroup POD/pause", "cgroup outside"]),
     // containerd makes cgroup namespaces only with cgroup v2, and none for its pause process.
     ("pause", "namespace cgroup", &["namespace cgroup of pause"]),
     ("other", "namespace cgroup", &["namespace cgroup of other"]),

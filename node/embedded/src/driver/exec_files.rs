@@ -34,7 +34,7 @@ impl EmbeddedDriver {
         if files.is_empty() {
             return Ok(0);
         }
-        // A shim handles one request at a time. Once it has answered, it no longer needs any of the listed files.
+        // Such a shim handles one request at a time. Once it has answered, it no longer needs any of the listed files.
         self.connect(id)?.call(&ShimRequest::Hello, &self.inner.env).await?;
         self.blocking(move |_| {
             Ok(files.iter().filter(|it| std::fs::remove_file(it).is_ok()).count())

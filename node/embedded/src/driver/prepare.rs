@@ -26,11 +26,11 @@ use crate::cdi;
 use crate::cgroups::Hierarchy;
 use crate::config_json::{
     ContainerCgroupMounts, NamespacePaths, OciDevice, RUNTIME_NAME, RuntimeSpecInput,
-    build_config_json, has_seccomp_filter,
+    build_config_json, has_seccomp_filter, lacks_home,
 };
 use crate::layout::{
-    ContainerLayout, GVISOR_CGROUP, PodLayout, container_dir_name, read_json, write_json,
-    write_record,
+    ContainerLayout, GVISOR_CGROUP, PAUSE_CGROUP, PodLayout, container_dir_name, read_json,
+    shim_cgroup, write_json, write_record,
 };
 use crate::protocol::{
     ContainerLaunchConfig, InstalledRuntime, NamespaceOwner, PidScope, SHIM_REVISION, SeccompMode,
@@ -94,9 +94,12 @@ impl EmbeddedDriverInner {
         self.hierarchy
             .create(&pod_cgroup, &spec.resources)
             .map_err(io_error("creating the pod's cgroup"))?;
-        let shim_cgroup = format!("{pod_cgroup}/shim");
-        create_leaf_cgroup(&self.hierarchy, &shim_cgroup)
-            .map_err(io_error("creating the shim's cgroup"))?;
+        let (shim_cgroup, pause_cgroup) =
+            (shim_cgroup(&self.node_id, &spec.id), format!("{pod_cgroup}/{PAUSE_CGROUP}"));
+        for cgroup in [&shim_cgroup, &pause_cgroup] {
+            create_leaf_cgroup(&self.hierarchy, cgroup)
+                .map_err(io_error(format!("creating cgroup {cgroup}")))?;
+        }
         let scope = |is_pod_scoped: bool| {
             if is_pod_scoped { NamespaceOwner::Pod } else { NamespaceOwner::Host }
         };
@@ -113,6 +116,7 @@ impl EmbeddedDriverInner {
             },
             sysctls: applicable_sysctls(spec),
             cgroups: self.hierarchy.managed_dirs(&shim_cgroup),
+            pause_cgroups: self.hierarchy.managed_dirs(&pause_cgroup),
             userns_host_id_base,
             revision: SHIM_REVISION,
             runtime,
@@ -243,7 +247,7 @@ impl EmbeddedDriverInner {
         }
         let mut runtime_spec = build_config_json(input)?;
         cdi::inject_devices(&mut runtime_spec, &spec.cdi_devices, &cdi::SPEC_DIRS.map(Path::new))?;
-        let mut launch = self.container_launch(spec, sandbox, &input.cgroup, stop_signal);
+        let mut launch = self.container_launch(input, stop_signal);
         if shim.is_none_or(|it| it.runtime.is_none()) {
             launch.seccomp_filter =
                 localhost_seccomp(&spec.security, read_profile)?.unwrap_or_default();
@@ -298,11 +302,10 @@ impl EmbeddedDriverInner {
 
     fn container_launch(
         &self,
-        spec: &ContainerSpec,
-        sandbox: &SandboxSpec,
-        cgroup: &str,
+        input: &RuntimeSpecInput<'_>,
         stop_signal: i32,
     ) -> ContainerLaunchConfig {
+        let (spec, sandbox, cgroup) = (input.container, input.sandbox, &input.cgroup);
         ContainerLaunchConfig {
             version: VERSION,
             log_path: spec.log_path.clone(),
@@ -326,6 +329,7 @@ impl EmbeddedDriverInner {
             stop_signal,
             seccomp_filter: Vec::new(),
             has_cpuset: spec.cpus.is_some(),
+            has_default_home: lacks_home(&input.env),
         }
     }
 }

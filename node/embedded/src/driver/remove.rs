@@ -22,7 +22,9 @@ use super::EmbeddedDriverInner;
 use super::status::is_shim_alive;
 use super::user_namespace::unmount_tree;
 use crate::cgroups::{Hierarchy, instance_path, pod_path};
-use crate::layout::{ContainerLayout, NodeLayout, PINNED_PROCFS, PodLayout, container_dir_name};
+use crate::layout::{
+    ContainerLayout, NodeLayout, PINNED_PROCFS, PodLayout, container_dir_name, shim_cgroup,
+};
 use crate::sealed_executable::path_of;
 
 /// How many times to poll for killed processes to exit. A process that is still alive after that is stuck in the
@@ -101,6 +103,8 @@ fn remove_pod(
     hierarchy: &Hierarchy,
     node_id: &str,
 ) -> Result<(), DriverError> {
+    // The shim goes first, or it could start a process in a cgroup that has just been removed.
+    destroy_cgroup(hierarchy, &shim_cgroup(node_id, id))?;
     for class in QOS_CLASSES {
         destroy_cgroup(hierarchy, &pod_path(node_id, class, id))?;
     }

@@ -75,6 +75,7 @@ fn golden_shim_config_with_user_namespace() {
         pid: PidScope::Container,
         sysctls: BTreeMap::new(),
         cgroups: Vec::new(),
+        pause_cgroups: Vec::new(),
         userns_host_id_base: Some(1 << 28),
         revision: 0,
         runtime: None,
@@ -85,6 +86,10 @@ fn golden_shim_config_with_user_namespace() {
     let added = r#"{"revision":1,"runtime":{"program":"/bin/runsc","flavor":"gvisor"},"#;
     let read: ShimConfig = serde_json::from_str(&GOLDEN.replacen('{', added, 1)).unwrap();
     assert_eq!((read.revision, read.runsc()), (1, Some(Path::new("/bin/runsc"))));
+
+    let added = r#"{"pause_cgroups":["/c/pause"],"#;
+    let read: ShimConfig = serde_json::from_str(&GOLDEN.replacen('{', added, 1)).unwrap();
+    assert_eq!(read.pause_cgroups, [Path::new("/c/pause")]);
 }
 
 #[test]

@@ -3,18 +3,22 @@
 use std::io;
 use std::os::fd::AsFd;
 
-use rustix::process::{Pid, WaitOptions, waitpid};
+use async_trait::async_trait;
 
+use super::child::Child;
 use super::error_context::with_context;
-use super::runtime::{Bundle, OciRuntime, StartedProcess};
+use super::runtime::{BeforeCommand, Bundle, OciRuntime, StartedProcess};
 use super::stdio::ProcessStdio;
+use super::subprocess::STEP_TIMEOUT;
 use super::{cgroup, process};
+use crate::protocol::KillScope;
 use channel::{SetupChannel, SetupMessage};
 
 mod channel;
 mod command;
 mod confinement;
 mod devices;
+mod home;
 mod hooks;
 mod mount_options;
 mod pid_namespace;
@@ -24,51 +28,64 @@ mod streams;
 
 pub struct BuiltinRuntime;
 
+#[async_trait(?Send)]
 impl OciRuntime for BuiltinRuntime {
-    fn start(
-        &mut self,
+    async fn start(
+        &self,
         bundle: &Bundle<'_>,
         stdio: ProcessStdio,
-        before_command: &mut dyn FnMut(&StartedProcess),
+        before_command: &mut BeforeCommand<'_>,
     ) -> io::Result<StartedProcess> {
         let cgroups = cgroup::create(&bundle.spec.linux)?;
-        let (mut started, channel) = spawn(bundle, stdio, |channel, streams| {
-            steps::start(bundle, &cgroups, channel, streams)
-        })?;
-        before_command(&started);
-        channel.resume(started.pid)?;
-        channel.wait_until_closed();
-        let poststart = &bundle.spec.hooks.poststart;
-        let result = hooks::run(poststart, bundle, "running", Some(started.pid));
+        let (child, mut channel) =
+            fork(stdio, |channel, streams| steps::start(bundle, &cgroups, channel, streams))?;
+        let mut started = follow_setup(bundle, &mut channel, child).await?;
+        let pid = started.child.pid();
+        before_command(pid, &started.warnings);
+        channel.resume(pid)?;
+        channel.wait_until_closed().await;
+        let result = hooks::run(&bundle.spec.hooks.poststart, bundle, "running", Some(pid)).await;
         started.warnings.extend(result.err().map(|it| it.to_string()));
         Ok(started)
     }
 
-    fn exec(
-        &mut self,
+    async fn exec(
+        &self,
         bundle: &Bundle<'_>,
-        init: Pid,
+        init: &Child,
         stdio: ProcessStdio,
     ) -> io::Result<StartedProcess> {
-        let (started, channel) =
-            spawn(bundle, stdio, |channel, streams| steps::exec(bundle, init, channel, streams))?;
-        channel.resume(started.pid)?;
+        // The new process finds the container's namespaces by this PID, which another process can get once it is reaped.
+        let require_init = || match init.is_reaped() {
+            true => Err(io::Error::other("the container has exited")),
+            false => Ok(()),
+        };
+        require_init()?;
+        let (child, mut channel) =
+            fork(stdio, |channel, streams| steps::exec(bundle, init.pid(), channel, streams))?;
+        let started = follow_setup(bundle, &mut channel, child).await?;
+        require_init()?;
+        channel.resume(started.child.pid())?;
         Ok(started)
     }
 
-    fn delete(&mut self, bundle: &Bundle<'_>) {
+    /// No command runs before `resume`, which is the last step.
+    fn can_cancel_exec(&self) -> bool {
+        true
+    }
+
+    async fn delete(&self, bundle: &Bundle<'_>) {
         // The OCI runtime spec ignores their failure.
-        let _ = hooks::run(&bundle.spec.hooks.poststop, bundle, "stopped", None);
+        let _ = hooks::run(&bundle.spec.hooks.poststop, bundle, "stopped", None).await;
     }
 }
 
-/// Forks a process that runs `steps`, and returns when it waits to run its command.
-fn spawn(
-    bundle: &Bundle<'_>,
+/// Forks a process that runs `steps` and then its command.
+fn fork(
     stdio: ProcessStdio,
     steps: impl FnOnce(&SetupChannel, streams::PendingStreams) -> io::Result<command::ReadyCommand>,
-) -> io::Result<(StartedProcess, SetupChannel)> {
-    let (mut ours, theirs) = SetupChannel::pair()?;
+) -> io::Result<(Child, SetupChannel)> {
+    let (ours, theirs) = SetupChannel::pair()?;
     let Some(pid) = process::fork().map_err(with_context("failed to fork"))? else {
         let prepared = streams::PendingStreams::install(stdio).and_then(|streams| {
             process::close_descriptors_except(theirs.as_fd())?;
@@ -79,43 +96,37 @@ fn spawn(
             Err(error) => theirs.fail(&error),
         }
     };
-    drop((theirs, stdio));
-    let mut started = StartedProcess { pid, terminal: None, warnings: Vec::new() };
-    match follow_setup(bundle, &mut ours, &mut started) {
-        Ok(()) => Ok((started, ours)),
-        Err(error) => {
-            let _ = process::kill(started.pid.as_raw_pid(), libc::SIGKILL);
-            Err(error)
-        }
-    }
+    Ok((Child::new(pid), ours))
 }
 
-fn follow_setup(
+/// Returns when the process waits to run its command.
+async fn follow_setup(
     bundle: &Bundle<'_>,
     channel: &mut SetupChannel,
-    started: &mut StartedProcess,
-) -> io::Result<()> {
+    child: Child,
+) -> io::Result<StartedProcess> {
+    let mut started = StartedProcess { child, terminal: None, warnings: Vec::new() };
     loop {
-        match channel.receive()? {
+        match channel.receive().await? {
             SetupMessage::Forked { pid, is_ready } => {
-                let parent = std::mem::replace(&mut started.pid, process::own_child(pid)?);
-                let _ = process::kill(parent.as_raw_pid(), libc::SIGKILL);
-                waitpid(Some(parent), WaitOptions::empty())?;
+                let parent = std::mem::replace(&mut started.child, Child::adopt(pid)?);
+                let _ = parent.signal(libc::SIGKILL, KillScope::InitProcess); // It exits anyway.
+                parent.wait(STEP_TIMEOUT).await?;
                 if is_ready {
-                    return Ok(());
+                    return Ok(started);
                 }
-                channel.resume(started.pid)?;
+                channel.resume(started.child.pid())?;
             }
             SetupMessage::Mounted => {
                 for list in [&bundle.spec.hooks.prestart, &bundle.spec.hooks.create_runtime] {
-                    hooks::run(list, bundle, "creating", Some(started.pid))?;
+                    hooks::run(list, bundle, "creating", Some(started.child.pid())).await?;
                 }
-                channel.resume(started.pid)?;
+                channel.resume(started.child.pid())?;
             }
             SetupMessage::Terminal => started.terminal = channel.take_descriptor(),
             SetupMessage::Warning(text) => started.warnings = vec![text],
             SetupMessage::Failed(reason) => return Err(io::Error::other(reason)),
-            SetupMessage::Ready => return Ok(()),
+            SetupMessage::Ready => return Ok(started),
         }
     }
 }

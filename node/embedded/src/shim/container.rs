@@ -2,26 +2,28 @@
 //!
 //! Output is read only when every attached client can accept it. As in containerd, a stalled client stalls the
 //! container's output, so no buffer is needed. Chunks are at most PIPE_BUF bytes, so a writable pipe accepts a whole
-//! chunk.
+//! chunk. When the container exits, each client's pipe grows to take the rest, because the pod and its shim may be
+//! removed before a slow client has read it.
 
 use std::fs;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::rc::Rc;
 
 use rustix::io::{Errno, ioctl_fionbio};
+use rustix::pipe::{fcntl_getpipe_size, fcntl_setpipe_size};
 use rustix::process::Pid;
 
+use super::child::Child;
 use super::error_context::with_context;
 use super::log::{ContainerLogWriter, LineBuffer};
 use super::poll::{PollEvent, PollSet, is_writable};
-use super::runtime::{Bundle, OciRuntime};
+use super::runtime::{ContainerFiles, OciRuntime};
 use super::stdio::ProcessStdio;
 use super::{now_ms, pipe, process};
 use crate::cgroups::parse_keyed_value;
 use crate::layout::{ContainerLayout, read_json, write_record};
-use crate::protocol::{
-    ContainerLaunchConfig, KillScope, ProcessExit, ShimRecord, StdinMode, VERSION,
-};
+use crate::protocol::{KillScope, ProcessExit, ShimRecord, StdinMode, VERSION};
 
 const CHUNK_BYTES: usize = 4096;
 /// Limit on the output drained at exit, so that another process holding the pipe cannot block the shim.
@@ -29,11 +31,9 @@ const DRAIN_BYTES_MAX: usize = 1 << 20;
 
 pub struct ShimContainer {
     name: String,
-    layout: ContainerLayout,
-    launch: ContainerLaunchConfig,
-    userns_host_id_base: Option<u32>,
-    /// The shim's child that exits with the container, until it is reaped and its PID may be reused.
-    child: Option<Pid>,
+    files: ContainerFiles,
+    /// The shim's child that exits with the container, until that exit is recorded.
+    child: Option<Rc<Child>>,
     record: ShimRecord,
     /// The last attempt to write `record` failed.
     is_unsaved: bool,
@@ -72,6 +72,13 @@ struct AttachedClient {
     client_id: u64,
     stdout: Option<OwnedFd>,
     stderr: Option<OwnedFd>,
+    has_lost_output: bool,
+}
+
+pub struct StartFailure {
+    pub reason: String,
+    /// `None` if nothing was recorded, so that the start can be repeated.
+    pub exit: Option<ProcessExit>,
 }
 
 /// The descriptors sent to an attaching client.
@@ -84,21 +91,21 @@ pub struct AttachStreams {
 
 impl ShimContainer {
     /// Starts the container. A failure is recorded as its exit.
-    pub fn start(
+    pub async fn start(
         name: &str,
-        layout: ContainerLayout,
-        launch: ContainerLaunchConfig,
-        runtime: &mut dyn OciRuntime,
-        userns_host_id_base: Option<u32>,
-    ) -> Result<Self, (String, Option<ProcessExit>)> {
+        files: ContainerFiles,
+        runtime: &dyn OciRuntime,
+    ) -> Result<Self, StartFailure> {
+        let launch = &files.launch;
         let log =
-            ContainerLogWriter::open(&launch.log_path, launch.log_bytes_max, launch.log_files_max)
-                .map_err(|it| (format!("opening {}: {it}", launch.log_path.display()), None))?;
+            ContainerLogWriter::open(&launch.log_path, launch.log_bytes_max, launch.log_files_max);
+        let log = log.map_err(|it| StartFailure {
+            reason: format!("opening {}: {it}", launch.log_path.display()),
+            exit: None,
+        })?;
         let mut container = Self {
             name: name.to_owned(),
-            layout,
-            launch,
-            userns_host_id_base,
+            files,
             child: None,
             record: ShimRecord { version: VERSION, ..ShimRecord::default() },
             is_unsaved: false,
@@ -107,11 +114,11 @@ impl ShimContainer {
             stdin: None,
             attached: Vec::new(),
         };
-        match container.run(runtime) {
+        match container.run(runtime).await {
             Ok(()) => Ok(container),
             Err(error) => {
                 container.signal_cgroup(libc::SIGKILL);
-                container.delete(runtime);
+                delete(&container.files, runtime).await;
                 let reason = error.to_string();
                 let exit =
                     ProcessExit { finished_ms: now_ms(), code: 128, ..ProcessExit::default() };
@@ -119,32 +126,33 @@ impl ShimContainer {
                 container.record.start_error = Some(reason.clone());
                 container.record.exit = Some(exit.clone());
                 container.save();
-                Err((reason, Some(exit)))
+                Err(StartFailure { reason, exit: Some(exit) })
             }
         }
     }
 
-    fn run(&mut self, runtime: &mut dyn OciRuntime) -> io::Result<()> {
-        let (layout, launch) = (self.layout.clone(), self.launch.clone());
-        let bundle = Bundle::read(&layout, &launch, self.userns_host_id_base)?;
+    async fn run(&mut self, runtime: &dyn OciRuntime) -> io::Result<()> {
+        let files = self.files.clone();
+        let (bundle, launch) = (files.read_bundle()?, &files.launch);
         if launch.has_cpuset {
             reset_cpu_affinity().map_err(with_context("failed to reset the CPU affinity"))?;
         }
-        // When the pod reaches its memory limit, the kernel must kill a container and not the shim, which is in the
-        // pod's cgroup too. If the host rejects this, it rejects the container's score as well.
+        // When the host runs out of memory, the kernel must kill a container before the shim that all of them need. If
+        // the host rejects this, it rejects the container's score as well.
         if launch.oom_score_adj.is_some_and(|it| it < 0) {
             let _ = process::set_oom_score(-999);
         }
         let stdio = self.open_stdio(bundle.host_uid())?;
         // Save first: after a power cut, a container without a record counts as never started, and would run again
         // regardless of its restart policy.
-        let started = runtime.start(&bundle, stdio, &mut |created| {
-            self.record.pid = u32::try_from(created.pid.as_raw_pid()).ok();
+        let mut save_start = |pid: Pid, warnings: &[String]| {
+            self.record.pid = u32::try_from(pid.as_raw_pid()).ok();
             self.record.started_ms = Some(now_ms());
-            self.record.warnings.clone_from(&created.warnings);
+            self.record.warnings = warnings.to_vec();
             self.save();
-        })?;
-        self.child = Some(started.pid);
+        };
+        let started = runtime.start(&bundle, stdio, &mut save_start).await?;
+        self.child = Some(Rc::new(started.child));
         if self.record.warnings != started.warnings {
             self.record.warnings = started.warnings;
             self.save();
@@ -153,10 +161,10 @@ impl ShimContainer {
     }
 
     fn open_stdio(&mut self, uid: u32) -> io::Result<ProcessStdio> {
-        if self.launch.terminal {
+        if self.files.launch.terminal {
             return Ok(ProcessStdio::terminal(0, 0));
         }
-        let (stdio, ends) = ProcessStdio::pipes(uid, self.launch.stdin != StdinMode::Closed)?;
+        let (stdio, ends) = ProcessStdio::pipes(uid, self.files.launch.stdin != StdinMode::Closed)?;
         self.stdin = ends.stdin;
         self.add_stream(ends.stdout, OutputKind::Stdout)?;
         self.add_stream(ends.stderr, OutputKind::Stderr)?;
@@ -181,52 +189,42 @@ impl ShimContainer {
         Ok(())
     }
 
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
     pub fn exit(&self) -> Option<&ProcessExit> {
         self.record.exit.as_ref()
     }
 
-    pub fn has_pid(&self, pid: i32) -> bool {
-        self.child.is_some_and(|it| it.as_raw_pid() == pid)
-    }
-
     /// Returns `None` once the container has exited.
-    pub fn pid(&self) -> Option<Pid> {
-        self.child
+    pub fn init(&self) -> Option<&Rc<Child>> {
+        self.child.as_ref()
     }
 
-    pub fn bundle(&self) -> io::Result<Bundle<'_>> {
-        Bundle::read(&self.layout, &self.launch, self.userns_host_id_base)
+    pub fn files(&self) -> &ContainerFiles {
+        &self.files
     }
 
-    fn delete(&self, runtime: &mut dyn OciRuntime) {
-        if let Ok(bundle) = self.bundle() {
-            runtime.delete(&bundle);
-        }
+    pub fn n_attached(&self) -> usize {
+        self.attached.len()
     }
 
     /// Sends the stop signal to the container's init process.
-    pub fn stop(&self, runtime: &mut dyn OciRuntime) {
-        let _ = self.signal(runtime, self.launch.stop_signal, KillScope::InitProcess);
+    pub fn stop(&self, runtime: &dyn OciRuntime) {
+        let _ = self.signal(runtime, self.files.launch.stop_signal, KillScope::InitProcess);
     }
 
     pub fn signal(
         &self,
-        runtime: &mut dyn OciRuntime,
+        runtime: &dyn OciRuntime,
         signal: i32,
         scope: KillScope,
     ) -> io::Result<()> {
         if scope == KillScope::All {
             self.signal_cgroup(signal);
         }
-        self.child.map_or(Ok(()), |it| runtime.signal(it, signal, scope))
+        self.child.as_ref().map_or(Ok(()), |it| runtime.signal(it, signal, scope))
     }
 
     fn signal_cgroup(&self, signal: i32) {
-        for cgroup in &self.launch.cgroups {
+        for cgroup in &self.files.launch.cgroups {
             let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
             for pid in text.lines().filter_map(|it| it.parse::<i32>().ok()).filter(|it| *it > 1) {
                 let _ = process::kill(pid, signal); // The process may have exited.
@@ -234,14 +232,11 @@ impl ShimContainer {
         }
     }
 
-    /// Handles the exit of the init process: drains the remaining output and records the exit.
-    pub fn handle_exit(
-        &mut self,
-        runtime: &mut dyn OciRuntime,
-        mut exit: ProcessExit,
-    ) -> ProcessExit {
+    /// Handles the exit of the init process: drains the remaining output and records the exit. Returns the attached
+    /// clients that did not get all of the output.
+    pub fn handle_exit(&mut self, mut exit: ProcessExit) -> Vec<u64> {
         self.child = None;
-        if self.launch.kill_all_on_exit {
+        if self.files.launch.kill_all_on_exit {
             self.signal_cgroup(libc::SIGKILL);
         }
         for index in 0..self.streams.len() {
@@ -253,21 +248,21 @@ impl ShimContainer {
                 }
             }
         }
-        let oom_kills = self.launch.oom_file.as_ref().and_then(|it| fs::read_to_string(it).ok());
+        let oom_kills =
+            self.files.launch.oom_file.as_ref().and_then(|it| fs::read_to_string(it).ok());
         let oom_kills =
             oom_kills.and_then(|it| parse_keyed_value(&it, "oom_kill")).unwrap_or_default();
         exit.oom_killed = oom_kills > 0 && exit.code != 0;
-        self.record.exit = Some(exit.clone());
+        self.record.exit = Some(exit);
         self.save();
         self.stdin = None;
-        self.attached.clear(); // Closes their streams.
-        self.delete(runtime);
-        exit
+        // This closes their streams.
+        self.attached.drain(..).filter(|it| it.has_lost_output).map(|it| it.client_id).collect()
     }
 
     /// Writes the record. A full disk must not terminate the pod, so a failure is left to `retry_save`.
     fn save(&mut self) {
-        self.is_unsaved = write_record(&self.layout.state_json(), &self.record).is_err();
+        self.is_unsaved = write_record(&self.files.layout.state_json(), &self.record).is_err();
     }
 
     /// Retries a failed save, and returns whether the record is still unsaved.
@@ -351,13 +346,7 @@ impl ShimContainer {
         }
         self.log.append(name, &mut stream.line, &buffer[..n]);
         for attached in &mut self.attached {
-            let client_end = attached.pipe_mut(stream.kind);
-            // A write of at most PIPE_BUF bytes is atomic.
-            let is_closed =
-                client_end.as_ref().is_some_and(|it| rustix::io::write(it, &buffer[..n]).is_err());
-            if is_closed {
-                *client_end = None;
-            }
+            attached.write(stream.kind, &buffer[..n]);
         }
         Some(n)
     }
@@ -373,8 +362,8 @@ impl ShimContainer {
     /// Creates output pipes for a client. The client gets the container's stdin pipe itself, so its writes block when
     /// the container does not read.
     pub fn attach(&mut self, client: u64, wants_stdin: bool) -> io::Result<AttachStreams> {
-        let terminal = self.launch.terminal;
-        let stdin = match (wants_stdin || terminal, self.launch.stdin) {
+        let terminal = self.files.launch.terminal;
+        let stdin = match (wants_stdin || terminal, self.files.launch.stdin) {
             (false, _) => None,
             (true, StdinMode::Once) if !terminal => self.stdin.take(),
             (true, _) => self.stdin.as_ref().map(OwnedFd::try_clone).transpose()?,
@@ -393,6 +382,7 @@ impl ShimContainer {
             client_id: client,
             stdout: Some(stdout_writer),
             stderr: stderr_writer,
+            has_lost_output: false,
         });
         Ok(AttachStreams { stdin, stdout, stderr, terminal })
     }
@@ -408,11 +398,33 @@ impl ShimContainer {
 }
 
 impl AttachedClient {
+    /// A write of at most PIPE_BUF bytes is atomic. The pipe can be full only while an exit drains the output.
+    fn write(&mut self, output: OutputKind, chunk: &[u8]) {
+        let Some(pipe) = self.pipe_mut(output) else { return };
+        let written = match rustix::io::write(&*pipe, chunk) {
+            Err(Errno::AGAIN) => fcntl_getpipe_size(&*pipe)
+                .and_then(|size| fcntl_setpipe_size(&*pipe, size * 2))
+                .and_then(|_| rustix::io::write(&*pipe, chunk)),
+            result => result,
+        };
+        if let Err(error) = written {
+            *self.pipe_mut(output) = None;
+            self.has_lost_output |= error != Errno::PIPE;
+        }
+    }
+
     fn pipe_mut(&mut self, output: OutputKind) -> &mut Option<OwnedFd> {
         match output {
             OutputKind::Stdout => &mut self.stdout,
             OutputKind::Stderr => &mut self.stderr,
         }
+    }
+}
+
+/// Releases what the runtime holds for a container that has exited or failed to start.
+pub async fn delete(files: &ContainerFiles, runtime: &dyn OciRuntime) {
+    if let Ok(bundle) = files.read_bundle() {
+        runtime.delete(&bundle).await;
     }
 }
 

@@ -55,7 +55,7 @@ fn serve(socket: &UnixStream) -> io::Result<Option<LaunchRequest>> {
         let mut set = PollSet::default();
         set.add_readable(socket.as_fd(), PollEvent::Listener);
         set.add_readable(signals.as_fd(), PollEvent::Signals);
-        for event in set.wait(None)? {
+        for event in set.wait()? {
             let is_needed = match event {
                 PollEvent::Signals => !poll::received_sigterm(&signals) && reap_children(),
                 _ => reader.fill(socket.as_fd())?,

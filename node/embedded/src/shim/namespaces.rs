@@ -16,7 +16,9 @@ use rustix::thread::{
     LinkNameSpaceType, move_into_link_name_space, set_thread_res_gid, set_thread_res_uid,
 };
 
+use super::child::Child;
 use super::error_context::with_context;
+use super::sysctls::{self, SysctlStage};
 use super::{pause, process};
 use crate::layout::PodLayout;
 use crate::protocol::{IDS_PER_POD, NamespaceOwner, PidScope, ShimConfig};
@@ -24,8 +26,8 @@ use crate::protocol::{IDS_PER_POD, NamespaceOwner, PidScope, ShimConfig};
 /// Mount options of the /dev/shm that a pod's containers share. The size is Docker's default.
 const SHM_OPTIONS: &std::ffi::CStr = c"size=64m,mode=1777";
 
-/// Creates and pins the pod's namespaces. Returns the PID of the pause process, if the containers die with it.
-pub fn pin(layout: &PodLayout, config: &ShimConfig) -> io::Result<Option<i32>> {
+/// Creates and pins the pod's namespaces. Returns the pause process.
+pub fn pin(layout: &PodLayout, config: &ShimConfig) -> io::Result<Child> {
     let mut kinds: Vec<&str> = Vec::new();
     if config.network == NamespaceOwner::Pod {
         kinds.extend(["net", "uts"]);
@@ -49,35 +51,58 @@ pub fn pin(layout: &PodLayout, config: &ShimConfig) -> io::Result<Option<i32>> {
     }
     let pause =
         pause::start(layout, config, &kinds).map_err(with_context("starting the pause process"))?;
-    if config.pid != PidScope::Pod {
-        return Ok(None);
+    if config.pid == PidScope::Pod {
+        bind(&PathBuf::from(format!("/proc/{pause}/ns/pid")), &layout.namespace("pid"))?;
     }
-    bind(&PathBuf::from(format!("/proc/{pause}/ns/pid")), &layout.namespace("pid"))?;
-    Ok(Some(pause.as_raw_pid()))
+    Ok(Child::new(pause))
+}
+
+/// Writes the sysctls that wait for the pod's network.
+pub fn write_network_sysctls(layout: &PodLayout, config: &ShimConfig) -> io::Result<()> {
+    if config.network != NamespaceOwner::Pod || config.sysctls.is_empty() {
+        return Ok(());
+    }
+    let write = || {
+        move_into_link_name_space(File::open(layout.namespace("net"))?.as_fd(), None)?;
+        if config.userns_host_id_base.is_some() {
+            join_user_namespace(&File::open(layout.namespace("user"))?)?;
+        }
+        sysctls::write(config, SysctlStage::AfterNetwork)
+    };
+    run_in_child(write, |_| Ok(()))
 }
 
 fn create_and_pin(layout: &PodLayout, config: &ShimConfig, kinds: &[&str]) -> io::Result<()> {
+    let pin = |child| {
+        write_id_maps(child, config, kinds)?;
+        kinds.iter().try_for_each(|kind| {
+            bind(&PathBuf::from(format!("/proc/{child}/ns/{kind}")), &layout.namespace(kind))
+        })
+    };
+    run_in_child(|| unshare_namespaces(layout, config, kinds), pin)
+}
+
+/// Runs `work` in a child, and then `inspect` while the child still exists. Blocks, so `work` must touch no volume.
+fn run_in_child(
+    work: impl FnOnce() -> io::Result<()>,
+    inspect: impl FnOnce(Pid) -> io::Result<()>,
+) -> io::Result<()> {
     let (mut status_reader, status_writer) = io::pipe()?;
     let (done_reader, done_writer) = io::pipe()?;
-    let Some(child) = process::fork().map_err(with_context("forking to create the namespaces"))?
+    let Some(child) = process::fork().map_err(with_context("forking to set up the namespaces"))?
     else {
         drop((status_reader, done_writer));
-        let outcome = unshare_namespaces(layout, config, kinds);
         // Report "ok" or the error to the parent.
-        let status = outcome.err().map(|it| it.to_string()).unwrap_or_else(|| "ok".to_owned());
+        let status = work().err().map(|it| it.to_string()).unwrap_or_else(|| "ok".to_owned());
         let _ = io::Write::write_all(&mut { status_writer }, status.as_bytes());
-        let _ = { done_reader }.read(&mut [0]); // Returns when the parent has pinned the namespaces, or died.
+        let _ = { done_reader }.read(&mut [0]); // Returns when the parent is done, or has died.
         process::exit(0)
     };
     drop((status_writer, done_reader));
     let mut status = [0_u8; 1024];
     let n = status_reader.read(&mut status)?;
     let result = match &status[..n] {
-        b"ok" => write_id_maps(child, config, kinds).and_then(|()| {
-            kinds.iter().try_for_each(|kind| {
-                bind(&PathBuf::from(format!("/proc/{child}/ns/{kind}")), &layout.namespace(kind))
-            })
-        }),
+        b"ok" => inspect(child),
         message => Err(io::Error::other(String::from_utf8_lossy(message).into_owned())),
     };
     drop(done_writer);
@@ -126,11 +151,7 @@ fn unshare_namespaces(layout: &PodLayout, config: &ShimConfig, kinds: &[&str]) -
         rustix::system::sethostname(config.hostname.as_bytes())
             .map_err(with_context("setting the hostname"))?;
     }
-    for (name, value) in &config.sysctls {
-        let file = Path::new("/proc/sys").join(name.replace('.', "/"));
-        fs::write(&file, value).map_err(with_context(format_args!("setting sysctl {name}")))?;
-    }
-    Ok(())
+    sysctls::write(config, SysctlStage::BeforeNetwork)
 }
 
 fn bind(source: &Path, target: &Path) -> io::Result<()> {

@@ -64,6 +64,7 @@ fn confine_and_execute(
     write_program(&mounts::path_of(&program_dir).join("pause"))?;
     mounts::make_read_only(&program_dir)?;
 
+    process::join_cgroups(&config.pause_cgroups)?;
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWCGROUP)?;
     mounts::stop_propagation_to_host(Path::new("/"))?;
     let root = mounts::new_tmpfs()?;

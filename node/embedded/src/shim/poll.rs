@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::time::Duration;
+use std::time::Instant;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -19,6 +19,10 @@ pub enum PollEvent {
     Output(String, usize),
     /// An attached client that blocked a stream can accept data again, or has disconnected.
     ClientWritable(String, usize),
+    /// An exec whose client is gone has output.
+    ExecOutput(u64),
+    /// A task may be able to continue, or a deadline has passed.
+    Task,
 }
 
 /// Descriptors and their events. Rebuilt for each wait, since there are few.
@@ -26,6 +30,7 @@ pub enum PollEvent {
 pub struct PollSet<'a> {
     descriptors: Vec<PollFd<'a>>,
     events: Vec<PollEvent>,
+    deadline: Option<Instant>,
 }
 
 impl<'a> PollSet<'a> {
@@ -42,8 +47,13 @@ impl<'a> PollSet<'a> {
         self.events.push(event);
     }
 
-    /// Blocks until something is ready, or `timeout` has passed.
-    pub fn wait(mut self, timeout: Option<Duration>) -> io::Result<Vec<PollEvent>> {
+    pub fn wake_at(&mut self, deadline: Instant) {
+        self.deadline = Some(self.deadline.map_or(deadline, |it| it.min(deadline)));
+    }
+
+    /// Blocks until something is ready, or the earliest deadline has passed.
+    pub fn wait(mut self) -> io::Result<Vec<PollEvent>> {
+        let timeout = self.deadline.map(|it| it.saturating_duration_since(Instant::now()));
         let timeout = timeout.and_then(|it| Timespec::try_from(it).ok());
         match poll(&mut self.descriptors, timeout.as_ref()) {
             Ok(_) => {}
@@ -51,8 +61,16 @@ impl<'a> PollSet<'a> {
             Err(error) => return Err(error.into()),
         }
         let pairs = self.descriptors.iter().zip(self.events);
-        Ok(pairs.filter(|(fd, _)| !fd.revents().is_empty()).map(|(_, event)| event).collect())
+        let ready = pairs.filter(|(fd, _)| !fd.revents().is_empty()).map(|(_, event)| event);
+        let is_due = self.deadline.is_some_and(|it| Instant::now() >= it);
+        Ok(ready.chain(is_due.then_some(PollEvent::Task)).collect())
     }
+}
+
+/// Returns whether a read would not block.
+pub fn is_readable(fd: BorrowedFd<'_>) -> bool {
+    let mut entries = [PollFd::from_borrowed_fd(fd, PollFlags::IN)];
+    poll(&mut entries, Some(&Timespec::default())) == Ok(1)
 }
 
 /// Returns whether a pipe can accept `PIPE_BUF` bytes now, or `None` if its reader is gone.

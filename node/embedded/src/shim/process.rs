@@ -8,10 +8,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 
 use nix::sys::signal::SigSet;
-use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, getpid, set_child_subreaper,
-    set_parent_process_death_signal, waitid,
-};
+use rustix::process::{Pid, Signal, getpid, set_child_subreaper, set_parent_process_death_signal};
 use rustix::stdio::{dup2_stdin, dup2_stdout};
 
 use super::error_context::with_context;
@@ -63,14 +60,6 @@ pub fn become_subreaper() {
 
 pub fn die_with_parent() {
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
-}
-
-/// Checks a PID that another process has reported, before the shim signals it or waits for it.
-pub fn own_child(pid: i32) -> io::Result<Pid> {
-    let pid = Pid::from_raw(pid.max(0)).ok_or(io::ErrorKind::InvalidData)?;
-    let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-    waitid(WaitId::Pid(pid), peek)?;
-    Ok(pid)
 }
 
 /// Closes all descriptors except the standard streams and `kept`. Call this only in a forked child that never returns

@@ -1,11 +1,12 @@
 //! Handlers for the shim's requests.
 
-use std::io;
 use std::os::fd::OwnedFd;
 
 use super::container::{ShimContainer, read_existing_record};
-use super::stdio::ProcessStdio;
-use super::{ExecProcess, ExitSubscription, Shim};
+use super::exec::{ExecCommand, ShimExec};
+use super::runtime::ContainerFiles;
+use super::transitions::Transition;
+use super::{ExitSubscription, Shim, namespaces};
 use crate::layout::read_json;
 use crate::protocol::{
     ContainerLaunchConfig, KillScope, ShimErrorKind, ShimReply, ShimRequest, VERSION,
@@ -14,6 +15,15 @@ use crate::protocol::{
 type ShimRequestError = (ShimErrorKind, String);
 
 pub fn handle(shim: &mut Shim, client: u64, request: ShimRequest) {
+    if let Some(transition) = request.container().and_then(|it| shim.transitions.get_mut(it)) {
+        return match request {
+            // This must not wait, or it would replace a later `Watch` on the same connection.
+            ShimRequest::Wait { container } => {
+                subscribe(shim, client, ExitSubscription::Container(container));
+            }
+            request => transition.defer(client, request),
+        };
+    }
     let result = match request {
         ShimRequest::Hello => {
             let reply = ShimReply::Hello { version: VERSION, pid: std::process::id() };
@@ -24,9 +34,25 @@ pub fn handle(shim: &mut Shim, client: u64, request: ShimRequest) {
             Ok(())
         }
         ShimRequest::Wait { container } => return wait(shim, client, container),
-        ShimRequest::Exec { .. } => return exec(shim, client, request),
+        ShimRequest::Exec {
+            container,
+            args,
+            stdin,
+            terminal,
+            columns,
+            rows,
+            kill_on_disconnect,
+        } => {
+            let terminal = terminal.then_some((columns, rows));
+            let command = ExecCommand { args, has_stdin: stdin, terminal, kill_on_disconnect };
+            let Err(error) = exec(shim, client, &container, command) else { return };
+            Err(error)
+        }
         ShimRequest::Attach { container, stdin } => return attach(shim, client, container, stdin),
-        ShimRequest::Start { container } => start(shim, &container),
+        ShimRequest::Start { container } => {
+            let Err(error) = start(shim, client, &container) else { return };
+            Err(error)
+        }
         ShimRequest::Kill { container, signal, scope } => kill(shim, &container, signal, scope),
         ShimRequest::RotateLog { container } => match find(shim, &container) {
             Ok(it) => it.rotate_log().map_err(|it| (ShimErrorKind::Failed, it.to_string())),
@@ -54,7 +80,8 @@ fn subscribe(shim: &mut Shim, client: u64, subscription: ExitSubscription) {
     }
 }
 
-fn start(shim: &mut Shim, name: &str) -> Result<(), ShimRequestError> {
+/// Begins a start. The client gets its reply when that has ended.
+fn start(shim: &mut Shim, client: u64, name: &str) -> Result<(), ShimRequestError> {
     if shim.is_terminating {
         return Err((ShimErrorKind::Failed, "the shim is shutting down".to_owned()));
     }
@@ -71,24 +98,16 @@ fn start(shim: &mut Shim, name: &str) -> Result<(), ShimRequestError> {
     if shim.containers.contains_key(name) || read_existing_record(&layout).is_some() {
         return Err((ShimErrorKind::AlreadyStarted, format!("{name} was already started")));
     }
-    match ShimContainer::start(
-        name,
-        layout,
-        launch,
-        &mut *shim.runtime,
-        shim.config.userns_host_id_base,
-    ) {
-        Ok(container) => {
-            shim.containers.insert(name.to_owned(), container);
-            Ok(())
-        }
-        Err((reason, exit)) => {
-            if let Some(exit) = exit {
-                shim.notify_exit(name, &exit);
-            }
-            Err((ShimErrorKind::StartFailed, reason))
-        }
+    if !shim.has_network_sysctls {
+        namespaces::write_network_sysctls(&shim.layout, &shim.config)
+            .map_err(|it| (ShimErrorKind::StartFailed, it.to_string()))?;
+        shim.has_network_sysctls = true;
     }
+    let files =
+        ContainerFiles { layout, launch, userns_host_id_base: shim.config.userns_host_id_base };
+    let transition = Transition::start(client, name, files, shim.runtime.clone());
+    shim.transitions.insert(name.to_owned(), transition);
+    Ok(())
 }
 
 fn kill(
@@ -98,7 +117,7 @@ fn kill(
     scope: KillScope,
 ) -> Result<(), ShimRequestError> {
     let container = shim.containers.get(name).ok_or_else(|| not_found(name))?;
-    match container.signal(&mut *shim.runtime, signal, scope) {
+    match container.signal(&*shim.runtime, signal, scope) {
         Err(error) if error.raw_os_error() != Some(libc::ESRCH) => {
             Err((ShimErrorKind::Failed, format!("failed to send signal {signal}: {error}")))
         }
@@ -127,10 +146,11 @@ fn forget(shim: &mut Shim, name: &str) -> Result<(), ShimRequestError> {
 }
 
 fn attach(shim: &mut Shim, client: u64, name: String, stdin: bool) {
-    let attached = find(shim, &name).and_then(|it| match it.exit() {
-        Some(_) => Err((ShimErrorKind::NotRunning, format!("{name} has exited"))),
-        None => it.attach(client, stdin).map_err(|it| (ShimErrorKind::Failed, it.to_string())),
-    });
+    let attached =
+        admit_session(shim).and_then(|()| find(shim, &name)).and_then(|it| match it.exit() {
+            Some(_) => Err((ShimErrorKind::NotRunning, format!("{name} has exited"))),
+            None => it.attach(client, stdin).map_err(|it| (ShimErrorKind::Failed, it.to_string())),
+        });
     match attached {
         Err((kind, reason)) => shim.reply_error(client, kind, reason),
         Ok(streams) => {
@@ -149,55 +169,35 @@ fn attach(shim: &mut Shim, client: u64, name: String, stdin: bool) {
     }
 }
 
-fn exec(shim: &mut Shim, client: u64, request: ShimRequest) {
-    let kill_on_disconnect = matches!(request, ShimRequest::Exec { kill_on_disconnect: true, .. });
-    match try_exec(shim, request) {
-        Err((kind, reason)) => shim.reply_error(client, kind, reason),
-        Ok((pid, reply, descriptors)) => {
-            // Register the process before replying, so that a failed reply kills it if the client has already
-            // disconnected.
-            shim.execs.insert(pid, ExecProcess { client_id: client, kill_on_disconnect });
-            shim.reply(client, &reply, &descriptors.iter().collect::<Vec<_>>());
-        }
+/// Begins an exec. The client gets its reply when the process runs.
+fn exec(
+    shim: &mut Shim,
+    client: u64,
+    name: &str,
+    command: ExecCommand,
+) -> Result<(), ShimRequestError> {
+    if !command.kill_on_disconnect {
+        admit_session(shim)?;
     }
+    let container = shim.containers.get(name).ok_or_else(|| not_found(name))?;
+    let not_running = || (ShimErrorKind::NotRunning, format!("{name} is not running"));
+    let init = container.init().ok_or_else(not_running)?.clone();
+    let exec = ShimExec::start(client, command, container, init, shim.runtime.clone());
+    let id = shim.new_id();
+    shim.execs.insert(id, exec);
+    Ok(())
 }
 
-/// Starts an exec process. Returns its PID, and the reply and descriptors for the client.
-fn try_exec(
-    shim: &mut Shim,
-    request: ShimRequest,
-) -> Result<(i32, ShimReply, Vec<OwnedFd>), ShimRequestError> {
-    let ShimRequest::Exec { container: name, args, stdin, terminal, columns, rows, .. } = request
-    else {
-        unreachable!("only Exec is handled here");
-    };
-    let to_failure = |it: io::Error| (ShimErrorKind::Failed, it.to_string());
-    let container = shim.containers.get(&name).ok_or_else(|| not_found(&name))?;
-    let not_running = || (ShimErrorKind::NotRunning, format!("{name} is not running"));
-    let init = container.pid().ok_or_else(not_running)?;
-    let mut bundle = container.bundle().map_err(to_failure)?;
-    let process = &mut bundle.spec.process;
-    process.args = args;
-    // `top`, `vi` and `clear` fail without TERM.
-    if terminal && !process.env.iter().any(|it| it.starts_with("TERM=")) {
-        process.env.push("TERM=xterm".to_owned());
+/// Users' sessions have a limit of their own, so that they cannot keep the node from probing or stopping the pod.
+fn admit_session(shim: &Shim) -> Result<(), ShimRequestError> {
+    let n_execs = shim.execs.values().filter(|it| it.is_session()).count();
+    let n_attached: usize = shim.containers.values().map(ShimContainer::n_attached).sum();
+    if n_execs + n_attached < shim.sessions_max {
+        return Ok(());
     }
-    let (stdio, mut descriptors) = match terminal {
-        true => (ProcessStdio::terminal(columns, rows), Vec::new()),
-        false => {
-            let (stdio, ends) =
-                ProcessStdio::pipes(bundle.host_uid(), stdin).map_err(to_failure)?;
-            (stdio, ends.stdin.into_iter().chain([ends.stdout, ends.stderr]).collect())
-        }
-    };
-    let started = shim.runtime.exec(&bundle, init, stdio);
-    let started = started.map_err(|it| (ShimErrorKind::StartFailed, it.to_string()))?;
-    descriptors.extend(started.terminal);
-    let reply = ShimReply::Streams {
-        stdin: stdin || terminal,
-        stdout: !terminal,
-        stderr: !terminal,
-        terminal,
-    };
-    Ok((started.pid.as_raw_pid(), reply, descriptors))
+    let reason = format!(
+        "the pod has reached its limit of {} exec and attach sessions, which includes commands whose client is gone",
+        shim.sessions_max
+    );
+    Err((ShimErrorKind::Failed, reason))
 }

@@ -3,47 +3,52 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
+use async_trait::async_trait;
 use rustix::process::Pid;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::child::Child;
 use super::error_context::with_context;
-use super::process;
 use super::stdio::ProcessStdio;
 use crate::layout::ContainerLayout;
 use crate::oci_spec::OciSpec;
 use crate::protocol::{ContainerLaunchConfig, KillScope, ProcessExit};
 
-/// Starts and signals a pod's processes. Every PID here is a child of the shim, which reaps it.
+/// Is called once a container exists and before its command runs, with its PID and the warnings so far.
+pub type BeforeCommand<'a> = dyn FnMut(Pid, &[String]) + 'a;
+
+/// Starts and signals a pod's processes. Several calls can be under way at once, each in its own task.
+#[async_trait(?Send)]
 pub trait OciRuntime {
-    /// Starts a container. `before_command` is called once the container exists, and before its command runs.
-    fn start(
-        &mut self,
+    async fn start(
+        &self,
         bundle: &Bundle<'_>,
         stdio: ProcessStdio,
-        before_command: &mut dyn FnMut(&StartedProcess),
+        before_command: &mut BeforeCommand<'_>,
     ) -> io::Result<StartedProcess>;
 
     /// Runs the bundle's process in the container for which `start` returned `init`.
-    fn exec(
-        &mut self,
+    async fn exec(
+        &self,
         bundle: &Bundle<'_>,
-        init: Pid,
+        init: &Child,
         stdio: ProcessStdio,
     ) -> io::Result<StartedProcess>;
 
-    /// Signals a process that `start` or `exec` returned and that has not been reaped, so its PID cannot have been
-    /// reused. `KillScope::All` includes its process group.
-    fn signal(&mut self, pid: Pid, signal: i32, scope: KillScope) -> io::Result<()> {
-        if scope == KillScope::All {
-            let _ = process::kill(-pid.as_raw_pid(), signal); // It may not lead a group yet.
-        }
-        process::kill(pid.as_raw_pid(), signal)
+    /// Whether dropping an unfinished `exec` leaves no process behind.
+    fn can_cancel_exec(&self) -> bool {
+        false
     }
 
-    /// Is called for each child that the shim has reaped. Returns the exit of the process that the child stood for.
-    fn on_reaped(&mut self, _pid: Pid, exit: ProcessExit) -> ProcessExit {
-        exit
+    /// Signals a process that `start` or `exec` returned.
+    fn signal(&self, child: &Child, signal: i32, scope: KillScope) -> io::Result<()> {
+        child.signal(signal, scope)
+    }
+
+    /// Returns the exit of the process that `child` stands for, once it has been reaped. Only one call may return it.
+    fn take_exit(&self, child: &Child) -> Option<ProcessExit> {
+        child.exit()
     }
 
     /// Whether the pod can start no more containers.
@@ -52,17 +57,26 @@ pub trait OciRuntime {
     }
 
     /// Releases what the runtime holds for a container that has exited or failed to start.
-    fn delete(&mut self, bundle: &Bundle<'_>);
+    async fn delete(&self, bundle: &Bundle<'_>);
 }
 
 pub struct StartedProcess {
-    pub pid: Pid,
+    pub child: Child,
     /// The master of the process's terminal.
     pub terminal: Option<OwnedFd>,
     pub warnings: Vec<String>,
 }
 
-/// A container's files. They are read for each operation, so that an idle shim does not keep them in memory.
+/// Where a container's files are, and how to run it.
+#[derive(Clone)]
+pub struct ContainerFiles {
+    pub layout: ContainerLayout,
+    pub launch: ContainerLaunchConfig,
+    /// The offset of the pod's user namespace.
+    pub userns_host_id_base: Option<u32>,
+}
+
+/// A container's spec. It is read for each operation, so that an idle shim does not keep it in memory.
 pub struct Bundle<'a> {
     pub layout: &'a ContainerLayout,
     pub launch: &'a ContainerLaunchConfig,
@@ -72,25 +86,23 @@ pub struct Bundle<'a> {
     pub spec: OciSpec,
 }
 
-impl<'a> Bundle<'a> {
-    pub fn read(
-        layout: &'a ContainerLayout,
-        launch: &'a ContainerLaunchConfig,
-        userns_host_id_base: Option<u32>,
-    ) -> io::Result<Self> {
-        let read = || -> io::Result<Self> {
-            let json: Value = serde_json::from_slice(&std::fs::read(layout.config_json())?)?;
-            Ok(Self {
-                layout,
-                launch,
-                userns_host_id_base,
+impl ContainerFiles {
+    pub fn read_bundle(&self) -> io::Result<Bundle<'_>> {
+        let read = || -> io::Result<Bundle<'_>> {
+            let json: Value = serde_json::from_slice(&std::fs::read(self.layout.config_json())?)?;
+            Ok(Bundle {
+                layout: &self.layout,
+                launch: &self.launch,
+                userns_host_id_base: self.userns_host_id_base,
                 spec: OciSpec::deserialize(&json)?,
                 json,
             })
         };
         read().map_err(with_context("config.json is missing or malformed"))
     }
+}
 
+impl Bundle<'_> {
     pub fn host_uid(&self) -> u32 {
         self.spec.process.user.uid.saturating_add(self.userns_host_id_base.unwrap_or_default())
     }

@@ -3,15 +3,14 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{MemfdFlags, memfd_create};
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
+use super::child::Child;
 use super::process;
 
 /// How long the shim waits for one step of a start. It is below the driver's timeout, so that the cause is reported.
@@ -31,17 +30,8 @@ pub fn command(program: &Path) -> Command {
 }
 
 /// Waits for the command to exit, and kills it after `timeout`.
-pub fn run(mut command: Command, timeout: Duration) -> io::Result<ExitStatus> {
-    let mut child = command.spawn()?;
-    let exited = pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).and_then(|pidfd| {
-        poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Timespec::try_from(timeout).ok().as_ref())
-    });
-    if exited == Ok(1) {
-        return child.wait();
-    }
-    let _ = child.kill(); // The shim's main loop reaps it.
-    exited?;
-    Err(io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {timeout:?}")))
+pub async fn run(command: Command, timeout: Duration) -> io::Result<ExitStatus> {
+    Ok(ExitStatus::from_raw(Child::spawn(command)?.wait(timeout).await?.as_raw()))
 }
 
 /// A command's input or output. Unlike a pipe, it blocks neither side.

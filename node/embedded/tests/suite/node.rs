@@ -8,17 +8,20 @@ use std::time::Duration;
 
 use kactor_driver_suite::BUSYBOX_IMAGE;
 use kactor_drivers::driver::exec_sync;
-use kactor_drivers::{ContainerId, ContainerSpec, Driver, SandboxId, SandboxSpec};
+use kactor_drivers::{
+    ContainerId, ContainerSpec, Driver, Mount, MountSource, Propagation, SandboxId, SandboxSpec,
+};
 use kactor_embedded::layout::NodeLayout;
 use kactor_embedded::{EmbeddedConfig, EmbeddedDriver, ShimProgram, purge_node};
 use kactor_images::{ImageStore, ImageStoreLimits};
-use kactor_runtime::env::HostRuntime;
+use kactor_runtime::env::{Env, HostRuntime};
 
 pub struct TestNode {
     pub id: String,
     pub dir: PathBuf,
     pub binary: PathBuf,
     pub driver: EmbeddedDriver,
+    pub env: Env,
 }
 
 pub fn with_node(name: &str, test: impl AsyncFnOnce(&TestNode)) {
@@ -50,8 +53,9 @@ pub fn with_prepared_node(name: &str, prepare: fn(&Path), test: impl AsyncFnOnce
         shim: ShimProgram { program: binary.clone(), args: Vec::new() },
     };
     let runtime = HostRuntime::start();
-    let driver = EmbeddedDriver::start(config, runtime.env().clone()).unwrap();
-    runtime.block_on(test(&TestNode { id, dir, binary, driver })).unwrap();
+    let env = runtime.env().clone();
+    let driver = EmbeddedDriver::start(config, env.clone()).unwrap();
+    runtime.block_on(test(&TestNode { id, dir, binary, driver, env })).unwrap();
 }
 
 impl TestNode {
@@ -66,12 +70,20 @@ impl TestNode {
         spec
     }
 
-    /// Starts a container, and returns the output of a script that is executed in it.
-    pub async fn start_and_exec(&self, spec: &ContainerSpec, script: &str) -> String {
+    pub async fn start(&self, spec: &ContainerSpec) {
         self.driver.create_container(spec).await.unwrap();
         self.driver.start_container(&spec.id).await.unwrap();
-        let output = exec_sync(&self.driver, &spec.id, shell(script)).await.unwrap();
+    }
+
+    /// Returns the output of a script that is executed in a container.
+    pub async fn exec(&self, id: &ContainerId, script: &str) -> String {
+        let output = exec_sync(&self.driver, id, shell(script)).await.unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+
+    pub async fn start_and_exec(&self, spec: &ContainerSpec, script: &str) -> String {
+        self.start(spec).await;
+        self.exec(&spec.id, script).await
     }
 
     /// Returns the processes whose command line has `flag` followed by a path of this node.
@@ -94,8 +106,25 @@ impl Drop for TestNode {
     }
 }
 
-fn shell(script: &str) -> Vec<String> {
+pub fn shell(script: &str) -> Vec<String> {
     ["/bin/sh", "-c", script].map(str::to_owned).to_vec()
+}
+
+pub fn host_mount(source: &Path, target: &str) -> Mount {
+    Mount {
+        source: MountSource::Host(source.to_owned()),
+        target: target.to_owned(),
+        read_only: false,
+        propagation: Propagation::Private,
+        no_exec: false,
+        recursive_read_only: false,
+    }
+}
+
+#[track_caller]
+pub fn wait_for_log(spec: &ContainerSpec, text: &str) {
+    let has_text = || fs::read_to_string(&spec.log_path).is_ok_and(|it| it.contains(text));
+    wait_until(&format!("the log of {} has {text:?}", spec.id), has_text);
 }
 
 #[track_caller]

@@ -3,16 +3,16 @@
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::wire::{FrameReader, frame, send};
-use crate::shim::process;
 use crate::shim::subprocess::STEP_TIMEOUT;
+use crate::shim::{process, task};
 
-/// Another process of the pod can stop the new one, which must not stop the shim.
+/// Another process of the pod can stop the new one, which must not hold up its start.
 const EXECVE_TIMEOUT: Duration = Duration::from_secs(1);
 const REASON_CHARS_MAX: usize = 4096;
 
@@ -42,7 +42,7 @@ impl SetupChannel {
     /// Returns the shim's end and the process's end.
     pub fn pair() -> io::Result<(Self, Self)> {
         let (ours, theirs) = UnixStream::pair()?;
-        ours.set_read_timeout(Some(STEP_TIMEOUT))?;
+        ours.set_nonblocking(true)?;
         let channel = |socket| Self { socket, reader: FrameReader::default() };
         Ok((channel(ours), channel(theirs)))
     }
@@ -75,22 +75,21 @@ impl SetupChannel {
         send(self.as_fd(), &pid.as_raw_pid().to_ne_bytes(), &[]).map(drop)
     }
 
-    pub fn receive(&mut self) -> io::Result<SetupMessage> {
+    pub async fn receive(&mut self) -> io::Result<SetupMessage> {
+        let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             if let Some(body) = self.reader.next_frame()? {
                 return Ok(serde_json::from_slice(&body)?);
             }
-            let reason = match self.reader.fill(self.socket.as_fd()) {
-                Ok(true) => continue,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    "setting up the process timed out; a volume may not be responding"
-                }
-                _ => {
-                    "the process was killed before its command ran; its memory limit may be too low"
-                }
-            };
-            return Err(io::Error::other(reason));
+            if !task::readable(self.socket.as_fd(), deadline).await? {
+                let reason = "setting up the process timed out; a volume may not be responding";
+                return Err(io::Error::other(reason));
+            }
+            if !self.reader.fill(self.socket.as_fd()).unwrap_or(false) {
+                return Err(io::Error::other(
+                    "the process was killed before its command ran; its memory limit may be too low",
+                ));
+            }
         }
     }
 
@@ -99,10 +98,8 @@ impl SetupChannel {
     }
 
     /// Waits for the execve, which closes the other end.
-    pub fn wait_until_closed(self) {
-        if self.socket.set_read_timeout(Some(EXECVE_TIMEOUT)).is_ok() {
-            let _ = rustix::io::read(&self.socket, &mut [0]);
-        }
+    pub async fn wait_until_closed(self) {
+        let _ = task::readable(self.socket.as_fd(), Instant::now() + EXECVE_TIMEOUT).await;
     }
 }
 

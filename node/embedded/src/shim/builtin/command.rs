@@ -9,7 +9,6 @@ use rustix::fs::{Access, AtFlags, CWD, FileType, accessat, statat};
 use rustix::io::Errno;
 
 use super::confinement::PendingFilter;
-use crate::oci_spec::OciProcess;
 use crate::shim::process::exit;
 
 /// runc's exit code when execve fails.
@@ -43,19 +42,23 @@ enum CommandError {
 
 impl ReadyCommand {
     /// Looks for the command as the container's user. An error here means that the container has not started.
-    pub fn find(process: &OciProcess, filter: Option<PendingFilter>) -> io::Result<Self> {
-        let name = process.args.first().map_or("", String::as_str);
-        let program = find_executable(name, &process.env).map_err(io::Error::other)?;
+    pub fn find(
+        args: &[String],
+        env: &[String],
+        filter: Option<PendingFilter>,
+    ) -> io::Result<Self> {
+        let name = args.first().map_or("", String::as_str);
+        let program = find_executable(name, env).map_err(io::Error::other)?;
         let variable = |it: &String| {
             let name = || it.split('=').next().unwrap_or_default().to_owned();
             CString::new(it.as_str())
                 .map_err(|_| io::Error::other(CommandError::NulInVariable(name())))
         };
-        let args = process.args.iter().map(|it| CString::new(it.as_str()));
+        let args = args.iter().map(|it| CString::new(it.as_str()));
         Ok(Self {
             program: CString::new(program.as_os_str().as_bytes())?,
             args: args.collect::<Result<_, _>>()?,
-            env: process.env.iter().map(variable).collect::<Result<_, _>>()?,
+            env: env.iter().map(variable).collect::<Result<_, _>>()?,
             filter,
         })
     }

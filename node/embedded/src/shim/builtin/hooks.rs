@@ -13,13 +13,13 @@ use crate::shim::runtime::Bundle;
 use crate::shim::subprocess::{self, MemoryFile, STEP_TIMEOUT};
 
 /// Runs the hooks in the caller's namespaces, until one fails. `status` and `pid` are part of their input.
-pub fn run(
+pub async fn run(
     hooks: &[OciHook],
     bundle: &Bundle<'_>,
     status: &str,
     pid: Option<Pid>,
 ) -> io::Result<()> {
-    hooks.iter().try_for_each(|hook| {
+    for hook in hooks {
         let state = json!({
             "ociVersion": bundle.json["ociVersion"],
             "id": bundle.spec.id(),
@@ -28,11 +28,13 @@ pub fn run(
             "bundle": bundle.layout.bundle(),
         });
         run_hook(hook, &state.to_string())
-            .map_err(with_context(format_args!("the hook {} failed", hook.path.display())))
-    })
+            .await
+            .map_err(with_context(format_args!("the hook {} failed", hook.path.display())))?;
+    }
+    Ok(())
 }
 
-fn run_hook(hook: &OciHook, state: &str) -> io::Result<()> {
+async fn run_hook(hook: &OciHook, state: &str) -> io::Result<()> {
     let (input, output) = (MemoryFile::new(state.as_bytes())?, MemoryFile::new(b"")?);
     let mut command = subprocess::command(&hook.path);
     if let Some((first, rest)) = hook.args.split_first() {
@@ -41,7 +43,7 @@ fn run_hook(hook: &OciHook, state: &str) -> io::Result<()> {
     // A hook never gets the container's variables, with which an image could make it load a library.
     command.env_clear().envs(hook.env.iter().filter_map(|it| it.split_once('=')));
     command.stdin(input.stdio()?).stdout(output.stdio()?).stderr(output.stdio()?);
-    match subprocess::run(command, hook.timeout.map_or(STEP_TIMEOUT, Duration::from_secs))? {
+    match subprocess::run(command, hook.timeout.map_or(STEP_TIMEOUT, Duration::from_secs)).await? {
         status if status.success() => Ok(()),
         status => Err(io::Error::other(format!("{status}: {}", output.tail()))),
     }

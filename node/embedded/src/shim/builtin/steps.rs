@@ -17,15 +17,15 @@ use rustix::thread::move_into_link_name_space;
 use super::channel::{SetupChannel, SetupMessage};
 use super::command::ReadyCommand;
 use super::confinement::{self, Confinement};
-use super::hooks;
 use super::pid_namespace::{self, PidEntry};
 use super::rootfs::{ContainerRoot, MountSources};
 use super::streams::PendingStreams;
+use super::{home, hooks};
 use crate::oci_spec::{NamespaceKind, OciHook};
 use crate::shim::error_context::with_context;
 use crate::shim::namespaces::join_user_namespace;
 use crate::shim::runtime::Bundle;
-use crate::shim::{cgroup, credentials, process};
+use crate::shim::{cgroup, credentials, process, task};
 
 pub fn start(
     bundle: &Bundle<'_>,
@@ -58,7 +58,7 @@ pub fn start(
     channel.send(&SetupMessage::Mounted)?;
     let host_pid = channel.wait()?;
     root.make_working_dir()?;
-    hooks::run(&spec.hooks.create_container, bundle, "creating", Some(host_pid))?;
+    task::block_on(hooks::run(&spec.hooks.create_container, bundle, "creating", Some(host_pid)))?;
     if streams.open_in(root.files(), spec.process.user.uid, channel)? {
         root.bind_console()?;
     }
@@ -122,8 +122,9 @@ fn finish(
 ) -> io::Result<ReadyCommand> {
     process::close_descriptors_except(channel.as_fd())?;
     process::reset_inherited_state();
+    let env = home::environment(bundle);
     let late_filter = confinement.apply(&bundle.spec.process)?;
-    let command = ReadyCommand::find(&bundle.spec.process, late_filter)?;
+    let command = ReadyCommand::find(&bundle.spec.process.args, &env, late_filter)?;
     if pid_entry == PidEntry::Confined {
         continue_in_pid_namespace(channel, pid_entry)?;
     }
@@ -134,7 +135,7 @@ fn finish(
     }
     let host_pid = channel.wait()?;
     // The shim no longer listens, so the error goes to the container's log.
-    hooks::run(last_hooks, bundle, "created", Some(host_pid))
+    task::block_on(hooks::run(last_hooks, bundle, "created", Some(host_pid)))
         .inspect_err(|it| eprintln!("{it}"))?;
     Ok(command)
 }

@@ -1,7 +1,9 @@
 //! runc's command line, which the other OCI runtimes have adopted.
 
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -11,59 +13,96 @@ use rustix::termios::tcsetwinsize;
 use serde_json::{Value, json};
 
 use super::console::ConsoleSocket;
+use super::scratch_file::ScratchFile;
 use super::standard_spec;
 use crate::layout::{PodLayout, write_json};
+use crate::shim::child::Child;
 use crate::shim::error_context::with_context;
 use crate::shim::process;
 use crate::shim::runtime::{Bundle, StartedProcess};
 use crate::shim::stdio::{PipeEnds, ProcessStdio};
 use crate::shim::subprocess::{self, STEP_TIMEOUT, read_tail};
 
-const LOG_FILE: &str = "runtime.log";
+/// The log of the commands that the shim does not wait for.
+const BACKGROUND_LOG_FILE: &str = "runtime.log";
 
 pub struct RuntimeProgram {
-    pub path: PathBuf,
+    path: PathBuf,
     pub pod: PodLayout,
+    n_scratch_files: Cell<u64>,
+}
+
+/// A command with a log of its own. Errors go there, because the command's standard streams become the container's.
+pub struct LoggedCommand {
+    pub command: Command,
+    log: ScratchFile,
+}
+
+/// The process that a `create` or an `exec` has left behind.
+pub struct LaunchedProcess {
+    pub pid: Pid,
+    pub terminal: Option<OwnedFd>,
+}
+
+impl LaunchedProcess {
+    pub fn adopt(self) -> io::Result<StartedProcess> {
+        let child = Child::adopt(self.pid.as_raw_pid())
+            .map_err(with_context("the runtime's process is not a child of the shim"))?;
+        Ok(StartedProcess { child, terminal: self.terminal, warnings: Vec::new() })
+    }
 }
 
 impl RuntimeProgram {
-    /// A file for one command. The shim waits for one at a time.
-    pub fn scratch_file(&self, name: &str) -> PathBuf {
-        self.pod.run_dir.join(name)
+    pub fn new(path: PathBuf, pod: PodLayout) -> Self {
+        Self { path, pod, n_scratch_files: Cell::new(0) }
     }
 
-    /// Errors go to a log, because the command's standard streams become the container's.
-    pub fn command(&self, args: &[&str]) -> Command {
+    pub fn scratch_file(&self, name: &str) -> ScratchFile {
+        self.n_scratch_files.update(|it| it + 1);
+        ScratchFile::new(&self.pod.run_dir, self.n_scratch_files.get(), name)
+    }
+
+    /// Returns a command for `run` or `launch`.
+    pub fn command(&self, args: &[&str]) -> LoggedCommand {
+        let log = self.scratch_file("log");
+        LoggedCommand { command: self.command_with_log(log.path(), args), log }
+    }
+
+    pub fn background_command(&self, args: &[&str]) -> Command {
+        let log = self.pod.run_dir.join(BACKGROUND_LOG_FILE);
+        let _ = fs::remove_file(&log); // It would grow with each command.
+        self.command_with_log(&log, args)
+    }
+
+    fn command_with_log(&self, log: &Path, args: &[&str]) -> Command {
         let mut command = subprocess::command(&self.path);
         command.arg("--root").arg(self.pod.installed_runtime_state());
-        command.arg("--log").arg(self.scratch_file(LOG_FILE)).args(["--log-format", "json"]);
+        command.arg("--log").arg(log).args(["--log-format", "json"]);
         command.args(args);
         command
     }
 
-    pub fn run(&self, command: Command) -> io::Result<()> {
-        let log = self.scratch_file(LOG_FILE);
-        let _ = fs::remove_file(&log);
-        let result = subprocess::run(command, STEP_TIMEOUT).and_then(|status| {
+    pub async fn run(&self, LoggedCommand { command, log }: LoggedCommand) -> io::Result<()> {
+        let result = subprocess::run(command, STEP_TIMEOUT).await.and_then(|status| {
             if status.success() {
                 return Ok(());
             }
-            let text = File::open(&log).and_then(|it| read_tail(&it)).unwrap_or_default();
+            let text = File::open(log.path()).and_then(|it| read_tail(&it)).unwrap_or_default();
             Err(io::Error::other(last_error(&text).unwrap_or_else(|| status.to_string())))
         });
         result.map_err(with_context(format_args!("the runtime {} failed", self.path.display())))
     }
 
     /// Writes a bundle, and returns the command for `launch`.
-    pub fn create(&self, bundle_dir: &Path, spec: &Value) -> io::Result<Command> {
+    pub fn create(&self, bundle_dir: &Path, spec: &Value) -> io::Result<LoggedCommand> {
         fs::create_dir_all(bundle_dir)?;
         write_json(&bundle_dir.join("config.json"), spec)?;
-        let mut command = self.command(&["create", "--bundle"]);
-        command.arg(bundle_dir).current_dir(bundle_dir);
-        Ok(command)
+        let mut create = self.command(&["create", "--bundle"]);
+        create.command.arg(bundle_dir).current_dir(bundle_dir);
+        Ok(create)
     }
 
-    pub fn exec(
+    pub async fn exec(
         &self,
         bundle: &Bundle<'_>,
         stdio: ProcessStdio,
@@ -75,29 +114,28 @@ impl RuntimeProgram {
             process["consoleSize"] = json!({ "height": size.ws_row, "width": size.ws_col });
         }
         let file = self.scratch_file("exec.json");
-        write_json(&file, &process)?;
-        let mut command = self.command(&["exec", "--detach", "--process"]);
-        command.arg(&file).args(flags);
-        let started =
-            self.launch(command, bundle.spec.id(), Some(stdio), bundle.launch.oom_score_adj);
-        let _ = fs::remove_file(file); // It holds the container's variables.
-        started
+        write_json(file.path(), &process)?;
+        let mut exec = self.command(&["exec", "--detach", "--process"]);
+        exec.command.arg(file.path()).args(flags);
+        self.launch(exec, bundle.spec.id(), Some(stdio), bundle.launch.oom_score_adj).await?.adopt()
     }
 
-    /// Runs a `create` or an `exec`, and returns the process that it leaves behind.
-    pub fn launch(
+    /// Runs a `create` or an `exec`.
+    pub async fn launch(
         &self,
-        mut command: Command,
+        mut logged: LoggedCommand,
         id: &str,
         stdio: Option<ProcessStdio>,
         oom_score: Option<i32>,
-    ) -> io::Result<StartedProcess> {
+    ) -> io::Result<LaunchedProcess> {
+        let command = &mut logged.command;
         let mut console = None;
         match stdio {
-            Some(ProcessStdio::Pipes(ends)) => connect(&mut command, ends),
+            Some(ProcessStdio::Pipes(ends)) => connect(command, ends),
             Some(ProcessStdio::Terminal(size)) => {
-                let (socket, _) = console.insert((ConsoleSocket::listen()?, size));
+                let socket = ConsoleSocket::listen(self.scratch_file("console"))?;
                 command.arg("--console-socket").arg(socket.path());
+                console = Some((socket, size));
             }
             None => {}
         }
@@ -109,17 +147,15 @@ impl RuntimeProgram {
         // SAFETY: the shim is single-threaded, so the child may run any code.
         unsafe { command.pre_exec(set_score) };
         let pid_file = self.scratch_file("process.pid");
-        let _ = fs::remove_file(&pid_file);
-        command.arg("--pid-file").arg(&pid_file).arg(id);
-        self.run(command)?;
-        let pid = process::own_child(read_pid(&pid_file)?)
-            .map_err(with_context("the runtime's process is not a child of the shim"))?;
+        command.arg("--pid-file").arg(pid_file.path()).arg(id);
+        self.run(logged).await?;
+        let pid = read_pid(pid_file.path())?;
         let terminal = console.map(|(socket, size)| -> io::Result<_> {
             let master = socket.receive_master()?;
             tcsetwinsize(&master, size)?;
             Ok(master)
         });
-        Ok(StartedProcess { pid, terminal: terminal.transpose()?, warnings: Vec::new() })
+        Ok(LaunchedProcess { pid, terminal: terminal.transpose()? })
     }
 }
 
@@ -128,14 +164,10 @@ pub fn connect(command: &mut Command, ends: PipeEnds) {
     command.stdout(ends.stdout).stderr(ends.stderr);
 }
 
-pub fn read_pid(file: &Path) -> io::Result<i32> {
+pub fn read_pid(file: &Path) -> io::Result<Pid> {
     let pid = fs::read_to_string(file).ok().and_then(|it| it.trim().parse().ok());
+    let pid = pid.filter(|it| *it > 0).and_then(Pid::from_raw);
     pid.ok_or_else(|| io::Error::other("the runtime reported no process"))
-}
-
-/// Starts a command whose exit the shim's main loop reaps.
-pub fn spawn(mut command: Command) -> io::Result<Pid> {
-    command.spawn().map(|it| Pid::from_child(&it))
 }
 
 /// runsc does not end its entries with a newline.

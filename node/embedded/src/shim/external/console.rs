@@ -3,41 +3,36 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
 
+use super::scratch_file::ScratchFile;
 use crate::protocol::wire::FrameReader;
 
-/// In the shim's working directory. The shim starts one process at a time.
-const NAME: &str = "console.sock";
-
-/// A socket that receives one PTY master. Its file is removed on drop.
-pub struct ConsoleSocket(UnixListener);
+/// A socket that receives one PTY master.
+pub struct ConsoleSocket {
+    listener: UnixListener,
+    file: ScratchFile,
+}
 
 impl ConsoleSocket {
-    pub fn listen() -> io::Result<Self> {
-        UnixListener::bind(NAME).map(Self)
+    pub fn listen(file: ScratchFile) -> io::Result<Self> {
+        Ok(Self { listener: UnixListener::bind(file.socket_path())?, file })
     }
 
-    /// The directory's own path may exceed the limit of a socket address.
-    pub fn path(&self) -> String {
-        format!("/proc/{}/cwd/{NAME}", std::process::id())
+    pub fn path(&self) -> PathBuf {
+        self.file.socket_path()
     }
 
     /// Call this after the runtime has exited, by which time the master has been sent.
     pub fn receive_master(self) -> io::Result<OwnedFd> {
         let receive = || {
-            self.0.set_nonblocking(true).ok()?;
-            let (stream, _) = self.0.accept().ok()?;
+            self.listener.set_nonblocking(true).ok()?;
+            let (stream, _) = self.listener.accept().ok()?;
             stream.set_nonblocking(true).ok()?;
             let mut reader = FrameReader::default();
             reader.fill(stream.as_fd()).ok()?;
             reader.take_descriptor()
         };
         receive().ok_or_else(|| io::Error::other("the runtime sent no terminal"))
-    }
-}
-
-impl Drop for ConsoleSocket {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(NAME);
     }
 }

@@ -3,41 +3,49 @@
 //! One sandbox holds all containers of a pod, because it takes over the pod's addresses. It lives as long as its first
 //! container, which runs the pause program. A runsc command stands in for each other process, and exits with it.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::time::Duration;
 
+use async_trait::async_trait;
 use kactor_protocol::fnv;
 use rustix::process::Pid;
 use serde_json::{Value, json};
 
-use super::command_line::{RuntimeProgram, connect, read_pid, spawn};
+use super::command_line::{RuntimeProgram, connect, read_pid};
 use super::standard_spec;
 use crate::layout::GVISOR_CGROUP;
 use crate::protocol::{KillScope, NamespaceOwner, PidScope, ProcessExit, ShimConfig};
-use crate::shim::runtime::{Bundle, OciRuntime, StartedProcess};
+use crate::shim::child::Child;
+use crate::shim::runtime::{BeforeCommand, Bundle, OciRuntime, StartedProcess};
 use crate::shim::stdio::ProcessStdio;
 use crate::shim::subprocess::MemoryFile;
-use crate::shim::{cgroup, pause};
+use crate::shim::{cgroup, pause, task};
 
 const CONTAINER_TYPE: &str = "io.kubernetes.cri.container-type";
+/// How often a start looks whether another one has started the sandbox.
+const SANDBOX_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct Gvisor {
     runsc: RuntimeProgram,
     config: ShimConfig,
-    sandbox: SandboxProcess,
+    sandbox: RefCell<SandboxProcess>,
     /// By the PID of the stand-in.
-    processes: BTreeMap<i32, GuestProcess>,
+    processes: RefCell<BTreeMap<i32, GuestProcess>>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
 enum SandboxProcess {
     /// It starts with the first container, when the pod's network is set up.
     NotStarted,
-    Running(Pid),
-    Lost,
+    Starting,
+    /// At a shutdown of the host, only dropping this ends the sandbox.
+    Running(Child),
+    /// A failed start may have taken the addresses already.
+    Failed,
 }
 
 enum GuestProcess {
@@ -48,13 +56,18 @@ enum GuestProcess {
     },
     Exec {
         container: String,
-        guest_pid: i32,
+        guest_pid: Pid,
     },
 }
 
 impl Gvisor {
     pub fn new(runsc: RuntimeProgram, config: ShimConfig) -> Self {
-        Self { runsc, config, sandbox: SandboxProcess::NotStarted, processes: BTreeMap::new() }
+        Self {
+            runsc,
+            config,
+            sandbox: RefCell::new(SandboxProcess::NotStarted),
+            processes: RefCell::default(),
+        }
     }
 
     /// runsc names a socket after this, so it must differ between the nodes of a host.
@@ -62,7 +75,21 @@ impl Gvisor {
         format!("sandbox-{:016x}", fnv::hash_64(self.runsc.pod.run_dir.as_os_str().as_bytes()))
     }
 
-    fn start_sandbox(&self, bundle: &Bundle<'_>) -> io::Result<Pid> {
+    async fn ensure_sandbox(&self, bundle: &Bundle<'_>) -> io::Result<()> {
+        while matches!(*self.sandbox.borrow(), SandboxProcess::Starting) {
+            task::sleep(SANDBOX_POLL_INTERVAL).await;
+        }
+        if !matches!(*self.sandbox.borrow(), SandboxProcess::NotStarted) {
+            return Ok(());
+        }
+        self.sandbox.replace(SandboxProcess::Starting);
+        let started = self.start_sandbox(bundle).await;
+        self.sandbox.replace(SandboxProcess::Failed);
+        self.sandbox.replace(SandboxProcess::Running(started?));
+        Ok(())
+    }
+
+    async fn start_sandbox(&self, bundle: &Bundle<'_>) -> io::Result<Child> {
         let (pod, id) = (&self.runsc.pod, self.sandbox_id());
         let dir = pod.state_dir.join("gvisor");
         fs::create_dir_all(dir.join("rootfs"))?;
@@ -92,9 +119,10 @@ impl Gvisor {
             "linux": { "cgroupsPath": cgroup, "namespaces": namespaces, "sysctl": self.config.sysctls },
         });
         let create = self.runsc.create(&dir, &spec)?;
-        let started = self.runsc.launch(create, &id, None, bundle.launch.oom_score_adj)?;
-        self.runsc.run(self.runsc.command(&["start", &id]))?;
-        Ok(started.pid)
+        let started =
+            self.runsc.launch(create, &id, None, bundle.launch.oom_score_adj).await?.adopt()?;
+        self.runsc.run(self.runsc.command(&["start", &id])).await?;
+        Ok(started.child)
     }
 
     fn container_spec(&self, bundle: &Bundle<'_>) -> io::Result<Value> {
@@ -110,18 +138,16 @@ impl Gvisor {
     }
 }
 
+#[async_trait(?Send)]
 impl OciRuntime for Gvisor {
-    fn start(
-        &mut self,
+    async fn start(
+        &self,
         bundle: &Bundle<'_>,
         stdio: ProcessStdio,
-        before_command: &mut dyn FnMut(&StartedProcess),
+        before_command: &mut BeforeCommand<'_>,
     ) -> io::Result<StartedProcess> {
         cgroup::create(&bundle.spec.linux)?; // It stays empty, but a resize writes to it.
-        if self.sandbox == SandboxProcess::NotStarted {
-            self.sandbox = SandboxProcess::Lost; // A failed start may have taken the addresses already.
-            self.sandbox = SandboxProcess::Running(self.start_sandbox(bundle)?);
-        }
+        self.ensure_sandbox(bundle).await?;
         let (runsc, id) = (&self.runsc, bundle.spec.id());
         let create =
             runsc.create(&bundle.layout.runtime_bundle(), &self.container_spec(bundle)?)?;
@@ -129,41 +155,40 @@ impl OciRuntime for Gvisor {
         // Unlike runc, runsc takes the pipes from `start`.
         let terminal = match stdio {
             ProcessStdio::Pipes(ends) => {
-                connect(&mut start, ends);
+                connect(&mut start.command, ends);
                 None
             }
             terminal => Some(terminal),
         };
-        let created = runsc.launch(create, id, terminal, None)?;
-        before_command(&created);
-        runsc.run(start)?;
-        let (mut wait, status) = (runsc.command(&["wait", id]), MemoryFile::new(b"")?);
+        let created = runsc.launch(create, id, terminal, None).await?;
+        before_command(created.pid, &[]);
+        runsc.run(start).await?;
+        let (mut wait, status) = (runsc.background_command(&["wait", id]), MemoryFile::new(b"")?);
         wait.stdout(status.stdio()?);
-        let pid = spawn(wait)?;
-        self.processes
-            .insert(pid.as_raw_pid(), GuestProcess::Init { container: id.to_owned(), status });
-        Ok(StartedProcess { pid, ..created })
+        let child = Child::spawn(wait)?;
+        let guest = GuestProcess::Init { container: id.to_owned(), status };
+        self.processes.borrow_mut().insert(child.pid().as_raw_pid(), guest);
+        Ok(StartedProcess { child, terminal: created.terminal, warnings: Vec::new() })
     }
 
-    fn exec(
-        &mut self,
+    async fn exec(
+        &self,
         bundle: &Bundle<'_>,
-        _: Pid,
+        _: &Child,
         stdio: ProcessStdio,
     ) -> io::Result<StartedProcess> {
         let file = self.runsc.scratch_file("guest.pid");
-        let _ = fs::remove_file(&file);
-        let flag = format!("--internal-pid-file={}", file.display());
-        let started = self.runsc.exec(bundle, stdio, &[flag])?;
-        let (container, guest_pid) = (bundle.spec.id().to_owned(), read_pid(&file)?);
-        self.processes
-            .insert(started.pid.as_raw_pid(), GuestProcess::Exec { container, guest_pid });
+        let flag = format!("--internal-pid-file={}", file.path().display());
+        let started = self.runsc.exec(bundle, stdio, &[flag]).await?;
+        let (container, guest_pid) = (bundle.spec.id().to_owned(), read_pid(file.path())?);
+        let guest = GuestProcess::Exec { container, guest_pid };
+        self.processes.borrow_mut().insert(started.child.pid().as_raw_pid(), guest);
         Ok(started)
     }
 
-    fn signal(&mut self, pid: Pid, signal: i32, scope: KillScope) -> io::Result<()> {
-        let mut kill = self.runsc.command(&["kill"]);
-        match self.processes.get(&pid.as_raw_pid()) {
+    fn signal(&self, child: &Child, signal: i32, scope: KillScope) -> io::Result<()> {
+        let mut kill = self.runsc.background_command(&["kill"]);
+        match self.processes.borrow().get(&child.pid().as_raw_pid()) {
             None => return Ok(()),
             Some(GuestProcess::Init { container, .. }) => {
                 kill.args((scope == KillScope::All).then_some("--all")).arg(container)
@@ -173,38 +198,29 @@ impl OciRuntime for Gvisor {
             }
         };
         kill.arg(signal.to_string());
-        spawn(kill).map(drop)
+        kill.spawn().map(drop)
     }
 
-    fn on_reaped(&mut self, pid: Pid, exit: ProcessExit) -> ProcessExit {
-        if self.sandbox == SandboxProcess::Running(pid) {
-            self.sandbox = SandboxProcess::Lost;
-        }
-        let Some(GuestProcess::Init { status, .. }) = self.processes.remove(&pid.as_raw_pid())
-        else {
-            return exit;
-        };
+    fn take_exit(&self, child: &Child) -> Option<ProcessExit> {
+        let exit = child.exit()?;
+        let guest = self.processes.borrow_mut().remove(&child.pid().as_raw_pid());
+        let Some(GuestProcess::Init { status, .. }) = guest else { return Some(exit) };
         let status: Value = serde_json::from_str(&status.tail()).unwrap_or_default();
         // Without a status the container has died with the sandbox, or `delete` is about to kill it.
         let code = status["exitStatus"].as_i64().and_then(|it| i32::try_from(it).ok());
-        ProcessExit { code: code.unwrap_or(128 + libc::SIGKILL), signal: None, ..exit }
+        Some(ProcessExit { code: code.unwrap_or(128 + libc::SIGKILL), signal: None, ..exit })
     }
 
     fn is_lost(&self) -> bool {
-        self.sandbox == SandboxProcess::Lost
+        match &*self.sandbox.borrow() {
+            SandboxProcess::NotStarted | SandboxProcess::Starting => false,
+            SandboxProcess::Running(child) => child.is_reaped(),
+            SandboxProcess::Failed => true,
+        }
     }
 
     /// Does not wait, because runsc waits until the shim has reaped the container's file server.
-    fn delete(&mut self, bundle: &Bundle<'_>) {
-        let _ = spawn(self.runsc.command(&["delete", "--force", bundle.spec.id()]));
-    }
-}
-
-impl Drop for Gvisor {
-    /// At a shutdown of the host, nothing else would end the sandbox.
-    fn drop(&mut self) {
-        if let SandboxProcess::Running(pid) = self.sandbox {
-            let _ = crate::shim::process::kill(pid.as_raw_pid(), libc::SIGKILL);
-        }
+    async fn delete(&self, bundle: &Bundle<'_>) {
+        let _ = self.runsc.background_command(&["delete", "--force", bundle.spec.id()]).spawn();
     }
 }

@@ -42,7 +42,10 @@ pub fn derive(bundle: &Bundle<'_>) -> io::Result<Value> {
 
 pub fn process(bundle: &Bundle<'_>) -> Value {
     let (mut process, typed) = (bundle.json["process"].clone(), &bundle.spec.process);
-    (process["args"], process["env"]) = (json!(typed.args), json!(typed.env));
+    // The runtime takes a missing HOME from the container's current /etc/passwd.
+    let is_set = |it: &&String| !(bundle.launch.has_default_home && it.starts_with("HOME="));
+    let env: Vec<&String> = typed.env.iter().filter(is_set).collect();
+    (process["args"], process["env"]) = (json!(typed.args), json!(env));
     // After a rollback, the driver of 0.2 adds CAP_SYS_ADMIN to these sets.
     for set in ["effective", "permitted"] {
         process["capabilities"][set] = json!(typed.capabilities.bounding);

@@ -1,0 +1,131 @@
+//! Handles of the shim's child processes.
+//!
+//! The shim is a subreaper and must reap every child, also while a task still waits to learn a child's PID. So all
+//! reaping happens here, and a handle never signals a PID that has been reaped and may have been reused.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::os::fd::AsFd;
+use std::process::Command;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use rustix::process::{
+    Pid, PidfdFlags, WaitId, WaitIdOptions, WaitOptions, WaitStatus, pidfd_open, wait, waitid,
+};
+
+use super::{now_ms, process, task};
+use crate::protocol::{KillScope, ProcessExit};
+
+/// How many exits of children without a handle are remembered for `Child::adopt`.
+const UNCLAIMED_MAX: usize = 1024;
+
+type StatusSlot = Rc<Cell<Option<WaitStatus>>>;
+
+struct ChildTable {
+    /// The children that have a handle and have not been reaped, by PID.
+    running: BTreeMap<i32, StatusSlot>,
+    /// Newest first.
+    unclaimed: VecDeque<(Pid, WaitStatus)>,
+}
+
+thread_local! {
+    static CHILDREN: RefCell<ChildTable> =
+        const { RefCell::new(ChildTable { running: BTreeMap::new(), unclaimed: VecDeque::new() }) };
+}
+
+/// Reaps all children that have exited, and passes each status to the child's handle.
+pub fn reap_all() {
+    CHILDREN.with_borrow_mut(|table| {
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            match table.running.remove(&pid.as_raw_pid()) {
+                Some(slot) => slot.set(Some(status)),
+                None => {
+                    table.unclaimed.truncate(UNCLAIMED_MAX - 1);
+                    table.unclaimed.push_front((pid, status));
+                }
+            }
+        }
+    });
+}
+
+/// A child process. Dropping the handle kills it.
+pub struct Child {
+    pid: Pid,
+    status: StatusSlot,
+}
+
+impl Child {
+    /// Takes a process that the caller has just forked.
+    pub fn new(pid: Pid) -> Self {
+        let status = StatusSlot::default();
+        CHILDREN.with_borrow_mut(|it| it.running.insert(pid.as_raw_pid(), status.clone()));
+        Self { pid, status }
+    }
+
+    pub fn spawn(mut command: Command) -> io::Result<Self> {
+        command.spawn().map(|it| Self::new(Pid::from_child(&it)))
+    }
+
+    /// Takes a PID that another process has reported. Fails unless it is, or has been, a child without a handle.
+    pub fn adopt(pid: i32) -> io::Result<Self> {
+        let pid = Pid::from_raw(pid.max(0)).ok_or(io::ErrorKind::InvalidData)?;
+        if CHILDREN.with_borrow(|it| it.running.contains_key(&pid.as_raw_pid())) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let Err(error) = waitid(WaitId::Pid(pid), peek) else { return Ok(Self::new(pid)) };
+        let reaped =
+            CHILDREN.with_borrow(|it| it.unclaimed.iter().copied().find(|(it, _)| *it == pid));
+        let (_, status) = reaped.ok_or(error)?;
+        Ok(Self { pid, status: Rc::new(Cell::new(Some(status))) })
+    }
+
+    pub fn pid(&self) -> Pid {
+        self.pid
+    }
+
+    pub fn is_reaped(&self) -> bool {
+        self.status.get().is_some()
+    }
+
+    /// Returns `None` until the process has been reaped.
+    pub fn exit(&self) -> Option<ProcessExit> {
+        let status = self.status.get()?;
+        let signal = status.terminating_signal();
+        let code = signal.map_or_else(|| status.exit_status().unwrap_or_default(), |it| 128 + it);
+        Some(ProcessExit { finished_ms: now_ms(), code, signal, oom_killed: false })
+    }
+
+    /// `KillScope::All` includes the process group.
+    pub fn signal(&self, signal: i32, scope: KillScope) -> io::Result<()> {
+        if self.is_reaped() {
+            return Ok(());
+        }
+        if scope == KillScope::All {
+            let _ = process::kill(-self.pid.as_raw_pid(), signal); // It may not lead a group yet.
+        }
+        process::kill(self.pid.as_raw_pid(), signal)
+    }
+
+    pub async fn wait(&self, timeout: Duration) -> io::Result<WaitStatus> {
+        if !self.is_reaped() {
+            let pidfd = pidfd_open(self.pid, PidfdFlags::empty())?;
+            task::readable(pidfd.as_fd(), Instant::now() + timeout).await?;
+            reap_all();
+        }
+        self.status.get().ok_or_else(|| {
+            io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {timeout:?}"))
+        })
+    }
+}
+
+impl Drop for Child {
+    fn drop(&mut self) {
+        if !self.is_reaped() {
+            let _ = self.signal(libc::SIGKILL, KillScope::InitProcess); // It may be a zombie.
+            CHILDREN.with_borrow_mut(|it| it.running.remove(&self.pid.as_raw_pid()));
+        }
+    }
+}
