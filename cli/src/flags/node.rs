@@ -36,6 +36,9 @@ pub struct NodeArgs {
     /// Maximum number of pods on the node; at most 250, because a node has a /24.
     #[arg(long, value_name = "N", default_value = "110", value_parser = clap::value_parser!(u32).range(1..=250))]
     pub max_pods: u32,
+    /// Maximum number of processes and threads in each new pod; -1 or 0 for no limit.
+    #[arg(long, value_name = "N", default_value = "-1", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-1..=PIDS_MAX))]
+    pub pod_max_pids: i32,
     /// Resources for the host's own processes, which pods cannot request, such as
     /// cpu=500m,memory=1Gi,ephemeral-storage=5Gi.
     #[arg(long, value_name = "RESOURCE=AMOUNT,...")]
@@ -44,6 +47,9 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SYSCTL,...", value_delimiter = ',')]
     pub allowed_unsafe_sysctls: Vec<SysctlPattern>,
 }
+
+/// The highest limit that the kernel's `pids.max` accepts.
+const PIDS_MAX: i64 = 1 << 22;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum CloudProvider {
@@ -99,6 +105,7 @@ impl NodeArgs {
             taints: self.node_taint.clone(),
             external_ips,
             pods_max: self.max_pods,
+            pod_pids_max: u32::try_from(self.pod_max_pids).ok().filter(|it| *it > 0),
             system_reserved,
             unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             cloud: CloudOptions {

@@ -232,6 +232,7 @@ async fn create_and_attach_sandbox(
     spec.runtime_handler =
         runtime_class::resolve_handler(deps.driver.as_ref(), deps.control_plane.as_ref(), pod)
             .await?;
+    spec.resources.pids_max = deps.kubelet_config.node.pod_pids_max.map(i64::from);
     deps.cpu_manager.annotate_sandbox(&mut spec);
     let create = deps.driver.create_sandbox(&spec);
     let status = match deps.measure(RuntimeOperation::CreateSandbox, create).await {

@@ -604,6 +604,18 @@ impl Driver for DockerDriver {
         Ok(())
     }
 
+    /// The status keeps the first limits, which are in an immutable label.
+    async fn resize_sandbox(
+        &self,
+        id: &SandboxId,
+        limits: &CgroupLimits,
+    ) -> Result<(), DriverError> {
+        let (inner, qos) = (&self.inner, self.sandbox(id).await?.spec.qos);
+        let cgroup = pod_cgroup(inner.engine.cgroup_driver, &inner.node_id, qos, id);
+        let updated = inner.hierarchy.update(&cgroup.path, limits);
+        updated.map_err(|it| DriverError::io(format!("changing the limits of pod {id}"), it))
+    }
+
     async fn resize_container(
         &self,
         id: &ContainerId,

@@ -282,9 +282,9 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
             let state = observed.containers.get_or_insert_default(container);
             state.resize_error = Some(message.clone());
         }
-        ActionOutcome::Resized { .. }
-        | ActionOutcome::PodDeleted
-        | ActionOutcome::PodDeleteFailed { .. } => {}
+        // The pod cgroup has changed with the container's, so its limits are observed again.
+        ActionOutcome::Resized { .. } => observed.sandbox_limits.applied = None,
+        ActionOutcome::PodDeleted | ActionOutcome::PodDeleteFailed { .. } => {}
     }
 }
 

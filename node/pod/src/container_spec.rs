@@ -19,7 +19,7 @@ use kactor_model::renamed_annotations::COMPLETES;
 
 use crate::environment::command_and_args;
 use crate::huge_pages;
-use crate::limits::{complete_limit, get_quantity, has_cgroup_limits, pod_memory_limit};
+use crate::limits::{complete_limit, get_quantity, pod_memory_limit};
 use crate::memory_policy::memory_request_bytes;
 use crate::requests::{pod_requests, qos_class};
 use crate::spec::{
@@ -87,15 +87,12 @@ pub fn sandbox_spec(pod: &Pod, domain: &str) -> SandboxSpec {
     sandbox
 }
 
-/// Returns the resources of the pod cgroup: the CPU shares that its containers divide, and its pod-level limits.
+/// Returns the resources of the pod cgroup: the CPU shares that its containers divide, and the limits of the whole pod.
+/// Those also bound what no container's limit covers: an ephemeral container, and the shared memory and memory volumes
+/// that a container leaves behind.
 pub fn pod_cgroup_resources(pod: &Pod) -> CgroupLimits {
     let overhead = |name: &str| get_quantity(&pod.spec.overhead, name).unwrap_or(Quantity::ZERO);
-    let cpu_limit = match pod.spec.runtime_class_name {
-        Some(_) => complete_limit(pod, "cpu"),
-        None => get_quantity(&pod.spec.resources.limits, "cpu"),
-    };
-    // If the pod-level resources have no memory limit, the kubelet uses the sum of the containers' limits.
-    let memory_limit = pod_memory_limit(pod).filter(|_| has_cgroup_limits(pod));
+    let (cpu_limit, memory_limit) = (complete_limit(pod, "cpu"), pod_memory_limit(pod));
     CgroupLimits {
         cpu_shares: Some(cpu_shares(pod_requests(pod).cpu_milli)),
         cpu_quota_us: cpu_limit.map(|it| cpu_quota_us(it.plus(overhead("cpu")).milli_value())),
@@ -103,6 +100,13 @@ pub fn pod_cgroup_resources(pod: &Pod) -> CgroupLimits {
         memory_limit_bytes: memory_limit.map(|it| it.saturating_add(overhead("memory").value())),
         ..CgroupLimits::default()
     }
+}
+
+/// Returns the resources for the cgroup of a running pod. What the node has decided is kept from `actual`.
+pub fn resized_pod_resources(pod: &Pod, actual: &CgroupLimits) -> CgroupLimits {
+    let desired = pod_cgroup_resources(pod);
+    let cpu_quota_us = actual.cpu_quota_us.filter(|it| *it == NO_QUOTA).or(desired.cpu_quota_us);
+    CgroupLimits { pids_max: actual.pids_max, cpu_quota_us, ..desired }
 }
 
 /// Normalizes a sysctl name. As in sysctl(8), the first separator decides: `net/ipv4/conf/eth0.1/forwarding` means

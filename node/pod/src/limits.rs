@@ -57,11 +57,6 @@ pub(crate) fn pod_memory_limit(pod: &Pod) -> Option<i64> {
     complete_limit(pod, "memory").map(|it| it.value())
 }
 
-/// Whether the pod's cgroup enforces limits. Under a RuntimeClass such as gVisor, the containers' cgroups are empty.
-pub(crate) fn has_cgroup_limits(pod: &Pod) -> bool {
-    !pod.spec.resources.is_empty() || pod.spec.runtime_class_name.is_some()
-}
-
 /// Sets the size of memory-backed emptyDirs to the smallest of `sizeLimit`, the pod's memory limit and the node's
 /// allocatable memory.
 pub fn limit_memory_volumes(pod: &Pod, allocatable_bytes: i64, volumes: &mut [Volume]) {

@@ -214,6 +214,10 @@ fn sync_active_pod(pod: &Pod, observed: &ObservedPod, now: Timestamp, plan: &mut
     }
     if resize::is_sandbox_resize_due(pod, observed) {
         plan.actions.push(PodSyncAction::ResizeSandbox);
+        // A container that restarts with higher limits needs the pod's to have risen first.
+        if observed.sandbox_limits.error.is_none() {
+            return;
+        }
     }
     // Ephemeral containers come first, because a user may have added them to debug why the other containers do not
     // start.

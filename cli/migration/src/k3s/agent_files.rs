@@ -111,7 +111,7 @@ mod tests {
             ("kubelet.conf.d/00-k3s-defaults.conf", "failSwapOn: false\n"),
             (
                 "kubelet.conf.d/10-a.conf",
-                "kind: KubeletConfiguration\nmaxPods: 150\npodPidsLimit: 9\n",
+                "kind: KubeletConfiguration\nmaxPods: 150\npodPidsLimit: 9\nnoSuchField: 1\n",
             ),
             (
                 "kubelet.conf.d/20-b.conf",
@@ -131,11 +131,11 @@ mod tests {
         apply(temp.path(), &mut settings, &mut inventory);
         assert_eq!(
             settings.to_yaml(),
-            "cluster-domain: \"flag\"\neviction-hard: \"memory.available<1Gi\"\nmax-pods: \"200\"\n"
+            "cluster-domain: \"flag\"\neviction-hard: \"memory.available<1Gi\"\nmax-pods: \"200\"\npod-max-pids: \"9\"\n"
         );
         let plan = format!("{:?}", inventory.plan("", &settings));
         for expected in
-            ["pod-max-pids", "10-a.conf:3", "30-c.conf", "config.toml.tmpl", "mine/hosts"]
+            ["noSuchField", "10-a.conf:4", "30-c.conf", "config.toml.tmpl", "mine/hosts"]
         {
             assert!(plan.contains(expected), "{expected}: {plan}");
         }

@@ -63,10 +63,7 @@ const KUBELET: RuleTable = &[
         "seccomp-default",
         Only("false", "set seccompProfile in the pods, and require it with Pod Security"),
     ),
-    (
-        "pod-max-pids",
-        Only("-1", "kactor has no such limit; `eviction-hard` has the signal pid.available"),
-    ),
+    ("pod-max-pids", Same),
     (
         "protect-kernel-defaults",
         NotNeeded("kactor neither sets nor checks the kubelet's kernel tunables"),

@@ -21,6 +21,8 @@ pub struct NodeOptions {
     pub taints: Vec<NodeTaint>,
     pub external_ips: Vec<IpAddr>,
     pub pods_max: u32,
+    /// The most processes and threads that one pod may have.
+    pub pod_pids_max: Option<u32>,
     pub system_reserved: SystemReserved,
     pub unsafe_sysctls: Vec<SysctlPattern>,
     pub cloud: CloudOptions,
@@ -33,6 +35,7 @@ impl Default for NodeOptions {
             taints: Vec::new(),
             external_ips: Vec::new(),
             pods_max: DEFAULT_PODS_MAX,
+            pod_pids_max: None,
             system_reserved: SystemReserved::default(),
             unsafe_sysctls: Vec::new(),
             cloud: CloudOptions::default(),

@@ -131,6 +131,8 @@ impl CpuManager {
         if let Some(exclusive) = self.state().pod_cpus(&sandbox.id.0) {
             let text = serde_json::to_string(exclusive).expect("CPU assignments serialize to JSON");
             sandbox.annotations.insert(ASSIGNMENT_ANNOTATION.to_owned(), text);
+            // The pod's quota would throttle the containers that have CPUs of their own.
+            sandbox.resources.cpu_quota_us = Some(NO_QUOTA);
         }
     }
 }

@@ -1,5 +1,4 @@
-//! In-place resize: applies the current spec's limits to a running container, or to the sandbox of a pod with pod-level
-//! resources.
+//! In-place resize: applies the current spec's limits to a running container, and to its pod's cgroup.
 //!
 //! Upstream: kubelet `doPodResizeAction`. A memory limit below the current usage would kill the container, so such a
 //! resize is deferred.
@@ -10,7 +9,7 @@ use kactor_drivers::memory_controls::MemoryControls;
 use kactor_drivers::spec::{CgroupLimits, SandboxId};
 use kactor_drivers::status::{ContainerState, SandboxStatus};
 use kactor_pod::action_outcome::ActionOutcome;
-use kactor_pod::container_spec::{ContainerSpecError, pod_cgroup_resources, resized_resources};
+use kactor_pod::container_spec::{ContainerSpecError, resized_pod_resources, resized_resources};
 use kactor_pod::memory_policy::{MemoryPolicy, NodeMemory, memory_request_bytes};
 use kactor_pod::spec::Pod;
 use kactor_protocol::ErrorChain;
@@ -31,13 +30,13 @@ enum ResizeError {
 }
 
 pub(crate) async fn resize_sandbox(driver: &dyn Driver, pod: &Pod) -> ActionOutcome {
-    let limits = pod_cgroup_resources(pod);
-    let resized = match driver.sandbox(&SandboxId(pod.metadata.uid.clone())).await {
-        Ok(sandbox) => update_sandbox(driver, &sandbox, &limits).await,
-        Err(error) => Err(ResizeError::Driver(error)),
+    let resize = async {
+        let sandbox = driver.sandbox(&SandboxId(pod.metadata.uid.clone())).await?;
+        let limits = resized_pod_resources(pod, &sandbox.spec.resources);
+        update_sandbox(driver, &sandbox, &limits).await.map(|()| limits)
     };
-    match resized {
-        Ok(()) => ActionOutcome::SandboxResized { limits },
+    match resize.await {
+        Ok(limits) => ActionOutcome::SandboxResized { limits },
         Err(error) => {
             ActionOutcome::SandboxResizeFailed { message: ErrorChain(&error).to_string() }
         }
@@ -112,7 +111,7 @@ async fn update_container(
             return Err(ResizeError::BelowUsage { scope: "container", limit, used });
         }
     }
-    let pod_limits = pod_cgroup_resources(pod);
+    let pod_limits = resized_pod_resources(pod, &sandbox.spec.resources);
     // The pod's limits must stay above its containers', so raise them first and lower them last.
     let _ = update_sandbox(driver, &sandbox, &pod_limits).await;
     driver.resize_container(attempt.id(), &limits).await?;

@@ -209,6 +209,26 @@ fn containers_inherit_pod_level_resources() {
 }
 
 #[test]
+fn a_pod_is_limited_where_all_of_its_containers_are() {
+    let container =
+        |limits: &str| format!(r#"{{"name":"c","resources":{{"limits":{{{limits}}}}}}}"#);
+    let [small, large, memory_only, unlimited] =
+        [r#""cpu":"100m","memory":"64""#, r#""cpu":"1","memory":"100""#, r#""memory":"10""#, ""]
+            .map(container);
+    for (init, containers, expected) in [
+        ("", small.clone(), (Some(10_000), Some(64))),
+        ("", format!("{small},{small}"), (Some(20_000), Some(128))),
+        (&large, format!("{small},{small}"), (Some(100_000), Some(128))),
+        ("", format!("{small},{memory_only}"), (None, Some(74))),
+        (&unlimited, small.clone(), (None, None)),
+    ] {
+        let spec = format!(r#""initContainers":[{init}],"containers":[{containers}]"#);
+        let limits = pod_cgroup_resources(&pod(&spec));
+        assert_eq!((limits.cpu_quota_us, limits.memory_limit_bytes), expected, "{spec}");
+    }
+}
+
+#[test]
 fn pod_level_resources_without_memory_limit_get_the_sum_of_the_containers() {
     let limited = r#"{"name":"a","resources":{"limits":{"memory":"100"}}}"#;
     for (second, expected) in [(limited, Some(200)), (r#"{"name":"b"}"#, None)] {

@@ -3,8 +3,7 @@
 use kactor_drivers::interned::Interned;
 use kactor_drivers::spec::CgroupLimits;
 
-use crate::container_spec::pod_cgroup_resources;
-use crate::limits::has_cgroup_limits;
+use crate::container_spec::resized_pod_resources;
 use crate::spec::Pod;
 use crate::state_machine::{LifecycleStage, ObservedPod, ObservedSandbox, lifecycle_stage};
 
@@ -20,14 +19,17 @@ pub struct SandboxLimits {
 
 /// Whether the pod cgroup does not yet reflect a change of the pod's limits.
 pub(crate) fn is_sandbox_outdated(pod: &Pod, observed: &ObservedPod) -> bool {
-    has_cgroup_limits(pod)
-        && matches!(observed.sandbox, ObservedSandbox::Ready { .. })
-        && observed
-            .sandbox_limits
-            .applied
-            .as_ref()
-            .is_some_and(|it| **it != pod_cgroup_resources(pod))
+    matches!(observed.sandbox, ObservedSandbox::Ready { .. })
+        && observed.sandbox_limits.applied.as_ref().is_some_and(|it| differs_from_spec(pod, it))
         && lifecycle_stage(pod, observed) == LifecycleStage::Active
+}
+
+/// kactor 0.3 did not derive a pod's limits from its containers'. A pod that it started may hold more than that by now,
+/// so it gets them only when its owner resizes or recreates it.
+fn differs_from_spec(pod: &Pod, applied: &CgroupLimits) -> bool {
+    let has_limits = applied.cpu_quota_us.is_some() || applied.memory_limit_bytes.is_some();
+    (has_limits || !pod.spec.resources.is_empty())
+        && *applied != resized_pod_resources(pod, applied)
 }
 
 /// Whether the pod cgroup should be resized now. Containers are resized first, because the pod's limits cannot drop
@@ -35,4 +37,34 @@ pub(crate) fn is_sandbox_outdated(pod: &Pod, observed: &ObservedPod) -> bool {
 pub(crate) fn is_sandbox_resize_due(pod: &Pod, observed: &ObservedPod) -> bool {
     is_sandbox_outdated(pod, observed)
         && observed.containers.values().all(|it| it.needed_resize.is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_drivers::spec::NO_QUOTA;
+
+    use super::*;
+    use crate::container_spec::pod_cgroup_resources;
+
+    fn pod(memory: &str) -> Pod {
+        let resources = format!(r#"{{"limits":{{"cpu":"1","memory":"{memory}"}}}}"#);
+        let spec = format!(r#"{{"containers":[{{"name":"a","resources":{resources}}}]}}"#);
+        crate::spec::parse(format!(r#"{{"metadata":{{"uid":"u"}},"spec":{spec}}}"#).as_bytes())
+            .unwrap()
+    }
+
+    #[test]
+    fn only_a_changed_limit_resizes_the_pod_cgroup() {
+        let created = pod_cgroup_resources(&pod("100"));
+        let of_0_3 =
+            CgroupLimits { cpu_quota_us: None, memory_limit_bytes: None, ..created.clone() };
+        let with_node_settings =
+            CgroupLimits { cpu_quota_us: Some(NO_QUOTA), pids_max: Some(9), ..created.clone() };
+        for applied in [&created, &of_0_3, &with_node_settings] {
+            assert!(!differs_from_spec(&pod("100"), applied), "{applied:?}");
+        }
+        for applied in [&created, &with_node_settings] {
+            assert!(differs_from_spec(&pod("200"), applied), "{applied:?}");
+        }
+    }
 }
