@@ -1,4 +1,5 @@
-//! Containers behave and are confined the same under the embedded runtime as under containerd.
+//! Containers behave and are confined the same under the embedded runtime as under containerd. Pods and
+//! controllers behave as under a real kubelet and a real control plane.
 //!
 //! Needs root and the Debian packages busybox-static, containerd, crun, runsc, docker-registry and those listed in `servers`.
 
@@ -6,6 +7,7 @@
 
 mod confinement;
 mod corpus;
+mod differences;
 mod guards;
 mod handlers;
 mod images;
@@ -15,5 +17,6 @@ mod node;
 mod provider_tokens;
 mod pulls;
 mod registries;
+mod seeds;
 mod servers;
 mod starts;

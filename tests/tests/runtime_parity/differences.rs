@@ -1,0 +1,123 @@
+//! The one list of ways in which kactor may differ from Kubernetes' real components, and the comparison that uses it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+
+use serde_json::Value;
+
+/// The heading in `docs/compatibility.md` of the table that must agree with [`KNOWN_DIFFERENCES`].
+const HEADING: &str = "## Beside the real components";
+/// The value of a fact that one side does not have.
+pub const ABSENT: &str = "absent";
+
+/// A deliberate difference. `subject` and `reason` are its row in the manual.
+struct KnownDifference {
+    subject: &'static str,
+    reason: &'static str,
+    cases: &'static [DifferingFact],
+}
+
+/// Patterns in which `*` stands for any text.
+struct DifferingFact {
+    name: &'static str,
+    kactor: &'static str,
+    kubernetes: &'static str,
+}
+
+const fn fact(name: &'static str, kactor: &'static str, kubernetes: &'static str) -> DifferingFact {
+    DifferingFact { name, kactor, kubernetes }
+}
+
+const KNOWN_DIFFERENCES: &[KnownDifference] = &[
+    // Pods, beside the kubelet.
+    KnownDifference {
+        subject: "Fields that are newer than 1.34",
+        reason: "kactor implements 1.37, and the components in the comparison are of 1.34",
+        cases: &[fact("pod.status.allocatedResources*", "*", ABSENT)],
+    },
+    // Workloads, Services, claims and owners, beside the controller manager and the scheduler.
+];
+
+/// What one side has shown, by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Facts(BTreeMap<String, String>);
+
+impl Facts {
+    pub fn insert(&mut self, name: impl Into<String>, value: impl ToString) {
+        self.0.insert(name.into(), value.to_string());
+    }
+
+    /// Adds each leaf of a JSON tree, as `name.key.0.key`. Nulls and empty lists count as absent.
+    pub fn insert_json(&mut self, name: &str, value: &Value) {
+        match value {
+            Value::Null => {}
+            Value::Object(fields) if fields.is_empty() => self.insert(name, "{}"),
+            Value::Object(fields) => {
+                fields.iter().for_each(|(key, it)| self.insert_json(&format!("{name}.{key}"), it));
+            }
+            Value::Array(items) => {
+                for (index, item) in items.iter().enumerate() {
+                    self.insert_json(&format!("{name}.{index}"), item);
+                }
+            }
+            Value::String(text) => self.insert(name, text),
+            other => self.insert(name, other),
+        }
+    }
+
+    fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or(ABSENT, String::as_str)
+    }
+}
+
+/// Returns a line for each fact that differs without a listed reason.
+pub fn unexplained(kactor: &Facts, kubernetes: &Facts) -> Vec<String> {
+    let names: BTreeSet<&String> = kactor.0.keys().chain(kubernetes.0.keys()).collect();
+    let differences = names.into_iter().filter_map(|name| {
+        let (ours, theirs) = (kactor.get(name), kubernetes.get(name));
+        let mut cases = KNOWN_DIFFERENCES.iter().flat_map(|it| it.cases);
+        let is_explained = ours == theirs
+            || cases.any(|it| {
+                matches(it.name, name) && matches(it.kactor, ours) && matches(it.kubernetes, theirs)
+            });
+        (!is_explained).then(|| format!("{name}: kactor has {ours:?}, Kubernetes {theirs:?}"))
+    });
+    differences.collect()
+}
+
+fn matches(pattern: &str, text: &str) -> bool {
+    let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == text };
+    let Some(text) = text.strip_prefix(prefix) else { return false };
+    (0..=text.len()).filter_map(|it| text.get(it..)).any(|it| matches(rest, it))
+}
+
+#[test]
+fn only_listed_differences_are_excused() {
+    let facts = |json: Value| {
+        let mut facts = Facts::default();
+        facts.insert_json("pod", &json);
+        facts
+    };
+    let ours =
+        facts(serde_json::json!({"status": {"allocatedResources": {"cpu": 1}, "ips": ["a"]}}));
+    let theirs = facts(serde_json::json!({"status": {"ips": ["b"]}}));
+    assert_eq!(
+        unexplained(&ours, &theirs),
+        [r#"pod.status.ips.0: kactor has "a", Kubernetes "b""#]
+    );
+    assert_eq!(unexplained(&theirs, &ours).len(), 2, "a reason holds in one direction");
+}
+
+#[test]
+fn the_manual_lists_the_same_differences() {
+    let mut expected = "| Subject | Difference and reason |\n|---|---|\n".to_owned();
+    for it in KNOWN_DIFFERENCES {
+        writeln!(expected, "| {} | {} |", it.subject, it.reason).unwrap();
+    }
+    let page = kactor_tests::tidy::root().join("docs/compatibility.md");
+    let page = std::fs::read_to_string(page).unwrap();
+    let (_, section) = page.split_once(HEADING).expect(HEADING);
+    let rows = section.lines().skip_while(|it| !it.starts_with('|'));
+    let actual: Vec<&str> = rows.take_while(|it| it.starts_with('|')).collect();
+    assert!(actual.join("\n") == expected.trim_end(), "the table must be:\n{expected}");
+}
