@@ -2,79 +2,20 @@
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
-use std::fs::{self, File};
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::fs;
+use std::process::Command;
 
-use kactor_tests::harness::hosts::TestHost;
-use kactor_tests::harness::kubectl::{kubectl_binaries, newest_kubectl};
+use kactor_tests::harness::kubectl::newest_kubectl;
 use kactor_tests::harness::{
-    Kubectl, NodeRuntime, TestCluster, TestHosts, busybox, process, skip, wait_until,
+    Kubectl, NodeRuntime, TestCluster, TestHosts, busybox, process, wait_until,
 };
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
-const NODE: &str = "outside";
-const PAUSE_IMAGE: &str = "localhost/pause:1";
+pub mod kubelet_node;
+
+use kubelet_node::{KubeletNode, NODE};
+
 const READY: &str = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}"#;
-const LOG_TAIL_LINES: usize = 40;
-
-/// containerd, a kubelet and kube-proxy, which `other_nodes/node.sh` isolates from this machine. Stopped when dropped.
-struct KubeletNode {
-    script: Child,
-    dir: TempDir,
-}
-
-impl KubeletNode {
-    /// Runs the command that `kactor token kubeadm` prints in the network namespace of `machine`.
-    fn join(control: &TestHost, machine: &TestHost) -> Self {
-        let created = control.kactor(&["token", "kubeadm", "-o", "json"]);
-        assert!(created.is_ok(), "{}", created.combined());
-        let created: Value = serde_json::from_str(&created.stdout).unwrap();
-        let args = created["line"].as_str().unwrap().strip_prefix("kubeadm join ").unwrap();
-
-        let dir = tempfile::Builder::new().prefix("kubelet-node-").tempdir().unwrap();
-        let path = dir.path();
-        let pause = busybox::tarball_with_command(path, PAUSE_IMAGE, &["sleep", "100000"]);
-        fs::rename(pause, path.join("pause.tar")).unwrap();
-        busybox::tarball(path);
-        fs::copy(control.kubeconfig(), path.join("kube-proxy.kubeconfig")).unwrap();
-        fs::write(path.join("node.sh"), include_str!("other_nodes/node.sh")).unwrap();
-        fs::create_dir(path.join("manifests")).unwrap();
-        fs::write(path.join("manifests/static.json"), web_server("static").to_string()).unwrap();
-        let mut command = Command::new("bash");
-        command
-            .arg("node.sh")
-            .args(args.split(' '))
-            .current_dir(path)
-            .envs([("NODE_NAME", NODE), ("PAUSE_IMAGE", PAUSE_IMAGE)])
-            .env("NODE_IP", machine.address().to_string())
-            .env_remove("KUBECONFIG")
-            .stdin(Stdio::piped())
-            .stderr(File::create(path.join("node.log")).unwrap())
-            .process_group(0); // Ctrl-C must not interrupt its cleanup.
-        Self { script: machine.in_netns(|| command.spawn().unwrap()), dir }
-    }
-
-    fn log(&self, name: &str) -> String {
-        fs::read_to_string(self.dir.path().join(format!("{name}.log"))).unwrap_or_default()
-    }
-}
-
-impl Drop for KubeletNode {
-    fn drop(&mut self) {
-        // This closes the script's stdin first, which stops it.
-        let _ = self.script.wait();
-        if std::thread::panicking() {
-            for name in ["node", "containerd", "kubelet", "kube-proxy"] {
-                let log = self.log(name);
-                let lines: Vec<&str> = log.lines().collect();
-                let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
-                eprintln!("--- {name}\n{tail}");
-            }
-        }
-    }
-}
 
 /// A pod that logs its name, serves it on port 80, and logs each response.
 fn web_server(name: &str) -> Value {
@@ -103,14 +44,7 @@ fn start_pods(kubectl: &Kubectl) {
 
 #[test]
 fn kubeadm_joins_a_working_node() {
-    let programs = ["kubeadm", "kubelet", "kube-proxy", "containerd"];
-    let has_programs = programs.iter().all(|it| Command::new(it).arg("--help").output().is_ok());
-    let (Some(binary), true) = (kubectl_binaries().pop(), has_programs && busybox::is_available())
-    else {
-        return skip(
-            "this needs kubectl, kubeadm, kubelet, kube-proxy, containerd and busybox-static",
-        );
-    };
+    let Some(binary) = KubeletNode::require_programs() else { return };
     let Some(mut hosts) = TestHosts::new(2) else { return };
     hosts.host(0).set_runtime("embedded");
     hosts.host(0).start();
@@ -126,7 +60,9 @@ fn kubeadm_joins_a_working_node() {
     let routed = machine.in_netns(|| process::run(Command::new("ip").args(&route), ""));
     assert!(routed.is_ok(), "{}", routed.combined());
 
-    let node = KubeletNode::join(control, machine);
+    let node = KubeletNode::join(control, machine, |dir| {
+        fs::write(dir.join("manifests/static.json"), web_server("static").to_string()).unwrap();
+    });
     kubectl.wait_for(&["get", &host_node, "-o", READY], |it| it == "True");
     let tarball = busybox::tarball(control.dir());
     let imported = control.kactor(&["image", "import", tarball.to_str().unwrap()]);

@@ -14,6 +14,7 @@ mod images;
 mod kernel;
 mod memory;
 mod node;
+mod pods;
 mod provider_tokens;
 mod pulls;
 mod registries;
