@@ -46,6 +46,8 @@ mod metric;
 mod pods;
 #[path = "side_by_side/ready.rs"]
 mod ready;
+#[path = "side_by_side/real_rollout.rs"]
+mod real_rollout;
 #[path = "side_by_side/rollout.rs"]
 mod rollout;
 #[path = "side_by_side/scheduler.rs"]
@@ -99,7 +101,8 @@ const DEFAULT_PARTS: &[&str] = &[
     "binary",
 ];
 /// These run only if they are named, or with `all`.
-const LONG_PARTS: &[&str] = &["workloads", "boot", "host-loss", "churn", "long-churn", "largest"];
+const LONG_PARTS: &[&str] =
+    &["workloads", "boot", "real-rollout", "host-loss", "churn", "long-churn", "largest"];
 
 fn main() -> ExitCode {
     let parts = [DEFAULT_PARTS, LONG_PARTS].concat();
@@ -162,6 +165,7 @@ async fn run(part: &str) -> Vec<Metric> {
         "binary" => vec![measure_binary()],
         "workloads" => scheduler::measure_all_workloads(),
         "boot" => boot::measure(),
+        "real-rollout" => real_rollout::measure(),
         "host-loss" => host_loss::measure().await,
         "churn" => churn::measure(),
         "long-churn" => churn::measure_long().await,
