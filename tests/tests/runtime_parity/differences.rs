@@ -35,6 +35,33 @@ const KNOWN_DIFFERENCES: &[KnownDifference] = &[
         reason: "kactor implements 1.37, and the components in the comparison are of 1.34",
         cases: &[fact("pod.status.allocatedResources*", "*", ABSENT)],
     },
+    KnownDifference {
+        subject: "A container's `user`",
+        reason: "It is in the status, as with containerd 2.0; the comparison has containerd 1.6",
+        cases: &[fact("pod.status.*Statuses.*.user.*", "*", ABSENT)],
+    },
+    KnownDifference {
+        subject: "A container's `image`",
+        reason: "The status has the name in the spec, and containerd any of the image's full names",
+        cases: &[fact(
+            "pod.status.*Statuses.*.image",
+            "busybox:latest",
+            "docker.io/library/busybox:latest",
+        )],
+    },
+    KnownDifference {
+        subject: "The directory of a Secret or projected volume",
+        reason: "Its mode is 755 and not 1777, which sshd refuses; it is read-only in both",
+        cases: &[
+            fact("file.*./secret", "40755 0:0 ", "41777 0:0 "),
+            fact("file.*./secret", "40755 0:3000 ", "43777 0:3000 "),
+        ],
+    },
+    KnownDifference {
+        subject: "The cgroup of a Guaranteed pod",
+        reason: "It is in `kubepods/guaranteed`, whose CPU weight is the sum of its pods' weights",
+        cases: &[fact("cgroup.pod.parent", "guaranteed", "kubepods")],
+    },
     // Workloads, Services, claims and owners, beside the controller manager and the scheduler.
 ];
 

@@ -4,6 +4,7 @@
 //! differences, in their status, the reasons of their Events, their cgroups, and what their processes were given.
 
 use std::cell::RefCell;
+use std::fmt::Write;
 use std::time::Duration;
 
 use futures::{StreamExt, future, stream};
@@ -25,7 +26,7 @@ mod twin;
 const SEEDS_AT_ONCE: usize = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long two pods that have both reached the expected state may still differ. Events and cgroups follow the status.
-const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(40);
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn generated_pods_behave_as_on_the_kubelet() {
@@ -67,6 +68,7 @@ fn generated_pods_behave_as_on_the_kubelet() {
     assert_eq!(n_failures, 0, "of {} seeds; KACTOR_PARITY_SEEDS=N repeats one", seeds.len());
 }
 
+/// Goes on after a difference, so that one run shows them all.
 async fn run_seed(
     seed: u64,
     sides: [Side<'_>; 2],
@@ -75,44 +77,50 @@ async fn run_seed(
 ) -> Result<(), String> {
     let plan = Plan::generate(seed);
     let [mut ours, mut theirs] = sides.map(|it| Twin::new(it, &plan, access));
-    let mut result = Ok(());
-    for (index, step) in plan.steps.iter().enumerate() {
-        let (kactor, kubelet) = future::join(ours.run(step), theirs.run(step)).await;
-        let compared = match (kactor, kubelet) {
+    let (mut reported, mut report) = (Vec::new(), String::new());
+    for step in &plan.steps {
+        writeln!(report, "{:?}", step.action).unwrap();
+        let differences = match future::join(ours.run(step), theirs.run(step)).await {
             (Ok(kactor), Ok(kubelet)) => {
                 slow_steps.borrow_mut().record(seed, step.action.kind(), kactor, kubelet);
-                wait_until_equal(&mut ours, &mut theirs, step).await
+                lasting_differences(&mut ours, &mut theirs, step, &reported).await
             }
-            (kactor, kubelet) => Err(format!("kactor: {kactor:?}\nthe kubelet: {kubelet:?}")),
+            (kactor, kubelet) => Err(format!("kactor: {kactor:?}; the kubelet: {kubelet:?}")),
         };
-        if let Err(difference) = compared {
-            let actions: Vec<_> = plan.steps[..=index].iter().map(|it| &it.action).collect();
-            let pod = manifest::pod(&plan, "NODE");
-            result = Err(format!("seed {seed}, after {actions:?}:\n{difference}\nthe pod: {pod}"));
+        let is_stuck = differences.is_err();
+        for difference in differences.unwrap_or_else(|it| vec![it]) {
+            writeln!(report, "  {difference}").unwrap();
+            reported.push(difference);
+        }
+        if is_stuck {
             break;
         }
     }
     future::join(ours.remove(), theirs.remove()).await;
-    result
+    match reported.is_empty() {
+        true => Ok(()),
+        false => Err(format!("seed {seed}:\n{report}the pod: {}", manifest::pod(&plan, "NODE"))),
+    }
 }
 
-async fn wait_until_equal(
+/// Waits until the pods have no new difference, and returns those that stay. Fails if a pod leaves the expected state.
+async fn lasting_differences(
     ours: &mut Twin<'_>,
     theirs: &mut Twin<'_>,
     step: &Step,
-) -> Result<(), String> {
+    reported: &[String],
+) -> Result<Vec<String>, String> {
     let timeout = PollTimeout::new(AGREEMENT_TIMEOUT);
     loop {
-        let differences = match (ours.observe(step).await, theirs.observe(step).await) {
-            (Ok(ours), Ok(theirs)) => compare(ours, theirs),
-            (Err(error), _) => vec![format!("kactor has left the expected state: {error}")],
-            (_, Err(error)) => vec![format!("the kubelet has left the expected state: {error}")],
+        let result = match (ours.observe(step).await, theirs.observe(step).await) {
+            (Ok(ours), Ok(theirs)) => Ok(Vec::from_iter(
+                compare(ours, theirs).into_iter().filter(|it| !reported.contains(it)),
+            )),
+            (Err(error), _) => Err(format!("kactor has left the expected state: {error}")),
+            (_, Err(error)) => Err(format!("the kubelet has left the expected state: {error}")),
         };
-        if differences.is_empty() {
-            return Ok(());
-        }
-        if timeout.is_expired() {
-            return Err(differences.join("\n"));
+        if result.as_ref().is_ok_and(Vec::is_empty) || timeout.is_expired() {
+            return result;
         }
         tokio::time::sleep(POLL_INTERVAL * 2).await;
     }
