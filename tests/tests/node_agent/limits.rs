@@ -60,6 +60,33 @@ fn no_pod_exhausts_the_stack_or_the_memory_of_kactor() {
     assert!(cluster.is_running());
 }
 
+#[test]
+fn a_pod_is_limited_as_a_whole() {
+    let Some(mut cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    cluster.stop_with(Signal::SIGTERM);
+    cluster.spawn_with(&["--pod-max-pids", "40"]);
+    cluster.wait_ready();
+
+    let fill = |path: &str| format!("dd if=/dev/zero of={path} bs=1M count=50");
+    let limits = "resources: {limits: {memory: 64Mi}}";
+    let leaves_memory = format!(
+        "initContainers: [{{name: seed, image: 'busybox:latest', imagePullPolicy: Never, command: [sh, -c, '{}'], {limits}}}]",
+        fill("/dev/shm/seed")
+    );
+    let script = format!("{} && echo the pod holds 100 MiB", fill("/dev/shm/work"));
+    let never = "restartPolicy: Never";
+    kubectl.set_up(&pod_manifest("memory", &script, limits, &format!("{leaves_memory}, {never}")));
+    let script = "for i in $(seq 100); do sleep 1000 & done; echo all have started";
+    kubectl.set_up(&pod_manifest("forks", script, "", never));
+    for (pod, expected) in [("memory", "OOMKilled"), ("forks", "Error")] {
+        let reason = ".status.containerStatuses[0].state.terminated.reason";
+        wait_pod_field(&kubectl, pod, reason, |it| !it.is_empty());
+        assert_eq!(kubectl.field(&format!("pod/{pod}"), reason), expected, "{pod}");
+    }
+    assert!(kubectl.ok(&["logs", "forks"]).contains("can't fork"));
+}
+
 /// Waits until a file of the cgroup at `path` has a value that satisfies `condition`. `files` are its names in cgroup
 /// v1 and v2.
 #[track_caller]
