@@ -4,11 +4,12 @@
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
+use std::path::Path;
 use std::process::Command;
 
 use kactor_tests::harness::kubectl::{Kubectl, kubectl_binaries};
-use kactor_tests::harness::skip::skip;
-use kactor_tests::harness::{NodeRuntime, TestCluster, busybox};
+use kactor_tests::harness::skip::{KernelFeature, skip, skip_for_kernel};
+use kactor_tests::harness::{NodeRuntime, TestCluster, busybox, process, wait_until};
 use nix::sys::signal::Signal;
 
 use containerd::{Containerd, PAUSE_IMAGE};
@@ -42,13 +43,19 @@ fn containers(containerd: &Containerd) -> String {
     String::from_utf8(listed.stdout).unwrap()
 }
 
-#[test]
-fn containerd_pods_serve_survive_kill_and_are_purged() {
-    let Some(containerd) = Containerd::start_or_skip() else { return };
-    let Some(binary) = kubectl_binaries().pop() else { return skip("there is no kubectl") };
+/// Starts a cluster that runs the pod `web`. `None` if the test is skipped.
+fn start_web(
+    containerd: &Containerd,
+    manifest: &str,
+    flags: &[&str],
+) -> Option<(TestCluster, Kubectl)> {
+    let Some(binary) = kubectl_binaries().pop() else {
+        skip("there is no kubectl");
+        return None;
+    };
     let mut cluster = TestCluster::new_stopped(NodeRuntime::Cri);
     let endpoint = format!("unix://{}", containerd.socket().display());
-    cluster.spawn_with(&["--cri-endpoint", &endpoint]);
+    cluster.spawn_with(&[&["--cri-endpoint", &endpoint], flags].concat());
     cluster.wait_ready();
     for (image, command) in
         [(PAUSE_IMAGE, &["sleep", "2147483647"][..]), (busybox::IMAGE, &["sh"][..])]
@@ -60,10 +67,24 @@ fn containerd_pods_serve_survive_kill_and_are_purged() {
     let kubectl = Kubectl::new(binary, &cluster, &cluster.kubeconfig(), "default");
     kubectl
         .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
-    kubectl.set_up(WEB);
+    kubectl.set_up(manifest);
     kubectl.ok(&["wait", "--for=condition=Ready", "pod/web", "--timeout=110s"]);
+    Some((cluster, kubectl))
+}
 
+#[test]
+fn containerd_pods_serve_survive_kill_and_are_purged() {
+    let Some(containerd) = Containerd::start_or_skip() else { return };
+    let Some((mut cluster, kubectl)) = start_web(&containerd, WEB, &[]) else { return };
     kubectl.wait_for(&["logs", "web"], |it| it.trim() == "up");
+    let mut delete_logs = Command::new("find");
+    delete_logs.arg(cluster.data_dir()).args(["-name", "0.log", "-type", "f", "-delete"]);
+    process::run(&mut delete_logs, "");
+    wait_until("the deleted log is back", || {
+        kubectl.ok(&["exec", "web", "--", "sh", "-c", "echo again >/proc/1/fd/1"]);
+        let log = kubectl.run(&["logs", "web"]).combined();
+        if log.starts_with("again") { Ok(()) } else { Err(log) }
+    });
     let in_pod = ["exec", "-i", "web", "--", "sh", "-c", "cat; hostname; exit 7"];
     let result = kubectl.run_with_stdin(&in_pod, "through\n");
     assert_eq!((result.code, result.stdout.as_str()), (7, "through\nweb\n"));
@@ -85,4 +106,56 @@ fn containerd_pods_serve_survive_kill_and_are_purged() {
     let purged = cluster.kactor(&["down", "--purge"]);
     assert!(purged.is_ok(), "{}", purged.combined());
     assert_eq!(containers(&containerd), "");
+}
+
+#[test]
+fn pods_get_slices_with_the_systemd_cgroup_driver() {
+    if !Path::new("/run/systemd/system").exists() {
+        return skip_for_kernel(KernelFeature::Systemd);
+    }
+    let Some(containerd) = Containerd::start_with_runc_options("SystemdCgroup = true") else {
+        return;
+    };
+    let manifest = format!("{WEB}    resources: {{limits: {{cpu: 500m, memory: 64Mi}}}}\n");
+    let flags = ["--pod-max-pids", "99"];
+    let Some((mut cluster, kubectl)) = start_web(&containerd, &manifest, &flags) else { return };
+    let systemctl = |args: &[&str]| process::run(Command::new("systemctl").args(args), "").stdout;
+    let slices = |pattern: &str| systemctl(&["show", "--value", "-p", "ControlGroup", pattern]);
+    let pattern = format!(
+        "kactor_*-pod{}.slice",
+        kubectl.field("pod/web", ".metadata.uid").replace('-', "_")
+    );
+    let pod_cgroup = Path::new("/sys/fs/cgroup").join(&slices(&pattern).trim()[1..]);
+    let wait_for = |file: &str, expected: &str| {
+        wait_until(&format!("{file} is {expected}"), || {
+            let actual =
+                std::fs::read_to_string(pod_cgroup.join(file)).map_err(|it| it.to_string())?;
+            if actual.trim() == expected { Ok(()) } else { Err(actual) }
+        });
+    };
+    wait_for("memory.max", "67108864");
+
+    let resources = r#"{"requests":{"memory":"128Mi"},"limits":{"memory":"128Mi"}}"#;
+    let patch =
+        format!(r#"{{"spec":{{"containers":[{{"name":"web","resources":{resources}}}]}}}}"#);
+    kubectl.ok(&["patch", "pod", "web", "--subresource=resize", "-p", &patch]);
+    let applied = "jsonpath={.status.containerStatuses[0].resources.limits.memory}";
+    kubectl.wait_for(&["get", "pod/web", "-o", applied], |it| it == "128Mi");
+    systemctl(&["daemon-reload"]);
+    wait_for("memory.max", "134217728");
+    wait_for("cpu.max", "50000 100000");
+    wait_for("pids.max", "99");
+    wait_for("../cpu.weight", "20");
+    // The usage is read from the container's scope.
+    kubectl.wait_for(
+        &["get", "--raw", "/apis/metrics.k8s.io/v1beta1/namespaces/default/pods/web"],
+        |it| it.contains("\"memory\"") && !it.contains("\"memory\":\"0"),
+    );
+
+    kubectl.ok(&["delete", "pod", "web"]);
+    assert_eq!(slices(&pattern), "");
+    cluster.stop_with(Signal::SIGTERM);
+    let purged = cluster.kactor(&["down", "--purge"]);
+    assert!(purged.is_ok(), "{}", purged.combined());
+    assert_eq!(slices("kactor_*.slice"), "");
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kactor_drivers::cgroups::{Hierarchy, pod_path};
+use kactor_drivers::cgroups::{CgroupDriver, Hierarchy, pod_path};
 use kactor_drivers::cri_log::{CriLog, rotated_path};
 use kactor_drivers::features::{Features, wants_recursive_read_only};
 use kactor_drivers::{
@@ -26,6 +26,7 @@ use crate::relist;
 use crate::runtime::{CriRuntime, OPERATION_TIMEOUT, QUERY_TIMEOUT, ignore_not_found};
 use crate::runtime_features;
 use crate::signal;
+use crate::slices;
 use crate::state_version;
 use crate::status::{CriContainer, CriSandbox, running_pid};
 use crate::tmpfs;
@@ -56,6 +57,7 @@ pub(crate) struct CriDriverInner {
     pub env: Env,
     pub events: DriverEventPublisher,
     pub hierarchy: Hierarchy,
+    pub cgroup_driver: CgroupDriver,
     freeze_gate: FreezeGate,
 }
 
@@ -103,14 +105,13 @@ impl CriDriver {
         })?;
         let runtime = CriRuntime::connect(&config.socket, &env).await?;
         let (_, runtime_config) = runtime.status().await?;
-        let systemd_cgroup =
-            &runtime_config["containerd"]["runtimes"]["runc"]["options"]["SystemdCgroup"];
-        if systemd_cgroup.as_bool() == Some(true) {
-            return Err(start_error(
-                "containerd uses the systemd cgroup driver, but kactor manages cgroups directly; set \
-                     SystemdCgroup = false in /etc/containerd/config.toml",
-            ));
-        }
+        let containerd = &runtime_config["containerd"];
+        let default_handler = containerd["defaultRuntimeName"].as_str().unwrap_or("runc");
+        let cgroup_driver =
+            match containerd["runtimes"][default_handler]["options"]["SystemdCgroup"] == true {
+                true => CgroupDriver::Systemd,
+                false => CgroupDriver::Cgroupfs,
+            };
         CniDirs::from_runtime_config(&runtime_config).install()?;
         wait_until_ready(&runtime, &env).await?;
         init_state_dir(&config)?;
@@ -123,6 +124,7 @@ impl CriDriver {
             env: env.clone(),
             events,
             hierarchy,
+            cgroup_driver,
             freeze_gate: FreezeGate::default(),
         });
         relist::start(inner.clone());
@@ -151,12 +153,16 @@ impl CriDriverInner {
     }
 
     async fn run_sandbox(&self, spec: &SandboxSpec) -> Result<(), DriverError> {
-        let cgroup = pod_path(&self.node_id, spec.qos, &spec.id);
+        let cgroup = self.pod_cgroup(spec);
         let userns_host_id_base = user_namespace::allocate(&self.state_dir, spec)?;
         let config =
             Some(config::sandbox_config(&self.node_id, spec, &cgroup, userns_host_id_base)?);
-        let created = self.hierarchy.create(&cgroup, &spec.resources);
-        created.map_err(|it| DriverError::io("creating the pod's cgroup", it))?;
+        if self.cgroup_driver == CgroupDriver::Systemd {
+            slices::create(&self.env, &self.hierarchy, &cgroup, &spec.resources).await?;
+        } else {
+            let created = self.hierarchy.create(&cgroup, &spec.resources);
+            created.map_err(|it| DriverError::io("creating the pod's cgroup", it))?;
+        }
         let runtime_handler = spec.runtime_handler.clone().unwrap_or_default();
         let request = api::RunPodSandboxRequest { config, runtime_handler };
         let created: Result<api::IdMessage, GrpcCallError> =
@@ -219,7 +225,7 @@ impl CriDriverInner {
         image: &Image,
         pid_target: Option<&str>,
     ) -> Result<api::CreateContainerRequest, DriverError> {
-        let cgroup = self.pod_cgroup(pod);
+        let cgroup = self.pod_cgroup(&pod.spec);
         let context = CriContainerContext {
             node_id: &self.node_id,
             pod: &pod.spec,
@@ -238,8 +244,8 @@ impl CriDriverInner {
         })
     }
 
-    pub fn pod_cgroup(&self, pod: &CriSandbox) -> String {
-        pod_path(&self.node_id, pod.spec.qos, &pod.spec.id)
+    pub fn pod_cgroup(&self, pod: &SandboxSpec) -> String {
+        self.cgroup_driver.path(&pod_path(&self.node_id, pod.qos, &pod.id))
     }
 
     pub fn cgroup_features(&self, cgroup: &str) -> CgroupFeatures {
@@ -282,7 +288,7 @@ impl CriDriverInner {
             return Ok(());
         };
         let pod = self.pod(&cri_container.id.sandbox).await?;
-        let cgroup = self.container_cgroup(&self.pod_cgroup(&pod), &cri_container.cri_id);
+        let cgroup = self.container_cgroup(&self.pod_cgroup(&pod.spec), &cri_container.cri_id);
         let Some(dir) = self.hierarchy.dir("pids", &cgroup) else { return Ok(()) };
         let written = std::fs::create_dir_all(&dir)
             .and_then(|()| std::fs::write(dir.join("pids.max"), limit.to_string()));
@@ -338,7 +344,7 @@ impl CriDriverInner {
     async fn stats(&self, id: &ContainerId) -> Result<ContainerStats, DriverError> {
         let cri_container = self.require_container(id).await?;
         let pod = self.pod(&id.sandbox).await?;
-        let cgroup = self.container_cgroup(&self.pod_cgroup(&pod), &cri_container.cri_id);
+        let cgroup = self.container_cgroup(&self.pod_cgroup(&pod.spec), &cri_container.cri_id);
         Ok(self.hierarchy.stats(&cgroup))
     }
 
@@ -460,6 +466,10 @@ impl Driver for CriDriver {
         self.inner.sandbox_status(id).await
     }
 
+    fn cgroup_driver(&self) -> CgroupDriver {
+        self.inner.cgroup_driver
+    }
+
     async fn resize_sandbox(
         &self,
         id: &SandboxId,
@@ -474,8 +484,7 @@ impl Driver for CriDriver {
     }
 
     fn freezer_cgroups(&self, sandbox: &SandboxSpec) -> Vec<PathBuf> {
-        let cgroup = pod_path(&self.inner.node_id, sandbox.qos, &sandbox.id);
-        Vec::from_iter(self.inner.hierarchy.dir("freezer", &cgroup))
+        Vec::from_iter(self.inner.hierarchy.dir("freezer", &self.inner.pod_cgroup(sandbox)))
     }
 
     async fn create_container(&self, spec: &ContainerSpec) -> Result<(), DriverError> {

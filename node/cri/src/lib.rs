@@ -21,6 +21,7 @@ mod runtime;
 mod runtime_features;
 mod sessions;
 mod signal;
+mod slices;
 mod state_version;
 mod status;
 mod stream;

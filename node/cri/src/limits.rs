@@ -3,7 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use kactor_drivers::{CgroupLimits, ContainerId, CpuSet, DriverError, SandboxId};
+use kactor_drivers::cgroups::CgroupDriver;
+use kactor_drivers::{CgroupLimits, ContainerId, CpuSet, DriverError, SandboxId, SandboxSpec};
 use kactor_plugins::GrpcCallError;
 use kactor_runtime::env::durable::{self, FileAccess};
 
@@ -11,6 +12,7 @@ use crate::api;
 use crate::config;
 use crate::driver::CriDriverInner;
 use crate::runtime::QUERY_TIMEOUT;
+use crate::slices;
 
 pub fn limits_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("limits")
@@ -41,16 +43,33 @@ impl CriDriverInner {
         limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
         let pod = self.pod(id).await?;
-        let result = self.hierarchy.update(&self.pod_cgroup(&pod), limits);
-        result.map_err(|it| DriverError::io(format!("changing the limits of pod {id}"), it))?;
+        self.set_pod_limits(&pod.spec, limits).await?;
         let saved = self.save_limits(&pod.cri_id, &merge_limits(limits, &pod.spec.resources));
         // The agent compares the spec with the record, so unrecorded limits would stay in effect unnoticed.
         if saved.is_err()
-            && let Err(error) = self.hierarchy.update(&self.pod_cgroup(&pod), &pod.spec.resources)
+            && let Err(error) = self.set_pod_limits(&pod.spec, &pod.spec.resources).await
         {
             tracing::warn!(pod = %id, %error, "failed to restore the limits of a pod after a failed resize");
         }
         saved
+    }
+
+    /// The files are written under systemd too, because it does not report a limit that the kernel refuses.
+    async fn set_pod_limits(
+        &self,
+        pod: &SandboxSpec,
+        limits: &CgroupLimits,
+    ) -> Result<(), DriverError> {
+        let cgroup = self.pod_cgroup(pod);
+        let written = self.hierarchy.update(&cgroup, limits);
+        written
+            .map_err(|it| DriverError::io(format!("changing the limits of pod {}", pod.id), it))?;
+        match self.cgroup_driver {
+            CgroupDriver::Cgroupfs => Ok(()),
+            CgroupDriver::Systemd => {
+                slices::update(&self.env, &self.hierarchy, &cgroup, limits).await
+            }
+        }
     }
 
     pub async fn resize_container(
@@ -61,7 +80,7 @@ impl CriDriverInner {
         let container = self.require_running(id).await?;
         let pod = self.pod(&id.sandbox).await?;
         let before = &container.spec.resources;
-        let cgroup_features = self.cgroup_features(&self.pod_cgroup(&pod));
+        let cgroup_features = self.cgroup_features(&self.pod_cgroup(&pod.spec));
         let request = |it: &CgroupLimits| api::UpdateContainerResourcesRequest {
             container_id: container.cri_id.clone(),
             linux: Some(config::resources(it, cgroup_features)),

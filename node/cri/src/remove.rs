@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kactor_drivers::cgroups::{self, instance_path, pod_path};
+use kactor_drivers::cgroups::{self, CgroupDriver, instance_path, pod_path};
 use kactor_drivers::{ContainerId, DriverError, QosCgroup, SandboxId};
 use kactor_plugins::GrpcCallError;
 use kactor_runtime::env::Env;
@@ -13,6 +13,7 @@ use crate::driver::{CriDriverInner, recorded_socket};
 use crate::labels::{self, NODE_ID, StringMap};
 use crate::pod_network::CniDirs;
 use crate::runtime::{CriRuntime, OPERATION_TIMEOUT, QUERY_TIMEOUT, ignore_not_found};
+use crate::slices;
 use crate::tmpfs;
 use crate::user_namespace;
 
@@ -84,15 +85,18 @@ async fn remove_sandboxes(runtime: &CriRuntime, selector: StringMap) -> Result<(
     Ok(())
 }
 
-/// Removes the cgroup from every hierarchy, including those that only the runtime uses.
+/// Removes the cgroup from every hierarchy, including those that only the runtime uses. It looks for the cgroups of
+/// both cgroup drivers, because the runtime's may have changed.
 async fn remove_cgroup(env: &Env, path: &str) -> Result<(), DriverError> {
     let context = || format!("removing cgroup {path}");
     let hierarchies = cgroups::mount_points().map_err(|it| DriverError::io(context(), it))?;
-    let remove = || {
-        let mut cgroups_to_remove =
-            hierarchies.iter().map(|it| it.join(path.trim_start_matches('/')));
-        cgroups_to_remove.try_for_each(|it| cgroups::remove_tree(&it))
-    };
+    let dirs = |path: &str| Vec::from_iter(hierarchies.iter().map(|it| it.join(&path[1..])));
+    let slice = CgroupDriver::Systemd.path(path);
+    if dirs(&slice).iter().any(|it| it.exists()) {
+        slices::stop(env, &slice).await?;
+    }
+    let remove =
+        || [dirs(path), dirs(&slice)].concat().iter().try_for_each(|it| cgroups::remove_tree(it));
     let mut result = remove();
     for _ in 0..CGROUP_RETRIES {
         if result.is_ok() {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use kactor_drivers::cgroups::pod_path;
 use kactor_drivers::{
     AttachSpec, ContainerId, ContainerState, DriverError, ExecExit, ExecSession, ExecSpec, Stdin,
     Terminal,
@@ -83,7 +82,7 @@ impl CriDriverInner {
         }
         let container = self.require_running(id).await?;
         let pod = self.pod(&id.sandbox).await?.spec;
-        let cgroup = pod_path(&self.node_id, pod.qos, &pod.id);
+        let cgroup = self.pod_cgroup(&pod);
         let cgroup = self.container_cgroup(&cgroup, &container.cri_id);
         let request =
             api::ExecSyncRequest { container_id: container.cri_id, cmd: spec.command.clone() };

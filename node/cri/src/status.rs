@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use kactor_drivers::cgroups::CgroupDriver;
 use kactor_drivers::{
     ContainerId, ContainerSpec, ContainerState, ContainerStatus, ContainerUser, DriverError,
     ExitReason, NetworkMode, SandboxId, SandboxSpec, SandboxState, SandboxStatus,
@@ -279,6 +280,9 @@ impl CriDriverInner {
     /// The cgroup that the runtime creates for a container under the pod cgroup.
     pub fn container_cgroup(&self, pod_cgroup: &str, cri_id: &str) -> String {
         match self.runtime.kind {
+            _ if self.cgroup_driver == CgroupDriver::Systemd => {
+                format!("{pod_cgroup}/cri-containerd-{cri_id}.scope")
+            }
             CriImplementation::CriO => format!("{pod_cgroup}/crio-{cri_id}"),
             CriImplementation::Containerd | CriImplementation::Other => {
                 format!("{pod_cgroup}/{cri_id}")

@@ -9,7 +9,7 @@ use bollard::models::{
     MountBindOptionsPropagationEnum, MountTmpfsOptions, MountType, RestartPolicy,
     RestartPolicyNameEnum,
 };
-use kactor_drivers::cgroups::pod_path;
+use kactor_drivers::cgroups::{CgroupDriver, pod_path};
 use kactor_drivers::{
     AppArmorProfile, ContainerSpec, DeviceNode, DriverError, Image, IpcMode, Mount, MountSource,
     NetworkMode, PidMode, Propagation, QosCgroup, SandboxId, SandboxSpec, Seccomp, Stdin, Terminal,
@@ -17,7 +17,6 @@ use kactor_drivers::{
 };
 use kactor_images::store::reported_image_id;
 
-use crate::engine::CgroupDriver;
 use crate::labels;
 
 pub const RUNTIME_NAME: &str = "docker";

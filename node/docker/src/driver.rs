@@ -14,7 +14,7 @@ use bollard::query_parameters::{
     StatsOptions, WaitContainerOptions,
 };
 use futures::StreamExt;
-use kactor_drivers::cgroups::Hierarchy;
+use kactor_drivers::cgroups::{CgroupDriver, Hierarchy};
 use kactor_drivers::usage_counters::{IoUnit, UsageCounters, unreclaimable_bytes};
 use kactor_drivers::{
     AttachSpec, CgroupLimits, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet,
@@ -31,7 +31,7 @@ use tokio::sync::Mutex;
 use crate::config::{
     self, DockerContainerContext, HostPrivileges, RUNTIME_NAME, StartFallbacks, pod_cgroup,
 };
-use crate::engine::{CgroupDriver, DockerEngine, error_message, status_code};
+use crate::engine::{DockerEngine, error_message, status_code};
 use crate::labels::{self, ContainerIdentity};
 use crate::logs::LogCopiers;
 use crate::remove::remove_container;

@@ -6,6 +6,7 @@ use bollard::errors::Error;
 use bollard::models::SystemInfoCgroupDriverEnum;
 use bollard::{API_DEFAULT_VERSION, Docker};
 use kactor_drivers::DriverError;
+use kactor_drivers::cgroups::CgroupDriver;
 use kactor_drivers::features::{self, Features, LINUX_RECURSIVE_READ_ONLY};
 use kactor_protocol::ErrorChain;
 
@@ -32,13 +33,6 @@ pub fn socket_path(docker_host: Option<&str>) -> Result<PathBuf, DriverError> {
             }),
         },
     }
-}
-
-/// dockerd's cgroup driver.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CgroupDriver {
-    Cgroupfs,
-    Systemd,
 }
 
 /// A client for one dockerd. Each request uses its own stream.

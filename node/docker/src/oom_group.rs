@@ -5,13 +5,13 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kactor_drivers::cgroups::CgroupDriver;
 use kactor_drivers::cgroups::{Hierarchy, parse_keyed_value};
 use kactor_drivers::spec::OOM_GROUP_FILE;
 use kactor_drivers::{ContainerState, ContainerStatus, ExitReason, SandboxId, SandboxStatus};
 
 use crate::config::pod_cgroup;
 use crate::driver::{DockerDriverInner, QOS_CLASSES};
-use crate::engine::CgroupDriver;
 
 /// The exit code of a process that SIGKILL has killed.
 const SIGKILL_EXIT_CODE: i32 = 137;

@@ -8,13 +8,13 @@ use bollard::errors::Error;
 use bollard::query_parameters::{
     ListContainersOptions, ListImagesOptions, RemoveContainerOptions, RemoveImageOptions,
 };
-use kactor_drivers::cgroups::{self, instance_path};
+use kactor_drivers::cgroups::{self, CgroupDriver, instance_path};
 use kactor_drivers::{DriverError, SandboxId};
 use kactor_runtime::env::Env;
 
 use crate::config::pod_cgroup;
 use crate::driver::{DockerDriverInner, QOS_CLASSES};
-use crate::engine::{CgroupDriver, DockerEngine, status_code};
+use crate::engine::{DockerEngine, status_code};
 use crate::labels;
 
 /// Retries for a container that dockerd is already removing, or a cgroup whose last process is still exiting.

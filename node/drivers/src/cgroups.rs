@@ -20,8 +20,10 @@ use crate::usage_counters::{IoUnit, UsageCounters, unreclaimable_bytes};
 mod container;
 mod delegation;
 pub mod freezer;
+mod naming;
 
 pub use container::tracking_dirs;
+pub use naming::CgroupDriver;
 
 /// Where the cgroup controllers are mounted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -378,14 +380,17 @@ fn v1_limit_files(limits: &CgroupLimits) -> Vec<(&'static str, &'static str, Str
     entries
 }
 
+/// Kubernetes' mapping of a pod's 2..262144 shares to 1..10000.
+pub fn cpu_weight(shares: u64) -> u64 {
+    1 + (shares.clamp(2, 262_144) - 2) * 9999 / 262_142
+}
+
 fn v2_limit_files(limits: &CgroupLimits) -> Vec<(&'static str, &'static str, String)> {
     let mut entries = Vec::new();
     let mut push = |controller, file, value: Option<String>| {
         entries.extend(value.map(|it| (controller, file, it)));
     };
-    // Kubernetes' mapping of 2..262144 shares to 1..10000.
-    let weight = limits.cpu_shares.map(|it| 1 + (it.clamp(2, 262_144) - 2) * 9999 / 262_142);
-    push("cpu", "cpu.weight", weight.map(|it| it.to_string()));
+    push("cpu", "cpu.weight", limits.cpu_shares.map(|it| cpu_weight(it).to_string()));
     let period = limits.cpu_period_us.unwrap_or(100_000);
     let quota = limits.cpu_quota_us.map(|it| match it {
         ..0 => format!("max {period}"),

@@ -13,6 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use crate::cgroups::CgroupDriver;
 use crate::cpu_set::CpuSet;
 use crate::error::DriverError;
 use crate::event::DriverEventReceiver;
@@ -132,6 +133,11 @@ pub trait Driver: Send + Sync {
     async fn list(&self) -> Result<Vec<SandboxStatus>, DriverError>;
     /// Returns one sandbox with its containers, or `SandboxNotFound`.
     async fn sandbox(&self, id: &SandboxId) -> Result<SandboxStatus, DriverError>;
+
+    /// Where to look for the cgroups above the pods.
+    fn cgroup_driver(&self) -> CgroupDriver {
+        CgroupDriver::Cgroupfs
+    }
 
     /// Updates the pod-level limits of a running sandbox. Its status may keep reporting the old ones. Fields that are
     /// `None` are unchanged. A driver without pod-level cgroups may do nothing.

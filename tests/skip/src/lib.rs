@@ -14,6 +14,8 @@ pub enum KernelFeature {
     AppArmor,
     Landlock,
     ProjectQuotas,
+    /// As PID 1, managing the cgroups.
+    Systemd,
 }
 
 /// Reports that the calling test does not run because a program or a privilege is missing.
@@ -37,6 +39,7 @@ pub fn skip_for_kernel(feature: KernelFeature) {
         KernelFeature::AppArmor => "needs a kernel with AppArmor",
         KernelFeature::Landlock => "needs a kernel with Landlock",
         KernelFeature::ProjectQuotas => "needs a kernel with project quotas",
+        KernelFeature::Systemd => "needs a host that runs systemd",
     };
     assert!(!is_set("KACTOR_VM"), "KACTOR_VM=1 does not allow skipping a test: {reason}");
     report(reason);

@@ -141,7 +141,9 @@ pub fn start_node(
         let reserved = config.kubelet_config.node.system_reserved.memory_bytes;
         let memory_bytes = machine_info.memory_bytes.saturating_sub(reserved);
         let unreserved = MachineInfo { memory_bytes, ..(*machine_info).clone() };
-        agent_deps.qos_cgroups = QosCgroups::detect(&node_id, &unreserved).map(Arc::new);
+        let cgroup_driver = dependencies.driver.cgroup_driver();
+        agent_deps.qos_cgroups =
+            QosCgroups::detect(&node_id, cgroup_driver, &unreserved).map(Arc::new);
         host_logs::start(system.env(), &config.dir, config.kubelet_config.host_log_dir.as_deref());
     }
     let offline = offline::open(config);

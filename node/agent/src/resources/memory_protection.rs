@@ -3,7 +3,7 @@
 //! A container's `memory.min` and `memory.low` take effect only as far as every cgroup above it covers them. Upstream:
 //! the kubelet's `setMemoryQoS` and `ResourceConfigForPod`.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::{fs, io};
 
 use kactor_model::QosClass;
@@ -48,11 +48,11 @@ impl MemoryProtection {
     }
 
     /// Writes the values that differ, in cgroups that exist. Blocking. A failed write does not prevent the others.
-    pub(super) fn apply(&self, root: &Path) -> io::Result<()> {
+    pub(super) fn apply(&self, dir_of: impl Fn(&str) -> PathBuf) -> io::Result<()> {
         let mut result = Ok(());
         for (path, min, low) in &self.0 {
             for (name, desired) in [("memory.min", *min), ("memory.low", *low)] {
-                let file = root.join(path).join(name);
+                let file = dir_of(path).join(name);
                 let is_set = |text: &str| {
                     text.trim().parse::<u64>().is_ok_and(|it| it.abs_diff(desired) < PAGE_BYTES_MAX)
                 };
@@ -99,7 +99,9 @@ mod tests {
         }
         for is_enabled in [true, false] {
             let pods = [&guaranteed, &burstable, &starting];
-            MemoryProtection::from_pods(&pods, is_enabled).apply(root.path()).unwrap();
+            MemoryProtection::from_pods(&pods, is_enabled)
+                .apply(|it| root.path().join(it))
+                .unwrap();
             for (path, mebibytes) in expected {
                 let actual = files(path)
                     .map(|it| fs::read_to_string(it).unwrap().trim().parse::<u64>().unwrap() >> 20);

@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
-use kactor_drivers::cgroups::{Hierarchy, instance_path};
+use kactor_drivers::cgroups::{CgroupDriver, Hierarchy, instance_path};
 use kactor_drivers::spec::CgroupLimits;
 use kactor_model::QosClass;
 use kactor_pod::requests::{pod_requests, qos_class};
@@ -43,6 +43,7 @@ impl CpuRequests {
 #[derive(Debug)]
 pub struct QosCgroups {
     hierarchy: Hierarchy,
+    cgroup_driver: CgroupDriver,
     /// The root of this node's cgroup tree.
     root: String,
     memory_limit_bytes: u64,
@@ -52,7 +53,11 @@ pub struct QosCgroups {
 
 impl QosCgroups {
     /// Returns `None` if no cgroups are mounted. `instance` distinguishes kactor nodes that share a kernel.
-    pub fn detect(instance: &str, machine_info: &MachineInfo) -> Option<Self> {
+    pub fn detect(
+        instance: &str,
+        cgroup_driver: CgroupDriver,
+        machine_info: &MachineInfo,
+    ) -> Option<Self> {
         let hierarchy = Hierarchy::detect().ok()??;
         // Subtract at most the default eviction threshold from the limit, as the kubelet does, so that memory above a
         // higher threshold stays usable. Otherwise the kernel would kill a container before the node could evict a pod.
@@ -64,6 +69,7 @@ impl QosCgroups {
         });
         Some(Self {
             hierarchy,
+            cgroup_driver,
             root: instance_path(instance),
             memory_limit_bytes,
             has_written_protection: AtomicBool::new(false),
@@ -77,10 +83,10 @@ impl QosCgroups {
         for (path, millicores, memory_limit_bytes) in [
             // The node's root cgroup competes with the host's services, as `kubepods` does under a kubelet.
             ("", cpu.allocatable, None),
-            ("/kubepods", cpu.allocatable, memory),
-            ("/kubepods/guaranteed", cpu.guaranteed, None),
-            ("/kubepods/burstable", cpu.burstable, None),
-            ("/kubepods/besteffort", 0, None),
+            ("kubepods", cpu.allocatable, memory),
+            ("kubepods/guaranteed", cpu.guaranteed, None),
+            ("kubepods/burstable", cpu.burstable, None),
+            ("kubepods/besteffort", 0, None),
         ] {
             // `limit_files` raises the shares to the kernel's minimum of 2.
             let shares = u64::try_from(millicores).unwrap_or(0).saturating_mul(1024) / 1000;
@@ -89,9 +95,7 @@ impl QosCgroups {
                 memory_limit_bytes,
                 ..CgroupLimits::default()
             };
-            for (file, desired) in
-                self.hierarchy.limit_files(&format!("{}{path}", self.root), &limits)
-            {
+            for (file, desired) in self.hierarchy.limit_files(&self.path(path), &limits) {
                 if fs::read_to_string(&file).is_ok_and(|it| !self.is_set(it.trim(), &desired)) {
                     result = result.and(fs::write(&file, desired));
                 }
@@ -113,10 +117,15 @@ impl QosCgroups {
     /// Blocking. Does nothing under cgroup v1.
     pub(crate) fn protect(&self, protection: &MemoryProtection) -> io::Result<()> {
         if let Hierarchy::V2(mount_point) = &self.hierarchy {
-            protection.apply(&mount_point.join(self.root.trim_start_matches('/')))?;
+            protection.apply(|it| mount_point.join(self.path(it).trim_start_matches('/')))?;
         }
         self.has_written_protection.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// systemd may reset the files of a slice. The next heartbeat writes them again.
+    fn path(&self, below_root: &str) -> String {
+        self.cgroup_driver.path(&format!("{}/{below_root}", self.root))
     }
 
     fn is_set(&self, actual: &str, desired: &str) -> bool {
@@ -154,6 +163,7 @@ mod tests {
         ] {
             let cgroups = QosCgroups {
                 hierarchy,
+                cgroup_driver: CgroupDriver::Cgroupfs,
                 root: format!("/{cpu_file}"),
                 memory_limit_bytes: 1 << 30,
                 has_written_protection: AtomicBool::new(false),

@@ -23,6 +23,11 @@ pub struct Containerd {
 impl Containerd {
     /// `None` if the test cannot run here; with `KACTOR_E2E=1` that fails the test instead.
     pub fn start_or_skip() -> Option<Self> {
+        Self::start_with_runc_options("")
+    }
+
+    /// Like `start_or_skip`. `options` is TOML.
+    pub fn start_with_runc_options(options: &str) -> Option<Self> {
         let is_installed = |program: &str| {
             let status = Command::new(program).arg("--version").stdout(Stdio::null()).status();
             status.is_ok_and(|it| it.success())
@@ -35,15 +40,15 @@ impl Containerd {
             () if !is_installed("containerd") || !is_installed("ctr") || !is_installed("runc") => {
                 "requires containerd: apt-get install containerd"
             }
-            () => return Some(Self::start()),
+            () => return Some(Self::start(options)),
         };
         kactor_skip::skip(reason);
         None
     }
 
-    fn start() -> Self {
+    fn start(runc_options: &str) -> Self {
         let dir = tempfile::Builder::new().prefix("kactor-containerd-").tempdir().unwrap();
-        let config = config(&dir.path().display().to_string());
+        let config = config(&dir.path().display().to_string(), runc_options);
         std::fs::write(dir.path().join("config.toml"), config).unwrap();
         let log = File::create(dir.path().join("log")).unwrap();
         let mut child = Command::new("containerd")
@@ -86,7 +91,7 @@ impl Drop for Containerd {
 ///
 /// Also raises `task.state`, the time that containerd waits for a shim's status. A busy machine can exceed the default
 /// of 2 s; containerd then uses 0 as the sandbox's PID, and the container fails to start.
-fn config(dir: &str) -> String {
+fn config(dir: &str, runc_options: &str) -> String {
     format!(
         r#"version = 2
 root = "{dir}/root"
@@ -100,6 +105,7 @@ state = "{dir}/state"
   restrict_oom_score_adj = true
   [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
     runtime_type = "io.containerd.runc.v2"
+    options = {{ {runc_options} }}
   [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.without-devices]
     runtime_type = "io.containerd.runc.v2"
     privileged_without_host_devices = true
