@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use kactor_sim_world::SimRng;
+use kactor_simulations::SimRng;
 
 const SEEDS_VARIABLE: &str = "KACTOR_PARITY_SEEDS";
 /// A step is reported if kactor takes this much longer than Kubernetes.
