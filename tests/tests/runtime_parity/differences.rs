@@ -29,22 +29,25 @@ const fn fact(name: &'static str, kactor: &'static str, kubernetes: &'static str
 }
 
 const KNOWN_DIFFERENCES: &[KnownDifference] = &[
-    // Pods, beside the kubelet.
+    // Pods, beside the kubelet. A status is that of a `blocked-pod`, a running `pod` or an `ended-pod`.
     KnownDifference {
-        subject: "Fields that are newer than 1.34",
+        subject: "Fields and Events that are newer than 1.34",
         reason: "kactor implements 1.37, and the components in the comparison are of 1.34",
-        cases: &[fact("pod.status.allocatedResources*", "*", ABSENT)],
+        cases: &[
+            fact("*pod.status.allocatedResources*", "*", ABSENT),
+            fact("event.pod.ResizeStarted", "Normal", ABSENT),
+        ],
     },
     KnownDifference {
         subject: "A container's `user`",
         reason: "It is in the status, as with containerd 2.0; the comparison has containerd 1.6",
-        cases: &[fact("pod.status.*Statuses.*.user.*", "*", ABSENT)],
+        cases: &[fact("*pod.status.*Statuses.*.user.*", "*", ABSENT)],
     },
     KnownDifference {
         subject: "A container's `image`",
         reason: "The status has the name in the spec, and containerd any of the image's full names",
         cases: &[fact(
-            "pod.status.*Statuses.*.image",
+            "*pod.status.*Statuses.*.image",
             "busybox:latest",
             "docker.io/library/busybox:latest",
         )],
@@ -61,6 +64,34 @@ const KNOWN_DIFFERENCES: &[KnownDifference] = &[
         subject: "The cgroup of a Guaranteed pod",
         reason: "It is in `kubepods/guaranteed`, whose CPU weight is the sum of its pods' weights",
         cases: &[fact("cgroup.pod.parent", "guaranteed", "kubepods")],
+    },
+    KnownDifference {
+        subject: "A container that a signal has killed",
+        reason: "Its state has the `signal`, which CRI does not pass on",
+        cases: &[fact("*pod.status.*.terminated.signal", "*", ABSENT)],
+    },
+    KnownDifference {
+        subject: "`lastState` of an init container, or in an ended pod",
+        reason: "It stays; the kubelet drops it when it removes that container",
+        cases: &[
+            fact("ended-pod.status.*.lastState", ABSENT, "{}"),
+            fact("ended-pod.status.*.lastState.terminated.*", "*", ABSENT),
+            fact("pod.status.initContainerStatuses.*.lastState", ABSENT, "{}"),
+            fact("pod.status.initContainerStatuses.*.lastState.terminated.*", "*", ABSENT),
+        ],
+    },
+    KnownDifference {
+        subject: "`observedGeneration` of an ended pod",
+        reason: "It follows a deletion; the kubelet no longer writes such a pod's status",
+        cases: &[fact("ended-pod.status*.observedGeneration", "*", "*")],
+    },
+    KnownDifference {
+        subject: "A pod whose volume cannot be mounted",
+        reason: "Its status already has the resources, and the cause that the kubelet gives only in an Event",
+        cases: &[
+            fact("blocked-pod.status.*.state.waiting.message", "MountVolume.*", ABSENT),
+            fact("blocked-pod.status.*esources*", "*", ABSENT),
+        ],
     },
     // Workloads, Services, claims and owners, beside the controller manager and the scheduler.
 ];

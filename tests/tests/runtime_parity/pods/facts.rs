@@ -25,14 +25,19 @@ const UNIQUE_FIELDS: [&str; 10] = [
 /// Both nodes drop a pod's Events after this many.
 const EVENT_BURST: u64 = 25;
 
-pub fn add_status(facts: &mut Facts, pod: &Value) {
+pub fn add_status(facts: &mut Facts, pod: &Value, expected: &Expected) {
     let metadata = &pod["metadata"];
     let mut text = pod["status"].to_string().replace(metadata["uid"].as_str().unwrap(), "UID");
     text = text
         .replace(&format!("{}/seed", metadata["namespace"].as_str().unwrap()), "NAMESPACE/seed");
     let mut status: Value = text.parse().unwrap();
     normalize(&mut status);
-    facts.insert_json("pod.status", &status);
+    let stage = match expected {
+        Expected { is_finished: true, .. } => "ended-pod",
+        Expected { blocked_by: Some(_), .. } => "blocked-pod",
+        _ => "pod",
+    };
+    facts.insert_json(&format!("{stage}.status"), &status);
 }
 
 fn normalize(value: &mut Value) {
@@ -93,9 +98,15 @@ pub fn events(events: &[Value], expected: &Expected) -> Option<Facts> {
         let field = event["involvedObject"]["fieldPath"].as_str().unwrap_or_default();
         let owner = field.split(['{', '}']).nth(1).unwrap_or("pod");
         let reason = event["reason"].as_str().unwrap_or_default();
-        let was_unhealthy = expected.containers.get(owner).is_some_and(|it| it.was_unhealthy);
-        // The scheduler is kactor's for both pods.
-        if !reason.contains("Schedul") && (reason != "Unhealthy" || was_unhealthy) {
+        let container = expected.containers.get(owner).cloned().unwrap_or_default();
+        let is_determined = match reason {
+            "Scheduled" | "FailedScheduling" => false, // The scheduler is kactor's for both pods.
+            "Unhealthy" => container.was_unhealthy,
+            // A node may try to stop a container before it has seen that the container has exited.
+            "Killing" | "FailedPreStopHook" => !container.has_exited_itself,
+            _ => true,
+        };
+        if is_determined {
             facts.insert(
                 format!("event.{owner}.{reason}"),
                 event["type"].as_str().unwrap_or_default(),

@@ -105,6 +105,7 @@ pub struct ExpectedContainer {
     pub is_ready: bool,
     /// A probe has certainly failed. Otherwise, that depends on whether one ran before the server listened.
     pub was_unhealthy: bool,
+    pub has_exited_itself: bool,
     pub has_second_image: bool,
     /// Of its first resources.
     pub size_percent: u64,
@@ -198,7 +199,10 @@ impl Plan {
             Action::CreateSecret => state.start(shape),
             Action::ChangeSecret => state.secret_version += 1,
             Action::ChangeLabel => state.label_version += 1,
-            Action::Exit { container, code } => state.exit(shape, container, *code != 0),
+            Action::Exit { container, code } => {
+                state.container(container).has_exited_itself = true;
+                state.exit(shape, container, *code != 0);
+            }
             Action::SetReady { container, is_ready } => {
                 let it = state.container(container);
                 (it.is_ready, it.was_unhealthy) = (*is_ready, true);

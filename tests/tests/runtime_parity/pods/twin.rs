@@ -141,7 +141,7 @@ impl<'a> Twin<'a> {
                 facts::add_process(&mut facts, name, &process);
             }
         }
-        facts::add_status(&mut facts, &self.pod);
+        facts::add_status(&mut facts, &self.pod, expected);
         let path = format!("{}?fieldSelector=involvedObject.uid={uid}", self.collection("events"));
         let events = self.send(RestRequest::get(&path)).await.object();
         let events = events["items"].as_array().unwrap();
