@@ -12,12 +12,12 @@ use kactor_drivers::status::{
 use kactor_protocol::time::Timestamp;
 
 use crate::container_spec::{FAILURES_ANNOTATION, ResizeMethod, resize_method};
-use crate::spec::{Container, Pod, TerminationMessagePolicy};
+use crate::spec::{Container, Pod, RestartPolicy, TerminationMessagePolicy};
 use crate::state_machine::restart_all::{self, RESTART_GENERATION_ANNOTATION};
 use crate::state_machine::{
     ActionTarget, AttemptState, BACKOFF_RESET_AFTER, ContainerTermination, KillRequest,
     LifecycleStage, ObservedContainer, ObservedPod, ObservedSandbox, is_regular_init,
-    lifecycle_stage,
+    lifecycle_stage, should_restart,
 };
 
 /// Maximum size of `state.terminated.message` (kubelet MaxContainerTerminationMessageLength).
@@ -93,6 +93,7 @@ fn merge_attempts(
         state.recursive_read_only_mounts =
             crate::recursive_read_only::enabled_paths(container, &newest.spec.mounts);
         detect_spec_changes(pod, container, state, newest);
+        state.needs_replacement |= has_hidden_failure(pod, container, state);
         state.last_termination = previous_attempt_termination(
             state,
             older.last().and_then(|it| container_termination(it)),
@@ -106,6 +107,15 @@ fn merge_attempts(
             state.ready = true;
         }
     }
+}
+
+/// A container that a probe has stopped may handle SIGTERM and exit with 0. It has still failed, so under `OnFailure` it
+/// restarts, as in the kubelet. A Job would otherwise count a worker that hung as complete.
+fn has_hidden_failure(pod: &Pod, container: &Container, state: &ObservedContainer) -> bool {
+    let policy = container.restart_policy.unwrap_or(pod.spec.restart_policy);
+    state.has_failed_probe
+        && policy == RestartPolicy::OnFailure
+        && matches!(&state.attempt, AttemptState::Terminated(it) if !should_restart(pod, container, it))
 }
 
 /// Compares the container's spec with its latest attempt. As in the kubelet's `computePodActions`, a running container
@@ -221,7 +231,7 @@ fn merge_container(state: &mut ObservedContainer, status: &ContainerStatus) {
         state.image_id = Interned::new(status.image_id.clone());
     }
     if state.attempt.id() != Some(short_id(status).as_str()) {
-        state.needs_replacement = false;
+        (state.needs_replacement, state.has_failed_probe) = (false, false);
     }
     state.user = status.user.clone();
     match &status.state {
@@ -452,6 +462,28 @@ mod tests {
     fn pod_with(spec: &str) -> Pod {
         let text = format!(r#"{{"metadata":{{"name":"web","uid":"u"}},"spec":{{{spec}}}}}"#);
         crate::spec::parse(text.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn a_failed_probe_is_a_failure_even_with_exit_code_0() {
+        let succeeded = LifecycleStage::Finished { succeeded: true };
+        for (policy, has_failed_probe, expected) in [
+            ("OnFailure", true, LifecycleStage::Active),
+            ("OnFailure", false, succeeded),
+            ("Never", true, succeeded),
+        ] {
+            let spec =
+                format!(r#""restartPolicy":"{policy}","containers":[{{"name":"a","image":"i"}}]"#);
+            let (pod, mut observed) = (pod_with(&spec), ObservedPod::default());
+            merge(&pod, &mut observed, Some(&sandbox(vec![attempt_status(0, 0, running(9000))])));
+            observed.containers.get_mut("a").unwrap().has_failed_probe = has_failed_probe;
+            merge(
+                &pod,
+                &mut observed,
+                Some(&sandbox(vec![attempt_status(0, 0, exited(0, SHORT_RUN))])),
+            );
+            assert_eq!(lifecycle_stage(&pod, &observed), expected, "{policy} {has_failed_probe}");
+        }
     }
 
     #[test]

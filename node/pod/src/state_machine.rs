@@ -90,7 +90,7 @@ fn is_outdated(observed: &ObservedPod, name: &str) -> bool {
     observed.containers.get(name).is_some_and(|it| it.is_outdated)
 }
 
-/// Whether the container's latest attempt is stopped only to apply a change of its spec.
+/// Whether the container's latest attempt is followed by another, whatever its exit code.
 pub(crate) fn needs_replacement(observed: &ObservedPod, name: &str) -> bool {
     observed.containers.get(name).is_some_and(|it| it.needs_replacement)
 }

@@ -163,6 +163,7 @@ impl PodActor {
                     kind.probe_spec(container).and_then(|it| it.termination_grace_period_seconds);
                 let grace = probe_grace.map(Duration::from_secs);
                 state.kill_request = Some(Box::new(KillRequest { reason, grace }));
+                state.has_failed_probe = true;
             }
         }
         if !self.is_syncing_new_spec(&pod) {

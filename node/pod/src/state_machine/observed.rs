@@ -118,6 +118,8 @@ pub struct ObservedContainer {
     pub recursive_read_only_mounts: BTreeSet<String>,
     /// Set when a failed probe or hook requires a stop. The restart policy decides whether it starts again.
     pub kill_request: Option<Box<KillRequest>>,
+    /// The latest attempt is stopped because it has failed its liveness or startup probe.
+    pub has_failed_probe: bool,
     /// The restart generation of the latest attempt, if the container runtime has reported it.
     pub restart_generation: Option<u32>,
     /// Whether a restart of all containers was triggered after the latest attempt started.
