@@ -3,22 +3,24 @@
 //! Merging replaces the entries that point to this cluster and preserves everything else, including unknown fields. If
 //! an entry with the same name points to another cluster, this cluster's entry gets a different name. The current
 //! context is set only if there was none. Files are replaced atomically with mode 0600, because they contain a private
-//! key. A file that cannot be parsed is left unchanged. Comments are lost, as with `kubectl config`.
+//! key. A file that is not a kubeconfig is left unchanged. Comments are lost, as with `kubectl config`.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use kactor_data_dir::{DataDir, stored_file};
 use kactor_json::{Map, Value, json};
 use kactor_text::format::error_chain;
-use kactor_text::yaml_source::YamlSource;
 
 mod contexts;
+mod document;
 mod renewal;
 mod storage;
 
 pub use contexts::{KubeContext, cluster_ca, use_context};
+pub use document::parse;
+use document::{has_other_purpose, read, read_any_kind};
 pub use renewal::renew;
 use storage::{EditLock, create_parent, replace_file};
 
@@ -50,7 +52,9 @@ pub fn default_files() -> anyhow::Result<Vec<PathBuf>> {
 
 /// The files for a cluster that starts again: the default ones, unless its context was only ever put elsewhere.
 pub fn usual_files(dir: &DataDir) -> anyhow::Result<Vec<PathBuf>> {
-    let merged = merged_files(dir)?;
+    let mut merged = merged_files(dir)?;
+    // 0.3 merged its context into any YAML map.
+    merged.retain(|it| !has_other_purpose(it));
     let is_merged = |it: &PathBuf| std::path::absolute(it).is_ok_and(|it| merged.contains(&it));
     match (default_files(), merged.first()) {
         (Ok(files), _) if files.iter().any(is_merged) => Ok(files),
@@ -59,42 +63,9 @@ pub fn usual_files(dir: &DataDir) -> anyhow::Result<Vec<PathBuf>> {
     }
 }
 
-pub fn parse(file: &Path, text: &str) -> anyhow::Result<Value> {
-    match serde_saphyr::from_str::<Value>(text) {
-        Ok(it) if it.is_object() => {
-            let invalid =
-                ENTRY_LISTS.iter().find(|list| !it[**list].is_null() && !it[**list].is_array());
-            let Some(list) = invalid else { return Ok(it) };
-            let location = YamlSource::new(file, text).location(list);
-            bail!(
-                "{location}: {list} is not a list, so this is not a kubeconfig; it was left unchanged"
-            )
-        }
-        Ok(_) => bail!("{} is not a kubeconfig; it was left unchanged", file.display()),
-        Err(error) => {
-            let first_line = error.to_string();
-            let first_line = first_line.lines().next().unwrap_or_default().to_owned();
-            bail!("{} is not valid YAML ({first_line}); it was left unchanged", file.display())
-        }
-    }
-}
-
 /// Checks that a context can be merged into this file. Called before anything is started.
 pub fn check(file: &Path) -> anyhow::Result<()> {
     read(file).map(drop)
-}
-
-/// Parses a kubeconfig. Returns `None` if the file is missing or empty.
-fn read(file: &Path) -> anyhow::Result<Option<Value>> {
-    match std::fs::read(file) {
-        Ok(bytes) => {
-            let text = kactor_text::text_file::read_from(bytes.as_slice(), file)
-                .map_err(|it| anyhow::anyhow!("failed to read {it}"))?;
-            if text.trim().is_empty() { Ok(None) } else { parse(file, &text).map(Some) }
-        }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("failed to read {}", file.display())),
-    }
 }
 
 /// Merges the admin kubeconfig into one of the files, chosen as kubectl would: the one that already has its entries,
@@ -261,7 +232,8 @@ pub fn remove_contexts(dir: &DataDir) -> Vec<String> {
     let mut messages = Vec::new();
     for file in files {
         let _lock = EditLock::acquire(&file);
-        let result = read(&file).and_then(|kubeconfig| {
+        // The key must also leave a file of another kind, into which 0.3 has merged it.
+        let result = read_any_kind(&file).and_then(|kubeconfig| {
             let Some(remaining) = kubeconfig.and_then(|it| without_cluster(it, ca)) else {
                 return Ok(None);
             };
@@ -378,6 +350,8 @@ mod tests {
         }
     }
 
+    const KIND_CONFIG: &str =
+        "# CI\nkind: Cluster\napiVersion: kind.x-k8s.io/v1alpha4\nnodes: [{role: control-plane}]\n";
     const USER_KUBECONFIG: &str = "apiVersion: v1\nkind: Config\nclusters:\n- name: prod\n  cluster: {server: 'https://prod', tls-server-name: 'yes'}\n\
         users:\n- name: me\n  user: {exec: {command: aws, args: ['1', 'on'], env: null}}\n\
         contexts:\n- name: prod\n  context: {cluster: prod, user: me, namespace: web}\n\
@@ -457,7 +431,21 @@ mod tests {
     #[test]
     fn invalid_file_is_left_unchanged() {
         let fixture = Fixture::new();
-        for text in ["- not\n- a config\n", "a: [1\n", "just words\n", "clusters: 7\n", "\u{1}\n"] {
+        for text in [
+            "- not\n- a config\n",
+            "a: [1\n",
+            "just words\n",
+            "clusters: 7\n",
+            "\u{1}\n",
+            KIND_CONFIG,
+            "apiVersion: v1\nkind: ConfigMap\n",
+            "apiVersion: skaffold/v4beta11\nkind: Config\n",
+            "kind: Config\n---\nkind: Cluster\n",
+            "replicaCount: 3\n",
+            "users: [ann, bob]\n",
+            "users: [{name: ann, groups: sudo}]\npackages: [git]\n",
+            r#"{"name": "app", "version": "1.0.0"}"#,
+        ] {
             let file = fixture.file("config", text);
             let error = add_context(&fixture.dir, std::slice::from_ref(&file), &admin_kubeconfig())
                 .unwrap_err();
@@ -467,6 +455,31 @@ mod tests {
         assert!(fixture.dir.kubeconfig().exists());
         let remaining: Vec<_> = std::fs::read_dir(fixture.temp.path()).unwrap().collect();
         assert_eq!(remaining.len(), 2, "no temporary file must remain: {remaining:?}");
+    }
+
+    #[test]
+    fn merges_into_every_kubeconfig_that_kubectl_reads() {
+        let fixture = Fixture::new();
+        let bare = USER_KUBECONFIG.replace("apiVersion: v1\nkind: Config\n", "");
+        let extended = format!("{bare}team: web\n");
+        for text in ["{}", "current-context: ''\nusers: null\n", "kind: Config\nx: 1\n", &extended]
+        {
+            let file = fixture.file("config", text);
+            assert_eq!(fixture.add(&[&file]).context, "kactor", "{text}");
+        }
+    }
+
+    #[test]
+    fn key_that_an_earlier_version_put_into_another_file_is_removed() {
+        let fixture = Fixture::new();
+        let file = fixture.file("kind.yaml", KIND_CONFIG);
+        let document = read_any_kind(&file).unwrap().unwrap();
+        write(&file, &merge(document, &admin_kubeconfig())).unwrap();
+        record_merged_file(&fixture.dir, &file).unwrap();
+        assert!(!usual_files(&fixture.dir).unwrap_or_default().contains(&file));
+        remove_contexts(&fixture.dir);
+        let text = std::fs::read_to_string(&file).unwrap();
+        assert!(text.contains("control-plane") && !text.contains("client-key-data"), "{text}");
     }
 
     #[test]

@@ -77,8 +77,31 @@ pub(super) fn improve(mut error: clap::Error, argv: &[OsString]) -> clap::Error 
             }
             error
         }
+        ErrorKind::UnknownArgument if super::command_name(argv) == Some("cluster") => {
+            let flag = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+            if let Some(tip) = flag.as_deref().and_then(tip_for_flag_of_kind) {
+                // clap offers `--kubeconfig` for `--config`, also in the usage line.
+                error.remove(ContextKind::SuggestedArg);
+                error.remove(ContextKind::Usage);
+                error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+            }
+            error
+        }
         _ => error,
     }
+}
+
+fn tip_for_flag_of_kind(flag: &str) -> Option<&'static str> {
+    Some(match flag {
+        "--config" => {
+            "kactor does not read kind's or k3d's configuration files yet; give `kactor cluster create` the flags \
+             --nodes N, --port HOST_PORT:NODE_PORT and --mount HOST_PATH:NODE_PATH instead"
+        }
+        "--name" => "the name needs no flag, as in `kactor cluster create dev`",
+        "--image" => "nodes need no image, because they run this kactor",
+        "--wait" => "`create` and `start` always wait for the nodes, for at most --timeout SECONDS",
+        _ => return None,
+    })
 }
 
 fn tip_for_unknown_command(name: &str) -> Option<&'static str> {
@@ -182,6 +205,22 @@ mod tests {
     fn long_help_of_up_is_complete() {
         let plain = up_command().render_long_help().to_string();
         assert_eq!(output("kactor up --help", 0), plain);
+    }
+
+    #[test]
+    fn flags_of_kind_get_their_replacement_and_no_similar_flag() {
+        for (flags, tip) in [
+            ("create --config kind.yaml", "configuration files yet; give"),
+            ("create dev --nodes 2 --config=kind.yaml", "--mount HOST_PATH"),
+            ("start --config kind.yaml", "configuration files yet"),
+            ("delete --name dev", "needs no flag"),
+            ("create --image kindest/node", "no image"),
+            ("create --wait 60s", "--timeout"),
+        ] {
+            let message = output(&format!("kactor cluster {flags}"), 2);
+            assert!(message.contains(tip) && message.matches("tip:").count() == 1, "{message}");
+            assert!(!message.contains("--kubeconfig"), "{message}");
+        }
     }
 
     #[test]

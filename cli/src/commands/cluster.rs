@@ -99,6 +99,7 @@ pub fn start(cluster: &LocalCluster, args: &ClusterStartArgs) -> anyhow::Result<
     let env = Env::host();
     let (started_at, mut progress) = (env.monotonic(), Progress::new(&env));
     let lock = cluster.lock()?;
+    args.kubeconfig.iter().try_for_each(|it| kubeconfig_file::check(it))?;
     lock.start(Duration::from_secs(args.timeout), &mut |it| progress.show_throttled(it))?;
     drop(progress);
     let dir = cluster.files()?;

@@ -94,6 +94,28 @@ fn kubeconfigs_of_any_kind_survive() {
 }
 
 #[test]
+fn no_command_writes_the_key_into_a_file_that_is_no_kubeconfig() {
+    let Some(machine) = Machine::new() else { return };
+    let root = machine.root();
+    let text = "# the cluster of our CI\nkind: Cluster\napiVersion: kind.x-k8s.io/v1alpha4\n";
+    std::fs::write(machine.path("root/kind.yaml"), text).unwrap();
+    root.ok("kactor cluster create one");
+    let up = "timeout 60 kactor up --data-dir host --runtime none --listen 127.0.0.1:0";
+    for command in [
+        "kactor cluster create --kubeconfig kind.yaml",
+        "KUBECONFIG=kind.yaml kactor cluster create",
+        "kactor cluster start one --kubeconfig kind.yaml",
+        "kactor cluster kubeconfig one --merge kind.yaml",
+        "kactor kubeconfig --data-dir clusters/one --merge kind.yaml",
+        &format!("{up} --kubeconfig kind.yaml"),
+    ] {
+        root.fails(command, "kind.yaml is not a kubeconfig, because its kind is \"Cluster\"");
+    }
+    root.fails("kactor fork --context kactor-one --write-kubeconfig kind.yaml", "is not the");
+    assert_eq!(root.ok("cat kind.yaml; ls clusters"), format!("{text}one\n"));
+}
+
+#[test]
 fn undo_does_not_choose_between_the_host_and_a_local_cluster() {
     let Some(machine) = Machine::new() else { return };
     let user = machine.user();
