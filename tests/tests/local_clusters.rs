@@ -7,4 +7,5 @@ mod contexts;
 mod images;
 mod lifecycle;
 mod machine;
+mod ports;
 mod rootless;

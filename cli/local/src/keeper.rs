@@ -1,6 +1,7 @@
 //! The keeper: the process of a running cluster that stays in the machine's namespaces.
 //!
-//! It owns the switch, restarts pasta, serves the registry and limits the logs. Nodes do not depend on it otherwise.
+//! It owns the switch, carries the published ports, restarts pasta, serves the registry and limits the logs. Nodes do
+//! not depend on it otherwise.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -17,10 +18,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cluster::LocalCluster;
 use crate::process::OwnedChild;
 use crate::registry::Registry;
+use crate::spec::PublishedPort;
 use crate::step::Step;
 use crate::{network, process};
 
 mod logs;
+mod ports;
+mod relay;
 mod uplink;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -31,17 +35,24 @@ struct Keeper {
     pasta: uplink::Pasta,
     switch: OwnedChild,
     /// The switch exits when this closes, even if the keeper is killed.
-    _lifeline: UnixStream,
+    lifeline: Arc<UnixStream>,
     _ipv6_port: Option<OwnedFd>,
     _lock: File,
 }
 
-/// All tasks use one executor, because each executor is a thread.
+struct Listeners {
+    published: Vec<(PublishedPort, TcpListener)>,
+    registry_on_machine: TcpListener,
+    registry_in_switch: TcpListener,
+}
+
+/// Each executor is a thread, so only the published ports have their own: the registry's files must not delay them.
 pub fn main(cluster: LocalCluster) -> anyhow::Result<()> {
-    let (mut keeper, owner, nodes) = process::report_start(start(&cluster))?;
+    let (mut keeper, listeners) = process::report_start(start(&cluster))?;
     let (runtime, cluster) = (HostRuntime::start(), Arc::new(cluster));
     let env = runtime.env();
-    Registry::new(env, &cluster).start(owner, nodes);
+    ports::start(env, &keeper.lifeline, listeners.published, cluster.spec.ports.api);
+    Registry::new(env, &cluster).start(listeners.registry_on_machine, listeners.registry_in_switch);
     logs::start_task(env, &cluster);
     uplink::start_task(env, cluster, keeper.pasta.clone());
     let result = runtime.block_on(wait_for_end(&mut keeper.switch));
@@ -66,24 +77,24 @@ async fn wait_for_end(switch: &mut OwnedChild) -> anyhow::Result<()> {
     )
 }
 
-/// Also returns the registry's sockets on the machine and in the switch.
-fn start(cluster: &LocalCluster) -> anyhow::Result<(Keeper, TcpListener, TcpListener)> {
+fn start(cluster: &LocalCluster) -> anyhow::Result<(Keeper, Listeners)> {
     rustix::process::setsid()?;
     let lock = process::hold_lock(&cluster.keeper_lock())?;
-    // pasta would run without a port that it cannot bind.
-    cluster.spec.forwarded_ports().iter().try_for_each(|it| bind(it.host).map(drop))?;
-    let owner = bind(cluster.spec.ports.registry)?;
+    let published = cluster.spec.forwarded_ports().into_iter().map(|it| Ok((it, bind(it.host)?)));
+    let published = published.collect::<anyhow::Result<_>>()?;
+    let registry_on_machine = bind(cluster.spec.ports.registry)?;
     let ipv6_port = reserve_for_ipv6(cluster.spec.ports.registry)?;
     let (lifeline, switch_end) = UnixStream::pair()?;
     let mut command = Step::Switch.command(&cluster.dir);
     command.stdin(OwnedFd::from(switch_end));
     let switch = OwnedChild(process::start_in_background(&mut command, &cluster.keeper_log())?);
-    let nodes = network::receive_listener(&lifeline)?;
+    let registry_in_switch = network::receive_socket(&lifeline)?.into();
     let mut pasta = uplink::spawn(cluster)?;
     wait_for_uplink(cluster, &switch, &mut pasta)?;
     let pasta = Arc::new(Some(pasta).into());
-    let keeper = Keeper { pasta, switch, _lifeline: lifeline, _ipv6_port: ipv6_port, _lock: lock };
-    Ok((keeper, owner, nodes))
+    let lifeline = Arc::new(lifeline);
+    let keeper = Keeper { pasta, switch, lifeline, _ipv6_port: ipv6_port, _lock: lock };
+    Ok((keeper, Listeners { published, registry_on_machine, registry_in_switch }))
 }
 
 /// In the foreground, pasta does not say when it is ready.

@@ -1,21 +1,24 @@
 //! A cluster's network: the switch between its nodes, and the uplink through pasta.
 //!
 //! pasta turns packets into ordinary sockets of the machine, so no link, route or firewall rule is added to it.
+//! The keeper carries the published ports, with sockets that the switch creates for it.
 
 use std::fs::{self, File};
-use std::io::{self, IoSlice, IoSliceMut, Read};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::net::{Ipv4Addr, TcpListener};
-use std::os::fd::AsFd;
-use std::os::unix::net::UnixStream;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
+use std::time::Duration;
 
 use anyhow::Context;
 use kactor_lan::{BRIDGE, SWITCH_ADDRESS};
 use nix::sched::CloneFlags;
+use rustix::io::Errno;
 use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
-    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+    AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, SocketFlags, SocketType, recvmsg, sendmsg, socket_with,
+    sockopt,
 };
 use rustix::process::{Signal, set_parent_process_death_signal};
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
@@ -31,6 +34,7 @@ const UPLINK_GATEWAY: &str = "10.203.1.1";
 const DNS_FORWARDER: &str = "10.203.1.53";
 /// The port of the switch on which nodes reach the registry.
 pub const REGISTRY_PORT: u16 = 5000;
+const SOCKET_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 fn ip(commands: &[String]) -> anyhow::Result<()> {
     process::run(process::program("ip").args(["-batch", "-"]), &(commands.join("\n") + "\n"))
@@ -38,10 +42,21 @@ fn ip(commands: &[String]) -> anyhow::Result<()> {
 }
 
 /// Holds the cluster's user and network namespace until the keeper closes its stdin, which is a socket.
+///
+/// Through it, the keeper gets the registry's listener, and then new TCP sockets. The switch keeps the socket's buffer
+/// full, so the keeper needs no request.
 pub fn switch_main(cluster: &LocalCluster) -> anyhow::Result<()> {
     let _lock = process::report_start(set_up_switch(cluster))?;
-    io::stdin().read_to_end(&mut Vec::new())?;
-    Ok(())
+    let new_socket =
+        || socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::NONBLOCK, None);
+    loop {
+        match new_socket().and_then(send_socket) {
+            Ok(()) => {}
+            Err(Errno::PIPE | Errno::CONNRESET) => return Ok(()),
+            // The machine lacks memory or descriptors, which must not end the cluster's network.
+            Err(_) => std::thread::sleep(SOCKET_RETRY_DELAY),
+        }
+    }
 }
 
 fn set_up_switch(cluster: &LocalCluster) -> anyhow::Result<File> {
@@ -52,32 +67,34 @@ fn set_up_switch(cluster: &LocalCluster) -> anyhow::Result<File> {
         fs::write(format!("/proc/sys/net/ipv4/{setting}"), "1")
             .with_context(|| format!("failed to set {setting} in the cluster's network"))?;
     }
-    send_listener(&TcpListener::bind((SWITCH_ADDRESS, REGISTRY_PORT))?)?;
+    // The smallest buffer holds a few sockets. Those in transit count against the user's limit of open files.
+    sockopt::set_socket_send_buffer_size(io::stdin(), 0)?;
+    send_socket(TcpListener::bind((SWITCH_ADDRESS, REGISTRY_PORT))?.into())?;
     // pasta drops most capabilities, and can then open only the namespaces of a process that has no others.
     let none = CapabilitySet::empty();
     set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })?;
     process::hold_lock(&cluster.switch_lock())
 }
 
-fn send_listener(listener: &TcpListener) -> io::Result<()> {
+fn send_socket(socket: OwnedFd) -> rustix::io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let fds = [listener.as_fd()];
+    let fds = [socket.as_fd()];
     let mut control = SendAncillaryBuffer::new(&mut space);
     assert!(control.push(SendAncillaryMessage::ScmRights(&fds)));
-    sendmsg(io::stdin(), &[IoSlice::new(b"l")], &mut control, SendFlags::empty())?;
+    sendmsg(io::stdin(), &[IoSlice::new(b"s")], &mut control, SendFlags::NOSIGNAL)?;
     Ok(())
 }
 
-/// Returns the registry's socket in the switch, whose namespace an ordinary user's keeper could not leave again.
-pub fn receive_listener(switch: &UnixStream) -> anyhow::Result<TcpListener> {
+/// Returns the next socket from the switch, whose namespace an ordinary user's keeper could not leave again.
+pub fn receive_socket(switch: impl AsFd) -> io::Result<OwnedFd> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     recvmsg(switch, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
-    let listener = control.drain().find_map(|it| match it {
+    let socket = control.drain().find_map(|it| match it {
         RecvAncillaryMessage::ScmRights(mut fds) => fds.next(),
         _ => None,
     });
-    Ok(listener.context("the switch has sent no socket")?.into())
+    socket.ok_or_else(|| io::Error::other("the switch has sent no socket"))
 }
 
 /// Becomes pasta.
@@ -95,10 +112,8 @@ pub fn uplink_main(cluster: &LocalCluster) -> anyhow::Result<()> {
     pasta.args(["-i", "lo", "-I", UPLINK, "-M", "02:00:0a:cb:01:01", "-n", "24"]);
     pasta.args(["-a", UPLINK_ADDRESS, "-g", UPLINK_GATEWAY, "--dns-forward", DNS_FORWARDER]);
     // Pods must not reach what listens on the machine's loopback.
-    pasta.args(["--no-map-gw", "-T", "none", "-U", "none", "-u", "none"]);
-    for port in cluster.spec.forwarded_ports() {
-        pasta.args(["-t", &format!("127.0.0.1/{}", port.host)]);
-    }
+    pasta.args(["--no-map-gw", "-T", "none", "-U", "none"]);
+    pasta.args(["-t", "none", "-u", "none"]);
     Err(pasta.exec()).context("failed to run pasta")
 }
 
@@ -139,7 +154,8 @@ fn wire(cluster: &LocalCluster, states: &[NodeState]) -> anyhow::Result<()> {
         .context("failed to configure the cluster's network with `nft`")
 }
 
-/// Depending on its version, pasta connects to the switch's loopback or to the uplink's address.
+/// The keeper connects to the published port's number on the switch's loopback. In a cluster that 0.3 has started, pasta
+/// does so, or connects to the uplink's address, depending on its version.
 fn rules(ports: &[PublishedPort], target: Option<Ipv4Addr>) -> String {
     let forward = |it: &PublishedPort| {
         Some(format!("tcp dport {} dnat to {}:{};", it.host, target?, it.node))

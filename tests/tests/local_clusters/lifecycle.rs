@@ -111,7 +111,8 @@ fn pods_reach_the_machines_network_and_name_server_but_not_its_loopback() {
     lookup.wait_for("192.0.2.7");
 
     // The keeper replaces a pasta that has crashed.
-    root.ok(r"kill -9 $(ss -Hltnp sport = :16443 | sed 's/.*pid=\([0-9]*\).*/\1/')");
+    root.ok(r"keeper=$(ss -Hltnp sport = :16443 | sed 's/.*pid=\([0-9]*\).*/\1/')
+        kill -9 $(for it in $(cat /proc/$keeper/task/*/children); do grep -q ^pas /proc/$it/comm && echo $it; done)");
     root.soon_prints(&get(ADDRESS), "outside");
 }
 
