@@ -107,8 +107,11 @@ fn check_containers(kubectl: &Kubectl) {
 /// Checks the pods that the released version has started, on hosts that run this build.
 fn check_released_pods(hosts: &TestHosts, kubectl: &Kubectl, links: &[String]) {
     let names = pod_names(kubectl);
-    wait_for_problems(hosts, |it| {
-        it.contains("unsafe shim") && names.iter().all(|name| it.contains(name))
+    let version = process::run(Command::new(released_binary()).arg("--version"), "").stdout;
+    let has_unsafe_shims = ["kactor 0.1.", "kactor 0.2."].iter().any(|it| version.starts_with(it));
+    wait_for_problems(hosts, |it| match has_unsafe_shims {
+        true => it.contains("unsafe shim") && names.iter().all(|name| it.contains(name)),
+        false => !it.contains("unsafe shim"),
     });
     check_containers(kubectl);
     for (host, link) in hosts.all().iter().zip(links) {

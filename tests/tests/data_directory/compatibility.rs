@@ -76,7 +76,8 @@ fn released_commands_and_flags_exist() {
     let mut incompatible = Vec::new();
     let later = released!("328a32d7", "flags.txt")
         .chain(released!("6c6b7c95", "flags.txt"))
-        .chain(released!("5e4f1035", "flags.txt"));
+        .chain(released!("5e4f1035", "flags.txt"))
+        .chain(released!("dcec876d", "flags.txt"));
     for line in released!("flags.txt").chain(later) {
         let words: Vec<&str> = line.split(' ').collect();
         let (command, flag) = match words.split_last() {
@@ -344,6 +345,7 @@ fn check_resources(hosts: &TwoHosts) -> Vec<String> {
         .chain(released!("328a32d7", "resources.txt"))
         .chain(released!("6c6b7c95", "resources.txt"))
         .chain(released!("5e4f1035", "resources.txt"))
+        .chain(released!("dcec876d", "resources.txt"))
         .filter(|it| !is_served(it))
         .map(str::to_owned)
         .collect()

@@ -77,6 +77,7 @@ release!(main_1328346, "1328346", acknowledged: 30);
 release!(main_328a32d7, "328a32d7", acknowledged: 59);
 release!(main_6c6b7c95, "6c6b7c95", acknowledged: 16);
 release!(main_5e4f1035, "5e4f1035", acknowledged: 20);
+release!(main_dcec876d, "dcec876d", acknowledged: 100);
 
 /// The CIDRs with which the released data was created.
 const CIDR_FLAGS: [&str; 4] = ["--pod-cidr", "10.61.0.0/16", "--service-cidr", "10.62.0.0/16"];

@@ -5,13 +5,16 @@ use flate2::read::GzDecoder;
 use super::*;
 use crate::backup::stdout_of;
 
-const ARCHIVE: &[u8] = include_bytes!("../../data/released/5e4f1035/volumes.tar.gz");
 /// The PVs have absolute paths below this directory.
 const ROOT: &str = "/var/lib/kactor-released";
+
 /// Takes the deleted volume out of the trash. `kactor undo` would need history that is less than a day old.
-const DELETED_CLAIM: &str = "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: deleted}\n\
-    spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}, \
-    volumeName: pvc-453017bf-e8f4-4a91-a141-a384ab1943be}\n";
+fn claim_for(volume: &str) -> String {
+    format!(
+        "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {{name: deleted}}\n\
+        spec: {{accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Gi}}}}, volumeName: {volume}}}\n"
+    )
+}
 
 /// Reads the file `row` of a PVC from a pod.
 fn read_row(kubectl: &Kubectl, claim: &str) -> String {
@@ -27,9 +30,20 @@ fn read_row(kubectl: &Kubectl, claim: &str) -> String {
 
 #[test]
 fn volume_backup_and_trash_of_5e4f1035_open() {
+    let archive = include_bytes!("../../data/released/5e4f1035/volumes.tar.gz");
+    check_archive(archive, "pvc-453017bf-e8f4-4a91-a141-a384ab1943be");
+}
+
+#[test]
+fn volume_backup_and_trash_of_dcec876d_open() {
+    let archive = include_bytes!("../../data/released/dcec876d/volumes.tar.gz");
+    check_archive(archive, "pvc-964fcc82-8790-4693-92ee-59658f939e37");
+}
+
+fn check_archive(archive: &[u8], deleted_volume: &str) {
     let Some(mut hosts) = single_host(&[]) else { return };
     shell(&hosts, "mount -t tmpfs released /var/lib");
-    tar::Archive::new(GzDecoder::new(ARCHIVE)).unpack(ROOT).unwrap();
+    tar::Archive::new(GzDecoder::new(archive)).unpack(ROOT).unwrap();
     let host = hosts.host(0);
     host.adopt_data_dir("one", &Path::new(ROOT).join("one"));
     host.spawn_with(&[
@@ -47,7 +61,7 @@ fn volume_backup_and_trash_of_5e4f1035_open() {
     // This version can also add to the repository.
     stdout_of(host.kactor(&["volume", "backup", "-n", "shop", "kept"]));
 
-    kubectl.set_up(DELETED_CLAIM);
+    kubectl.set_up(&claim_for(deleted_volume));
     assert_eq!(read_row(&kubectl, "deleted"), "deleted-1");
     // No copy is left over or in doubt, and the old backup counts as the claim's own.
     wait_for_problem(&hosts, "\"Volume\"", false);
