@@ -1,6 +1,6 @@
 //! The published ports carry every transfer to its end, whatever the machine's pasta does.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 
 use kactor_tests::harness::wait::WAIT_TIMEOUT;
@@ -35,20 +35,21 @@ fn uploads_to_a_slow_reader_arrive_whole() {
     let Some(machine) = Machine::new() else { return };
     let user = machine.user();
     user.ok("kactor cluster create -p 9000");
-    assert_eq!(open_session().unwrap_err().kind(), ErrorKind::ConnectionReset);
-    // It answers only after the client's half-close.
-    serve(&user, "sleep 1; wc -c");
+    serve(&user, &format!("sleep 1; head -c {UPLOAD_BYTES} | wc -c; cat; echo closed"));
     let upload = |_| {
         let mut stream = open_session().unwrap();
         #[expect(clippy::disallowed_methods, reason = "the test runs outside the cluster")]
         std::thread::spawn(move || {
             stream.write_all(&vec![7; UPLOAD_BYTES])?;
+            // Nothing follows the last bytes that could push them on.
+            let (mut reader, mut answer) = (BufReader::new(&stream), String::new());
+            reader.read_line(&mut answer)?;
             stream.shutdown(Shutdown::Write)?;
-            std::io::read_to_string(stream)
+            reader.read_to_string(&mut answer).map(|_| answer)
         })
     };
-    for upload in Vec::from_iter((0..4).map(upload)) {
-        assert_eq!(upload.join().unwrap().unwrap().trim(), UPLOAD_BYTES.to_string());
+    for upload in Vec::from_iter((0..8).map(upload)) {
+        assert_eq!(upload.join().unwrap().unwrap(), format!("{UPLOAD_BYTES}\nclosed\n"));
     }
 
     user.deploy_web("hello");
@@ -63,6 +64,8 @@ fn connections_past_the_limit_are_reset_and_leave_room_for_the_api() {
     let Some(machine) = Machine::new() else { return };
     let root = machine.root();
     root.ok("ulimit -n 512; kactor cluster create -p 9000");
+    let error = open_session().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionReset, "nothing listens yet");
     serve(&root, "exec cat");
     let mut sessions = Vec::new();
     wait_until("48 connections are open", || {

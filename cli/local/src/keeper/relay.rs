@@ -12,12 +12,13 @@ use futures::future::{Either, select};
 use kactor_runtime::env::Env;
 use parking_lot::Mutex;
 use rustix::net::{Shutdown, shutdown, sockopt};
-use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
+use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-/// More than a pipe holds.
-const SPLICE_BYTES_MAX: usize = 1 << 20;
+/// Four times the default, which is slower. A pipe counts it in pages, and a socket's pieces can be larger than a page.
+const PIPE_BYTES: usize = 256 << 10;
+const SPLICE_BYTES_MAX: usize = 4 << 20;
 const SPARE_PIPES_MAX: usize = 4;
 /// How long a peer may take to read what the other one sent before its connection broke.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
@@ -121,7 +122,7 @@ impl Relay {
     /// Returns a pipe with what the sender has sent, and its length, which is 0 at the end of the stream.
     fn fill_pipe(&self, sender: &TcpStream) -> io::Result<((OwnedFd, OwnedFd), usize)> {
         let spare = self.spare_pipes.lock().pop();
-        let pipe = spare.map_or_else(|| pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK), Ok)?;
+        let pipe = spare.map_or_else(new_pipe, Ok)?;
         match move_bytes(sender, &pipe.1) {
             Ok(n_bytes) => Ok((pipe, n_bytes)),
             Err(error) => {
@@ -137,6 +138,12 @@ impl Relay {
             spare.push(pipe);
         }
     }
+}
+
+fn new_pipe() -> io::Result<(OwnedFd, OwnedFd)> {
+    let pipe = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
+    let _ = fcntl_setpipe_size(&pipe.1, PIPE_BYTES); // Past the user's quota, it stays small.
+    Ok(pipe)
 }
 
 fn move_bytes(from: impl AsFd, to: impl AsFd) -> io::Result<usize> {
