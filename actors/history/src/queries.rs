@@ -27,6 +27,12 @@ const OBJECTS_MAX: usize = 5000;
 const USERS_PER_OBJECT_MAX: usize = 8;
 const GAPS_MAX: usize = 16;
 
+pub(crate) struct ListOptions {
+    pub limit: usize,
+    /// Only the server can tell whether a Secret has its earlier values again.
+    pub has_net_fields: bool,
+}
+
 /// Returns the history's start time, and its newest gaps between `from` and `to`.
 pub(crate) fn coverage(found: &SearchResult, from: Timestamp, to: Option<Timestamp>) -> Coverage {
     let overlaps = |it: &&(Timestamp, Timestamp)| it.1 >= from && to.is_none_or(|to| it.0 < to);
@@ -69,6 +75,7 @@ pub(crate) fn describe(change: &ChangeRecord) -> HistoryEntry {
         pending: change.kind == ChangeKind::MarkDeleted,
         diff: String::new(),
         fields: Vec::new(),
+        net_fields: None,
     }
 }
 
@@ -77,15 +84,20 @@ impl History {
         &self,
         key: &Key,
         visible_from: Revision,
-        limit: usize,
+        ListOptions { limit, has_net_fields }: ListOptions,
     ) -> HistoryResponse {
         let matches = |it: &ChangeRecord| it.key == *key && it.revision >= visible_from;
         let found = self.reader().search(MatchLimit::Newest(limit), &matches).await;
         let mut budget = COMPARED_BYTES_MAX;
         let mut entries = Vec::new();
+        let newest = found.entries.back().filter(|_| has_net_fields);
+        let newest = newest.and_then(|it| self.load(it, it.change.after).ok()?);
         for it in found.entries.iter().rev() {
+            let net_fields = newest.as_ref().filter(|_| budget > 0).and_then(|newest| {
+                Some(changed_fields(&self.load(it, it.change.before).ok()??, newest))
+            });
             let (diff, fields) = self.diff_between(it, it, &mut budget);
-            entries.push(HistoryEntry { diff, fields, ..describe(&it.change) });
+            entries.push(HistoryEntry { diff, fields, net_fields, ..describe(&it.change) });
             tokio::task::yield_now().await;
         }
         HistoryResponse {

@@ -49,6 +49,9 @@ pub struct HistoryEntry {
     /// The first paths that an update changed, such as `spec.containers[0].image`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<String>,
+    /// On request, the first paths in which the object before this change differs from its newest version.
+    #[serde(rename = "netFields", skip_serializing_if = "Option::is_none")]
+    pub net_fields: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -13,6 +13,7 @@ use kactor_streams::query::Query;
 
 use crate::actions::{ActionFilter, ReadAccess};
 use crate::history::History;
+use crate::queries::ListOptions;
 use crate::target::{authorize, resolve};
 use crate::time::parse_time;
 use crate::undo;
@@ -76,7 +77,9 @@ pub async fn serve(
         match endpoint.as_deref() {
             None => {
                 let limit = number(&query, "limit")?.unwrap_or(ENTRIES_DEFAULT).min(ENTRIES_MAX);
-                Ok(json!(history.list(&key, visible_from, limit as usize).await))
+                let options =
+                    ListOptions { limit: limit as usize, has_net_fields: query.flag("netFields") };
+                Ok(json!(history.list(&key, visible_from, options).await))
             }
             Some("object") => {
                 let at = time(&query, "at", now)?;
