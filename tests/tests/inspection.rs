@@ -12,5 +12,6 @@ mod slow_cluster;
 mod whatif;
 mod whatif_apply;
 mod why;
+mod why_comparison;
 mod why_evidence;
 mod why_facts;

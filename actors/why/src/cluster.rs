@@ -344,6 +344,13 @@ impl<'a> Cluster<'a> {
         events
     }
 
+    /// Returns the Events of a namespace's pods that match a field selector, such as `type=Warning`.
+    pub async fn pod_events(&self, namespace: &str, selector: &str) -> Vec<Value> {
+        let query =
+            format!("&fieldSelector={}", encode(&format!("involvedObject.kind=Pod,{selector}")));
+        self.query(ApiResourceType::EVENTS, namespace, &query).await.unwrap_or_default()
+    }
+
     /// Returns the object's newest Event that has one of these reasons.
     pub async fn last_event(&self, object: &Value, reasons: &[&str]) -> Option<Value> {
         self.events(object).await.into_iter().find(|it| reasons.contains(&json::text(it, "reason")))

@@ -1,10 +1,17 @@
 //! Lists the ConfigMaps and Secrets that a container uses.
 
+use std::path::Path;
+
 use kactor_json::Value;
 use kactor_model::pod_resources::containers;
 use kactor_model::{json, meta};
 
 use crate::object::stub;
+
+/// The cluster maintains this ConfigMap, and every pod mounts it.
+pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";
+/// The most objects whose history is read for one pod or one finding.
+pub(crate) const OBJECTS_MAX: usize = 12;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Delivery<'a> {
@@ -39,6 +46,27 @@ impl<'a> ConfigUse<'a> {
         let Delivery::Files(mount) = self.delivery else { return None };
         json::opt_text(mount, "subPath")
     }
+
+    /// Whether a running container sees a change.
+    pub fn is_updated(&self) -> bool {
+        matches!(self.delivery, Delivery::Files(_)) && self.sub_path().is_none()
+    }
+
+    /// Whether the container gets this field of the object, such as `data.port`.
+    pub fn reads(&self, field: &str) -> bool {
+        let (map, key) = field.split_once('.').unwrap_or((field, ""));
+        let items = json::list(self.reference, "items");
+        let keys: Vec<&str> = match self.sub_path() {
+            Some(file) if items.is_empty() => vec![file],
+            Some(path) => {
+                let is_inside = |it: &&Value| Path::new(json::text(it, "path")).starts_with(path);
+                items.iter().filter(is_inside).map(|it| json::text(it, "key")).collect()
+            }
+            None => self.keys().collect(),
+        };
+        ["data", "binaryData"].contains(&map)
+            && (key.is_empty() || keys.is_empty() || keys.contains(&key))
+    }
 }
 
 /// In the order in which variables override each other.
@@ -61,6 +89,22 @@ pub(crate) fn of_container<'a>(pod: &'a Value, container: &'a Value) -> Vec<Conf
         );
     }
     uses
+}
+
+/// Groups the uses of these containers by their object.
+pub(crate) fn by_object<'a>(
+    pod: &'a Value,
+    containers: impl IntoIterator<Item = &'a Value>,
+) -> Vec<Vec<ConfigUse<'a>>> {
+    let mut groups: Vec<Vec<ConfigUse<'a>>> = Vec::new();
+    for used in containers.into_iter().flat_map(|it| of_container(pod, it)) {
+        match groups.iter_mut().find(|it| it[0].object == used.object) {
+            Some(group) => group.push(used),
+            None if meta::name(&used.object) == ROOT_CA => {}
+            None => groups.push(vec![used]),
+        }
+    }
+    groups
 }
 
 /// Includes the volumes that no container mounts.

@@ -15,12 +15,12 @@ use crate::cluster::{ApiReadError, ApiResourceType, Cluster, LIMIT_REACHED, enco
 use crate::fix::Fix;
 use crate::foreign_text::{mark, mark_value};
 use crate::listeners::Listeners;
-use crate::object::{ObjectRef, shell_word};
+use crate::object::{ObjectRef, join_truncated, shell_word};
 
 const OUTPUT_LINES_MAX: usize = 50;
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 const LINE_BYTES_MAX: usize = 500;
-const CHANGES_MAX: usize = 20;
+pub(crate) const CHANGES_MAX: usize = 20;
 
 /// A run of a container. `Previous` is the one before the last restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,10 +60,14 @@ pub(crate) struct Change {
     #[serde(rename = "time", deserialize_with = "parse_time")]
     pub at: Timestamp,
     pub user: String,
-    revision: u64,
+    pub revision: u64,
     /// The paths that an update changed, such as `spec.template.spec.containers[0].image`.
     #[serde(default)]
     pub fields: Vec<String>,
+    /// The paths in which the object before this change differs from today's. `None` if one of the two does not exist,
+    /// and from an older host.
+    #[serde(rename = "netFields")]
+    pub net_fields: Option<Vec<String>>,
     /// An older host does not report it.
     #[serde(rename = "bySystem")]
     is_by_system: Option<bool>,
@@ -80,6 +84,17 @@ impl Change {
         let (object, revision) = (shell_word(&object.to_string()), self.revision);
         (!self.is_by_controller() && self.kind != ChangeKind::Created)
             .then(|| Fix::run(lead, &format!("kactor undo {object} --revision {revision}")))
+    }
+
+    /// Such as `changed by jane at 2026-01-01T00:00:00Z (data.mode)`.
+    pub fn describe(&self) -> String {
+        let (verb, fields) = match self.kind {
+            ChangeKind::Created => ("created", String::new()),
+            ChangeKind::Deleted => ("deleted", String::new()),
+            ChangeKind::Updated if self.fields.is_empty() => ("changed", String::new()),
+            ChangeKind::Updated => ("changed", format!(" ({})", join_truncated(&self.fields))),
+        };
+        format!("{verb} by {} at {}{fields}", self.user, self.at.rfc3339())
     }
 }
 
@@ -143,9 +158,19 @@ impl Cluster<'_> {
     pub async fn changes(&self, object: &ObjectRef) -> Option<Vec<Change>> {
         let subject = format!("the history of {object}");
         let (group, resource) = (encode(&object.group), encode(&object.resource));
-        let route = format!("history?limit={CHANGES_MAX}&group={group}&resource={resource}&");
+        let route = format!(
+            "history?limit={CHANGES_MAX}&netFields=true&group={group}&resource={resource}&"
+        );
         let response = self.fetch(&subject, &route, &object.namespace, &object.name).await?;
         self.parse(&subject, &response["entries"])
+    }
+
+    /// Returns a pod as it was at that time, without its status. It may be gone, or not have existed then.
+    pub async fn pod_at(&self, namespace: &str, name: &str, time: Timestamp) -> Option<Value> {
+        let (namespace, name, time) = (encode(namespace), encode(name), encode(&time.rfc3339()));
+        let route = "/kactor/v1/history/object?resource=pods";
+        let path = format!("{route}&at={time}&namespace={namespace}&name={name}");
+        Some(mark_value(self.reader.get(&path).await.ok()??["object"].clone()))
     }
 
     /// Returns `None` if the current time is unknown.

@@ -51,7 +51,7 @@ async fn read_and_explain(
             let is_stopped =
                 finding.fix.is_some() && matches!(target.group.as_str(), "apps" | "batch");
             if finding.is_problem() || is_stopped || finding.is_note() {
-                finding = history::add_last_change(&cluster, target, finding).await;
+                finding = history::add_changes(&cluster, target, finding).await;
             }
             // Once the cause and its fix are known, the Events would only repeat them.
             if !finding.is_problem() || finding.fix.is_none() {

@@ -1,4 +1,4 @@
-//! Uses the history of changes: configuration that changed under a running pod, and the change before a failure.
+//! Uses the history of changes: configuration that changed under a running pod, deletions, and who changed what.
 
 use std::collections::BTreeMap;
 
@@ -6,32 +6,16 @@ use kactor_json::Value;
 use kactor_model::{json, meta};
 
 use crate::cluster::{ApiResourceType, Cluster};
-use crate::code;
-use crate::config_uses::{self, ConfigUse, Delivery};
+use crate::config_drift::ConfigDrift;
+use crate::config_uses::{self, ConfigUse, OBJECTS_MAX, ROOT_CA};
 use crate::evidence::{Change, ChangeKind};
 use crate::finding::Finding;
 use crate::fix::Fix;
-use crate::object::{ObjectRef, condition, is_custom_group, join_truncated, path, stub, title};
+use crate::object::{ObjectRef, is_custom_group, path, stub, title};
 use crate::selection::workload_of;
+use crate::{code, comparison, former_pods};
 
-/// The cluster maintains this ConfigMap, and every pod mounts it.
-const ROOT_CA: &str = "kube-root-ca.crt";
-/// The most objects whose history is read for one pod or one finding.
-const OBJECTS_MAX: usize = 12;
-
-/// Whether a change can have altered what is used. An older host does not list the fields.
-fn alters(change: &Change, used: &ConfigUse<'_>) -> bool {
-    let (items, file) = (json::list(used.reference, "items"), used.sub_path().unwrap_or_default());
-    let item = items.iter().find(|it| it["path"] == file).unwrap_or(used.reference);
-    let key = json::opt_text(item, "key").unwrap_or(file);
-    let is_data = |field: &String| {
-        let rest = field.strip_prefix("data").or(field.strip_prefix("binaryData"));
-        rest.is_some_and(|it| it.is_empty() || it.contains(key))
-    };
-    change.kind != ChangeKind::Updated
-        || change.fields.is_empty()
-        || change.fields.iter().any(is_data)
-}
+const RECENT_CHANGES_MAX: usize = 3;
 
 fn restart_advice(pod: &Value) -> Fix {
     match workload_of(pod) {
@@ -52,39 +36,51 @@ pub(crate) async fn explain_stale_config(cluster: &Cluster<'_>, pod: &Value) -> 
         let Some(started) = json::time(status, "state.running.startedAt") else { continue };
         let container =
             json::list(pod, "spec.containers").iter().find(|it| it["name"] == status["name"]);
-        for used in config_uses::of_container(pod, container.unwrap_or(&Value::Null)) {
-            let key = title(&used.object);
-            if histories.len() < OBJECTS_MAX
-                && !histories.contains_key(&key)
-                && meta::name(&used.object) != ROOT_CA
-            {
-                histories.insert(key.clone(), cluster.changes(&ObjectRef::of(&used.object)).await);
+        for uses in config_uses::by_object(pod, container) {
+            let key = title(&uses[0].object);
+            if histories.len() < OBJECTS_MAX && !histories.contains_key(&key) {
+                let history = cluster.changes(&ObjectRef::of(&uses[0].object)).await;
+                histories.insert(key.clone(), history.unwrap_or_default());
             }
-            let is_later = |it: &&Change| it.at.seconds() >= started.seconds() && alters(it, &used);
-            let Some(change) = histories.get(&key).into_iter().flatten().flatten().find(is_later)
-            else {
-                continue;
+            let Some(history) = histories.get(&key) else { continue };
+            let judge = |used| {
+                let drift = ConfigDrift::new(std::slice::from_ref(used), history, pod, started);
+                judge_change(pod, used, drift.last_edit()?)
             };
-            // The start is known only to the second. Within that second, the order of the writes decides.
-            if change.at.seconds() > started.seconds()
-                || cluster
-                    .resolve(&used.object)
-                    .await
-                    .found()
-                    .as_ref()
-                    .and_then(meta::resource_version)
-                    > meta::resource_version(pod)
-            {
-                findings.extend(judge_change(pod, &used, change));
+            if let Some(finding) = uses.iter().filter_map(judge).min_by_key(Finding::is_note) {
+                let drift = ConfigDrift::new(&uses, history, pod, started);
+                findings.push(warn_of_restart(cluster, pod, &drift, finding).await);
             }
         }
     }
     findings.into_iter().min_by_key(Finding::is_note)
 }
 
+/// A restart is harmful advice if another pod has failed with the new values.
+async fn warn_of_restart(
+    cluster: &Cluster<'_>,
+    pod: &Value,
+    drift: &ConfigDrift<'_>,
+    mut finding: Finding,
+) -> Finding {
+    let Some(edit) = drift.last_edit().filter(|_| finding.code == code::STALE_CONFIG) else {
+        return finding;
+    };
+    let Some(other) = former_pods::failed_since(cluster, pod, edit.at).await else {
+        return finding;
+    };
+    finding.cause += &format!(
+        " {} failed after that change, so this pod may fail at its next start.",
+        title(&other)
+    );
+    finding.with_fix(
+        drift.undo().unwrap_or("Correct the new values before the pod starts again.".into()),
+    )
+}
+
 fn judge_change(pod: &Value, used: &ConfigUse<'_>, change: &Change) -> Option<Finding> {
     let (this, config) = (title(pod), &used.object);
-    let what = format!("{} was {}", title(config), describe(change));
+    let what = format!("{} was {}", title(config), change.describe());
     if change.kind == ChangeKind::Deleted {
         let cause = format!("{what}. {this} still runs, but cannot start again without it.");
         let fix = change.undo("Restore it with", &ObjectRef::of(config));
@@ -92,7 +88,7 @@ fn judge_change(pod: &Value, used: &ConfigUse<'_>, change: &Change) -> Option<Fi
             code::NOT_FOUND.proved(cause).with_fix(fix.unwrap_or("Create it again.".into()));
         return (!used.is_optional()).then(|| finding.with_stub(config, "does not exist"));
     }
-    let is_updated = matches!(used.delivery, Delivery::Files(_)) && used.sub_path().is_none();
+    let is_updated = used.is_updated();
     let reason = match used.sub_path() {
         _ if is_updated => {
             "the mounted files follow the change, but a program may read them only at its start"
@@ -118,17 +114,6 @@ pub(crate) async fn explain_stale_users(cluster: &Cluster<'_>, config: &Value) -
     (finding.chain.last()?.object == path(config)).then_some(finding)
 }
 
-/// Such as `changed by jane at 2026-01-01T00:00:00Z (data.mode)`.
-fn describe(change: &Change) -> String {
-    let (verb, fields) = match change.kind {
-        ChangeKind::Created => ("created", String::new()),
-        ChangeKind::Deleted => ("deleted", String::new()),
-        ChangeKind::Updated if change.fields.is_empty() => ("changed", String::new()),
-        ChangeKind::Updated => ("changed", format!(" ({})", join_truncated(&change.fields))),
-    };
-    format!("{verb} by {} at {}{fields}", change.user, change.at.rfc3339())
-}
-
 /// Says who deleted a missing object, and makes the undo the fix. Returns `None` if no deletion is recorded.
 pub(crate) async fn with_deletion(
     cluster: &Cluster<'_>,
@@ -141,19 +126,19 @@ pub(crate) async fn with_deletion(
     let mut earlier = changes.iter().take_while(|it| it.kind != ChangeKind::Created);
     let change =
         earlier.find(|it| it.kind == ChangeKind::Deleted && !it.is_by_controller()).unwrap_or(last);
-    let cause = format!("{} It was {}.", finding.cause, describe(change));
+    let cause = format!("{} It was {}.", finding.cause, change.describe());
     let fix = change.undo("Restore it with", object).unwrap_or_else(|| finding.to_fix());
     Some(Finding { cause, ..finding.clone() }.with_fix(fix))
 }
 
-/// Names the last change by a user, before the failure, to an object that the finding involves.
-pub(crate) async fn add_last_change(
+/// Adds what has changed: a deletion, the differences from a pod that worked, and users' recent changes.
+pub(crate) async fn add_changes(
     cluster: &Cluster<'_>,
     target: &ObjectRef,
-    mut finding: Finding,
+    finding: Finding,
 ) -> Finding {
-    // The cause names the change already, and the fix is to apply it, not to revert it.
-    if finding.is_problem() && finding.code == code::STALE_CONFIG {
+    // The cause names the change already.
+    if finding.code == code::STALE_CONFIG {
         return finding;
     }
     // The root of the chain may be an object that was deleted.
@@ -162,43 +147,34 @@ pub(crate) async fn add_last_change(
     {
         return finding;
     }
-    let pod = finding.objects().filter(|it| meta::kind(it) == "Pod").last().unwrap_or(&Value::Null);
-    let onset =
-        condition(pod, "Ready", "False").and_then(|it| json::time(it, "lastTransitionTime"));
-    let (configs, mut objects) = (config_uses::of_pod(pod), vec![target.clone()]);
-    for object in finding
-        .objects()
-        .chain(configs.iter().map(|it| &it.object))
-        .map(ObjectRef::of)
-        .collect::<Vec<_>>()
-    {
+    let compared = comparison::compare(cluster, &finding).await;
+    let pod = finding.objects().filter(|it| meta::kind(it) == "Pod").last();
+    let configs = config_uses::of_pod(pod.filter(|_| compared.is_none()).unwrap_or(&Value::Null));
+    let mut objects = vec![target.clone()];
+    for object in finding.objects().chain(configs.iter().map(|it| &it.object)).map(ObjectRef::of) {
         if !objects.contains(&object) && !is_custom_group(&object.group) && object.name != ROOT_CA {
             objects.push(object);
         }
     }
+    let lines = list_recent_changes(cluster, &objects).await;
+    lines.into_iter().fold(compared.unwrap_or(finding), Finding::with_evidence)
+}
+
+/// Lists the last change by a user of each object, of which the first is the subject. That a change is recent does not
+/// make it a cause, so no undo is offered.
+async fn list_recent_changes(cluster: &Cluster<'_>, objects: &[ObjectRef]) -> Vec<String> {
+    let is_restart = |it: &Change| matches!(&it.fields[..], [field] if field.starts_with("spec.template.metadata.annotations"));
     let mut changes = Vec::new();
-    for object in objects.iter().take(OBJECTS_MAX) {
-        let history = cluster.changes(object).await.into_iter().flatten();
-        changes.extend(history.filter(|it| !it.is_by_controller()).map(|it| (object, it)));
+    for (index, object) in objects.iter().take(OBJECTS_MAX).enumerate() {
+        let mut history = cluster.changes(object).await.into_iter().flatten();
+        let last = history.find(|it| !it.is_by_controller() && !is_restart(it));
+        // That the object and its configuration were created says nothing, unlike a new policy or quota.
+        let is_own = index == 0 || ["configmaps", "secrets"].contains(&object.resource.as_str());
+        changes.extend(
+            last.filter(|it| !is_own || it.kind != ChangeKind::Created).map(|it| (object, it)),
+        );
     }
     changes.sort_by_key(|(_, it)| std::cmp::Reverse(it.at));
-    let before = onset
-        .and_then(|onset| changes.iter().position(|(_, it)| it.at.seconds() <= onset.seconds()));
-    let latest = (before != Some(0)).then_some(0);
-    for (position, label) in
-        [(before, "Last change before the failure"), (latest, "Latest change to these objects")]
-    {
-        let Some((object, change)) = position.and_then(|it| changes.get(it)) else { continue };
-        // That the object and its configuration were created says nothing, unlike a new policy or quota.
-        let is_own =
-            *object == target || ["configmaps", "secrets"].contains(&object.resource.as_str());
-        if !is_own || change.kind != ChangeKind::Created {
-            let line = format!("{label}: {object} was {}", describe(change));
-            let undo = change.undo(&format!("{line}. To revert it:"), object);
-            finding
-                .hints
-                .push(undo.filter(|_| change.kind == ChangeKind::Updated).unwrap_or(line.into()));
-        }
-    }
-    finding
+    let recent = changes.iter().take(RECENT_CHANGES_MAX);
+    recent.map(|(object, it)| format!("Recent change: {object} was {}", it.describe())).collect()
 }

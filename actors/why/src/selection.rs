@@ -11,6 +11,8 @@ use crate::cluster::{ApiResourceType, Cluster};
 use crate::near_miss::closest;
 use crate::object::{condition, join_truncated, title};
 
+pub(crate) const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision";
+pub(crate) const REVISION_LABEL: &str = "controller-revision-hash";
 /// Labels that differ between the pods or the revisions of a workload, so that a selector should not use them.
 const GENERATED_LABELS: [&str; 6] = [
     "pod-template-hash",

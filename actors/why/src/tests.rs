@@ -116,6 +116,8 @@ impl ApiReader for FakeApi {
             objects.retain(|it| match &*name {
                 "labelSelector" => LabelSelector::parse(&value).unwrap().matches(meta::labels(it)),
                 "fieldSelector" if value == "reason=Evicted" => it["reason"] == "Evicted",
+                "fieldSelector" if value.ends_with(",type=Warning") => it["type"] == "Warning",
+                "fieldSelector" if value.ends_with(",reason=Killing") => it["reason"] == "Killing",
                 "fieldSelector" if value.starts_with("metadata.name=") => {
                     value == format!("metadata.name={}", meta::name(it))
                 }

@@ -12,12 +12,13 @@ use crate::object::{condition, count, list_names, message, title};
 use crate::pod::constraints::repelling;
 use crate::pod::obstacle::{Obstacle, refusal};
 use crate::pod::placement;
-use crate::selection::{describe_values, is_owned_by, pods_of, selector_of, workload_of};
+use crate::selection::{
+    REVISION_ANNOTATION, REVISION_LABEL, describe_values, is_owned_by, pods_of, selector_of,
+    workload_of,
+};
 use crate::{admission, pod};
 
 const REPLICA_SETS: ApiResourceType = ApiResourceType::new("apps/v1", "replicasets");
-const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision";
-const REVISION_LABEL: &str = "controller-revision-hash";
 
 /// Whether the pod belongs to the workload, and does not merely match its selector.
 fn is_own_pod(workload: &Value, pod: &Value) -> bool {
@@ -151,12 +152,7 @@ async fn explain_pods(
     if let Some(finding) = explain_blocked_by_old_pods(workload, new, old) {
         return Some(finding);
     }
-    if let Some(mut finding) = pod::explain_worst(cluster, new).await {
-        if old.iter().any(pod::is_ready) {
-            let lead =
-                "Pods of an earlier template are still ready. To return to the previous one:";
-            finding.hints.push(Fix::kubectl(lead, "rollout undo", workload, ""));
-        }
+    if let Some(finding) = pod::explain_worst(cluster, new).await {
         return Some(finding);
     }
     let finding = pod::explain_worst(cluster, old).await?;

@@ -8,6 +8,7 @@
 //! - {kind: Denial, name: ACCOUNT, denial: {verb: list, resource: pods, namespace: default, time: "2026-…"}}
 //! - {kind: Change, name: web, resource: deployments, operation: update, user: jane, revision: 7, time: "2026-…",
 //!    fields: [spec.replicas]}
+//! - {kind: FormerPod, name: POD, metadata: {…}, spec: {…}} # only in the history
 //! ```
 //!
 //! Denials and changes are listed newest first. Without an entry, output, facts, denials and changes are empty, and
@@ -54,6 +55,14 @@ impl FakeApi {
             "listeners" => self.entries(route, "Listeners", &name)?.pop().cloned(),
             "facts" => {
                 Some(self.entries(route, "Facts", &name)?.pop().cloned().unwrap_or(json!({})))
+            }
+            "object" => {
+                let mut pods = self.entries("history", "Pod", &name)?;
+                pods.extend(self.entries("history", "FormerPod", &name)?);
+                pods.pop().cloned().map(|mut pod| {
+                    pod["kind"] = "Pod".into();
+                    json!({ "object": pod })
+                })
             }
             "denials" => {
                 let entries = self.entries(route, "Denial", &name)?;

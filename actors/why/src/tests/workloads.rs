@@ -20,10 +20,9 @@ pub(super) fn check_cases(cases: &str) {
         paragraphs.next().unwrap().lines().map(|it| it.split_once(" = ").unwrap()).collect();
     let mut failures = Vec::new();
     for case in paragraphs {
-        let case = abbreviations
-            .iter()
-            .rev()
-            .fold(case.to_owned(), |case, (name, text)| case.replace(name, text));
+        let case = abbreviations.iter().rev().fold(case.to_owned(), |case, (name, text)| {
+            case.replace(name, &text.replace("\\n", "\n"))
+        });
         let (checks, objects): (Vec<&str>, Vec<&str>) =
             case.lines().partition(|it| it.starts_with('/'));
         assert!(!checks.is_empty(), "{case}");
@@ -55,6 +54,11 @@ pub(super) fn check_cases(cases: &str) {
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
+#[test]
+fn compares_the_failing_pod_with_one_that_worked() {
+    check_cases(include_str!("comparison.txt"));
 }
 
 #[test]
