@@ -1,4 +1,6 @@
-//! Passes the linker the options that make an optimized binary smaller, if they work on this machine.
+//! Passes the linker an option that makes an optimized binary smaller, if it works on this machine.
+//!
+//! Packed relocations would save another 1.8 MB, but glibc before 2.36 cannot load them.
 
 #![forbid(unsafe_code)]
 
@@ -7,20 +9,16 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::process::Command;
 
-const OPTIONS: [&str; 2] = [
-    "-Wl,-z,pack-relative-relocs", // saves 1.8 MB; glibc before 2.36 cannot load the result
-    "-Wl,--icf=all",               // saves 0.6 MB; GNU ld lacks it
-];
+/// Saves 0.6 MB. GNU ld lacks it.
+const FOLD_IDENTICAL_CODE: &str = "-Wl,--icf=all";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     if var("PROFILE")? != "release" || var("TARGET")? != var("HOST")? {
         return Ok(());
     }
-    for option in OPTIONS {
-        if links_and_runs(option)? {
-            println!("cargo::rustc-link-arg-bins={option}");
-        }
+    if links_and_runs(FOLD_IDENTICAL_CODE)? {
+        println!("cargo::rustc-link-arg-bins={FOLD_IDENTICAL_CODE}");
     }
     Ok(())
 }

@@ -15,6 +15,7 @@ set -eu
 checksums='
 @CHECKSUMS@
 '
+glibc_min='@GLIBC_MIN@'
 
 # With a prefix, the unit goes to /etc, which is writable where /usr is not. Its first line records the prefix.
 prefixed_unit=/etc/systemd/system/kactor.service
@@ -125,6 +126,13 @@ start_service() {
     fail "kactor is installed but not ready; see: systemctl status kactor; journalctl -u kactor"
 }
 
+# Other C libraries report no such version. Running the binary, later, decides for them.
+check_glibc() {
+  glibc=$(getconf GNU_LIBC_VERSION 2>/dev/null | sed -n 's/^glibc //p')
+  [ -z "$glibc" ] || [ "$(printf '%s\n' "$glibc" "$glibc_min" | sort -t . -k 1,1n -k 2,2n | head -n 1)" = "$glibc_min" ] ||
+    fail "kactor needs glibc $glibc_min or later, and this host has $glibc; nothing was installed"
+}
+
 install_release() {
   case $checksums in *.tar.gz*) ;; *) fail "this is a template; run the install.sh that cli/packaging/build creates" ;; esac
   case $(uname -sm) in
@@ -132,6 +140,7 @@ install_release() {
     "Linux aarch64") architecture=arm64 ;;
     *) fail "kactor runs on Linux on amd64 or arm64, not on $(uname -sm)" ;;
   esac
+  check_glibc
   line=$(echo "$checksums" | grep -- "-linux-$architecture.tar.gz\$") || fail "this release has no tarball for $architecture"
   expected=${line%% *} tarball=${line##* }
 
@@ -150,7 +159,8 @@ install_release() {
 
   install -D -m 755 "$scratch/usr/bin/kactor" "$staged" ||
     fail "failed to write to ${binary%/*}; if it is read-only, choose another place, such as --prefix /opt/kactor"
-  version=$("$staged" version) || fail "the binary does not run on this host; nothing was installed"
+  version=$("$staged" version) ||
+    fail "the binary does not run on this host (it needs glibc $glibc_min or later); nothing was installed"
   for file in $shared_files; do install -D -m 644 "$scratch/usr/$file" "$root$prefix/$file"; done
   {
     [ "$prefix" = /usr ] || echo "$prefix_marker$prefix"

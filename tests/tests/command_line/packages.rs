@@ -12,9 +12,9 @@ use kactor_tests::harness::{busybox, skip};
 
 use super::{install_executable, is_root};
 
-/// A fake kactor for the packaging scripts. It contains a glibc version string, as a real binary does.
-const FAKE_KACTOR: &str = r#"#!/bin/sh
-# GLIBC_2.36
+/// A fake kactor for the packaging scripts. It contains glibc version strings, as a real binary does.
+pub(super) const FAKE_KACTOR: &str = r#"#!/bin/sh
+# GLIBC_2.2.5 GLIBC_2.4 GLIBC_2.34
 case $1 in
   version) echo "kactor 0.1.0" ;;
   completion) echo "complete kactor" ;;

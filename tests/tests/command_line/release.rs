@@ -9,7 +9,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::is_root;
-use super::packages::{artifact, build_command, build_release, write_script};
+use super::packages::{FAKE_KACTOR, artifact, build_command, build_release, write_script};
 
 fn build(dir: &Path) -> PathBuf {
     fake_kactor::compile(&dir.join("program"), 1, "");
@@ -106,6 +106,38 @@ fn advisory_stops_a_release_and_an_unreachable_database_is_reported() {
         let result = process::run(build_command(&program, temp.path()).env("PATH", &path), "");
         assert!(result.is_ok() == is_built && result.stderr.contains(message), "{result:?}");
         assert_eq!(temp.path().join("package").exists(), is_built);
+    }
+}
+
+#[test]
+fn binary_that_needs_a_newer_glibc_is_not_released() {
+    let temp = tempfile::tempdir().unwrap();
+    let program = temp.path().join("program");
+    for version in ["GLIBC_ABI_DT_RELR", "GLIBC_2.35", "GLIBC_2.100"] {
+        write_script(&program, &format!("{FAKE_KACTOR}# {version}\n"));
+        let result = process::run(build_command(&program, temp.path()).arg("--no-advisories"), "");
+        let message = format!("needs {version}, but a release must start with glibc 2.34");
+        assert!(!result.is_ok() && result.stderr.contains(&message), "{result:?}");
+        assert!(!temp.path().join("package").exists());
+    }
+}
+
+#[test]
+fn package_and_install_script_name_the_oldest_glibc() {
+    let temp = tempfile::tempdir().unwrap();
+    let (release, root) = (build(temp.path()), temp.path().join("root"));
+    let package = artifact(&release, ".deb");
+    let depends = run_ok(Command::new("dpkg-deb").arg("--field").arg(package).arg("Depends"));
+    assert_eq!(depends, "libc6 (>= 2.34)\n");
+    let path = format!("{}:{}", temp.path().display(), std::env::var("PATH").unwrap());
+    for (glibc, is_installed) in [("2.9", false), ("2.31", false), ("2.34", true), ("2.41", true)] {
+        write_script(&temp.path().join("getconf"), &format!("#!/bin/sh\necho glibc {glibc}\n"));
+        let mut install = Command::new("sh");
+        install.arg(release.join("install.sh")).arg("--root").arg(&root).env("PATH", &path);
+        let result = process::run(&mut install, "");
+        let refusal = format!("needs glibc 2.34 or later, and this host has {glibc}");
+        assert_eq!(result.stderr.contains(&refusal), !is_installed, "{result:?}");
+        assert_eq!((result.is_ok(), root.exists()), (is_installed, is_installed), "{result:?}");
     }
 }
 
