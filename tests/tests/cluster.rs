@@ -14,6 +14,7 @@ mod ingress_proxy;
 mod joining;
 mod nat;
 mod pod_paths;
+mod private_network;
 mod random_faults;
 mod recovery;
 mod released_version;

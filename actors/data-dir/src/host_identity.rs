@@ -4,7 +4,7 @@
 //! Startup needs this before the store or any connection is available. It is written when the host joins and whenever
 //! the other hosts change. Losing it prevents a control host from finding the others, but never loses data.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use kactor_cluster::host::{HostRole, KnownHost};
 use serde::{Deserialize, Serialize};
@@ -46,6 +46,9 @@ pub struct HostIdentity {
     /// The `NAME:PORT` values of the last `--peer`, or else of `--join`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peer_names: Vec<String>,
+    /// The address from which this host joined, and which its Node has. A host that joined with 0.3 or earlier has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joined_from: Option<Ipv4Addr>,
 }
 
 impl HostIdentity {
@@ -103,6 +106,7 @@ impl HostIdentity {
             hosts: Vec::new(),
             peers: Vec::new(),
             peer_names: Vec::new(),
+            joined_from: None,
         }
     }
 }
@@ -138,6 +142,14 @@ mod tests {
     }
 
     #[test]
+    fn reads_address_of_join() {
+        let golden = include_str!("formats/hosts.1.joined-from.json");
+        let identity: HostIdentity = serde_json::from_str(golden).unwrap();
+        assert_eq!(identity.joined_from, Some(Ipv4Addr::new(10, 0, 0, 2)));
+        kactor_test_support::stored_file::check_first_format(golden, &identity);
+    }
+
+    #[test]
     fn reads_first_released_format() {
         let released = include_str!("formats/hosts.1.json");
         let known_host = |index: u16, hash: &str| KnownHost {
@@ -166,6 +178,7 @@ mod tests {
             ],
             peers: Vec::new(),
             peer_names: Vec::new(),
+            joined_from: None,
         };
         kactor_test_support::stored_file::check_first_format(released, &identity);
     }

@@ -29,6 +29,7 @@ use kactor_runtime::env::Env;
 use kactor_transport::PeerHints;
 
 use crate::network::nat::Nat;
+use crate::network::node_address::NodeAddress;
 use crate::network::node_ip::{self, NodeIp};
 use crate::network::pod_encryption::PodEncryption;
 use kactor_access::AccessConfig;
@@ -143,9 +144,11 @@ impl HostConfig {
         self.kubelet_config.shutdown.clone().filter(|_| self.runtime != RuntimeKind::None)
     }
 
-    /// The IP from which the node's addresses are derived. If it is a wildcard or loopback, they are detected.
-    pub(crate) fn preferred_ip(&self) -> IpAddr {
-        self.node_ip.map_or(self.listen.ip(), |it| it.ipv4.into())
+    pub(crate) fn node_address(&self) -> NodeAddress {
+        NodeAddress {
+            flag: self.node_ip.map_or(self.listen.ip(), |it| it.ipv4.into()),
+            joined_from: self.identity.as_ref().and_then(|it| it.joined_from),
+        }
     }
 
     /// The address from which the advertised address is derived. If it is a wildcard, the advertised IP is detected.

@@ -26,6 +26,7 @@ use crate::replica::RunningStore;
 
 pub use self::serving::AdminKubeconfigIssuer;
 
+mod address_mismatch;
 mod admin_backend;
 mod component_status;
 mod diagnosis;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
+use ipnet::Ipv4Net;
 use kactor_agent::node_object::MachineInfo;
 use kactor_agent::pod_files::ResolvConf;
 use kactor_network::default_route;
@@ -171,12 +172,21 @@ fn default_route_address() -> Option<IpAddr> {
 
 /// Returns the IPv4 addresses of this host's interfaces, except loopback and container interfaces.
 pub fn interface_addresses() -> impl Iterator<Item = IpAddr> {
+    interface_networks().into_iter().map(|it| it.addr().into())
+}
+
+/// Like `interface_addresses`, with their prefix lengths.
+pub(crate) fn interface_networks() -> Vec<Ipv4Net> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     interfaces
         .filter(|it| !it.flags.contains(nix::net::if_::InterfaceFlags::IFF_LOOPBACK))
         .filter(|it| !is_container_interface(&it.interface_name))
-        .filter_map(|it| it.address?.as_sockaddr_in().map(|it| IpAddr::from(it.ip())))
-        .filter(|it| !it.is_loopback())
+        .filter_map(|it| {
+            let mask = it.netmask?.as_sockaddr_in()?.ip();
+            Ipv4Net::with_netmask(it.address?.as_sockaddr_in()?.ip(), mask).ok()
+        })
+        .filter(|it| !it.addr().is_loopback())
+        .collect()
 }
 
 /// Returns the address to advertise for a listener. For a wildcard listener, that is `preferred` if this host still has

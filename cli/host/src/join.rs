@@ -36,6 +36,7 @@ use rustls::pki_types::pem::PemObject;
 
 use crate::imported_settings::{IMPORTED_FIELD, ImportedSettings};
 use crate::network::nat::{self, Nat};
+use crate::network::node_address;
 use crate::network::node_ip::{self, NodeIp};
 use crate::purge_advice::advise_starting_over;
 use crate::{host_facts, release};
@@ -165,6 +166,14 @@ async fn open_key(env: &Env, dir: &DataDir) -> anyhow::Result<HostKey> {
         .context("failed to load the host key")
 }
 
+/// The address at which the control host can reach this one, unless there is a NAT between them.
+fn local_address(control_host: SocketAddr, options: &JoinOptions) -> SocketAddr {
+    host_facts::advertised_address(
+        node_ip::narrow_wildcard(options.listen, options.node_ip),
+        host_facts::source_address_for(control_host),
+    )
+}
+
 fn build_request(
     control_host: SocketAddr,
     target: &JoinTarget,
@@ -172,16 +181,12 @@ fn build_request(
     key: Option<&HostKey>,
 ) -> anyhow::Result<JoinRequest> {
     let csr = |usage| key.map(|it| it.csr(&options.node, usage)).transpose();
-    let local = host_facts::advertised_address(
-        node_ip::narrow_wildcard(options.listen, options.node_ip),
-        host_facts::source_address_for(control_host),
-    );
     Ok(JoinRequest {
         format: FORMAT_MAX,
         token: target.token.credential(),
         node: HostId::new(&options.node)?,
         csr: csr(RequestedUsage::Client)?.unwrap_or_default(),
-        listen: nat::recorded_address(options.nat, local),
+        listen: nat::recorded_address(options.nat, local_address(control_host, options)),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         feature_level: release::feature_level_max(),
         worker_unsupported_reason: options.worker_unsupported_reason.clone(),
@@ -221,6 +226,11 @@ pub async fn join(
     let reply: JoinReply = kactor_json::from_value(response).context(
         "failed to parse the join response; the control host may be a different kactor version",
     )?;
+    // A host that joins again has running pods, so its Node keeps its address.
+    let joined_from = match HostIdentity::read(dir).ok().flatten() {
+        Some(earlier) => earlier.joined_from,
+        None => node_address::proved_by_join(local_address(address, options).ip(), &reply.hosts),
+    };
     let host_identity = HostIdentity {
         node: options.node.clone(),
         role: reply.role,
@@ -236,6 +246,7 @@ pub async fn join(
         hosts: reply.hosts.clone(),
         peers: Vec::new(),
         peer_names: names_among(std::slice::from_ref(&target.host)),
+        joined_from,
     };
     // A restored cluster may be at an earlier version of the CAs than a worker that joins it again.
     ProtectedFile::WorkerRotatedCas.remove(dir)?;

@@ -11,6 +11,7 @@ pub(crate) mod encryption_follower;
 pub mod free_port;
 pub(crate) mod ingress_addresses;
 pub mod nat;
+pub mod node_address;
 pub mod node_ip;
 pub mod pod_encryption;
 pub mod pod_network;

@@ -170,7 +170,7 @@ impl WorkerHost {
         if let Some(reason) = unsupported_options(config.runtime, config.n_nodes) {
             bail!("cannot start worker {}: {reason}", config.node_name);
         }
-        let addresses = host_facts::addresses(config.preferred_ip());
+        let addresses = host_facts::addresses(config.node_address().preferred_ip());
         let kubelet_socket = kubelet::bind(&config.dir, config.kubelet_listen, config.listen)?;
         let socket = bind(config.listen)?;
         let local_host =

@@ -23,5 +23,6 @@ pub fn member_identity(node: &str) -> HostIdentity {
         hosts: Vec::new(),
         peers: Vec::new(),
         peer_names: Vec::new(),
+        joined_from: None,
     }
 }

@@ -46,6 +46,8 @@ pub enum ProblemKind {
     Starting,
     NodeUnreachable,
     NodeCondition,
+    /// A host's Node has another address than the one from which the host reaches the cluster.
+    NodeAddress,
     /// An object that this host ignores because handling it caused crashes.
     Quarantined,
     /// A scheduled snapshot failed or is overdue.

@@ -9,6 +9,7 @@ use kactor_control::manifest_sync::MANIFESTS;
 use kactor_control::shared_settings;
 use kactor_data_dir::quarantine;
 use kactor_json::Value;
+use kactor_model::well_known::NAT_ANNOTATION;
 use kactor_objects::meta;
 use kactor_protocol::store::Key;
 use kactor_protocol::{HostId, Timestamp};
@@ -18,7 +19,7 @@ use kactor_transport::HostTransport;
 
 use super::admin_backend::ControlAdminBackend;
 use super::hosts_status::HostsSnapshot;
-use super::old_cluster;
+use super::{address_mismatch, old_cluster};
 use crate::network::ingress_addresses::listener_problems;
 use crate::peers::describe_disconnected;
 use crate::replica::rebuild;
@@ -156,6 +157,16 @@ impl ControlAdminBackend {
             })
         });
         problems.push(ProblemKind::NodeCondition, condition_problems);
+
+        let comparable = nodes().filter(|node| {
+            !not_reporting.contains(node.meta.name())
+                && node.meta.annotations.get(NAT_ANNOTATION).is_none()
+        });
+        let mismatches = comparable.filter_map(|node| {
+            let record = hosts.get(&HostId::new(node.meta.name()).ok()?)?;
+            address_mismatch::describe(node.meta.name(), record, &node.addresses)
+        });
+        problems.push(ProblemKind::NodeAddress, mismatches);
     }
 }
 

@@ -273,8 +273,9 @@ impl LocalControlHost {
     ) -> Arc<dyn Fn() -> HostInfo + Send + Sync> {
         let (listen, nat, started_at) = (config.preferred_address(), config.nat, self.started_at);
         let (records, host) = (records.clone(), self.system.host().clone());
-        let connections = self.connections.clone();
+        let (connections, node_address) = (self.connections.clone(), config.node_address());
         Arc::new(move || {
+            let listen = node_address.narrow_wildcard(listen);
             let recorded_ip = records.host(&host).map(|it| it.address.ip());
             let local =
                 host_facts::control_address(listen, recorded_ip, records.hosts().len() <= 1);
@@ -323,6 +324,7 @@ impl LocalControlHost {
                 hosts: config.identity.as_ref().map_or(Vec::new(), |it| it.hosts.clone()),
                 peers: config.peers().addresses,
                 peer_names: config.peers().names,
+                joined_from: config.node_address().joined_from,
             }),
         };
         let sync = Arc::new(sync);

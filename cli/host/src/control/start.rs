@@ -88,7 +88,7 @@ impl ControlHost {
                     env,
                     &pki,
                     &config.node_name,
-                    config.preferred_ip(),
+                    config.node_address(),
                     &addresses,
                     it,
                 )
@@ -205,7 +205,7 @@ impl<'a> OpenHost<'a> {
         service_range: ServiceRange,
         socket: &TcpListener,
     ) -> anyhow::Result<(Self, HostKeys)> {
-        let addresses = host_facts::addresses(config.preferred_ip());
+        let addresses = host_facts::addresses(config.node_address().preferred_ip());
         let local_address =
             socket.local_addr().context("failed to get the API's listen address")?;
         let is_new_cluster = !config.dir.pki().exists();

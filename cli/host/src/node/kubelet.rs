@@ -33,6 +33,8 @@ use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 use kactor_transport::HostTransport;
 
+use crate::network::node_address::NodeAddress;
+
 mod certificate;
 
 /// The standard kubelet port.
@@ -180,15 +182,15 @@ impl KubeletServer {
         env: &Env,
         pki: &SharedPki,
         node: &str,
-        listen: IpAddr,
+        node_address: NodeAddress,
         addresses: &[IpAddr],
         socket: TcpListener,
     ) -> anyhow::Result<Self> {
         let address = socket.local_addr().context("failed to get the kubelet's listen address")?;
         let mut names = addresses.to_vec();
-        names.extend([IpAddr::from([127, 0, 0, 1]), listen, address.ip()]);
+        names.extend([IpAddr::from([127, 0, 0, 1]), node_address.flag, address.ip()]);
         names.retain(|it| !it.is_unspecified());
-        let serving = certificate::issue_and_renew(env, pki, node, listen, names);
+        let serving = certificate::issue_and_renew(env, pki, node, node_address, names);
         let serving = serving.context("failed to issue the kubelet certificate")?;
         let tls = server_with_rotation(&serving, pki.current().ca_pem())
             .context("failed to configure TLS for the kubelet API")?;

@@ -93,7 +93,7 @@ pub fn start_node(
 ) -> anyhow::Result<StartedNode> {
     let NodeStartContext { system, config, addresses, kubelet, .. } = *context;
     let version = dependencies.driver.version();
-    let (dir, listen) = (config.dir.root(), config.preferred_ip());
+    let (dir, node_address) = (config.dir.root(), config.node_address());
     let mut machine_info =
         host_facts::read_machine_info(&config.node_name, &version, addresses, dir, kubelet);
     let (is_dual_stack, ipv6) = (config.is_dual_stack(), config.node_ip.and_then(|it| it.ipv6));
@@ -126,7 +126,7 @@ pub fn start_node(
         node_config(context, &machine_info),
     );
     agent_deps.addresses = HostAddresses::new(machine_info.addresses.clone(), move || {
-        add_ip_families(host_facts::current_addresses(listen))
+        add_ip_families(host_facts::current_addresses(node_address.preferred_ip()))
     });
     let stats: Arc<dyn HostStatsProvider> = Arc::new(ProcfsStats::new(dir));
     agent_deps.stats_provider = (!dependencies.driver.is_ephemeral()).then_some(stats); // Simulated pods use no resources.

@@ -142,6 +142,7 @@ pub(super) fn reduce_status(status: &mut Value) {
         ProblemKind::Settings,
         ProblemKind::Starting,
         ProblemKind::NodeUnreachable,
+        ProblemKind::NodeAddress,
         ProblemKind::Snapshot,
         ProblemKind::Keys,
         ProblemKind::DamagedFile,

@@ -14,6 +14,7 @@ use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use parking_lot::Mutex;
 
 use crate::host_facts;
+use crate::network::node_address::NodeAddress;
 
 const TASK: TaskSpec = TaskSpec::new(
     "kubelet-certificate",
@@ -29,19 +30,19 @@ pub fn issue_and_renew(
     env: &Env,
     pki: &SharedPki,
     node: &str,
-    listen: IpAddr,
+    address: NodeAddress,
     fixed: Vec<IpAddr>,
 ) -> Result<Arc<ServingCertificate>, ServingCertError> {
     let (issue_env, issuer, node) = (env.clone(), pki.clone(), node.to_owned());
     let issue: IssueServingCertFn = Arc::new(move || {
-        let addresses = fixed.iter().copied().chain(host_facts::addresses(listen));
+        let addresses = fixed.iter().copied().chain(host_facts::addresses(address.preferred_ip()));
         issuer.current().issue_node_serving(
             issue_env.wall(),
             &node,
             &Vec::from_iter(BTreeSet::from_iter(addresses)),
         )
     });
-    let first_sans = host_facts::current_addresses(listen);
+    let first_sans = host_facts::current_addresses(address.preferred_ip());
     let first = issue()?;
     let serving = Arc::new(ServingCertificate::new(&first)?);
     rotation::spawn_renewal(env, serving.clone(), &first, issue.clone());
@@ -49,7 +50,7 @@ pub fn issue_and_renew(
     pki.on_change(move |_| Ok(cert.set(&reissue()?)?));
     let (cert, sans) = (serving.clone(), Arc::new(Mutex::new(first_sans)));
     env.start_task_fn(TASK, async move || {
-        let current = host_facts::current_addresses(listen);
+        let current = host_facts::current_addresses(address.preferred_ip());
         report::show("addresses", current.len());
         if !current.is_empty() && current != *sans.lock() {
             let result = issue().map_err(ServingCertError::from).and_then(|it| Ok(cert.set(&it)?));
