@@ -18,7 +18,7 @@ mod power_cuts;
 mod regressions;
 mod restarts;
 mod services;
-mod shutdown;
+pub(crate) mod shutdown;
 mod streams;
 mod volume_power_cuts;
 mod volumes;

@@ -84,6 +84,45 @@ stop_keeps_dns() {
     systemctl start kactor && eventually kactor status --wait
 }
 
+# Stands for ifupdown, which takes the network down at shutdown. systemd stops it after the units that follow
+# network.target, and before it signals the remaining processes.
+start_fake_network_unit() {
+  cat >/run/systemd/system/fake-network.service <<'UNIT' &&
+[Unit]
+Before=network.target
+Wants=network.target
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=/bin/true
+ExecStop=/bin/sh -c 'echo network-down >>/opt/test/notes/log'
+UNIT
+    systemctl daemon-reload && systemctl start fake-network
+}
+
+# It takes longer to save its state than the 8 s that a container gets from its shim.
+start_notes() {
+  mkdir -p notes && start_fake_network_unit && kubectl create --validate=false -f - <<'YAML' &&
+apiVersion: v1
+kind: Pod
+metadata: {name: notes}
+spec:
+  terminationGracePeriodSeconds: 80
+  containers:
+  - name: notes
+    image: busybox:1
+    command: [sh, -c, 'trap "sleep 10; echo saved >>/notes/log; exit" TERM; echo start >>/notes/log; sleep 1d & wait']
+    lifecycle: {preStop: {exec: {command: [sh, -c, 'echo preStop >>/notes/log']}}}
+    volumeMounts: [{name: notes, mountPath: /notes}]
+  volumes: [{name: notes, hostPath: {path: /opt/test/notes}}]
+YAML
+    eventually notes_log_is start
+}
+
+notes_log_is() { paste -sd ' ' notes/log | grep -x "$1"; }
+why_names_reboot() { kactor why pod/notes | grep reboot; }
+
 demo_responds() { kubectl exec deployment/hello -- kactor demo-client http://hello | grep 'hello from'; }
 
 run_demo() {
@@ -146,11 +185,16 @@ elif [ ! -e installed ]; then
   check "the pod resolves names after that restart" eventually resolve_and_fetch
   check "kactor upgrade keeps the container" upgrade_keeps_pods
   check "cluster DNS responds while the unit is stopped" stop_keeps_dns
+  check "a pod with a preStop hook starts" start_notes
   # So that the shutdown's messages reach the serial log.
   systemctl log-target kmsg
   dmesg --console-level debug
 else
   check "the pod responds again after a reboot" eventually web_responds
+  check "a pod stopped gracefully before the network did, and runs again" \
+    eventually notes_log_is 'start preStop saved network-down start'
+  check "kactor why names the reboot" eventually why_names_reboot
+  check "that pod is deleted" kubectl delete --timeout=300s --grace-period=1 pod/notes
   check "the package runs the demo" run_demo
   check "purging the package leaves nothing behind" purge_leaves_nothing
   if [ "$architecture" = amd64 ]; then

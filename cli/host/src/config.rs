@@ -139,9 +139,13 @@ impl HostConfig {
         }
     }
 
-    /// The grace periods for pods at a host shutdown; `None` if they are disabled or there is no node.
+    /// The grace periods for pods at a host shutdown; `None` if they are disabled or there is nothing to stop.
     pub fn shutdown_periods(&self) -> Option<ShutdownPeriods> {
-        self.kubelet_config.shutdown.clone().filter(|_| self.runtime != RuntimeKind::None)
+        self.kubelet_config.shutdown.clone().filter(|periods| match self.runtime {
+            RuntimeKind::None => false,
+            RuntimeKind::Hollow => *periods != ShutdownPeriods::Default,
+            RuntimeKind::Embedded | RuntimeKind::Docker | RuntimeKind::Cri => true,
+        })
     }
 
     pub(crate) fn node_address(&self) -> NodeAddress {

@@ -357,8 +357,8 @@ impl AgentActor {
             self.update_pod(UpdatePod { pod, status, position }, ctx);
             return self.retry_pending_resizes(ctx);
         }
-        if status.is_terminal() && pod.metadata.deletion_timestamp.is_none() {
-            return; // The pod was rejected or terminated before this agent started; only its deletion matters.
+        if self.is_not_to_run(&status) && pod.metadata.deletion_timestamp.is_none() {
+            return; // Only its deletion matters.
         }
         let key = (change.namespace.clone(), change.name.clone());
         let mut others = self.pods.values().map(|it| &it.pod.metadata);
@@ -371,7 +371,7 @@ impl AgentActor {
             return self.postpone_admission(change, ctx);
         }
         let node_admission = match self.housekeeping.static_pods.contains(&pod) {
-            _ if self.housekeeping.is_shutting_down => Err(shutdown_rejection()),
+            _ if self.housekeeping.shutdown.is_some() => Err(shutdown_rejection()),
             true => Ok(()),
             false => self.housekeeping.pressure.admit(&pod),
         };

@@ -262,8 +262,8 @@ impl AgentDependencies {
             Some(ShutdownPeriods::Split { regular, critical }) => {
                 ((*regular, *critical), Vec::new())
             }
+            Some(ShutdownPeriods::Default) | None => Default::default(),
             Some(periods) => (Default::default(), periods.groups()),
-            None => Default::default(),
         };
         KubeletSettings {
             cluster_domain: self.config.cluster_domain.clone(),

@@ -66,7 +66,7 @@ impl Default for KubeletConfig {
             log_files_max: kactor_drivers::spec::LOG_FILES_MAX,
             host_log_dir: None,
             is_system_log_query_enabled: false,
-            shutdown: None,
+            shutdown: Some(ShutdownPeriods::Default),
             cpus: None,
             memory: MemoryPolicy::default(),
             node: NodeOptions::default(),

@@ -23,6 +23,7 @@ use kactor_pod::failure::PodStep;
 use kactor_pod::image_update::{delay_image_restarts, discard_outdated_pulls, record_pull};
 use kactor_pod::observe;
 use kactor_pod::probes::ContainerProbes;
+use kactor_pod::shutdown::name_shutdown_exits;
 use kactor_pod::spec::Pod;
 use kactor_pod::state_machine::{
     ActionTarget, ActionUpdate, AttemptState, LifecycleStage, ObservedPod, ObservedSandbox,
@@ -260,6 +261,7 @@ impl PodActor {
                 let previous = self.observed.clone();
                 observe::merge(&pod, &mut self.observed, it.sandbox.as_ref());
                 date_unknown_exits(&previous, &mut self.observed, now);
+                name_shutdown_exits(&pod, &previous, &mut self.observed);
                 self.deps.termination_counts.count_new(&pod, &previous, &self.observed);
                 for outcome in &outcomes {
                     apply(&mut self.observed, outcome, now);

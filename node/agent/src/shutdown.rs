@@ -1,6 +1,8 @@
 //! Graceful node shutdown: the node stops admitting pods, then terminates them in groups from the lowest priority to
 //! the highest, each group within its period.
 //!
+//! By default only the containers stop, and the pods run again after the boot ([`ShutdownEffect`]).
+//!
 //! Upstream: the kubelet's nodeshutdown manager, KEP-2000. The code that detects the shutdown calls `terminate_pods`
 //! and keeps kactor running until that function returns. The messages to the actors are re-sent at every poll, so an
 //! actor that restarts meanwhile misses nothing. Progress comes from the actors rather than the API server, so the
@@ -22,7 +24,7 @@ use crate::shutdown::periods::{FINALIZE_PERIOD, REPLY_TIMEOUT};
 pub(crate) mod periods;
 pub(crate) mod untracked;
 
-pub use self::periods::{ShutdownPeriodError, ShutdownPeriods};
+pub use self::periods::{ShutdownEffect, ShutdownPeriodError, ShutdownPeriods};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -81,8 +83,8 @@ pub async fn terminate_pods(
     let mut unfinished = UnfinishedShutdown::default();
     for (stage, period) in stages(&periods) {
         let deadline = system.env().monotonic() + period;
-        let stage_run =
-            StageRun { system, agent, stage, deadline, untracked: watch::Sender::new(None) };
+        let (effect, untracked) = (periods.effect(), watch::Sender::new(None));
+        let stage_run = StageRun { system, agent, effect, stage, deadline, untracked };
         let untracked = async {
             stage_run.terminate_untracked().await;
             pending::<()>().await;
@@ -100,6 +102,7 @@ pub async fn terminate_pods(
 struct StageRun<'a> {
     system: &'a ActorSystem,
     agent: &'a str,
+    effect: ShutdownEffect,
     stage: ShutdownStage,
     /// The stage's deadline in monotonic time.
     deadline: Duration,
@@ -115,7 +118,7 @@ impl StageRun<'_> {
     /// Returns `None` if the agent does not reply.
     async fn notify_agent(&self) -> Option<ShutdownProgress> {
         let agent = self.system.find::<AgentActor>(self.agent)?;
-        agent.ask(BeginShutdown, self.system.deadline(REPLY_TIMEOUT)).await.ok()
+        agent.ask(BeginShutdown(self.effect), self.system.deadline(REPLY_TIMEOUT)).await.ok()
     }
 
     /// Returns when the stage is over. Keeps polling while untracked pods stop, because they may get actors meanwhile.
@@ -148,7 +151,8 @@ impl StageRun<'_> {
         let remaining = self.remaining();
         let shutdown = self.notify_agent().await?;
         let requests = shutdown.pods.iter().filter_map(|pod| {
-            let message = TerminateWithin(self.stage.grace_for(pod.priority, remaining)?);
+            let time_limit = self.stage.grace_for(pod.priority, remaining)?;
+            let message = TerminateWithin { time_limit, effect: self.effect };
             let reply = pod.actor.ask(message, self.system.deadline(REPLY_TIMEOUT));
             Some(async move { (pod, reply.await.unwrap_or(TerminationProgress::Terminating)) })
         });
@@ -221,7 +225,7 @@ mod tests {
             ("30s", "500ms", Err("critical-pods 500ms must be 0, or from 1s")),
             ("25h", "0s", Err("to 24h")),
         ] {
-            match (ShutdownPeriods::parse(total, critical, ""), expected) {
+            match (ShutdownPeriods::parse(Some(total), critical, ""), expected) {
                 (Ok(periods), Ok(seconds)) => {
                     let split = seconds.map(|(regular, critical)| ShutdownPeriods::Split {
                         regular: Duration::from_secs(regular),
@@ -238,6 +242,20 @@ mod tests {
     }
 
     #[test]
+    fn pods_fail_only_if_a_flag_sets_a_period() {
+        for (total, by_priority, expected) in [
+            (None, "", Some(ShutdownEffect::StopUntilBoot)),
+            (Some("0s"), "", None),
+            (Some("30s"), "", Some(ShutdownEffect::Fail)),
+            (None, "0=30s", Some(ShutdownEffect::Fail)),
+            (None, "0=0s", None),
+        ] {
+            let periods = ShutdownPeriods::parse(total, "0s", by_priority).unwrap();
+            assert_eq!(periods.map(|it| it.effect()), expected, "{total:?} {by_priority}");
+        }
+    }
+
+    #[test]
     fn rejects_invalid_periods_by_priority() {
         let too_many: Vec<String> = (0..33).map(|it| format!("{it}=1s")).collect();
         for (total, by_priority, cause) in [
@@ -248,15 +266,16 @@ mod tests {
             ("0s", too_many.join(",").as_str(), "at most 32"),
             ("30s", "1=1s", "cannot be combined"),
         ] {
-            let error = ShutdownPeriods::parse(total, "0s", by_priority).unwrap_err().to_string();
+            let error =
+                ShutdownPeriods::parse(Some(total), "0s", by_priority).unwrap_err().to_string();
             assert!(error.contains(cause), "{by_priority}: {error}");
         }
-        assert_eq!(ShutdownPeriods::parse("0s", "0s", "5=0s").unwrap(), None);
+        assert_eq!(ShutdownPeriods::parse(Some("0s"), "0s", "5=0s").unwrap(), None);
     }
 
     #[test]
     fn pod_gets_period_of_highest_group_at_or_below_its_priority() {
-        let periods = ShutdownPeriods::parse("0s", "0s", "1000=30s,-5=10s,10=20s").unwrap();
+        let periods = ShutdownPeriods::parse(Some("0s"), "0s", "1000=30s,-5=10s,10=20s").unwrap();
         let stages = stages(&periods.unwrap());
         for (priority, seconds) in [(i32::MIN, 10), (9, 10), (10, 20), (999, 20), (i32::MAX, 30)] {
             let first = stages.iter().find_map(|(it, period)| it.grace_for(priority, *period));

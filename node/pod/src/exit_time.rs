@@ -43,7 +43,9 @@ fn is_undated(exit: &ContainerTermination) -> bool {
         && (exit.finished <= exit.started || exit.started == Timestamp::EPOCH)
 }
 
-fn terminations(state: &ObservedContainer) -> impl Iterator<Item = &ContainerTermination> {
+pub(crate) fn terminations(
+    state: &ObservedContainer,
+) -> impl Iterator<Item = &ContainerTermination> {
     let latest = match &state.attempt {
         AttemptState::Terminated(exit) => Some(exit),
         _ => None,

@@ -24,6 +24,7 @@ pub mod probes;
 pub mod recursive_read_only;
 pub mod references;
 pub mod requests;
+pub mod shutdown;
 pub mod spec;
 pub mod state_machine;
 pub mod status;

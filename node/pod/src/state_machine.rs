@@ -125,6 +125,10 @@ pub fn compute_pod_actions(pod: &Pod, observed: &ObservedPod, now: Timestamp) ->
     let mut plan = PodActions::default();
     let stage = lifecycle_stage(pod, observed);
     match stage {
+        // The sandbox and the volumes stay, so the pod comes back after the boot as it does after a power cut.
+        LifecycleStage::Active if observed.shutdown_deadline.is_some() => {
+            stop_containers(pod, observed, now, &mut plan);
+        }
         LifecycleStage::Active => sync_active_pod(pod, observed, now, &mut plan),
         LifecycleStage::Finished { .. } => tear_down(pod, observed, now, &mut plan),
         LifecycleStage::Terminating => {
@@ -141,6 +145,7 @@ pub fn compute_pod_actions(pod: &Pod, observed: &ObservedPod, now: Timestamp) ->
             // A stop may interrupt another action here, because a start may still be waiting for its postStart hook,
             // which has no timeout.
             PodSyncAction::Stop { .. } if stage != LifecycleStage::Active => true,
+            PodSyncAction::Stop { .. } if observed.shutdown_deadline.is_some() => true,
             PodSyncAction::Stop { container, .. } if is_outdated(observed, container) => true,
             _ => !observed.actions_in_flight.contains(&target),
         };
@@ -415,14 +420,32 @@ pub fn restart_backoff(failures: u32) -> Duration {
     }
 }
 
-/// Stops the containers, then removes the sandbox, then unmounts the volumes. Sidecars stop last, in reverse order.
+/// Stops the containers, then removes the sandbox, then unmounts the volumes.
 fn tear_down(pod: &Pod, observed: &ObservedPod, now: Timestamp, plan: &mut PodActions) {
+    if !are_containers_stopped(observed) {
+        stop_containers(pod, observed, now, plan);
+    } else if observed.sandbox != ObservedSandbox::Absent {
+        plan.actions.push(PodSyncAction::RemoveSandbox);
+    } else if observed.volumes != SetupState::Absent {
+        plan.actions.push(PodSyncAction::UnmountVolumes);
+    }
+}
+
+/// Whether no container runs, and no action could still start one.
+pub fn are_containers_stopped(observed: &ObservedPod) -> bool {
+    running_containers(observed).is_empty()
+        && !observed.actions_in_flight.iter().any(|it| matches!(it, ActionTarget::Container(_)))
+}
+
+/// Sidecars stop last, in reverse order.
+fn stop_containers(pod: &Pod, observed: &ObservedPod, now: Timestamp, plan: &mut PodActions) {
     let until_shutdown =
         observed.shutdown_deadline.map(|it| it.since(now).max(Duration::from_secs(1)));
     let grace = remaining_grace(pod, observed, now).min(until_shutdown.unwrap_or(Duration::MAX));
     let reason = match &observed.termination {
         Some(termination) => termination.message.clone(),
         None if pod.metadata.deletion_timestamp.is_some() => "the pod was deleted".to_owned(),
+        None if until_shutdown.is_some() => "the node is shutting down".to_owned(),
         None => "the pod is complete".to_owned(),
     };
     let is_sidecar = |name: &String| {
@@ -440,17 +463,13 @@ fn tear_down(pod: &Pod, observed: &ObservedPod, now: Timestamp, plan: &mut PodAc
         for container in to_stop {
             plan.stop(container, (grace, &reason), observed, now);
         }
-    } else if observed.actions_in_flight.iter().any(|it| matches!(it, ActionTarget::Container(_))) {
+    } else {
         // Wait for an in-flight start to finish, but cancel pulls, which can take arbitrarily long.
         let pulls = observed.actions_in_flight.iter().filter_map(|it| match it {
             ActionTarget::Container(name) if is_pulling(observed, name) => Some(name.clone()),
             _ => None,
         });
         plan.updates.extend(pulls.map(|container| ActionUpdate::CancelPull { container }));
-    } else if observed.sandbox != ObservedSandbox::Absent {
-        plan.actions.push(PodSyncAction::RemoveSandbox);
-    } else if observed.volumes != SetupState::Absent {
-        plan.actions.push(PodSyncAction::UnmountVolumes);
     }
 }
 

@@ -12,6 +12,7 @@ use kactor_json::{Map, Value, json};
 use kactor_protocol::time::Timestamp;
 
 use crate::requests::qos_class;
+use crate::shutdown::is_stopping_until_boot;
 use crate::spec::{Container, Pod};
 use crate::state_machine::resize::is_sandbox_outdated;
 use crate::state_machine::restart_all::{
@@ -53,7 +54,11 @@ pub fn generate_pod_status(
     host: &StatusHostInfo,
     now: Timestamp,
 ) -> Value {
-    let visible = hide_pending_post_start(pod, observed);
+    let mut visible = hide_pending_post_start(pod, observed);
+    // Services must stop sending requests while the preStop hooks run, as they do for a deleted pod.
+    if is_stopping_until_boot(pod, observed) {
+        visible.to_mut().containers.values_mut().for_each(|it| it.ready = false);
+    }
     let observed: &ObservedPod = &visible;
     let mut status = previous.as_object().cloned().unwrap_or_default();
     let previous_phase = previous["phase"].as_str().unwrap_or_default();

@@ -12,6 +12,7 @@ pub struct TerminationReason {
 /// rejected during a shutdown (`NODE_SHUTDOWN_REASON`).
 pub const TERMINATED_REASON: &str = "Terminated";
 
+/// Also the reason of a container's exit if a shutdown stopped it until the next boot.
 pub const NODE_SHUTDOWN_REASON: &str = "NodeShutdown";
 
 /// Returns the status reason and message for a pod that is terminated by a node shutdown.

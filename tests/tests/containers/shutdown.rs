@@ -13,13 +13,16 @@ use super::{container_cluster_with, pod_manifest, start_idle_pod, wait_pod_field
 const PRIORITY_CLASS: &str =
     "apiVersion: scheduling.k8s.io/v1\nkind: PriorityClass\nmetadata: {name: high}\nvalue: 1500\n";
 
-/// Gives kactor a fake `systemctl` that prints the file `state`, and a notify socket owned by the test.
-fn fake_systemd(cluster: &mut TestCluster) {
+/// Gives kactor a fake `systemctl` that prints the file `state`, a fake `sync` that creates the file `synced`, and a
+/// notify socket owned by the test.
+pub(crate) fn fake_systemd(cluster: &mut TestCluster) {
     let dir = cluster.dir().join("systemd");
     fs::create_dir(&dir).unwrap();
-    let script_path = dir.join("systemctl");
-    fs::write(&script_path, format!("#!/bin/sh\ncat '{}/state'\nexit 1\n", dir.display())).unwrap();
-    fs::set_permissions(&script_path, Permissions::from_mode(0o755)).unwrap();
+    for (name, script) in [("systemctl", "cat state; exit 1"), ("sync", "touch synced")] {
+        let path = dir.join(name);
+        fs::write(&path, format!("#!/bin/sh\ncd '{}'\n{script}\n", dir.display())).unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
+    }
     fs::write(dir.join("state"), "degraded\n").unwrap();
     cluster.set_env("PATH", &format!("{}:{}", dir.display(), std::env::var("PATH").unwrap()));
     cluster.set_env("NOTIFY_SOCKET", dir.join("notify").to_str().unwrap());

@@ -11,8 +11,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{SLEEP, host_resources, uid};
+use crate::containers::shutdown::fake_systemd;
 use crate::containers::{
-    container_cluster, container_cluster_with, pod_manifest, wait_pod_field, wait_pod_ready,
+    container_cluster, container_cluster_with, pod_manifest, start_idle_pod, wait_pod_field,
+    wait_pod_ready,
 };
 
 const EXIT_CODE: &str = ".status.containerStatuses[0].state.terminated.exitCode";
@@ -150,4 +152,53 @@ fn shutdown_does_not_wait_for_container_that_ignores_its_stop_signal() {
     wait_for_exit(&cluster, "");
     cluster.restart();
     wait_pod_field(&kubectl, "ignores-sigterm", EXIT_CODE, |it| it == "137");
+}
+
+#[test]
+fn default_shutdown_stops_pods_gracefully_and_they_return_after_the_boot() {
+    let Some(mut cluster) = container_cluster_with(&[], fake_systemd) else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let (state, out) = (cluster.dir().join("systemd/state"), cluster.dir().join("out"));
+    fs::create_dir(&out).unwrap();
+    let script = "trap 'echo saved >>/out/log; exit 1' TERM; echo start >>/out/log; echo x >>/tmp/runs; \
+                  wc -l </tmp/runs; sleep 100000 & wait";
+    let container = "volumeMounts: [{name: out, mountPath: /out}, {name: tmp, mountPath: /tmp}], \
+                     lifecycle: {preStop: {exec: {command: [sh, -c, 'echo preStop >>/out/log']}}}";
+    let volumes = format!(
+        "volumes: [{{name: out, hostPath: {{path: '{}'}}}}, {{name: tmp, emptyDir: {{}}}}]",
+        out.display()
+    );
+    let manifests = pod_manifest("notes", script, container, &volumes)
+        .replace("GracePeriodSeconds: 1,", "GracePeriodSeconds: 60,");
+    kubectl.set_up(&(manifests + &pod_manifest("once", SLEEP, "", "restartPolicy: Never")));
+    ["notes", "once"].iter().for_each(|it| wait_pod_ready(&kubectl, it));
+    kubectl.wait_for(&["logs", "notes"], |it| it == "1\n");
+    let log = || fs::read_to_string(out.join("log")).unwrap();
+
+    assert!(cluster.stop_with(Signal::SIGTERM).success());
+    assert_eq!(log(), "start\n", "a stop of kactor alone stops no pod");
+    cluster.restart();
+    start_idle_pod(&kubectl, "later"); // Once this pod runs, the node has synced all of its pods.
+
+    fs::write(&state, "stopping\n").unwrap();
+    assert!(cluster.stop_with(Signal::SIGTERM).success());
+    assert_eq!(log(), "start\npreStop\nsaved\n", "{}", cluster.output());
+    assert!(cluster.dir().join("systemd/synced").exists());
+    // systemd ends the shims after it has stopped all units.
+    processes(&cluster, "--pod ").into_iter().for_each(|it| kill(it, Signal::SIGTERM).unwrap());
+    wait_for_exit(&cluster, "--pod ");
+
+    fs::write(&state, "running\n").unwrap();
+    cluster.restart();
+    kubectl.wait_for(&["logs", "notes"], |it| it == "2\n");
+    wait_pod_ready(&kubectl, "notes");
+    wait_pod_field(&kubectl, "once", ".status.phase", |it| it == "Failed");
+    for pod in ["pod/notes", "pod/once"] {
+        let namespace = kubectl.field(pod, ".metadata.namespace");
+        wait_until("why names the reboot", || {
+            let answer = cluster.kactor(&["why", pod, "-n", &namespace]).combined();
+            let is_right = answer.contains("reboot") && !answer.contains("Check its command");
+            if is_right { Ok(()) } else { Err(answer) }
+        });
+    }
 }

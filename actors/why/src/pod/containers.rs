@@ -58,6 +58,16 @@ async fn explain_exit(
     if matches!(json::text(exit, "reason"), "StartError" | "ContainerCannotRun") {
         return start::explain(cluster, container, exit).await;
     }
+    if is_from_shutdown(exit) {
+        let node = json::text(container.pod, "spec.nodeName");
+        let cause = format!("{this} was stopped by a reboot or shutdown of the node {node}.");
+        return match container.pod["spec"]["restartPolicy"] == "Never" {
+            true => CONTAINER_EXITS.proved(cause).with_fix(
+                "With restartPolicy: Never it does not run again; recreate the pod, or let a Job retry it.",
+            ),
+            false => CONTAINER_EXITS.waiting(cause),
+        };
+    }
     let case = Case::open(cluster, container, exit).await;
     if exit["reason"] == "OOMKilled" {
         return case.quote_output(explain_out_of_memory(container));
@@ -86,6 +96,10 @@ async fn explain_exit(
         .with_fix(format!("{fix}; see {}.", container.logs_command()));
     let own = refused_program(&case, code);
     case.conclude(symptom, own).await
+}
+
+pub(super) fn is_from_shutdown(exit: &Value) -> bool {
+    exit["reason"] == "NodeShutdown"
 }
 
 /// Finds a program that the kernel or a shell has refused to run.
@@ -130,7 +144,9 @@ pub(super) fn recent_exit<'a>(
     patience: Duration,
 ) -> Option<&'a Value> {
     // A reboot leaves an exit whose cause is not the container's.
-    let exit = container.last_exit().filter(|it| !json::text(it, "reason").contains("Unknown"))?;
+    let exit = container
+        .last_exit()
+        .filter(|it| !json::text(it, "reason").contains("Unknown") && !is_from_shutdown(it))?;
     let end = json::time(exit, "finishedAt")?;
     let lifetime = end.since(json::time(exit, "startedAt").unwrap_or(end));
     (container.uptime(cluster)? <= lifetime.min(START_TIME * 30) * 2 + patience).then_some(exit)

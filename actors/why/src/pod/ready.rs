@@ -8,7 +8,7 @@ use kactor_json::Value;
 use kactor_model::{json, meta};
 
 use super::case::Case;
-use super::containers::{explain_restart, recent_exit};
+use super::containers::{explain_restart, is_from_shutdown, recent_exit};
 use super::probes::START_TIME;
 use super::view::{ContainerView, containers};
 use super::{files, peers, recurring, variables};
@@ -88,11 +88,13 @@ pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     let mut findings = Vec::new();
     for container in running.iter().take(CONTAINERS_MAX) {
         if let Some(exit) = container.last_exit() {
+            let cause = match is_from_shutdown(exit) {
+                true => "a reboot of its node".to_owned(),
+                false => format!("exit code {} ({})", exit["exitCode"], json::text(exit, "reason")),
+            };
             healthy.cause += &format!(
-                " Its container {} last restarted after exit code {} ({}) at {}.",
+                " Its container {} last restarted after {cause} at {}.",
                 container.name(),
-                exit["exitCode"],
-                json::text(exit, "reason"),
                 json::text(exit, "finishedAt"),
             );
         }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kactor_agent::shutdown::{ShutdownPeriods, UnfinishedShutdown, terminate_pods};
+use kactor_agent::shutdown::{ShutdownEffect, ShutdownPeriods, UnfinishedShutdown, terminate_pods};
 use kactor_agent::start::AGENT;
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::{Env, ProcessSpec};
@@ -15,6 +15,8 @@ use kactor_runtime::env::{Env, ProcessSpec};
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long kactor itself may take to stop after its pods: the `TimeoutStopSec` of its unit.
 const OWN_STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the pods' last writes may take to reach their disks and servers.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Called after a stop signal. Terminates the node's pods if the host is shutting down, and returns whether it is.
 pub async fn terminate_pods_on_host_shutdown(
@@ -26,6 +28,11 @@ pub async fn terminate_pods_on_host_shutdown(
     match is_host_stopping(system.env()).await {
         Ok(true) => {}
         Ok(false) => return false,
+        // Many hosts have no systemd, and nobody has asked for it.
+        Err(error) if periods == ShutdownPeriods::Default => {
+            tracing::debug!(error, "cannot determine whether the host is shutting down");
+            return false;
+        }
         Err(error) => {
             kactor_logging::print_error(&format!(
                 "--shutdown-grace-period: cannot determine whether the host is shutting down, so \
@@ -34,13 +41,17 @@ pub async fn terminate_pods_on_host_shutdown(
             return false;
         }
     }
-    if let Err(error) = extend_stop_timeout(periods.max_duration() + OWN_STOP_TIMEOUT) {
+    if let Err(error) =
+        extend_stop_timeout(periods.max_duration() + SYNC_TIMEOUT + OWN_STOP_TIMEOUT)
+    {
         kactor_logging::print_error(&format!(
             "failed to extend systemd's stop timeout, so it may kill kactor after TimeoutStopSec: \
                  {error}"
         ));
     }
+    let effect = periods.effect();
     let schedule = match &periods {
+        ShutdownPeriods::Default => "stopping pods until the next boot".to_owned(),
         ShutdownPeriods::Split { regular, critical } => format!(
             "pods have {} s to terminate, then critical pods have {} s",
             regular.as_secs(),
@@ -59,12 +70,30 @@ pub async fn terminate_pods_on_host_shutdown(
             "pods still running after their grace period: {}",
             pods.join(", ")
         ));
-    } else if has_unreported_status {
+    } else if has_unreported_status && effect == ShutdownEffect::Fail {
         kactor_logging::print_error(
             "failed to report all terminated pods to the API; those pods will restart with this node",
         );
     }
+    if effect == ShutdownEffect::StopUntilBoot {
+        sync_file_systems(system.env()).await;
+    }
     true
+}
+
+/// The pods' volumes stay mounted, and systemd may unmount a network disk only after the network is down. It is a
+/// process of its own, because a dead server blocks the system call.
+async fn sync_file_systems(env: &Env) {
+    let command =
+        ProcessSpec { program: "sync".into(), args: Vec::new(), env: Vec::new(), dir: None };
+    let error = tokio::select! {
+        biased;
+        output = env.processes.run(&command, Vec::new(), 1024) => output.err().map(|it| it.to_string()),
+        () = env.sleep(SYNC_TIMEOUT) => Some("`sync` did not finish in time".to_owned()),
+    };
+    if let Some(error) = error {
+        kactor_logging::print_error(&format!("failed to flush the pods' last writes: {error}"));
+    }
 }
 
 async fn is_host_stopping(env: &Env) -> Result<bool, String> {

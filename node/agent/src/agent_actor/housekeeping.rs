@@ -7,6 +7,7 @@ use kactor_interfaces::NetworkSetupError;
 use crate::eviction::pressure::PressureTracker;
 use crate::images::image_gc::ImageRecords;
 use crate::node::static_pods::StaticPods;
+use crate::shutdown::periods::ShutdownEffect;
 
 #[derive(Debug, Default)]
 pub struct Housekeeping {
@@ -21,6 +22,6 @@ pub struct Housekeeping {
     pub image_damage: Option<(String, Duration)>,
     /// Until when new pods wait for the pods of an offline start to be confirmed or removed.
     pub delay_admission_until: Duration,
-    /// Whether the host is shutting down. Never reset, because this process exits when the host shuts down.
-    pub is_shutting_down: bool,
+    /// Set if the host is shutting down. Never reset, because this process exits when the host shuts down.
+    pub shutdown: Option<ShutdownEffect>,
 }

@@ -56,7 +56,7 @@ impl AgentActor {
 
     fn not_ready_reason(&self) -> Option<String> {
         match &self.housekeeping.network_setup {
-            _ if self.housekeeping.is_shutting_down => {
+            _ if self.housekeeping.shutdown.is_some() => {
                 Some(crate::shutdown::periods::SHUTDOWN_NOT_READY_MESSAGE.to_owned())
             }
             None => self.node_state.not_ready_reason.clone(),

@@ -9,11 +9,12 @@ use kactor_runtime::prelude::*;
 use super::AgentActor;
 use crate::dependencies::AgentDependencies;
 use crate::pod_actor::PodActor;
-use crate::shutdown::periods::SHUTDOWN_NOT_READY_MESSAGE;
+use crate::shutdown::periods::{SHUTDOWN_NOT_READY_MESSAGE, ShutdownEffect};
+use crate::status_json::StatusJson;
 
 /// Signals that the host is shutting down. Idempotent.
 #[derive(Debug, Clone, Copy)]
-pub struct BeginShutdown;
+pub struct BeginShutdown(pub ShutdownEffect);
 
 impl ActorMessage for BeginShutdown {
     type Reply = ShutdownProgress;
@@ -37,11 +38,19 @@ pub struct ShutdownPod {
     pub actor: ActorRef<PodActor>,
 }
 
+impl AgentActor {
+    /// Whether a pod without an actor has ended already, or is new and must wait for the next boot.
+    pub(super) fn is_not_to_run(&self, status: &StatusJson) -> bool {
+        let is_stopping = self.housekeeping.shutdown == Some(ShutdownEffect::StopUntilBoot);
+        status.is_terminal() || (is_stopping && !status.has_start_time())
+    }
+}
+
 impl Handler<Ask<BeginShutdown>> for AgentActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<BeginShutdown>, ctx: &mut Context<Self>) {
-        if !std::mem::replace(&mut self.housekeeping.is_shutting_down, true) {
+        if self.housekeeping.shutdown.replace(ask.body.0).is_none() {
             self.system.record_trace_event(
                 format!("//nodes//{}", self.deps.config.node_name),
                 SHUTDOWN_NOT_READY_MESSAGE,

@@ -84,7 +84,7 @@ impl AgentActor {
                 Ok::<_, String>(loaded.await.flatten())
             };
             ctx.spawn(work.into_actor(actor).map(move |result, actor, ctx| match result {
-                _ if actor.registered || actor.housekeeping.is_shutting_down => {}
+                _ if actor.registered || actor.housekeeping.shutdown.is_some() => {}
                 Ok(Some((state, sandboxes))) => {
                     actor.start_offline(offline, state, &sandboxes, ctx)
                 }
@@ -251,7 +251,7 @@ impl AgentActor {
         ctx: &mut Context<Self>,
     ) {
         let Some(source) = self.deps.static_pod_source.clone() else { return };
-        if self.registered || self.housekeeping.is_shutting_down {
+        if self.registered || self.housekeeping.shutdown.is_some() {
             return;
         }
         let (files, node) = (source.read(), self.deps.config.node_name.clone());

@@ -26,7 +26,7 @@ impl AgentActor {
     }
 
     fn sync_static_pods(&mut self, ctx: &mut Context<Self>) {
-        if self.housekeeping.is_shutting_down {
+        if self.housekeeping.shutdown.is_some() {
             return; // Static pods that the shutdown terminates are recreated on the next start.
         }
         let source = self.deps.static_pod_source.clone();

@@ -3,17 +3,22 @@
 use std::time::Duration;
 
 use kactor_pod::state_machine::{
-    ActionTarget, LifecycleStage, ObservedSandbox, SetupState, lifecycle_stage,
+    ActionTarget, LifecycleStage, ObservedSandbox, SetupState, are_containers_stopped,
+    lifecycle_stage,
 };
 use kactor_pod::termination::shutdown_termination;
 use kactor_runtime::prelude::*;
 
 use super::{PodActor, SyncState};
+use crate::shutdown::periods::ShutdownEffect;
 
-/// Terminates the pod within this time, or its own grace period if that is shorter. Only the first such message has an
+/// Terminates the pod within `time_limit`, or its own grace period if that is shorter. Only the first such message has an
 /// effect.
 #[derive(Debug, Clone, Copy)]
-pub struct TerminateWithin(pub Duration);
+pub struct TerminateWithin {
+    pub time_limit: Duration,
+    pub effect: ShutdownEffect,
+}
 
 impl ActorMessage for TerminateWithin {
     type Reply = TerminationProgress;
@@ -23,9 +28,9 @@ impl ActorMessage for TerminateWithin {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TerminationProgress {
     Terminating,
-    /// The pod's containers, network and volumes are gone, so it no longer depends on critical pods.
+    /// The pod no longer depends on critical pods. Unless it waits for the boot, its network and volumes are gone.
     CleanedUp,
-    /// The pod is cleaned up, and the API server has its terminal status.
+    /// The pod is cleaned up, and the API server has its last status.
     Reported,
 }
 
@@ -34,16 +39,27 @@ impl Handler<Ask<TerminateWithin>> for PodActor {
 
     fn handle(&mut self, ask: Ask<TerminateWithin>, ctx: &mut Context<Self>) {
         let Some(pod) = self.pod() else { return ask.reply.reply(TerminationProgress::Reported) };
+        let TerminateWithin { mut time_limit, effect } = ask.body;
         if self.observed.shutdown_deadline.is_none() {
-            self.observed.shutdown_deadline = Some(self.deps.env.wall().plus(ask.body.0));
             // A pod that has finished, is being deleted or was evicted keeps its reason.
             if lifecycle_stage(&pod, &self.observed) == LifecycleStage::Active {
                 self.trace_pod(&pod, "terminating because the node is shutting down");
-                self.observed.termination = Some(shutdown_termination());
+                match effect {
+                    ShutdownEffect::Fail => {
+                        self.observed.termination = Some(shutdown_termination())
+                    }
+                    ShutdownEffect::StopUntilBoot => {
+                        time_limit = time_limit.min(pod.spec.grace_period());
+                    }
+                }
             }
+            self.observed.shutdown_deadline = Some(self.deps.env.wall().plus(time_limit));
             self.sync(ctx);
         }
-        ask.reply.reply(self.termination_progress());
+        ask.reply.reply(match effect {
+            ShutdownEffect::Fail => self.termination_progress(),
+            ShutdownEffect::StopUntilBoot => self.stop_progress(),
+        });
     }
 }
 
@@ -60,6 +76,20 @@ impl PodActor {
                 TerminationProgress::Reported
             }
             true => TerminationProgress::CleanedUp,
+        }
+    }
+
+    fn stop_progress(&self) -> TerminationProgress {
+        if self.sync_state != SyncState::Idle || !are_containers_stopped(&self.observed) {
+            return TerminationProgress::Terminating;
+        }
+        let status = self.published_status.to_value();
+        let lists = ["initContainerStatuses", "containerStatuses"].map(|it| status[it].as_array());
+        let is_shown_running =
+            lists.into_iter().flatten().flatten().any(|it| it["state"]["running"].is_object());
+        match is_shown_running || self.is_status_write_in_flight {
+            true => TerminationProgress::CleanedUp,
+            false => TerminationProgress::Reported,
         }
     }
 }

@@ -22,9 +22,24 @@ const PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
 const GROUPS_MAX: usize = 32;
 const BY_PRIORITY_FLAG: &str = "shutdown-grace-period-by-pod-priority";
 
+/// Without flags, regular pods get as long as systemd gives a service.
+const DEFAULT_REGULAR_PERIOD: Duration = Duration::from_secs(90);
+const DEFAULT_CRITICAL_PERIOD: Duration = Duration::from_secs(30);
+
+/// What a shutdown does to the pods that it stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShutdownEffect {
+    /// Only their containers stop, and the restart policy applies after the boot.
+    StopUntilBoot,
+    /// They become `Failed`, as under the kubelet's graceful node shutdown.
+    Fail,
+}
+
 /// The shutdown grace periods of a node's pods.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShutdownPeriods {
+    /// No flag sets any.
+    Default,
     Split {
         regular: Duration,
         critical: Duration,
@@ -84,10 +99,11 @@ impl ShutdownPeriods {
     /// Parses `--shutdown-grace-period`, `--shutdown-grace-period-critical-pods` and
     /// `--shutdown-grace-period-by-pod-priority`. Returns `None` if graceful shutdown is disabled.
     pub fn parse(
-        total_text: &str,
+        total_flag: Option<&str>,
         critical: &str,
         by_priority: &str,
     ) -> Result<Option<Self>, ShutdownPeriodError> {
+        let total_text = total_flag.unwrap_or("0s");
         let total = parse_period("shutdown-grace-period", total_text)?;
         let critical_period = parse_period("shutdown-grace-period-critical-pods", critical)?;
         let regular = total.checked_sub(critical_period).ok_or_else(|| {
@@ -98,6 +114,7 @@ impl ShutdownPeriods {
         })?;
         let by_priority = parse_by_priority(by_priority)?;
         match total.is_zero() {
+            true if total_flag.is_none() && by_priority.is_empty() => Ok(Some(Self::Default)),
             true if by_priority.values().all(Duration::is_zero) => Ok(None),
             true => Ok(Some(Self::ByPriority(by_priority))),
             false if by_priority.is_empty() => {
@@ -107,9 +124,16 @@ impl ShutdownPeriods {
         }
     }
 
+    pub fn effect(&self) -> ShutdownEffect {
+        if *self == Self::Default { ShutdownEffect::StopUntilBoot } else { ShutdownEffect::Fail }
+    }
+
     /// Returns the lowest priority and the period of each group of pods, in the order in which they terminate.
     pub fn groups(&self) -> Vec<(i32, Duration)> {
         match self {
+            Self::Default => {
+                vec![(0, DEFAULT_REGULAR_PERIOD), (CRITICAL_PRIORITY, DEFAULT_CRITICAL_PERIOD)]
+            }
             Self::Split { regular, critical } => {
                 vec![(0, *regular), (CRITICAL_PRIORITY, *critical)]
             }

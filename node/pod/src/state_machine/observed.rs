@@ -36,6 +36,7 @@ pub struct ObservedPod {
     /// When this process first saw that the pod is being deleted.
     pub deletion_seen_at: Option<Timestamp>,
     /// During node shutdown, the time at which remaining containers are killed regardless of the pod's grace period.
+    /// Once it is set, no container starts.
     pub shutdown_deadline: Option<Timestamp>,
     /// When the node admitted the pod. `activeDeadlineSeconds` counts from here.
     pub started: Option<Timestamp>,

@@ -74,6 +74,43 @@ fn terminates_regular_pods_before_critical_and_rejects_new_pods() {
 }
 
 #[test]
+fn default_shutdown_stops_containers_within_their_grace_period_and_fails_no_pod() {
+    with_hollow_runtime(async |env, runtime| {
+        let mut web = slow_stopping_pod("web", 80_000, 0);
+        web["spec"]["terminationGracePeriodSeconds"] = json!(1);
+        let pods = [web, slow_stopping_pod("dns", 0, CRITICAL_PRIORITY)];
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
+        for pod in ["web", "dns"] {
+            node.wait_for_phase(pod, "Running").await;
+        }
+        let remainder = terminate_pods(&node.system, AGENT, ShutdownPeriods::Default).await;
+        assert_eq!(remainder.pods, [""; 0]);
+        node.send_pod(&slow_stopping_pod("late", 0, 0)).await;
+        // The agent answers this after it has handled the pod.
+        terminate_pods(&node.system, AGENT, ShutdownPeriods::Default).await;
+
+        let first_write_index = |pod: &str, predicate: fn(&Value) -> bool| {
+            node.find_status(pod, predicate).map(|it| it.0)
+        };
+        let is_stopped = |it: &Value| {
+            it["containerStatuses"][0]["state"]["terminated"]["reason"] == "NodeShutdown"
+        };
+        let is_draining = |it: &Value| {
+            let container = &it["containerStatuses"][0];
+            container["ready"] == false && container["state"]["running"].is_object()
+        };
+        let stopped = first_write_index("web", is_stopped);
+        assert!(first_write_index("web", is_draining).is_some());
+        assert!(stopped.is_some() && stopped < first_write_index("dns", is_stopped));
+        for pod in ["web", "dns", "late"] {
+            assert_eq!(first_write_index(pod, |it| it["phase"] == "Failed"), None, "{pod}");
+            assert!(node.running_container(pod).await.is_none(), "{pod}");
+        }
+        assert_eq!(runtime.list().await.unwrap().len(), 2, "the sandboxes stay");
+    });
+}
+
+#[test]
 fn shutdown_period_caps_deletion_grace_period() {
     with_hollow_runtime(async |env, runtime| {
         let mut deleted = slow_stopping_pod("deleted", 80_000, 0);
