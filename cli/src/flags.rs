@@ -392,7 +392,7 @@ pub enum ImageCommand {
 #[derive(Debug, Clone, Args)]
 pub struct RecoverArgs {
     /// Remove the other control hosts from the membership and start a new single-member cluster from this host's data.
-    #[arg(long, required_unless_present_any = ["reject_entry", "rebuild_store", "keep_this_cluster", "keys_from", "join_again"])]
+    #[arg(long, required_unless_present_any = ["reject_entry", "rebuild_store", "keep_this_cluster", "keys_from", "join_again", "keep_this_copy"])]
     pub force_new_cluster: bool,
     /// Resolve a split brain: keep this host's data and make the control hosts of both sides rejoin it.
     #[arg(long, conflicts_with_all = ["force_new_cluster", "reject_entry", "rebuild_store"])]
@@ -412,6 +412,9 @@ pub struct RecoverArgs {
     /// Move this host's identity and store aside, so that it can join again with a token. Volumes are kept.
     #[arg(long, conflicts_with_all = ["force_new_cluster", "keep_this_cluster", "rebuild_store", "reject_entry", "keys_from"])]
     pub join_again: bool,
+    /// Let pods use the local volumes of a host that was moved, or restored from an image. kactor may keep running.
+    #[arg(long, conflicts_with_all = ["force_new_cluster", "keep_this_cluster", "rebuild_store", "reject_entry", "keys_from", "join_again"])]
+    pub keep_this_copy: bool,
     /// Data directory to recover.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,

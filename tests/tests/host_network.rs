@@ -7,6 +7,7 @@
 
 mod addresses;
 mod cni;
+mod copied_host;
 mod dns;
 mod firewalls;
 mod full_disk;

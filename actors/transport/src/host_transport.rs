@@ -241,6 +241,11 @@ impl HostTransport {
         self.connections.rejected_hosts().into_iter().filter_map(still_rejected).collect()
     }
 
+    /// Returns the hosts that run on two machines at once.
+    pub fn duplicate_hosts(&self) -> Vec<kactor_quic::DuplicateHost> {
+        self.connections.duplicate_hosts()
+    }
+
     /// Returns the addresses whose handshakes keep failing because of a certificate. Anybody can cause that.
     pub fn untrusted_addresses(&self) -> Vec<SocketAddr> {
         self.connections.untrusted_addresses()

@@ -27,7 +27,7 @@ pub use host_transport::{
     HostTransport, HostTransportConfig, PemCredentials, RejectedHost, TransportStartError,
 };
 pub use kactor_protocol::message::Priority;
-pub use kactor_quic::PeerConnectionStatus;
+pub use kactor_quic::{DuplicateHost, PeerConnectionStatus};
 pub use peer_discovery_actor::{PEER_DISCOVERY, PeerDiscoveryActor, PeerHints};
 pub use remote_inspection::InspectTarget;
 pub use renewal_actor::{

@@ -12,6 +12,7 @@ pub mod host_facts;
 pub mod imported_settings;
 pub mod join;
 pub mod local_api;
+pub mod machine_record;
 pub mod network;
 pub mod node;
 mod peers;

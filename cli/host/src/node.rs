@@ -10,6 +10,7 @@ use crate::config::HostConfig;
 use crate::network::{chosen_parts, encryption_follower, pod_encryption, pod_network};
 
 pub mod components;
+mod copy_hold;
 pub mod host_logs;
 pub mod kubelet;
 pub mod manifests;

@@ -8,12 +8,24 @@ use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::{HostId, Timestamp};
 use kactor_text::format::format_duration;
-use kactor_transport::{HostEntry, HostTransport, Priority};
+use kactor_transport::{DuplicateHost, HostEntry, HostTransport, Priority};
 
 use crate::release;
 
 /// Maximum number of hosts listed with their connection error.
 const DISCONNECTED_HOSTS_MAX: usize = 8;
+
+/// Describes each host that runs on two machines at once.
+pub fn describe_duplicates(connections: &HostTransport) -> Vec<String> {
+    let describe = |DuplicateHost { host, admitted, rejected }| {
+        format!(
+            "two machines claim to be host {host}: {admitted} was first, and {rejected} is refused. One is a copy \
+             of the other, so stop kactor on the one with the older data; if that is the first, then restart kactor \
+             on the other"
+        )
+    };
+    connections.duplicate_hosts().into_iter().map(describe).collect()
+}
 
 /// Builds the entries of the host directory. A host's role determines which messages it may send. Only control hosts
 /// are dialed.

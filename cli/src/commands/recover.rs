@@ -39,6 +39,7 @@ use crate::flags::RecoverArgs;
 use crate::prompt::confirm;
 
 mod join_again;
+mod keep_copy;
 mod keys_from;
 mod rebuild_store;
 mod reject_entry;
@@ -50,6 +51,9 @@ const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 pub fn run(args: &RecoverArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
     data_disk::check_mounted(&dir)?;
+    if args.keep_this_copy {
+        return keep_copy::run(&dir, args.yes);
+    }
     ensure_stopped(&dir)?;
     if let Some(index) = args.reject_entry {
         return reject_entry::run(&dir, index, args.yes);

@@ -1,5 +1,5 @@
-//! A copy of a running host's data directory is started: the original keeps working, and the copy reports the problem
-//! in its status (the JSON field `wrong` is the problem summary).
+//! A copy of a running host's data directory is started: the original keeps working, and the copy and the other hosts
+//! report the problem in their status (the JSON field `wrong` is the problem summary).
 
 use kactor_tests::harness::process;
 
@@ -20,7 +20,7 @@ fn rejects_copy_of_host_without_disturbing_the_original() {
     copy.spawn();
     wait_until("the copy reports that it is a duplicate", || {
         match status(&copy)?["wrong"].as_str() {
-            Some(it) if it.contains("started on a copy of its data directory") => Ok(()),
+            Some(it) if it.contains("two machines claim to be host") => Ok(()),
             other => Err(format!("{other:?}")),
         }
     });
@@ -28,7 +28,16 @@ fn rejects_copy_of_host_without_disturbing_the_original() {
         let name = format!("beside-the-copy-{nth}");
         wait_until("the host accepts a write", || block_on(write(host, &name)));
         assert!(is_stored(&c, &name));
-        wait_until("no problems found", || check_healthy(&status(host)?));
+    }
+    for host in [&a, &b] {
+        wait_until("the only problem names both machines", || {
+            let problems = status(host)?["problems"].clone();
+            let message = problems[0]["message"].as_str().unwrap_or_default();
+            let has_both =
+                [&c, &copy].iter().all(|it| message.contains(&format!(":{} ", it.port())));
+            let is_only = problems[0]["kind"] == "DuplicateHost" && problems[1].is_null();
+            if has_both && is_only { Ok(()) } else { Err(problems.to_string()) }
+        });
     }
     assert!(block_on(read(&copy, "since-the-copy")).is_err(), "the copy received no data");
 }

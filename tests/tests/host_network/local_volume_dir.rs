@@ -2,15 +2,19 @@
 
 use super::*;
 
-const CLAIM: &str = "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: data}\n\
+pub(super) const CLAIM: &str = "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: data}\n\
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}\n---\n";
 
-/// Runs a pod that appends its name to a file in the volume.
-fn append_name(kubectl: &Kubectl, name: &str) {
+/// Creates a pod that appends its name to a file in the volume.
+pub(super) fn create_appender(kubectl: &Kubectl, name: &str) {
     let mount = "volumeMounts: [{name: data, mountPath: /data}]";
     let spec =
         "restartPolicy: Never, volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]";
     kubectl.set_up(&pod_manifest(name, &format!("echo {name} >>/data/file"), mount, spec));
+}
+
+pub(super) fn append_name(kubectl: &Kubectl, name: &str) {
+    create_appender(kubectl, name);
     kubectl
         .wait_for(&["get", "pod", name, "-o", "jsonpath={.status.phase}"], |it| it == "Succeeded");
 }

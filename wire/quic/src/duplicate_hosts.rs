@@ -4,10 +4,13 @@
 //! directory has the same name and key. Treating it as a restart of the host would disconnect the healthy original. So
 //! a new boot ID is only admitted once the current process stops responding on its existing connections. Rejected boot
 //! IDs are remembered; otherwise a duplicate could keep retrying until the original is slow once.
+//!
+//! The first process may well be the copy, and nothing here can tell. So both are reported, and a person chooses.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kactor_protocol::HostId;
 use parking_lot::{Mutex, MutexGuard};
@@ -27,12 +30,30 @@ const ROUND_TRIPS: u32 = 4;
 const CONNECTIONS_MAX: usize = 4;
 /// Maximum number of rejected boot IDs remembered per host.
 const DUPLICATES_MAX: usize = 64;
+/// A rejected process dials every few seconds, so it is gone after this long without an attempt.
+const REPORT_DURATION: Duration = Duration::from_secs(15);
+
+/// Two processes with one host's name and key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DuplicateHost {
+    pub host: HostId,
+    pub admitted: SocketAddr,
+    pub rejected: SocketAddr,
+}
+
+struct RejectedProcess {
+    boot_id: u64,
+    address: SocketAddr,
+    last_attempt: Instant,
+}
 
 struct HostProcess {
     boot_id: u64,
+    /// Of its newest connection.
+    address: SocketAddr,
     /// The process's connections, newest last.
     connections: VecDeque<Connection>,
-    duplicates: VecDeque<u64>,
+    duplicates: VecDeque<RejectedProcess>,
 }
 
 #[derive(Default)]
@@ -43,6 +64,24 @@ impl HostNameOwners {
         self.0.lock()
     }
 
+    /// Returns the hosts for which a second process keeps connecting.
+    pub fn duplicates(&self, now: Instant) -> Vec<DuplicateHost> {
+        let mut out = Vec::new();
+        for (host, process) in self.locked().iter() {
+            // A rejected process that has been restarted and admitted is no longer a second one.
+            let others = process.duplicates.iter().filter(|it| it.address != process.address);
+            let recent = others
+                .filter(|it| now.saturating_duration_since(it.last_attempt) < REPORT_DURATION);
+            let addresses = BTreeSet::from_iter(recent.map(|it| it.address));
+            out.extend(addresses.into_iter().map(|rejected| DuplicateHost {
+                host: host.clone(),
+                admitted: process.address,
+                rejected,
+            }));
+        }
+        out
+    }
+
     /// Completes when the process with this boot ID may use the connection.
     pub async fn admit(
         &self,
@@ -51,19 +90,21 @@ impl HostNameOwners {
         connection: &Connection,
         runtime: &Arc<dyn Runtime>,
     ) -> Result<(), DuplicateHostError> {
+        let address = connection.remote_address();
+        let attempt = || RejectedProcess { boot_id, address, last_attempt: runtime.now() };
         let existing = match self.locked().get_mut(host) {
             None => VecDeque::new(),
             Some(current) if current.boot_id == boot_id => {
                 current.track(connection);
                 return Ok(());
             }
-            Some(current) if current.duplicates.contains(&boot_id) => {
-                return Err(DuplicateHostError { host: host.clone() });
+            Some(current) if current.duplicates.iter().any(|it| it.boot_id == boot_id) => {
+                return Err(current.reject(host, attempt()));
             }
             Some(current) => current.connections.clone(),
         };
         let responsive = existing.iter().map(|it| {
-            let is_same_address = it.remote_address() == connection.remote_address();
+            let is_same_address = it.remote_address() == address;
             let timeout = if is_same_address { PROBE_TIMEOUT } else { OTHER_ADDRESS_PROBE_TIMEOUT };
             Box::pin(probe(it, timeout, runtime))
         });
@@ -71,15 +112,12 @@ impl HostNameOwners {
         let mut processes = self.locked();
         let current = processes.entry(host.clone()).or_insert_with(|| HostProcess {
             boot_id,
+            address,
             connections: VecDeque::new(),
             duplicates: VecDeque::new(),
         });
         if responsive && current.boot_id != boot_id {
-            if current.duplicates.len() == DUPLICATES_MAX {
-                current.duplicates.pop_front();
-            }
-            current.duplicates.push_back(boot_id);
-            return Err(DuplicateHostError { host: host.clone() });
+            return Err(current.reject(host, attempt()));
         }
         if current.boot_id != boot_id {
             current.boot_id = boot_id;
@@ -95,7 +133,17 @@ impl HostNameOwners {
 }
 
 impl HostProcess {
+    fn reject(&mut self, host: &HostId, process: RejectedProcess) -> DuplicateHostError {
+        self.duplicates.retain(|it| it.boot_id != process.boot_id);
+        if self.duplicates.len() == DUPLICATES_MAX {
+            self.duplicates.pop_front();
+        }
+        self.duplicates.push_back(process);
+        DuplicateHostError { host: host.clone(), admitted: self.address }
+    }
+
     fn track(&mut self, connection: &Connection) {
+        self.address = connection.remote_address();
         self.connections
             .retain(|it| it.close_reason().is_none() && it.stable_id() != connection.stable_id());
         if self.connections.len() == CONNECTIONS_MAX {
@@ -108,12 +156,12 @@ impl HostProcess {
 /// The message is sent to the rejected process.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "another kactor process is running as host {host}, so this one was started on a copy of its data directory: stop \
-     it. To add a host, start kactor with an empty data directory and a join token; to move a host, stop it before \
-     copying its directory"
+    "two machines claim to be host {host}, and the one at {admitted} was first. One is a copy of the other: stop kactor \
+     on the one with the older data, and if that is the other one, restart kactor here"
 )]
 pub(crate) struct DuplicateHostError {
     host: HostId,
+    admitted: SocketAddr,
 }
 
 /// Probes whether the peer still holds the connection, by waiting for it to acknowledge an empty stream.

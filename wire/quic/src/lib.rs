@@ -26,6 +26,7 @@ mod rejections;
 mod settings;
 mod stream_order;
 
+pub use duplicate_hosts::DuplicateHost;
 pub use env_runtime::{TransportRuntime, quinn_runtime};
 pub use identity::{CertifiedIdentity, Credentials, CredentialsError, IdentityError};
 pub use kactor_protocol::message::Priority;

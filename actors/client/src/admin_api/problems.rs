@@ -35,6 +35,8 @@ pub enum ProblemKind {
     Store,
     /// A problem with the membership or the certificates of hosts.
     Hosts,
+    /// Two machines have the name and key of one host.
+    DuplicateHost,
     /// A host's clock is known to be wrong, or far from this host's.
     Clock,
     /// The control hosts differ in a setting that must be equal, or a backup setting is not in force.

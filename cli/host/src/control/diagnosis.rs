@@ -21,7 +21,7 @@ use super::admin_backend::ControlAdminBackend;
 use super::hosts_status::HostsSnapshot;
 use super::{address_mismatch, old_cluster};
 use crate::network::ingress_addresses::listener_problems;
-use crate::peers::describe_disconnected;
+use crate::peers::{describe_disconnected, describe_duplicates};
 use crate::replica::rebuild;
 
 /// Syncs slower than this make every write slow (etcd recommends a 99th percentile of 10 ms).
@@ -38,6 +38,7 @@ impl ControlAdminBackend {
             problems.push(ProblemKind::SplitBrain, Some(advice));
             return problems;
         }
+        problems.push(ProblemKind::DuplicateHost, describe_duplicates(&self.connections));
         let rejoin_failure = self.rejoin_failure.reason();
         let rejoin_failure =
             rejoin_failure.map(|it| format!("this host cannot rejoin its cluster: {it}"));

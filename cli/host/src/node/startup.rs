@@ -35,7 +35,7 @@ use kactor_volume_owner::ports::{LadderFn, OwnerSetup};
 use kactor_volumes::volume_disk::HostDisk;
 
 use super::manifests::ManifestDir;
-use super::{host_logs, kubelet, offline};
+use super::{copy_hold, host_logs, kubelet, offline};
 use crate::config::HostConfig;
 use crate::host_facts;
 
@@ -157,7 +157,7 @@ pub fn start_node(
     let mut backups = None;
     if !dependencies.driver.is_ephemeral() {
         let (owner, backend) = start_volume_owner(context, &dependencies, session.clone())?;
-        agent_deps.volume_owner = Some(owner);
+        agent_deps.volume_owner = Some(copy_hold::hold_if_copied(system.env(), &config.dir, owner));
         backups = Some(backend);
     }
     let kubelet = kubelet::new_kubelet(

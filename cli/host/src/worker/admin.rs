@@ -151,6 +151,8 @@ impl WorkerAdminHandler {
 
     async fn status(&self) -> HostStatus {
         let mut problems = Problems::default();
+        let duplicates = crate::peers::describe_duplicates(&self.connections);
+        problems.push(ProblemKind::DuplicateHost, duplicates);
         let node = self.read_own_node().await;
         match &node {
             Ok(node) => {

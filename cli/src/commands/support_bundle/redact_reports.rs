@@ -138,6 +138,7 @@ pub(super) fn reduce_status(status: &mut Value) {
         ProblemKind::NoQuorum,
         ProblemKind::Store,
         ProblemKind::Hosts,
+        ProblemKind::DuplicateHost,
         ProblemKind::Clock,
         ProblemKind::Settings,
         ProblemKind::Starting,

@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 use super::{ConnectionManager, FirstStream, Inner, SUPERSEDED, Sighting, peer_identity};
 use crate::connection::{CLOSE_REJECTED, CLOSE_SUPERSEDED, read_hello};
 use crate::dial;
+use crate::duplicate_hosts::DuplicateHost;
 use crate::hello::Hello;
 use crate::identity::CertifiedIdentity;
 use crate::priority::from_alpn_protocol;
@@ -28,6 +29,11 @@ impl ConnectionManager {
     /// Returns the hosts that keep connecting although they are rejected, each with the hash of its key.
     pub fn rejected_hosts(&self) -> Vec<(HostId, [u8; 32])> {
         self.0.rejections.persistent(self.0.runtime.now())
+    }
+
+    /// Returns the hosts for which a second process with the same key keeps connecting.
+    pub fn duplicate_hosts(&self) -> Vec<DuplicateHost> {
+        self.0.host_processes.duplicates(self.0.runtime.now())
     }
 
     /// Returns the addresses whose handshakes keep failing because of a certificate. Nothing authenticates them.

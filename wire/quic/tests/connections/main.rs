@@ -373,7 +373,7 @@ async fn other_protocol_version_fails_handshake() {
 /// Two processes use the name of host b, as if its data directory had been copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejects_duplicate_of_live_host_but_accepts_its_restart() {
-    const REJECTION: &str = "started on a copy of its data directory";
+    const REJECTION: &str = "two machines claim to be host b";
     let ca = Ca::new();
     let a = new_host("a", &ca);
     let start_b = |boot_id| start_host("b", boot_id, ca.credentials("b"), "127.0.0.1:0");
@@ -386,6 +386,9 @@ async fn rejects_duplicate_of_live_host_but_accepts_its_restart() {
     let copy = start_b(2);
     copy.dial("a", a.address);
     copy.wait_for_error(REJECTION).await;
+    let duplicates = a.manager.duplicate_hosts();
+    let reported = duplicates.iter().map(|it| (it.host.as_str(), it.admitted, it.rejected));
+    assert_eq!(Vec::from_iter(reported), [("b", original.address, copy.address)]);
     for number in 0..50 {
         original.tell("a", Priority::Latency, number).await;
         a.tell("b", Priority::Latency, number).await;
