@@ -81,10 +81,16 @@ pub fn set_up_bridge(names: &NetworkNames, bridge: &BridgeConfig) -> Result<(), 
     netlink.check_overlaps(names, &[bridge.pod_cidr, bridge.service_cidr])?;
     let index = ensure_bridge(&mut netlink, names, bridge.gateway)?;
     netlink.add_address(index, bridge.gateway, bridge.pod_cidr.prefix_len())?;
+    if bridge.serves_dns {
+        netlink.add_address(index, bridge.dns_address, 32)?;
+    } else {
+        netlink.remove_address(index, bridge.dns_address, 32)?;
+    }
+    netlink.remove_link(&names.dns_link())?;
     route_services(&mut netlink, index, bridge, bridge.gateway)
 }
 
-/// Like `set_up_bridge`, but for CNI mode. The bridge then has only the DNS address and the route to Services.
+/// Like `set_up_bridge`, but for CNI mode. The bridge then has only the route to Services.
 pub fn set_up_bridge_for_cni(names: &NetworkNames, bridge: &BridgeConfig) -> Result<(), LinkError> {
     let mut netlink = RouteSocket::open()?;
     netlink.check_overlaps(names, &[bridge.service_cidr])?;
@@ -96,7 +102,27 @@ pub fn set_up_bridge_for_cni(names: &NetworkNames, bridge: &BridgeConfig) -> Res
     netlink.remove_link(&names.flannel_tunnel)?;
     remote::remove_all(names, &mut netlink)?;
     let index = ensure_bridge(&mut netlink, names, bridge.dns_address)?;
+    set_up_dns_link(&mut netlink, names, bridge)?;
+    netlink.remove_address(index, bridge.dns_address, 32)?; // kactor 0.3 puts it there.
     route_services(&mut netlink, index, bridge, bridge.dns_address)
+}
+
+/// The link stays down, which leaves its address local. It is a bridge because not every kernel has dummy links.
+fn set_up_dns_link(
+    netlink: &mut RouteSocket,
+    names: &NetworkNames,
+    bridge: &BridgeConfig,
+) -> Result<(), LinkError> {
+    let name = names.dns_link();
+    if !bridge.serves_dns {
+        return netlink.remove_link(&name);
+    }
+    if netlink.link_index(&name)?.is_none() {
+        let message = LinkMessageBuilder::<LinkBridge>::new(&name).down().build();
+        netlink.create_link(message, format!("create link {name} for cluster DNS"))?;
+    }
+    let index = netlink.require_index(&name)?;
+    netlink.add_address(index, bridge.dns_address, 32)
 }
 
 /// Creates the bridge if it does not exist, and returns its index.
@@ -123,11 +149,6 @@ fn route_services(
     bridge: &BridgeConfig,
     source: Ipv4Addr,
 ) -> Result<(), LinkError> {
-    if bridge.serves_dns {
-        netlink.add_address(index, bridge.dns_address, 32)?;
-    } else {
-        netlink.remove_address(index, bridge.dns_address, 32)?;
-    }
     let source = (bridge.serves_dns || source != bridge.dns_address).then_some(IpAddr::V4(source));
     // Without this route, a host with no default route could not send to a Service.
     let service_route = KernelRoute::new(bridge.service_cidr, None, source);

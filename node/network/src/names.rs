@@ -90,6 +90,13 @@ impl NetworkNames {
         format!("{}{}", self.pod_link_prefix, alphanumeric_digest(pod_uid, 6))
     }
 
+    /// Returns the name of the link that has the address of cluster DNS in CNI mode. Plugins that look for the node's
+    /// address, as Calico does, skip `veth*`. It is named like a pod's link, so that kactor 0.3 takes it for its own
+    /// after a rollback: it would report an overlap with the Service CIDR on any other, and never remove it.
+    pub fn dns_link(&self) -> String {
+        self.pod_link("cluster DNS")
+    }
+
     /// Returns the name that kactor 0.2 and earlier give to a pod's link. Running pods keep it.
     pub fn legacy_pod_link(&self, pod_uid: &str) -> String {
         format!("{}{}", self.legacy_pod_link_prefix, digest(pod_uid, 8))

@@ -38,7 +38,7 @@ pub struct RuleContext {
     pub node_name: String,
     pub pod_cidr: Cidr,
     pub service_cidr: Cidr,
-    /// A local address on the bridge, so it is exempt from Service rules and never rejected.
+    /// A local address, so it is exempt from Service rules and never rejected.
     pub dns_address: Ipv4Addr,
     pub disabled: DisabledComponents,
     /// The node's pods with their host ports.

@@ -99,3 +99,38 @@ fn link_is_kept_when_the_runtime_has_taken_its_address() {
         assert_ne!(connect(second), link);
     });
 }
+
+#[test]
+fn dns_address_is_on_a_link_that_plugins_skip() {
+    in_test_namespace(&[], &[], || {
+        let [pod_cidr, service_cidr] =
+            ["10.244.0.0/24", "10.96.0.0/16"].map(|it| it.parse().unwrap());
+        let (gateway, dns_address) = (Ipv4Addr::new(10, 244, 0, 1), Ipv4Addr::new(10, 96, 0, 10));
+        let bridge =
+            super::BridgeConfig { gateway, pod_cidr, service_cidr, dns_address, serves_dns: true };
+        let (names, mut netlink) =
+            (super::NetworkNames::for_node("t"), RouteSocket::open().unwrap());
+        let links_with_addresses = || {
+            let mut netlink = RouteSocket::open().unwrap();
+            let addresses = netlink.addresses_of(crate::cidr::IpFamily::V4).unwrap();
+            let others = addresses.into_iter().filter(|it| !it.1.is_loopback());
+            Vec::from_iter(others.map(|it| netlink.link_by_index(it.0).unwrap().unwrap().name))
+        };
+        for _ in ["first start", "upgrade from 0.3"] {
+            super::set_up_bridge_for_cni(&names, &bridge).unwrap();
+            let links = links_with_addresses();
+            assert!(links.len() == 1 && links[0].starts_with("veth"), "{links:?}");
+            assert!(names.is_pod_link(&links[0]), "0.3 would not take it for its own");
+            let client = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
+            client.connect((Ipv4Addr::new(10, 96, 0, 1), 443)).unwrap();
+            assert_eq!(client.local_addr().unwrap().ip(), dns_address, "the route to Services");
+            let index = netlink.require_index(&names.bridge).unwrap();
+            netlink.add_address(index, dns_address, 32).unwrap();
+        }
+        super::set_up_bridge(&names, &bridge).unwrap();
+        assert_eq!(links_with_addresses(), [names.bridge.as_str(); 2]);
+        super::set_up_bridge_for_cni(&names, &bridge).unwrap();
+        super::remove_all(&names).unwrap();
+        assert_eq!(links_with_addresses(), [""; 0]);
+    });
+}
