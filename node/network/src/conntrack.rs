@@ -9,11 +9,12 @@
 //! Only frontends (Service or host addresses with a port) that lost an endpoint or gained their first one are checked.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use crate::cidr::Cidr;
 use crate::conntrack::entry::ConntrackEntry;
+use crate::ipam::DEFAULT_NODE_PORTS;
 
 pub mod entry;
 pub mod kernel;
@@ -69,7 +70,9 @@ impl UdpFrontends {
     /// excludes loopback.
     pub fn is_stale(&self, entry: &ConntrackEntry, host_addresses: &BTreeSet<IpAddr>) -> bool {
         let (address, port) = (entry.original_destination.ip(), entry.original_destination.port());
-        let wildcard = || self.0.get(&(None, port)).filter(|_| host_addresses.contains(&address));
+        let is_served = host_addresses.contains(&address)
+            || (address == Ipv4Addr::LOCALHOST && DEFAULT_NODE_PORTS.contains(&port));
+        let wildcard = || self.0.get(&(None, port)).filter(|_| is_served);
         let serving = self.0.get(&(Some(address), port)).or_else(wildcard);
         serving.is_some_and(|it| !it.contains(&entry.reply_source))
     }

@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::cidr::{Cidr, IpFamily};
 
+/// Kubernetes' default range of node ports, which belongs to Services.
+pub(crate) const DEFAULT_NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
+
 /// A network with a shorter prefix would have far more addresses than a node can use for pods.
 const PREFIX_LEN_MIN: u8 = 16;
 /// The smallest network has a network address, the gateway, one pod and a broadcast address.

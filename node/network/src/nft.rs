@@ -76,9 +76,32 @@ pub fn replace(rules: &Ruleset) -> Result<(), NftError> {
             );
         }
     }
-    let mut batch = message::NftBatch::new(rules.family());
-    table::write(rules, &mut batch);
-    commit(batch, &rules.table)
+    commit_whole_table(rules, |batch| table::write(rules, batch))
+}
+
+/// In a user namespace, newer kernels refuse the rules for node ports on `127.0.0.1`. The other rules work there.
+fn commit_whole_table(
+    rules: &Ruleset,
+    write: impl Fn(&mut message::NftBatch),
+) -> Result<(), NftError> {
+    let new_batch = || {
+        let mut batch = message::NftBatch::new(rules.family());
+        write(&mut batch);
+        batch
+    };
+    if rules.family() == IpFamily::V4 && rules.proxies_services() {
+        let mut batch = new_batch();
+        table::localhost::write(&rules.table, &mut batch);
+        match commit(batch, &rules.table) {
+            Err(NftError::Rejected { source, .. })
+                if source.raw_os_error() == Some(libc::EPERM) =>
+            {
+                tracing::info!("the kernel does not allow node ports on 127.0.0.1 here");
+            }
+            result => return result,
+        }
+    }
+    commit(new_batch(), &rules.table)
 }
 
 /// Replaces the rules but keeps the session affinity sets, so that clients keep their endpoints across a restart. Does
@@ -98,9 +121,7 @@ fn replace_keeping_affinity(rules: &Ruleset) -> Result<bool, NftError> {
         chains: list_names(TableId::for_ruleset(rules), GET_CHAIN, 3)?,
         sets,
     };
-    let mut batch = message::NftBatch::new(rules.family());
-    table::rewrite(rules, &existing, &mut batch);
-    commit(batch, &rules.table).map(|()| true)
+    commit_whole_table(rules, |batch| table::rewrite(rules, &existing, batch)).map(|()| true)
 }
 
 /// Lists the names of a table's chains or sets. `attribute` is the netlink attribute that holds the name.

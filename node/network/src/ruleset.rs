@@ -21,7 +21,7 @@ use crate::cache::{
 };
 use crate::cidr::{Cidr, IpFamily};
 use crate::conntrack::UdpFrontends;
-use crate::ipam::{HostPortMapping, Protocol};
+use crate::ipam::{DEFAULT_NODE_PORTS, HostPortMapping, Protocol};
 use crate::names::address_in_name;
 
 mod budget;
@@ -365,10 +365,23 @@ impl Ruleset {
         self
     }
 
+    /// Returns the Services' node ports that are also served on `127.0.0.1`. Outside Kubernetes' default range, a
+    /// Service could take the clients of a program that trusts loopback.
+    pub fn localhost_ports(&self) -> impl Iterator<Item = &(Protocol, u16)> {
+        let is_ipv4 = self.family() == IpFamily::V4;
+        let ports = self.node_ports.iter().filter(move |it| is_ipv4 && !is_host_port(it.1));
+        ports.map(|it| it.0).filter(|it| DEFAULT_NODE_PORTS.contains(&it.1))
+    }
+
     /// Returns whether a host port is on `127.0.0.1`, which requires `route_localnet`.
     pub fn serves_loopback(&self) -> bool {
         self.host_ports.keys().any(|(address, ..)| address.is_loopback())
     }
+}
+
+/// The host ports of pods share the map of node ports.
+pub(crate) fn is_host_port(chain: &str) -> bool {
+    chain.starts_with("host-")
 }
 
 /// The load balancer addresses that are restricted, and the ranges that may reach them.

@@ -6,12 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::port_conflicts::is_host_port;
 use crate::fair_share::list_names;
 use crate::nft::NftError;
 use crate::nft::table::other_clusters;
 use crate::ruleset::planner::RulesetChange;
-use crate::ruleset::{FrontendKey, Ruleset};
+use crate::ruleset::{FrontendKey, Ruleset, is_host_port};
 
 type Frontends = BTreeSet<FrontendKey>;
 

@@ -4,13 +4,11 @@
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::ops::RangeInclusive;
 
-use crate::ipam::Protocol;
-use crate::ruleset::Ruleset;
+use crate::ipam::{DEFAULT_NODE_PORTS, Protocol};
 use crate::ruleset::planner::RulesetChange;
+use crate::ruleset::{Ruleset, is_host_port};
 
-const DEFAULT_RANGE: RangeInclusive<u16> = 30_000..=32_767;
 const PORTS_LISTED_MAX: usize = 10;
 /// The kernel's socket tables, each with the state of a socket that waits for clients.
 const SOCKET_TABLES: [(&str, Protocol, &str); 4] = [
@@ -68,14 +66,9 @@ impl PortConflicts {
     }
 }
 
-/// The host ports of pods share the map of node ports.
-pub(super) fn is_host_port(chain: &str) -> bool {
-    chain.starts_with("host-")
-}
-
 fn unusual_ports(rules: &Ruleset) -> Ports {
     let ports = rules.node_ports.iter().filter(|it| !is_host_port(it.1)).map(|it| *it.0);
-    ports.filter(|it| !DEFAULT_RANGE.contains(&it.1)).collect()
+    ports.filter(|it| !DEFAULT_NODE_PORTS.contains(&it.1)).collect()
 }
 
 fn listening_ports() -> Ports {
@@ -89,7 +82,7 @@ fn listening_ports() -> Ports {
     ports
 }
 
-/// Returns the port of a socket in this state, unless it is on loopback, where node ports do not apply.
+/// Returns the port of a socket in this state, unless it is on loopback, where such node ports do not apply.
 fn public_port(line: &str, state: &str) -> Option<u16> {
     let mut fields = line.split_whitespace().skip(1);
     let (address, port) = fields.next()?.split_once(':')?;

@@ -70,6 +70,8 @@ pub enum ConntrackKey {
     Protocol,
     /// The initiator's address, before NAT.
     Client,
+    /// The initiator's address, after NAT.
+    TranslatedClient,
     /// The responder's address, after NAT.
     Server,
     ServerPort,
@@ -195,6 +197,7 @@ impl RuleBuilder<'_, '_> {
             ConntrackKey::Status => (2, None),
             ConntrackKey::Protocol => (10, None),
             ConntrackKey::Client => (source, Some(0)),
+            ConntrackKey::TranslatedClient => (source + 1, Some(1)), // NFT_CT_DST_IP, NFT_CT_DST_IP6
             ConntrackKey::Server => (source, Some(1)),
             ConntrackKey::ServerPort => (11, Some(1)),
         };
@@ -228,6 +231,27 @@ impl RuleBuilder<'_, '_> {
             it.number(2, base);
             it.number(3, offset);
             it.number(4, len);
+        })
+    }
+
+    pub fn set_ipv4_source(&mut self, register: u32) -> &mut Self {
+        self.set_ipv4_address(12, register)
+    }
+
+    pub fn set_ipv4_destination(&mut self, register: u32) -> &mut Self {
+        self.set_ipv4_address(16, register)
+    }
+
+    /// Overwrites an address in the header and corrects the checksums. Conntrack does not learn of it.
+    fn set_ipv4_address(&mut self, offset: u32, register: u32) -> &mut Self {
+        self.add("payload", |it| {
+            it.number(2, 1); // The network header.
+            it.number(3, offset);
+            it.number(4, 4);
+            it.number(5, register);
+            it.number(6, 1); // NFT_PAYLOAD_CSUM_INET
+            it.number(7, 10); // The offset of the header's checksum.
+            it.number(8, 1); // NFT_PAYLOAD_L4CSUM_PSEUDOHDR
         })
     }
 

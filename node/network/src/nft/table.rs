@@ -36,6 +36,7 @@ pub mod dns_clients;
 mod dns_filter;
 pub mod encrypted;
 pub mod failures;
+pub(super) mod localhost;
 pub(crate) mod other_clusters;
 pub mod peers;
 pub mod policies;
@@ -66,6 +67,8 @@ const TYPE_VERDICT: u32 = 0xffff_ff00;
 const ELEMENTS_PER_MESSAGE: usize = 128;
 /// The packet mark bit that requests masquerading, the same as in Kubernetes.
 pub const MASQUERADE_MARK: u32 = 0x4000;
+/// IPS_DST_NAT.
+const DESTINATION_NAT: u32 = 1 << 5;
 
 /// Filters packets before NAT.
 const PREROUTING_FILTER_CHAIN: &str = "guard";
@@ -75,6 +78,8 @@ const OUTPUT_FILTER_CHAIN: &str = "refuse-own";
 const REJECT_CHAIN: &str = "refuse";
 const SERVICE_ADDRESS_MAP: &str = "service-addresses";
 const NODE_PORT_MAP: &str = "service-node-ports";
+/// The node ports that are also served on `127.0.0.1`.
+const LOCALHOST_PORTS_SET: &str = "localhost-ports";
 const HOST_PORT_MAP: &str = "host-ports";
 /// Each local pod's address paired with itself, to match hairpin traffic.
 const HAIRPIN_PODS_SET: &str = "pods";
@@ -266,14 +271,16 @@ impl TableWriter<'_> {
     /// Creates the empty sets and maps that all Services share.
     fn write_shared_sets(&mut self) {
         let tuple_type = self.address_tuple_type();
+        let port_type = (TYPE_PROTOCOL << 6 | TYPE_PORT, 8);
         let verdict = Some((TYPE_VERDICT, 0));
         for (set, key, data) in [
             (HOST_PORT_MAP, tuple_type, verdict),
             (SERVICE_ADDRESS_MAP, tuple_type, verdict),
-            (NODE_PORT_MAP, (TYPE_PROTOCOL << 6 | TYPE_PORT, 8), verdict),
+            (NODE_PORT_MAP, port_type, verdict),
             (SOURCE_RANGES_MAP, tuple_type, verdict),
             (NO_ENDPOINTS_SET, tuple_type, None),
             (HAIRPIN_PODS_SET, concat_type(&[self.address_type(); 2]), None),
+            (LOCALHOST_PORTS_SET, port_type, None),
         ] {
             self.set(set, &SetType { key, data }, &[]);
         }
@@ -309,7 +316,6 @@ impl TableWriter<'_> {
     /// Marks a pod's connections to cluster DNS and to Services whose endpoint is this host, so that the rules of
     /// `nft::forwarding` accept them in the host's firewall.
     fn write_input_rules(&mut self, rules: &Ruleset) {
-        const DESTINATION_NAT: u32 = 1 << 5; // IPS_DST_NAT
         self.rule("input", |it| {
             it.conntrack(ConntrackKey::Status, REG1);
             it.bitwise(REG1, DESTINATION_NAT.to_ne_bytes(), [0; 4]);

@@ -229,6 +229,35 @@ fn host_ports_bind_only_their_host_ip() {
 }
 
 #[test]
+fn node_port_is_served_on_localhost_without_route_localnet() {
+    link_tests::in_test_namespace(&[], &[external_network()], || {
+        let network = test_network();
+        network.client.serve(53, "remote");
+        let node_port = (Ipv4Addr::LOCALHOST, 30053);
+        let cache = local_service(&[(POD_A, "n1"), (CLIENT, "n2")]);
+        let mut rules = ruleset::plan(&rule_context(&network.names, vec![]), &cache);
+        let chain = rules.node_ports[&(Protocol::Udp, 30053)].clone();
+        rules.node_ports.insert((Protocol::Udp, 7000), chain);
+        assert!(!rules.serves_loopback());
+        for rules in [rules.clone(), rules.for_cni()] {
+            replace(&rules).unwrap();
+            assert_eq!(responders(node_port), "a remote");
+            // Later packets of a connection take another way through the rules than the first.
+            let socket = new_client();
+            socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+            socket.connect(node_port).unwrap();
+            for _ in 0..3 {
+                socket.send(b"?").unwrap();
+                socket.recv(&mut [0; 64]).unwrap();
+            }
+            for other in [(Ipv4Addr::LOCALHOST, 7000), (Ipv4Addr::new(127, 0, 0, 53), 30053)] {
+                assert_eq!(receive_error(other), Some(ErrorKind::ConnectionRefused), "{other:?}");
+            }
+        }
+    });
+}
+
+#[test]
 fn loopback_is_unreachable_from_outside() {
     link_tests::in_test_namespace(&[], &[external_network()], || {
         let network = test_network();

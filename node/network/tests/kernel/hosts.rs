@@ -326,6 +326,8 @@ fn node_port_reaches_remote_pods_with_forward_policy_drop() {
         let reached = netns::run_in(&router.netns, || responders((node_address, 30080))).unwrap();
         assert_eq!(reached, all_hosts, "the node port on {address}");
     }
+    let reached = on_host(&hosts[0], || responders((Ipv4Addr::LOCALHOST, 30080)));
+    assert_eq!(reached, all_hosts, "the node port on localhost");
     tear_down(hosts);
 }
 

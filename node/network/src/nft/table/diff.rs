@@ -9,9 +9,9 @@ use std::net::IpAddr;
 use super::service_chain::{affinity_set_names, endpoint_map};
 use super::{
     CompareOp, ELEMENTS_PER_MESSAGE, ElementValue, HAIRPIN_PODS_SET, HOST_PORT_MAP,
-    NO_ENDPOINTS_SET, NODE_PORT_MAP, NftVerdict, PacketField, SERVICE_ADDRESS_MAP,
-    SOURCE_RANGES_MAP, TableWriter, address_tuple_key, hairpin_key, match_address, padded,
-    write_data,
+    LOCALHOST_PORTS_SET, NO_ENDPOINTS_SET, NODE_PORT_MAP, NftVerdict, PacketField,
+    SERVICE_ADDRESS_MAP, SOURCE_RANGES_MAP, TableWriter, address_tuple_key, hairpin_key,
+    match_address, padded, write_data,
 };
 use crate::cidr::Cidr;
 use crate::ipam::Protocol;
@@ -165,10 +165,14 @@ fn elements(rules: &Ruleset) -> BTreeMap<&'static str, SetElements> {
     let goto = |(frontend, chain): (_, &String)| {
         (address_tuple_key(frontend), ElementValue::Verdict(chain.clone()))
     };
-    let by_port = rules.node_ports.iter().map(|((protocol, port), chain)| {
-        let key = [padded(&[protocol.number()]), padded(&port.to_be_bytes())];
-        (key.concat(), ElementValue::Verdict(chain.clone()))
-    });
+    let port_key = |(protocol, port): &(Protocol, u16)| {
+        [padded(&[protocol.number()]), padded(&port.to_be_bytes())].concat()
+    };
+    let by_port = rules
+        .node_ports
+        .iter()
+        .map(|(port, chain)| (port_key(port), ElementValue::Verdict(chain.clone())));
+    let on_localhost = rules.localhost_ports().map(|it| (port_key(it), ElementValue::None));
     let source_ranges = rules.source_ranges.keys().map(|frontend| {
         (address_tuple_key(frontend), ElementValue::Verdict(sources_chain(frontend)))
     });
@@ -183,5 +187,6 @@ fn elements(rules: &Ruleset) -> BTreeMap<&'static str, SetElements> {
             rules.rejected.iter().map(|it| (address_tuple_key(it), ElementValue::None)).collect(),
         ),
         (HAIRPIN_PODS_SET, pods.collect()),
+        (LOCALHOST_PORTS_SET, on_localhost.collect()),
     ])
 }

@@ -11,13 +11,14 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use super::localhost::HIDDEN_SOURCE;
 use super::{
     CREATE, CompareOp, ElementValue, MetaKey, NEW_SET, NftVerdict, PacketField, REG1, RuleBuilder,
     SetType, TYPE_NUMBER, TYPE_PORT, TableWriter, concat_type, mark_for_masquerade, match_address,
     padded, reg32,
 };
 use crate::cache::SessionAffinity;
-use crate::cidr::{Cidr, octets};
+use crate::cidr::{Cidr, IpFamily, octets};
 use crate::names::address_in_name;
 use crate::ruleset::{Ruleset, ServiceChain, SourceNat};
 
@@ -77,6 +78,13 @@ impl TableWriter<'_> {
                 mark_for_masquerade(it.match_local_address(PacketField::Source, REG1))
                     .verdict(NftVerdict::Goto(internal_chain));
             });
+            if pod_cidr.family() == IpFamily::V4 {
+                self.rule(chain, |it| {
+                    it.payload(PacketField::Source, REG1);
+                    it.compare(REG1, CompareOp::Equal, &HIDDEN_SOURCE);
+                    it.verdict(NftVerdict::Goto(internal_chain));
+                });
+            }
         }
         if service.endpoints.is_empty() {
             return self.rule(chain, |it| {

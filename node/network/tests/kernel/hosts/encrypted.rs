@@ -210,6 +210,8 @@ fn traffic_works_and_no_plaintext_is_visible() {
     let all_hosts: BTreeSet<String> = hosts.iter().map(|it| it.name.to_owned()).collect();
     let reached = netns::run_in(&router.netns, || responders((Ipv4Addr::new(192, 0, 2, 1), 30080)));
     assert_eq!(reached.unwrap(), all_hosts, "a node port");
+    let reached = on_host(&hosts[0], || responders((Ipv4Addr::LOCALHOST, 30080)));
+    assert_eq!(reached, all_hosts, "a node port on localhost");
     let (receiver, host_socket) =
         (bind_receiver(&hosts[1]), on_host(&hosts[0], || UdpSocket::bind("192.0.2.1:0").unwrap()));
     host_socket.send_to(b"from the host's own address", receiver.local_addr().unwrap()).unwrap();
