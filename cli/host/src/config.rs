@@ -29,6 +29,7 @@ use kactor_runtime::env::Env;
 use kactor_transport::PeerHints;
 
 use crate::network::nat::Nat;
+use crate::network::node_address::NodeAddress;
 use crate::network::node_ip::{self, NodeIp};
 use crate::network::pod_encryption::PodEncryption;
 use kactor_access::AccessConfig;
@@ -138,14 +139,20 @@ impl HostConfig {
         }
     }
 
-    /// The grace periods for pods at a host shutdown; `None` if they are disabled or there is no node.
+    /// The grace periods for pods at a host shutdown; `None` if they are disabled or there is nothing to stop.
     pub fn shutdown_periods(&self) -> Option<ShutdownPeriods> {
-        self.kubelet_config.shutdown.clone().filter(|_| self.runtime != RuntimeKind::None)
+        self.kubelet_config.shutdown.clone().filter(|periods| match self.runtime {
+            RuntimeKind::None => false,
+            RuntimeKind::Hollow => *periods != ShutdownPeriods::Default,
+            RuntimeKind::Embedded | RuntimeKind::Docker | RuntimeKind::Cri => true,
+        })
     }
 
-    /// The IP from which the node's addresses are derived. If it is a wildcard or loopback, they are detected.
-    pub(crate) fn preferred_ip(&self) -> IpAddr {
-        self.node_ip.map_or(self.listen.ip(), |it| it.ipv4.into())
+    pub(crate) fn node_address(&self) -> NodeAddress {
+        NodeAddress {
+            flag: self.node_ip.map_or(self.listen.ip(), |it| it.ipv4.into()),
+            joined_from: self.identity.as_ref().and_then(|it| it.joined_from),
+        }
     }
 
     /// The address from which the advertised address is derived. If it is a wildcard, the advertised IP is detected.

@@ -35,6 +35,8 @@ pub enum ProblemKind {
     Store,
     /// A problem with the membership or the certificates of hosts.
     Hosts,
+    /// Two machines have the name and key of one host.
+    DuplicateHost,
     /// A host's clock is known to be wrong, or far from this host's.
     Clock,
     /// The control hosts differ in a setting that must be equal, or a backup setting is not in force.
@@ -46,6 +48,8 @@ pub enum ProblemKind {
     Starting,
     NodeUnreachable,
     NodeCondition,
+    /// A host's Node has another address than the one from which the host reaches the cluster.
+    NodeAddress,
     /// An object that this host ignores because handling it caused crashes.
     Quarantined,
     /// A scheduled snapshot failed or is overdue.

@@ -35,7 +35,7 @@ use kactor_volume_owner::ports::{LadderFn, OwnerSetup};
 use kactor_volumes::volume_disk::HostDisk;
 
 use super::manifests::ManifestDir;
-use super::{host_logs, kubelet, offline};
+use super::{copy_hold, host_logs, kubelet, offline};
 use crate::config::HostConfig;
 use crate::host_facts;
 
@@ -93,7 +93,7 @@ pub fn start_node(
 ) -> anyhow::Result<StartedNode> {
     let NodeStartContext { system, config, addresses, kubelet, .. } = *context;
     let version = dependencies.driver.version();
-    let (dir, listen) = (config.dir.root(), config.preferred_ip());
+    let (dir, node_address) = (config.dir.root(), config.node_address());
     let mut machine_info =
         host_facts::read_machine_info(&config.node_name, &version, addresses, dir, kubelet);
     let (is_dual_stack, ipv6) = (config.is_dual_stack(), config.node_ip.and_then(|it| it.ipv6));
@@ -126,7 +126,7 @@ pub fn start_node(
         node_config(context, &machine_info),
     );
     agent_deps.addresses = HostAddresses::new(machine_info.addresses.clone(), move || {
-        add_ip_families(host_facts::current_addresses(listen))
+        add_ip_families(host_facts::current_addresses(node_address.preferred_ip()))
     });
     let stats: Arc<dyn HostStatsProvider> = Arc::new(ProcfsStats::new(dir));
     agent_deps.stats_provider = (!dependencies.driver.is_ephemeral()).then_some(stats); // Simulated pods use no resources.
@@ -159,7 +159,7 @@ pub fn start_node(
     let mut backups = None;
     if !dependencies.driver.is_ephemeral() {
         let (owner, backend) = start_volume_owner(context, &dependencies, session.clone())?;
-        agent_deps.volume_owner = Some(owner);
+        agent_deps.volume_owner = Some(copy_hold::hold_if_copied(system.env(), &config.dir, owner));
         backups = Some(backend);
     }
     let kubelet = kubelet::new_kubelet(
