@@ -32,7 +32,7 @@ use kactor_volume_model::survey::SurveyRecord;
 use crate::evidence::is_ready;
 use crate::hook_annotations::pod_hooks;
 use crate::plan::{ending_survey, without_order};
-use crate::{settings, survey};
+use crate::{failover, settings, survey};
 use kactor_volume_model::records::{
     BackupRecord, ClaimDescription, HOLD_REASON, RECORD_ANNOTATION, RestoreOrder, claim_of,
     claims_of, host_of, uses_claim,
@@ -187,6 +187,11 @@ impl NodeCalls {
             }
             BackupCall::BeginSwap { volume, attempt } => {
                 let (volume, order) = self.ordered_volume(node, &volume, attempt).await?;
+                ensure!(
+                    !self.awaits_leader(&volume, &order).await?,
+                    "{} is up again, and may have newer data",
+                    host_of(&volume)
+                );
                 let order = RestoreOrder { is_swapping: true, error: None, ..order };
                 self.save_order(&volume, &order).await
             }
@@ -236,6 +241,15 @@ impl NodeCalls {
         let is_released = json::text(&volume, "status.phase") == "Released";
         ensure!(!is_released && !meta::is_terminating(&volume), "the volume was deleted");
         Ok((volume, order))
+    }
+
+    /// Whether the order is a failover whose old host is back. Only the leader can let that go on.
+    async fn awaits_leader(&self, volume: &Value, order: &RestoreOrder) -> anyhow::Result<bool> {
+        if !failover::is_pending(volume, order) {
+            return Ok(false);
+        }
+        let node = self.client.get(core("nodes").named(host_of(volume))).await?;
+        Ok(failover::is_host_back(node.as_ref()))
     }
 
     /// Adds the annotations to `patch`, and applies it unless the PV has changed since it was checked.
@@ -334,6 +348,9 @@ impl NodeCalls {
     async fn stop_pods(&self, node: &str, name: &str, attempt: u64) -> anyhow::Result<BackupReply> {
         let (volume, order) = self.ordered_volume(node, name, attempt).await?;
         self.claim(&volume).await?;
+        if self.awaits_leader(&volume, &order).await? {
+            return Ok(BackupReply::PodsLeft(1)); // The host asks again, and keeps its copy meanwhile.
+        }
         match meta::annotation(&volume, HOLD_ANNOTATION) {
             Some(reason) => ensure!(reason == HOLD_REASON, "the volume is {reason}"),
             None => {

@@ -1,4 +1,4 @@
-//! The leader's actor for local volumes: it drives moves, clones and the survey, and tells hosts about restores.
+//! The leader's actor for local volumes: it drives moves, clones, failovers and the survey, and tells hosts about restores.
 //!
 //! The state of each volume is in its PV, so this holds nothing that a new leader would miss. While all volumes are
 //! idle, it only waits for changes of PVs and Nodes. Its writes and its requests to hosts carry the leader's epoch.
@@ -31,8 +31,10 @@ pub use self::host_client::{HostConnector, KubeletConnector};
 use self::inquiries::{Inquiries, SurveyProgress};
 use self::state::{Transfer, api_error, core};
 use crate::evidence::is_released;
+use crate::failover;
 
 mod copy;
+mod failovers;
 mod host_client;
 mod inquiries;
 mod phases;
@@ -75,7 +77,7 @@ struct Coordinator {
 enum VolumeWork {
     Survey(Box<SurveyRecord>),
     Transfer(Box<VolumeTransfer>),
-    Restore { host: String, attempt: u64 },
+    Restore(Box<RestoreOrder>),
     CheckBackups(BackupCheck),
 }
 
@@ -88,10 +90,8 @@ impl VolumeWork {
         {
             return Some(Self::Transfer(Box::new(transfer)));
         }
-        if let Some(RestoreOrder { host, attempt, .. }) =
-            RestoreOrder::of(volume).filter(|_| !is_released(volume))
-        {
-            return Some(Self::Restore { host, attempt });
+        if let Some(order) = RestoreOrder::of(volume).filter(|_| !is_released(volume)) {
+            return Some(Self::Restore(Box::new(order)));
         }
         if survey.is_none() && !is_released(volume) {
             return BackupCheck::of(volume).map(Self::CheckBackups);
@@ -251,11 +251,18 @@ impl Coordinator {
                         self.inquiries.check_wanted.notify_one();
                         self.check_backups(&volume, check).await
                     }
-                    Some(VolumeWork::Restore { host, attempt }) => {
-                        if announced != Some(attempt) && self.announce_orders(&host).await {
-                            announced = Some(attempt);
+                    Some(VolumeWork::Restore(order)) => {
+                        let mut result = Ok(false);
+                        if failover::is_pending(&volume, &order) {
+                            n_steps_max = 1; // Pods that have outlasted a partition serve again at once.
+                            result = self.check_failover(&volume, &order).await;
                         }
-                        Ok(false)
+                        if announced != Some(order.attempt)
+                            && self.announce_orders(&order.host).await
+                        {
+                            announced = Some(order.attempt);
+                        }
+                        result
                     }
                     Some(VolumeWork::Transfer(record)) => {
                         if !record.is_move() && record.phase == TransferPhase::Copying {

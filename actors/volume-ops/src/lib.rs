@@ -5,6 +5,7 @@
 mod backup_check;
 pub mod backups;
 pub mod evidence;
+pub mod failover;
 #[cfg(test)]
 mod fixture;
 mod hook_annotations;

@@ -22,6 +22,7 @@ use kactor_volume_model::survey::{
 use kactor_volume_model::tags::STORE_TAG;
 
 use crate::evidence::{Candidate, Evidence, Selection, select};
+use crate::failover;
 use crate::survey::Survey;
 
 mod new_claim;
@@ -289,7 +290,10 @@ pub fn replace(
             next
         }
     };
-    let order = RestoreOrder { next: Some(next), ..order_for(volume, &chosen, host, stamp) };
+    let mut order = RestoreOrder { next: Some(next), ..order_for(volume, &chosen, host, stamp) };
+    let old_host = host_of(volume);
+    let is_old_host_down = evidence.report(old_host).is_none() && !evidence.runs_0_2(old_host);
+    order.is_failover = order.local.is_some() && order.host != old_host && is_old_host_down;
     // More of the data that the volume had anyway is no answer to the report of a newer backup.
     let own = evidence.current(volume);
     let notice = meta::annotation(volume, NEWER_BACKUP_ANNOTATION);
@@ -519,7 +523,7 @@ fn with_order(
     });
     let mut annotations = in_use(volume);
     annotations[RESTORE_ANNOTATION] = json!(order.to_annotation());
-    if SurveyRecord::of(volume).is_some() {
+    if SurveyRecord::of(volume).is_some() || failover::is_pending(volume, &order) {
         annotations[HOLD_ANNOTATION] = json!(HOLD_REASON);
     }
     Ok(VolumePlan { chosen, order: Some(order), annotations })

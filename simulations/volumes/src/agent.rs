@@ -134,6 +134,10 @@ impl HostPorts {
             ..Writer::default()
         };
         truth.refusals.remove(uid);
+        if meta::annotation(volume, RESTORE_ANNOTATION).is_some() {
+            // The user chose a takeover for a host that was down, and not against what that host serves now.
+            truth.choices.retain(|it| it.volume != name || it.command != "takeover");
+        }
         truth.start_writer(uid, writer);
         if meta::annotation(&current, RESTORE_ANNOTATION).is_none() {
             truth.choices.retain(|it| it.volume != name); // They were carried out, or never will be.

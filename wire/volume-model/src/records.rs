@@ -127,6 +127,9 @@ pub struct RestoreOrder {
     /// The volume's directory is outdated or missing, so a failure does not end the order.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_required: bool,
+    /// The user has chosen `local` because the volume's host was down. For a backup, `host` alone shows that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_failover: bool,
 }
 
 /// No backup has this ID, so a host of 0.2 fails an order for a local copy, and does not take the newest backup.
@@ -158,6 +161,7 @@ impl RestoreOrder {
             local: None,
             next: None,
             is_required: false,
+            is_failover: false,
         }
     }
 
@@ -292,6 +296,14 @@ mod tests {
         let record = BackupRecord::parse(Some(text)).unwrap();
         assert_eq!(record.labeled.map(|it| it.generation), Some(GenerationId(7)));
         assert_eq!(serde_json::to_string(&record).unwrap(), text);
+    }
+
+    #[test]
+    fn reads_and_writes_a_failover() {
+        let text = include_str!("formats/restore-failover.1.json").trim_end();
+        let order = RestoreOrder::parse(Some(text)).unwrap();
+        assert!(order.is_failover);
+        assert_eq!(order.to_annotation(), text);
     }
 
     #[test]

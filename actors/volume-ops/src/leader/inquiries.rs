@@ -347,7 +347,7 @@ impl Coordinator {
         listing
     }
 
-    async fn apply(&self, volume: &Value, verdict: Verdict) -> anyhow::Result<()> {
+    pub(super) async fn apply(&self, volume: &Value, verdict: Verdict) -> anyhow::Result<()> {
         let (name, patch) = (meta::name(volume), annotate(volume, &verdict.annotations));
         self.client
             .merge_patch(core("persistentvolumes").named(name), patch)
@@ -365,7 +365,7 @@ impl Coordinator {
         Ok(())
     }
 
-    async fn list(&self, resource: &str, selector: &str) -> anyhow::Result<Vec<Value>> {
+    pub(super) async fn list(&self, resource: &str, selector: &str) -> anyhow::Result<Vec<Value>> {
         let list =
             self.client.list(core(resource), selector.to_owned()).await.map_err(api_error)?;
         Ok(json::list(&list, "items").to_vec())
@@ -404,7 +404,7 @@ impl Coordinator {
         hosts.iter().cloned().zip(answers).collect()
     }
 
-    async fn ask_host(&self, host: &str) -> HostAnswer {
+    pub(super) async fn ask_host(&self, host: &str) -> HostAnswer {
         let body = (json!(ReportRequest::default()), Bytes::new());
         match self.post(host, COPIES_OPERATION, body, REPORT_TIMEOUT).await {
             Ok((code, body)) => HostAnswer::of_response(code, &body),

@@ -15,6 +15,7 @@ use kactor_text::terminal::escape;
 use kactor_volume_model::commands::HostCommand;
 use kactor_volume_model::records::{RestoreOrder, claim_of, host_of, uses_claim};
 use kactor_volume_ops::evidence::{Candidate, Evidence, HostAnswer};
+use kactor_volume_ops::failover;
 use kactor_volume_ops::plan::{self, NewClaim, Stamp, VolumePlan};
 
 use super::backup::{BackupRow, describe, print_json};
@@ -134,6 +135,10 @@ impl Orders<'_> {
         };
         self.check(evidence, order, Some(volume)).await?;
         let mut lines = describe_losers(evidence, volume, order);
+        if failover::is_pending(volume, order) {
+            let old_host = host_of(volume);
+            lines.push(format!("if {old_host} returns with the data first, this is canceled"));
+        }
         if !order.only_if_missing || order.host != host_of(volume) {
             let pods = self
                 .hosts
@@ -247,6 +252,19 @@ impl Orders<'_> {
         Ok((volume, Some(new.order)))
     }
 
+    /// Whether `order` was a failover that has ended with the volume on its old host, which is up.
+    async fn has_stayed(&self, volume: &Value, order: &RestoreOrder) -> anyhow::Result<bool> {
+        if !failover::is_pending(volume, order) {
+            return Ok(false);
+        }
+        let old_host = host_of(volume);
+        let current = self.hosts.get(&format!("{VOLUMES_PATH}/{}", meta::name(volume))).await?;
+        let is_up = self.hosts.ready_nodes().await?.iter().any(|it| meta::name(it) == old_host);
+        Ok(is_up
+            && current
+                .is_some_and(|it| host_of(&it) == old_host && RestoreOrder::of(&it).is_none()))
+    }
+
     pub async fn follow(
         &self,
         ordered: &[OrderedVolume],
@@ -274,6 +292,12 @@ impl Orders<'_> {
                 }
                 Err(error) => {
                     eprintln!("kactor: {}", error_chain(&error));
+                    if let Some(order) = order
+                        && self.has_stayed(volume, order).await.unwrap_or(false)
+                    {
+                        let old_host = host_of(volume);
+                        eprintln!("{old_host} is up again, so {claim} stays there with its data");
+                    }
                     code = ExitCode::FAILURE;
                 }
             }

@@ -1,6 +1,6 @@
 //! Directed sequences with their right results. Those that name a bug must also fail when it is put back.
 
-use kactor_volume_model::records::BackupRecord;
+use kactor_volume_model::records::{BackupRecord, RestoreOrder};
 use kactor_volume_model::survey::SurveyRecord;
 
 use super::injected_bugs::Bug;
@@ -204,6 +204,61 @@ fn takeover_back_does_not_use_the_old_directory() {
         let row = it.last_row();
         it.play(&[PowerOff("c"), RestoreLost(DB, "b")]).await;
         it.assert_runs(DB, "b", row);
+    });
+}
+
+/// Leaves a takeover by `c` that waits for the bucket.
+async fn begin_slow_takeover(it: &Cluster, fault: Step, restore: Step) {
+    it.play(&[fault]).await;
+    it.overlap(&[restore, Begin(Fault::BucketOutage)], 900).await;
+    assert!(RestoreOrder::of(&it.volume(DB).unwrap()).is_some_and(|it| it.host == "c"));
+}
+
+#[test]
+fn old_host_that_returns_during_a_takeover_keeps_the_volume() {
+    for (fault, restore) in [
+        (PowerOff("b"), Restore(DB, NEWEST, "c")),
+        (CutOff("b"), RestoreLost(DB, "c")),
+        (Kill("b"), Restore(DB, Some(0), "c")),
+    ] {
+        check(None, async move |it: &Cluster| {
+            begin_slow_takeover(it, fault, restore).await;
+            it.play(&[Repair("b"), Write(DB)]).await;
+            let row = it.last_row();
+            // Its return counts even if it is down again when the download could end.
+            it.play(&[PowerOff("b")]).await;
+            it.overlap(&[End(Fault::BucketOutage)], LONG_MS).await;
+            it.play(&[Repair("b")]).await;
+            it.assert_runs(DB, "b", row);
+            assert_eq!(it.count_events("VolumeRestoreCanceled", DB), 1);
+        });
+    }
+}
+
+#[test]
+fn takeover_does_not_switch_once_the_old_host_is_back() {
+    for gap_ms in [300, 600, 900] {
+        check(None, async move |it: &Cluster| {
+            let row = it.last_row();
+            it.play(&[CutOff("b")]).await;
+            it.perform(Restore(DB, NEWEST, "c")).await.unwrap();
+            it.model.sleep_ms(gap_ms).await;
+            let volume = it.volume(DB).unwrap();
+            assert!(RestoreOrder::of(&volume).is_some_and(|it| !it.is_swapping), "{gap_ms}");
+            // The download ends before the leader has heard from the old host.
+            it.overlap(&[Begin(Fault::DelayedLeader), Repair("b")], 0).await;
+            it.assert_runs(DB, "b", row);
+        });
+    }
+}
+
+#[test]
+fn takeover_goes_on_if_the_old_host_returns_without_the_data() {
+    check(None, async |it: &Cluster| {
+        begin_slow_takeover(it, Wipe("b"), Restore(DB, NEWEST, "c")).await;
+        it.play(&[Repair("b")]).await;
+        it.overlap(&[End(Fault::BucketOutage)], LONG_MS).await;
+        it.assert_runs(DB, "c", 1);
     });
 }
 
