@@ -31,7 +31,7 @@ pub use self::host_client::{HostConnector, KubeletConnector};
 use self::inquiries::{Inquiries, SurveyProgress};
 use self::state::{Transfer, api_error, core};
 use crate::evidence::is_released;
-use crate::failover;
+use crate::{failover, selection};
 
 mod copy;
 mod failovers;
@@ -102,8 +102,9 @@ impl VolumeWork {
     }
 }
 
-/// `store_id` is the cluster's ID.
+/// Starts the leader's actors for volumes. `store_id` is the cluster's ID.
 pub fn start(api: Api, store_id: &str, hosts: Arc<dyn HostConnector>) {
+    selection::start(api.clone(), store_id);
     let store_id = store_id.to_owned();
     api.env().clone().start_task(TASK, move || LeaderTask {
         leadership: api.store().leadership(),

@@ -13,5 +13,6 @@ pub mod leader;
 pub mod plan;
 pub mod recovery_marker;
 pub mod report;
+pub mod selection;
 pub mod settings;
 pub mod survey;

@@ -29,7 +29,7 @@ mod new_claim;
 #[cfg(test)]
 mod tests;
 
-pub use self::new_claim::NewClaim;
+pub use self::new_claim::{NewClaim, former_labels};
 
 /// The time and the random number that one decision may use.
 #[derive(Debug, Clone, Copy)]

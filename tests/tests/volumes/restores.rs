@@ -159,3 +159,34 @@ fn backup_to_a_nearly_full_disk_is_refused_only_for_what_it_writes() {
     site.exec("db", WRITE_16_MIB);
     assert_fails(&site.kactor("volume backup db"), "must stay free");
 }
+
+#[test]
+fn reinstalled_claim_keeps_its_owner_and_its_backups() {
+    let Some(site) = Site::start(1) else { return };
+    let kubectl = site.kubectl();
+    let selected = r"jsonpath={.metadata.labels.kactor\.dev/backup}";
+    site.create_app("db", "host-1", "monday");
+    kubectl.ok(&["annotate", "pvc/db", "meta.helm.sh/release-name=notes"]);
+    kubectl.ok(&["label", "pvc/db", "kactor.dev/backup=true"]);
+    site.back_up("db");
+    site.append("db", "unsaved");
+    site.stop_app("db");
+    site.delete_claim("db");
+
+    site.ok("volume restore db --yes");
+    let owner = r".metadata.annotations.meta\.helm\.sh/release-name";
+    assert_eq!(kubectl.field("persistentvolumeclaim/db", owner), "notes");
+    site.delete_claim("db");
+
+    site.create_claim("db", "host-1");
+    kubectl.wait_for(&["get", "pvc/db", "-o", selected], |it| it == "true");
+
+    site.create_app("other", "host-1", "empty");
+    site.ok(&format!("volume use other {} --yes", site.wait_copy("Trash", "monday unsaved")));
+    assert_eq!(kubectl.ok(&["get", "pvc/other", "-o", selected]), "true");
+
+    kubectl.ok(&["label", "pvc/db", "kactor.dev/backup-"]);
+    site.wait_output("status", "PVC default/db has lost its label kactor.dev/backup=true");
+    kubectl.ok(&["label", "pvc/db", "kactor.dev/backup=false"]);
+    site.wait_no_volume_problem();
+}

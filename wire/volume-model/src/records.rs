@@ -23,6 +23,10 @@ pub const KEY_SECRET_NAMESPACE: &str = "kube-system";
 pub const KEY_SECRET_NAME: &str = "kactor-volume-backup";
 /// A PVC with more labels is described without them.
 const LABELS_MAX: usize = 64;
+/// A PVC's description has its shortest annotations, up to this size.
+const ANNOTATIONS_BYTES_MAX: usize = 4096;
+/// Annotations of these domains describe one object's binding, and would mislead the controllers on a new one.
+const SYSTEM_DOMAINS: [&str; 3] = ["kubernetes.io", "k8s.io", "kactor.dev"];
 
 /// The state of a volume's backups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,6 +220,9 @@ pub struct ClaimDescription {
     pub size: String,
     pub access_modes: Vec<String>,
     pub labels: BTreeMap<String, String>,
+    /// Helm and similar tools know their objects by these.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
 }
 
 impl ClaimDescription {
@@ -226,8 +233,26 @@ impl ClaimDescription {
             size: json::text(claim, "spec.resources.requests.storage").to_owned(),
             access_modes: json::texts(claim, "spec.accessModes"),
             labels: if labels.len() <= LABELS_MAX { labels } else { BTreeMap::new() },
+            annotations: user_annotations(claim),
         }
     }
+}
+
+fn user_annotations(claim: &Value) -> BTreeMap<String, String> {
+    let is_system = |key: &str| {
+        let (domain, _) = key.split_once('/').unwrap_or_default();
+        let mut parents = SYSTEM_DOMAINS.iter().filter_map(|it| domain.strip_suffix(it));
+        parents.any(|it| it.is_empty() || it.ends_with('.'))
+    };
+    let mut annotations = Vec::from_iter(json::text_map(claim, "metadata.annotations"));
+    annotations.retain(|(key, _)| !is_system(key));
+    annotations.sort_by_key(|(key, value)| key.len() + value.len());
+    let mut n_bytes = 0;
+    let fitting = annotations.into_iter().take_while(|(key, value)| {
+        n_bytes += key.len() + value.len();
+        n_bytes <= ANNOTATIONS_BYTES_MAX
+    });
+    fitting.collect()
 }
 
 /// The names of the pod's PVCs.
@@ -304,6 +329,27 @@ mod tests {
         let order = RestoreOrder::parse(Some(text)).unwrap();
         assert!(order.is_failover);
         assert_eq!(order.to_annotation(), text);
+    }
+
+    #[test]
+    fn description_has_the_users_annotations_that_fit() {
+        let annotations = json!({
+            "meta.helm.sh/release-name": "notes",
+            "note": "a",
+            "a.example/large": "x".repeat(ANNOTATIONS_BYTES_MAX),
+            "pv.kubernetes.io/bind-completed": "yes",
+            "volume.kubernetes.io/selected-node": "a",
+            "kactor.dev/survey": "u",
+        });
+        let spec = json!({
+            "storageClassName": "local",
+            "accessModes": ["ReadWriteOnce"],
+            "resources": { "requests": { "storage": "1Gi" } },
+        });
+        let claim = json!({ "metadata": { "annotations": annotations }, "spec": spec });
+        let text = include_str!("formats/claim-description.2.json").trim_end();
+        assert_eq!(serde_json::to_string(&ClaimDescription::of(&claim)).unwrap(), text);
+        assert_eq!(ClaimDescription::of(&claim), serde_json::from_str(text).unwrap());
     }
 
     #[test]

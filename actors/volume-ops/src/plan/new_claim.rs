@@ -1,5 +1,7 @@
 //! The PVC and the PV that are created for a backup, an orphan or a trash entry.
 
+use std::collections::BTreeMap;
+
 use anyhow::Context;
 use kactor_json::{Value, json};
 use kactor_model::meta;
@@ -73,9 +75,14 @@ impl NewClaim {
         };
         assert_eq!(order.host, host, "a directory is used on its own host");
         let stored = stored_description(evidence, chosen);
+        let is_guessed = stored.is_none();
+        let mut description = describe(chosen, stored)?;
+        if source != name {
+            description.annotations.clear(); // They say who owns the original.
+        }
         Ok(Self {
-            is_guessed: stored.is_none(),
-            description: describe(chosen, stored)?,
+            is_guessed,
+            description,
             order,
             name: name.clone(),
             volume_name: volume_name.to_owned(),
@@ -87,11 +94,12 @@ impl NewClaim {
 
     pub fn claim(&self) -> Value {
         let Self { name, volume_name, .. } = self;
-        let ClaimDescription { storage_class, size, access_modes, labels } = &self.description;
+        let ClaimDescription { storage_class, size, access_modes, labels, annotations } =
+            &self.description;
         json!({
             "apiVersion": "v1",
             "kind": "PersistentVolumeClaim",
-            "metadata": { "name": name.name, "labels": labels },
+            "metadata": { "name": name.name, "labels": labels, "annotations": annotations },
             "spec": {
                 "accessModes": access_modes,
                 "storageClassName": storage_class,
@@ -146,6 +154,17 @@ impl NewClaim {
             },
         })
     }
+}
+
+/// The labels that the PVC of `chosen` had at its last backup, if that was another volume than this one.
+pub fn former_labels(
+    evidence: &Evidence,
+    volume: &Value,
+    chosen: &Candidate,
+) -> Option<BTreeMap<String, String>> {
+    let own = evidence.current(volume).lineage;
+    let is_own = chosen.identity.as_ref().is_some_and(|it| it.lineage == own);
+    stored_description(evidence, chosen).filter(|_| !is_own).map(|it| it.labels)
 }
 
 /// A directory has no description, and restic drops that of 0.2 when it copies a backup. The newest backup of the

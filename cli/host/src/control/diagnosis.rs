@@ -100,6 +100,8 @@ impl ControlAdminBackend {
         let copies = kactor_volume_ops::backups::copy_problems(self.observer.cache().as_ref());
         problems.push(ProblemKind::Volume, copies);
         problems.push(ProblemKind::VolumeBackup, backups);
+        let deselected = kactor_volume_ops::selection::problems(&self.records);
+        problems.push(ProblemKind::VolumeBackup, deselected);
         problems
     }
 

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail, ensure};
 use kactor_client::blocking::block_on;
 use kactor_history::response::OrderedRestore;
-use kactor_json::Value;
+use kactor_json::{Value, json};
 use kactor_model::{json, meta};
 use kactor_protocol::node_calls::ClaimName;
 use kactor_text::format::{error_chain, format_duration};
@@ -17,6 +17,7 @@ use kactor_volume_model::records::{RestoreOrder, claim_of, host_of, uses_claim};
 use kactor_volume_ops::evidence::{Candidate, Evidence, HostAnswer};
 use kactor_volume_ops::failover;
 use kactor_volume_ops::plan::{self, NewClaim, Stamp, VolumePlan};
+use kactor_volume_ops::settings::BACKUP_LABEL;
 
 use super::backup::{BackupRow, describe, print_json};
 use super::backup_hosts::{BackupHosts, VOLUMES_PATH, claims_path};
@@ -197,10 +198,53 @@ impl Orders<'_> {
         chosen: Candidate,
         host: &str,
     ) -> anyhow::Result<OrderedVolume> {
-        let plan = plan::replace(evidence, volume, chosen, host, Stamp::new(&self.hosts.env))?;
+        let stamp = Stamp::new(&self.hosts.env);
+        let plan = plan::replace(evidence, volume, chosen.clone(), host, stamp)?;
         self.announce(evidence, volume, &plan).await?;
         self.confirm()?;
-        self.store(volume, plan).await
+        let ordered = self.store(volume, plan).await?;
+        if let Err(error) = self.continue_backups(evidence, volume, &chosen).await {
+            let (claim, error) = (claim_of(volume), error_chain(&error));
+            eprintln!("warning: scheduled backups may skip {claim}: {}", escape(&error));
+        }
+        Ok(ordered)
+    }
+
+    /// Selects the PVC for backups if its new data was selected as another PVC's.
+    async fn continue_backups(
+        &self,
+        evidence: &Evidence,
+        volume: &Value,
+        chosen: &Candidate,
+    ) -> anyhow::Result<()> {
+        let (name, mut evidence) = (claim_of(volume), evidence.clone());
+        if let Some((host, copy)) = chosen.as_local()
+            && let Some(source) = copy.claim.as_ref().filter(|it| **it != name)
+            && evidence.report(host).is_some_and(|it| it.has_backup_store)
+        {
+            evidence = evidence.with_backups(self.hosts.list(host, source).await?);
+        }
+        let Some(former) = plan::former_labels(&evidence, volume, chosen) else { return Ok(()) };
+        let path = format!("{}/{}", claims_path(&name.namespace), name.name);
+        let claim = self.hosts.get(&path).await?.context("it was deleted")?;
+        let was_labeled = former.get(BACKUP_LABEL).is_some_and(|it| it == "true");
+        match meta::label(&claim, BACKUP_LABEL) {
+            Some("true") => {}
+            Some(value) => bail!("it has the label {BACKUP_LABEL}={value}"),
+            None if was_labeled => {
+                let patch = json!({ "metadata": { "labels": { BACKUP_LABEL: "true" } } });
+                self.hosts.client.merge_patch(&path, &patch).await?.json()?;
+                eprintln!("{name} gets the label {BACKUP_LABEL}=true, which its data had");
+            }
+            None => {
+                let mut former = former.iter();
+                let lost = former.find(|(key, value)| meta::label(&claim, key) != Some(value));
+                if let Some((key, value)) = lost {
+                    bail!("its data was backed up with the label {key}={value}, which it lacks");
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Creates the PVC `name` with the data of a copy of the PVC `source`.
@@ -311,7 +355,6 @@ impl Orders<'_> {
 
 #[cfg(test)]
 mod tests {
-    use kactor_json::json;
     use kactor_protocol::Timestamp;
     use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 
