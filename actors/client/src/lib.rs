@@ -38,6 +38,7 @@ use crate::admin_api::status::HostStatus;
 
 pub mod admin_api;
 pub mod blocking;
+pub mod cluster_probe;
 mod exec_plugin;
 pub mod kubeconfig;
 

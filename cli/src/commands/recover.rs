@@ -7,14 +7,12 @@
 //!
 //! A restore epoch identifies one continuous history of the store.
 
-use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures::future::join_all;
-use kactor_client::ApiClient;
+use kactor_client::cluster_probe::is_same_cluster;
 use kactor_cluster::host::{FIRST_REPLICA, HostRole, KnownHost};
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
 use kactor_data_dir::host_identity::HostIdentity;
@@ -25,7 +23,6 @@ use kactor_data_dir::store_swap::{
 use kactor_data_dir::{DataDir, integrity, stored_file};
 use kactor_host::data_disk;
 use kactor_host::replica::{self, rebuild};
-use kactor_pki::key_hash;
 use kactor_protocol::Timestamp;
 use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::recovery::{self, RecoveredReplica};
@@ -42,10 +39,6 @@ mod join_again;
 mod keys_from;
 mod rebuild_store;
 mod reject_entry;
-
-/// How long another control host has to respond before it is considered down. Mistaking a busy host for a
-/// dead one causes a split brain.
-const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub fn run(args: &RecoverArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
@@ -189,23 +182,6 @@ async fn ensure_others_are_down(host_identity: &HostIdentity) -> anyhow::Result<
              restarted, they rejoin the recovered cluster automatically",
         responding.join(", ")
     )
-}
-
-/// Whether the server at `address` has this CA, or one that has replaced it.
-async fn is_same_cluster(address: SocketAddr, ca: &str) -> bool {
-    let Some(hash) = fetch_ca_hash(address).await else { return false };
-    if Some(hash) == key_hash(ca) {
-        return true;
-    }
-    let Ok(client) = ApiClient::anonymous(address, ca.as_bytes()) else { return false };
-    client.with_timeout(PEER_PROBE_TIMEOUT).get("/kactor/v1/ca").await.is_ok()
-}
-
-/// Returns the hash of the CA key of the server at `address`, if it responds.
-async fn fetch_ca_hash(address: SocketAddr) -> Option<[u8; 32]> {
-    let client = ApiClient::insecure(address).ok()?.with_timeout(PEER_PROBE_TIMEOUT);
-    let response = client.get("/kactor/v1/ca").await.ok()?;
-    key_hash(std::str::from_utf8(&response.body).ok()?)
 }
 
 /// When the journal was last written. The cluster had a leader at that time or later.
