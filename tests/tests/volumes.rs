@@ -9,3 +9,4 @@ mod restores;
 mod runbook;
 mod running_backups;
 pub mod site;
+mod trials;

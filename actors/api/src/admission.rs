@@ -55,6 +55,7 @@ mod tls_secret;
 mod token_audience;
 mod token_secret;
 mod topology;
+mod trial_mark;
 mod trust_bundle_attest;
 mod undeletable;
 
@@ -63,6 +64,7 @@ pub(crate) use node_restriction::{check_binding, check_token_request};
 use plugin::{AdmissionContext, AdmissionPlugin};
 
 pub(crate) use topology::copy_topology_labels;
+pub use trial_mark::trial_reason;
 
 /// The plugins, in the same order as in kube-apiserver, with the name that `AdmissionSettings::disable` takes, if any.
 static PLUGINS: &[(&str, &dyn AdmissionPlugin)] = &[
@@ -72,6 +74,7 @@ static PLUGINS: &[(&str, &dyn AdmissionPlugin)] = &[
     ("ServiceAccount", &mountable_secrets::MountableSecrets),
     ("NodeRestriction", &node_restriction::NodeRestriction),
     ("", &host_identity::HostIdentity),
+    ("", &trial_mark::TrialMark),
     ("TaintNodesByCondition", &node_taint::TaintNodesByCondition),
     ("", &always_pull_images::AlwaysPullImages),
     ("PodSecurity", &pod_security::PodSecurity),

@@ -90,6 +90,7 @@ pub use admission::default_toleration_seconds::DefaultTolerations;
 pub use admission::settings::{
     AdmissionSettings, FixedPluginError, OptionalPlugin, UnknownPluginError,
 };
+pub use admission::trial_reason;
 pub use aggregation::DiscoveryFetchError;
 pub use api::{Api, ApiConfig, ApiError, ApiOptions, Endpoint};
 pub use api_services::{AggregatedApi, ApiServices};

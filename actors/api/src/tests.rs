@@ -10,7 +10,7 @@ mod components;
 mod conversion;
 mod custom_resources;
 mod dual_stack;
-mod fixture;
+pub(crate) mod fixture;
 mod flow_control;
 mod full_disk;
 mod host_identity;

@@ -19,6 +19,7 @@ use kactor_text::format::error_chain;
 
 pub use self::record::SettingsRecord;
 use crate::settings::{BackupSetting, BackupSettings, HostBackupFlags, SharedBackupSettings};
+use crate::trial;
 
 mod record;
 
@@ -74,7 +75,8 @@ impl ClusterBackupSettings {
         let record = self.records.read_record::<SettingsRecord>(&SettingsRecord::key());
         let record = record.context("failed to read the cluster's backup settings")?;
         let record = if is_published { record } else { self.with_own_flags(record) };
-        Ok(record.shared(self.records.cluster()))
+        let trial = kactor_api::trial_reason(self.records.store());
+        Ok(SharedBackupSettings { trial, ..record.shared(self.records.cluster()) })
     }
 
     /// A linearizable read.
@@ -135,7 +137,8 @@ impl ClusterBackupSettings {
 }
 
 fn describe_problems(shared: &SharedBackupSettings, hosts: &Hosts) -> Vec<String> {
-    let paused = shared.paused.iter().map(|setting| {
+    // In a trial, their advice would not help.
+    let paused = shared.paused.iter().filter(|_| shared.trial.is_none()).map(|setting| {
         let (flag, value) = setting.flags().swap_remove(0);
         format!(
             "backups with --{flag} {value:?} are paused since the cluster was restored or recovered; unless \
@@ -152,7 +155,8 @@ fn describe_problems(shared: &SharedBackupSettings, hosts: &Hosts) -> Vec<String
              unencrypted unless it has that flag itself; upgrade it"
         )
     });
-    paused.chain(outdated).collect()
+    let trial = shared.trial.as_deref().map(trial::describe);
+    trial.into_iter().chain(paused).chain(outdated).collect()
 }
 
 #[cfg(test)]
@@ -176,7 +180,7 @@ mod tests {
             let hosts = Hosts::from([(HostId::new("n2").unwrap(), record)]);
             let active = vec![BackupSetting::Recipients(vec!["age1".to_owned()]); n_settings];
             let problems =
-                describe_problems(&SharedBackupSettings { active, paused: Vec::new() }, &hosts);
+                describe_problems(&SharedBackupSettings { active, ..Default::default() }, &hosts);
             assert_eq!(problems.len(), expected, "{role} {level}: {problems:?}");
         }
     }

@@ -23,5 +23,6 @@ pub mod settings;
 pub mod storage;
 #[cfg(debug_assertions)]
 mod test_hooks;
+pub mod trial;
 pub mod uploads;
 pub mod writer;

@@ -82,6 +82,9 @@ pub struct SharedBackupSettings {
     pub active: Vec<BackupSetting>,
     /// From before a restore or recovery, and not given again since.
     pub paused: Vec<BackupSetting>,
+    /// Why the cluster is a trial of a restore. That also pauses a host's own bucket and schedule of volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trial: Option<String>,
 }
 
 /// What a host works with.
@@ -90,6 +93,8 @@ pub struct BackupSettings {
     pub bucket: Option<Bucket>,
     pub snapshots: SnapshotPolicy,
     pub volumes: VolumePolicy,
+    /// Why the cluster is a trial of a restore.
+    pub trial: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -148,7 +153,7 @@ impl Default for BackupSettings {
             retention: DEFAULT_VOLUME_RETENTION.into(),
             verify_percent: DEFAULT_VERIFY_PERCENT,
         };
-        Self { bucket: None, snapshots, volumes }
+        Self { bucket: None, snapshots, volumes, trial: None }
     }
 }
 
@@ -158,7 +163,7 @@ impl BackupSettings {
     }
 
     fn apply(&mut self, setting: &BackupSetting, access: &BucketAccess) -> anyhow::Result<()> {
-        let Self { bucket, snapshots, volumes } = self;
+        let Self { bucket, snapshots, volumes, .. } = self;
         let schedule = |text: &str| {
             let parsed = text.parse::<SnapshotSchedule>();
             parsed.with_context(|| format!("invalid --{} {text:?}", setting.flags()[0].0))
@@ -236,6 +241,11 @@ impl HostBackupFlags {
         if schedule.is_some() && volumes.selection.selector != selection.selector {
             volumes.own_selection = Some(selection);
         }
+        if cluster.trial.is_some() {
+            volumes.schedule = None;
+            settings.bucket.iter_mut().for_each(|it| it.is_paused = true);
+            settings.trial.clone_from(&cluster.trial);
+        }
         Ok(settings)
     }
 
@@ -271,7 +281,7 @@ mod tests {
     fn own_flags_come_before_the_clusters_but_cannot_end_encryption() {
         let key = || age::x25519::Identity::generate().to_public().to_string();
         let active = vec![BucketRetention(6), SnapshotRetention(7), Recipients(vec![key()])];
-        let cluster = SharedBackupSettings { active, paused: Vec::new() };
+        let cluster = SharedBackupSettings { active, ..Default::default() };
         for (own, expected) in [
             (vec![], (7, 6, 1)),
             (vec![SnapshotRetention(30)], (30, 30, 1)),
@@ -287,7 +297,7 @@ mod tests {
     fn paused_bucket_is_only_read_and_paused_schedule_does_not_run() {
         let bucket = BackupSetting::Bucket(Box::default());
         let paused = vec![bucket.clone(), VolumeSchedule("@daily".to_owned())];
-        let cluster = SharedBackupSettings { active: Vec::new(), paused: paused.clone() };
+        let cluster = SharedBackupSettings { paused: paused.clone(), ..Default::default() };
         for (own, expected) in
             [(vec![], (false, false)), (vec![bucket], (true, false)), (paused, (true, true))]
         {
@@ -295,6 +305,17 @@ mod tests {
             assert!(it.bucket.is_some());
             assert_eq!((it.writable_bucket().is_some(), it.volumes.schedule.is_some()), expected);
         }
+    }
+
+    #[test]
+    fn trial_pauses_even_a_hosts_own_flags() {
+        let own = vec![BackupSetting::Bucket(Box::default()), VolumeSchedule("@daily".to_owned())];
+        let text = include_str!("formats/shared-settings-trial.1.json").trim_end();
+        let cluster: SharedBackupSettings = serde_json::from_str(text).unwrap();
+        assert_eq!(serde_json::to_string(&cluster).unwrap(), text);
+        let it = resolve(own, &cluster);
+        assert!(it.bucket.is_some() && it.writable_bucket().is_none());
+        assert_eq!(it.volumes.schedule, None);
     }
 
     #[test]
@@ -315,7 +336,7 @@ mod tests {
             (vec![BucketRetention(9)], hourly(), (5, 9, 14, 5), (5, 9)),
             (hourly(), hourly(), (5, 5, 14, 5), (0, 0)),
         ] {
-            let cluster = SharedBackupSettings { active, paused: Vec::new() };
+            let cluster = SharedBackupSettings { active, ..Default::default() };
             let BackupSettings { snapshots: it, volumes, .. } = resolve(own, &cluster);
             let found =
                 (it.retention, it.bucket_retention(), volumes.retention, volumes.verify_percent);
@@ -328,7 +349,7 @@ mod tests {
         let daily = VolumeSchedule("@daily".to_owned());
         let selection = ClaimSelection { selector: "app=db".to_owned(), classes: Vec::new() };
         let active = vec![daily.clone(), VolumeSelection(selection.clone())];
-        let cluster = SharedBackupSettings { active: active.clone(), paused: Vec::new() };
+        let cluster = SharedBackupSettings { active: active.clone(), ..Default::default() };
         for (own, expected) in [
             (vec![], (None, true)),
             (vec![daily], (Some(DEFAULT_SELECTOR), true)),

@@ -42,6 +42,7 @@ mod key;
 mod publisher;
 mod startup;
 mod status;
+mod trial;
 
 pub use self::key::key_in;
 pub use self::publisher::SettingsPublisher;
@@ -318,6 +319,11 @@ impl NodeCalls {
 
     async fn prepare_backup(&self, node: &str, name: &str) -> anyhow::Result<BackupReply> {
         let volume = self.own_volume(node, name).await?;
+        // Each backup begins here, also one to a directory, and one by a host that knows nothing of trials.
+        ensure!(
+            kactor_api::trial_reason(self.client.api.store()).is_none(),
+            "a trial of a restore writes no backups; see `kactor status`"
+        );
         let claim = self.claim(&volume).await?;
         let mut pods = self.pods(&volume).await?;
         pods.retain(|pod| json::text(pod, "spec.nodeName") == node);

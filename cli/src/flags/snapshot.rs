@@ -78,6 +78,10 @@ pub struct SnapshotRestoreArgs {
     /// the host that saved the snapshot, and all others stay with their hosts.
     #[arg(long, value_name = "OLD=NEW", value_parser = super::volume_backup::parse_host_pair)]
     pub volume_host: Vec<(String, String)>,
+    /// Make a trial, which announces no load balancer address and writes no backup. Without this flag, a new machine
+    /// starts as a trial if one of the snapshot's control hosts still responds.
+    #[arg(long)]
+    pub trial: bool,
     /// Do not ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,

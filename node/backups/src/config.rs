@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use kactor_agent::ports::SessionClient;
 use kactor_json::Value;
 use kactor_model::meta;
+use kactor_model::well_known::TRIAL_ANNOTATION;
 use kactor_protocol::node_calls::{BackupCall, BackupReply};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
@@ -41,7 +42,7 @@ pub struct SettingsFeed {
     flags: HostBackupFlags,
     control_plane: Arc<dyn SessionClient>,
     current: watch::Sender<BackupSettings>,
-    /// The Node's UID and annotation.
+    /// The Node's UID and annotations.
     announced: watch::Sender<String>,
     /// Keeps an earlier reply from replacing a later one.
     turn: tokio::sync::Mutex<()>,
@@ -80,7 +81,8 @@ impl SettingsFeed {
     /// Takes each version of this host's Node.
     pub fn observe_node(&self, node: &Value) {
         let version = meta::annotation(node, SETTINGS_ANNOTATION).unwrap_or_default();
-        send_if_different(&self.announced, format!("{} {version}", meta::uid(node)));
+        let is_trial = meta::annotation(node, TRIAL_ANNOTATION).is_some();
+        send_if_different(&self.announced, format!("{} {version} {is_trial}", meta::uid(node)));
     }
 
     /// Returns when to ask again.

@@ -161,7 +161,11 @@ impl VolumeBackups {
 
     /// Returns the problems of this host's volumes, for the status of a worker.
     pub async fn problems(&self) -> Vec<String> {
-        if self.dir.is_none() && self.settings.last_known().bucket.is_none() {
+        let settings = self.settings.last_known();
+        if let Some(reason) = &settings.trial {
+            return vec![kactor_snapshots::trial::describe(reason)];
+        }
+        if self.dir.is_none() && settings.bucket.is_none() {
             return Vec::new();
         }
         let volumes = tokio::select! {

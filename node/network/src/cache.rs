@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use kactor_json::Value;
-use kactor_model::well_known::{GATEWAY_ANNOTATION, HEADLESS_LABEL};
+use kactor_model::well_known::{GATEWAY_ANNOTATION, HEADLESS_LABEL, TRIAL_ANNOTATION};
 use kactor_protocol::node::{ANNOUNCED_BY_ANNOTATION, NodeWatchKind};
 use serde::Deserialize;
 
@@ -163,6 +163,8 @@ pub struct NodeNetworkInfo {
     /// The node's public key, if it encrypts pod traffic.
     pub public_key: Option<String>,
     pub peering: NodePeering,
+    /// Whether the cluster is a trial of a restore. Only the host's own Node says so.
+    pub is_in_trial: bool,
 }
 
 impl NetworkCache {
@@ -687,7 +689,8 @@ fn parse_node(object: &Value) -> Result<Option<NodeNetworkInfo>, ObjectParseErro
     let zone = metadata.labels.remove("topology.kubernetes.io/zone").unwrap_or_default();
     let key = metadata.annotations.remove(KEY_ANNOTATION);
     let peering = NodePeering::read(object);
-    Ok(Some(NodeNetworkInfo { pod_cidrs, addresses, zone, public_key: key, peering }))
+    let is_in_trial = metadata.annotations.contains_key(TRIAL_ANNOTATION);
+    Ok(Some(NodeNetworkInfo { pod_cidrs, addresses, zone, public_key: key, peering, is_in_trial }))
 }
 
 #[cfg(test)]

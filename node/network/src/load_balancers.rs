@@ -12,6 +12,9 @@ use crate::cidr::IpFamily;
 /// Returns the load balancer addresses that `node` announces. Node addresses are excluded: anyone who can write a
 /// Service can set its announcing node, and a load balancer without an address pool uses the nodes' addresses.
 pub fn announced_addresses(cache: &NetworkCache, node: &str) -> BTreeSet<IpAddr> {
+    if cache.node_networks().any(|(name, it)| name == node && it.is_in_trial) {
+        return BTreeSet::new(); // The addresses are those of the real cluster.
+    }
     let node_addresses: BTreeSet<IpAddr> =
         cache.node_networks().flat_map(|(_, it)| it.addresses.iter().copied()).collect();
     let announcements = cache.load_balancers().filter_map(|(_, it)| it.announced.as_ref());
@@ -108,6 +111,16 @@ mod tests {
             json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.65"}]}});
         cache
             .apply_change(NodeWatchKind::Nodes, (String::new(), "n2".to_owned()), Some(&node))
+            .unwrap();
+        assert_eq!(announced_addresses(&cache, "n1"), BTreeSet::new());
+    }
+
+    #[test]
+    fn trial_of_a_restore_announces_nothing() {
+        let mut cache = test_cache();
+        let node = json!({"metadata": {"annotations": {"kactor.dev/trial": "why"}}});
+        cache
+            .apply_change(NodeWatchKind::Nodes, (String::new(), "n1".to_owned()), Some(&node))
             .unwrap();
         assert_eq!(announced_addresses(&cache, "n1"), BTreeSet::new());
     }

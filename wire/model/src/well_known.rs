@@ -144,6 +144,11 @@ pub const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-co
 /// Marks the bookmark that follows the initial events of a streaming list.
 pub const INITIAL_EVENTS_END_ANNOTATION: &str = "k8s.io/initial-events-end";
 
+// Restores.
+/// On the `kube-system` Namespace of a cluster that is a trial of a restore: why it is one. The API server copies it to
+/// the Nodes of the hosts, which do not watch Namespaces.
+pub const TRIAL_ANNOTATION: &str = "kactor.dev/trial";
+
 // CronJobs.
 /// On the kube-system namespace: the time zone of CronJobs without `timeZone`. Without the annotation it is UTC.
 pub const CRON_TIME_ZONE_ANNOTATION: &str = "kactor.dev/cron-time-zone";

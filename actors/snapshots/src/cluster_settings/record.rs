@@ -118,8 +118,11 @@ mod tests {
                 record = record.with_flags(host, &settings(flags), &members);
                 assert_eq!(record.clone().with_flags(host, &settings(flags), &members), record);
             }
-            let expected =
-                SharedBackupSettings { active: settings(active), paused: settings(paused) };
+            let expected = SharedBackupSettings {
+                active: settings(active),
+                paused: settings(paused),
+                trial: None,
+            };
             assert_eq!(record.shared("c"), expected, "{starts}");
         }
     }

@@ -89,7 +89,7 @@ impl Bucket {
         ensure!(
             !self.is_paused,
             "nothing is written to {} since the cluster was restored or recovered; unless this is a trial, \
-             restart a control host with the --s3 flags",
+             restart a control host with the --s3 flags, and see `kactor status`",
             self.location()
         );
         Ok(())

@@ -12,7 +12,7 @@ use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
 use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 
-use super::{client, core, key};
+use super::{client, core, key, trial};
 use crate::settings::SETTINGS_ANNOTATION;
 
 const TASK: TaskSpec =
@@ -31,7 +31,8 @@ impl SettingsPublisher {
     pub fn start(self) {
         self.api.env().clone().start_task_fn(TASK, async move || {
             let stored = self.store().await;
-            stored.and(self.notify_nodes().await).map_err(TaskError::new)?;
+            let notified = self.notify_nodes().await.and(trial::update_nodes(&self.api).await);
+            stored.and(notified).map_err(TaskError::new)?;
             Ok(Next::Stop)
         });
     }

@@ -14,7 +14,7 @@ use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimSelection;
 use kactor_volume_model::survey::{REPLACED_NODE, RESTORED_CLUSTER};
 
-use super::{client, core};
+use super::{client, core, trial};
 use crate::recovery_marker::{self, RecoveryMarker};
 use crate::settings::is_selected;
 use crate::survey;
@@ -33,7 +33,21 @@ pub struct BackupStartup<'a> {
 pub async fn prepare(api: &Api, config: &BackupStartup<'_>) -> anyhow::Result<()> {
     let Some(marker) = RecoveryMarker::read(config.dir)? else { return Ok(()) };
     let (hosts, mut n_retries) = (marker.replaced_hosts(config.node_name), 0);
-    while let Err(error) = hold_volumes(api, &hosts, &config.selection).await {
+    let trial_reason = match &marker.trial {
+        Some(condition) => condition.check().await,
+        None => None,
+    };
+    if let Some(reason) = &trial_reason {
+        tracing::warn!(reason, "starting as a trial, without load balancer addresses and backups");
+    }
+    loop {
+        let attempt = async {
+            if let Some(reason) = &trial_reason {
+                trial::begin(api, reason).await?;
+            }
+            hold_volumes(api, &hosts, &config.selection).await
+        };
+        let Err(error) = attempt.await else { break };
         if n_retries == RETRIES_MAX {
             return Err(error).context(format!(
                 "failed to hold the restored cluster's volumes; to start without looking for their newest copies, \

@@ -33,6 +33,7 @@ use kactor_snapshots::cluster_settings::SettingsRecord;
 use kactor_snapshots::encode::{
     CLUSTER_DOMAIN_SETTING, SHARED_FLAG_PREFIX, TLS_SAN_SETTING, check_keys,
 };
+use kactor_snapshots::trial::TrialCondition;
 use kactor_state::ClusterState;
 use kactor_text::terminal::escape;
 use kactor_volume_ops::recovery_marker::RecoveryMarker;
@@ -40,6 +41,8 @@ use kactor_volume_ops::recovery_marker::RecoveryMarker;
 use crate::flags::{SnapshotRestoreArgs, UpArgs};
 use crate::prompt::confirm;
 use crate::shell::shell_quote;
+
+mod trial;
 
 /// The entries of the data directory that make up a cluster. Everything else in it belongs to the node and is kept.
 /// The last four record an operation on the old cluster, and would stop the restored one or replace its store.
@@ -64,6 +67,7 @@ pub fn run(args: &SnapshotRestoreArgs) -> anyhow::Result<ExitCode> {
             existing.join(", ")
         );
     }
+    let trial = trial::condition(args, &dir, &snapshot, &state)?;
     println!("{} is complete and intact", args.file.display());
     print!("{}", super::render(&snapshot));
     println!("it will be restored into {}:", dir.root().display());
@@ -101,24 +105,21 @@ pub fn run(args: &SnapshotRestoreArgs) -> anyhow::Result<ExitCode> {
     let saved_by = saved_setting(&snapshot, "node");
     let volumes = super::volumes::plan(&dir, &state, saved_by, &args.volume_host)?;
     volumes.iter().for_each(super::volumes::announce);
+    let is_trial = trial.as_ref().map_or(Ok(false), trial::announce)?;
     if !args.yes && !confirm("a restore")? {
         println!("nothing was changed");
         return Ok(ExitCode::FAILURE);
     }
+    // Even without volumes, because the first one may be newer than the snapshot.
+    let marker = RecoveryMarker { trial, ..volumes.clone().unwrap_or_default() };
     let runtime = HostRuntime::start();
-    let restored =
-        runtime.block_on(restore(runtime.env(), &dir, &snapshot, state, volumes.as_ref()));
+    let restored = runtime.block_on(restore(runtime.env(), &dir, &snapshot, state, &marker));
     let restored = restored.context("failed to start the async runtime")?;
     runtime.stop();
     let outcome = restored?;
     println!("restored: revision {}, epoch {}", outcome.revision, outcome.epoch);
     if volumes.is_some() {
-        let trial = match has_settings {
-            true => {
-                "; for a trial, give only the bucket's credentials, or it uploads snapshots there"
-            }
-            false => "; for a trial, use a copy of the bucket, because it uploads snapshots there",
-        };
+        let trial = if is_trial { "" } else { "; for a trial, restore again with --trial" };
         println!(
             "if volumes have backups, add the --s3 flags or --volume-backup-dir to the command below{trial}"
         );
@@ -154,7 +155,7 @@ async fn restore(
     dir: &DataDir,
     snapshot: &SnapshotFileInfo,
     state: ClusterState,
-    volumes: Option<&RecoveryMarker>,
+    marker: &RecoveryMarker,
 ) -> anyhow::Result<RestoreOutcome> {
     let _lock = dir.lock_for_command("snapshot restore")?;
     // The restore keeps the host's newer CAs and adapts its identity, so it must see the files that `up` would use.
@@ -194,13 +195,14 @@ async fn restore(
         Err(error) if existing_entries(dir) == existing => return Err(abandon(error)),
         Err(error) => return Err(error),
     };
-    // The first volume may be newer than the snapshot.
-    volumes.unwrap_or(&RecoveryMarker::default()).write(dir)?;
+    marker.write(dir)?;
     move_into_place(dir, &staging_dir)?;
     reset_to_single_host(dir)?;
     adopt_cluster(dir, snapshot)?;
     restore_settings(dir, snapshot)?;
-    inherit_host_key(dir, snapshot, &state)?;
+    if marker.trial != Some(TrialCondition::Always) {
+        inherit_host_key(dir, snapshot, &state)?;
+    }
     std::fs::remove_dir(&staging_dir)
         .with_context(|| format!("failed to remove {}", staging_dir.display()))?;
     sync_dir(dir.root())?;

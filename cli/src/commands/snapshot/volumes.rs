@@ -25,7 +25,7 @@ pub(super) fn plan(
     }
     let is_blank = matches!(HostIdentity::read(dir), Ok(None));
     let replaced_host = saved_by.filter(|_| is_blank).map(str::to_owned);
-    Ok(Some(RecoveryMarker { replaced_host, hosts: hosts.iter().cloned().collect() }))
+    Ok(Some(RecoveryMarker { replaced_host, hosts: hosts.iter().cloned().collect(), trial: None }))
 }
 
 pub(super) fn announce(marker: &RecoveryMarker) {

@@ -130,7 +130,8 @@ fn failed_restore_blocks_a_start_only_after_an_interrupted_one() {
             drop(dir.lock_for_command("snapshot restore").unwrap());
             std::fs::create_dir_all(dir.restore_staging_dir().join("store")).unwrap();
         }
-        let restored = restore(runtime.env(), &dir, &snapshot, ClusterState::new(), None);
+        let marker = RecoveryMarker::default();
+        let restored = restore(runtime.env(), &dir, &snapshot, ClusterState::new(), &marker);
         assert!(runtime.block_on(restored).unwrap().is_err());
         assert_eq!(dir.check_not_interrupted().is_err(), was_interrupted);
         assert!(!dir.restore_staging_dir().join("store").exists());
