@@ -32,6 +32,7 @@ mod device_admin_access;
 mod flow_schema_status;
 mod host_identity;
 mod limit_ranger;
+mod local_volume_state;
 mod mountable_secrets;
 mod node_pod_certificates;
 mod node_restriction;
@@ -83,6 +84,7 @@ static PLUGINS: &[(&str, &dyn AdmissionPlugin)] = &[
     ("DefaultTolerationSeconds", &default_toleration_seconds::DefaultTolerationSeconds),
     ("DefaultStorageClass", &default_storage_class::DefaultStorageClass),
     ("StorageObjectInUseProtection", &storage_in_use_protection::StorageObjectInUseProtection),
+    ("", &local_volume_state::LocalVolumeState),
     ("PersistentVolumeClaimResize", &pvc_resize::PersistentVolumeClaimResize),
     ("RuntimeClass", &runtime_class::RuntimeClass),
     ("CertificateApproval", &certificate_approval::CertificateApproval),

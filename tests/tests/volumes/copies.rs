@@ -169,3 +169,21 @@ fn volume_on_a_rolled_back_disk_waits_for_a_choice() {
     site.back_up("kept");
     site.wait_no_volume_problem();
 }
+
+#[test]
+fn volume_stays_with_its_host_when_another_program_rewrites_its_metadata() {
+    let Some(site) = Site::start(1) else { return };
+    site.create_app("db", "host-1", "monday");
+    let kubectl = site.kubectl();
+    let name = kubectl.field("persistentvolumeclaim/db", ".spec.volumeName");
+    // Velero gives a new PV the labels of the one in its backup.
+    for patch in [
+        r#"{"metadata": {"labels": {"kactor.dev/node": "host-of-the-backup"}}}"#,
+        r#"{"metadata": {"labels": null, "annotations": null}}"#,
+    ] {
+        kubectl.ok(&["patch", "pv", &name, "--type=merge", "-p", patch]);
+        kubectl.ok(&["delete", "pod/db-0"]);
+        site.assert_rows("db", "monday");
+        site.wait_copy("Bound", "monday");
+    }
+}

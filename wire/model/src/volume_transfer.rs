@@ -156,6 +156,17 @@ pub fn node_affinity(node: &Value) -> Value {
     json!({ "required": { "nodeSelectorTerms": [{ "matchExpressions": [host] }] } })
 }
 
+/// The hostname in a local PV's `nodeAffinity`, if that names exactly one.
+pub fn affinity_hostname(volume: &Value) -> Option<&str> {
+    let [term] = json::list(volume, "spec.nodeAffinity.required.nodeSelectorTerms") else {
+        return None;
+    };
+    let mut requirements = json::list(term, "matchExpressions").iter();
+    let host = requirements.find(|it| it["key"] == HOSTNAME_LABEL && it["operator"] == "In")?;
+    let [hostname] = json::list(host, "values") else { return None };
+    hostname.as_str()
+}
+
 /// Whether the pod refers to the PVC `claim` of its namespace.
 pub fn uses_claim(pod: &Value, claim: &str) -> bool {
     json::list(pod, "spec.volumes")

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use futures::future::join_all;
 use kactor_json::{Value, json};
 use kactor_model::hosts::is_kactor_host;
-use kactor_model::well_known::SURVEY_ANNOTATION;
+use kactor_model::volume_transfer::affinity_hostname;
+use kactor_model::well_known::{PROVISIONED_BY_ANNOTATION, SURVEY_ANNOTATION};
 use kactor_model::{json, meta};
-use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
+use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
 use kactor_protocol::node_calls::ClaimName;
 use kactor_store::{MirrorEvent, MirrorWatch, StoredObject, WatchClosed, WatchItem};
 use kactor_text::format::error_chain;
@@ -473,12 +474,27 @@ impl Coordinator {
         Some(backups.into_iter().map(|it| it.hostname).collect())
     }
 
+    /// Makes the API server derive the host label again where it may be wrong. kactor 0.3 let other programs change it,
+    /// and the real host then reports an orphan.
+    async fn repair_host_labels(&self, volumes: &[Value]) -> anyhow::Result<()> {
+        for volume in volumes {
+            let is_local =
+                meta::annotation(volume, PROVISIONED_BY_ANNOTATION) == Some(LOCAL_PV_PROVISIONER);
+            if is_local && affinity_hostname(volume).is_some_and(|it| it != host_of(volume)) {
+                let resource = core("persistentvolumes").named(meta::name(volume));
+                self.client.merge_patch(resource, json!({})).await.map_err(api_error)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether all hosts that were asked have answered, and nothing was left to write.
     async fn check_once(&self, backup_hosts: &mut BackupHosts) -> anyhow::Result<bool> {
         let hosts: Vec<String> = self.inquiries.summaries.lock().keys().cloned().collect();
         if hosts.is_empty() {
             return Ok(true);
         }
+        let repaired = self.repair_host_labels(&self.list("persistentvolumes", "").await?).await;
         let volumes = self.list("persistentvolumes", LOCAL_PV_NODE_LABEL).await?;
         let mut evidence = Evidence::new(self.ask_hosts(&hosts).await, &volumes);
         // A host without a summary matters only if another one has a copy of one of its volumes.
@@ -513,7 +529,7 @@ impl Coordinator {
                 result = self.apply(volume, verdict).await.and(result).map(|_| false);
             }
         }
-        result
+        repaired.and(result)
     }
 }
 
