@@ -32,6 +32,7 @@ mod device_admin_access;
 mod flow_schema_status;
 mod host_identity;
 mod limit_ranger;
+mod local_volume_state;
 mod mountable_secrets;
 mod node_pod_certificates;
 mod node_restriction;
@@ -55,6 +56,7 @@ mod tls_secret;
 mod token_audience;
 mod token_secret;
 mod topology;
+mod trial_mark;
 mod trust_bundle_attest;
 mod undeletable;
 
@@ -63,6 +65,7 @@ pub(crate) use node_restriction::{check_binding, check_token_request};
 use plugin::{AdmissionContext, AdmissionPlugin};
 
 pub(crate) use topology::copy_topology_labels;
+pub use trial_mark::trial_reason;
 
 /// The plugins, in the same order as in kube-apiserver, with the name that `AdmissionSettings::disable` takes, if any.
 static PLUGINS: &[(&str, &dyn AdmissionPlugin)] = &[
@@ -72,6 +75,7 @@ static PLUGINS: &[(&str, &dyn AdmissionPlugin)] = &[
     ("ServiceAccount", &mountable_secrets::MountableSecrets),
     ("NodeRestriction", &node_restriction::NodeRestriction),
     ("", &host_identity::HostIdentity),
+    ("", &trial_mark::TrialMark),
     ("TaintNodesByCondition", &node_taint::TaintNodesByCondition),
     ("", &always_pull_images::AlwaysPullImages),
     ("PodSecurity", &pod_security::PodSecurity),
@@ -80,6 +84,7 @@ static PLUGINS: &[(&str, &dyn AdmissionPlugin)] = &[
     ("DefaultTolerationSeconds", &default_toleration_seconds::DefaultTolerationSeconds),
     ("DefaultStorageClass", &default_storage_class::DefaultStorageClass),
     ("StorageObjectInUseProtection", &storage_in_use_protection::StorageObjectInUseProtection),
+    ("", &local_volume_state::LocalVolumeState),
     ("PersistentVolumeClaimResize", &pvc_resize::PersistentVolumeClaimResize),
     ("RuntimeClass", &runtime_class::RuntimeClass),
     ("CertificateApproval", &certificate_approval::CertificateApproval),

@@ -5,6 +5,7 @@
 mod backup_check;
 pub mod backups;
 pub mod evidence;
+pub mod failover;
 #[cfg(test)]
 mod fixture;
 mod hook_annotations;
@@ -12,5 +13,6 @@ pub mod leader;
 pub mod plan;
 pub mod recovery_marker;
 pub mod report;
+pub mod selection;
 pub mod settings;
 pub mod survey;

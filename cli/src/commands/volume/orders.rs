@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail, ensure};
 use kactor_client::blocking::block_on;
 use kactor_history::response::OrderedRestore;
-use kactor_json::Value;
+use kactor_json::{Value, json};
 use kactor_model::{json, meta};
 use kactor_protocol::node_calls::ClaimName;
 use kactor_text::format::{error_chain, format_duration};
@@ -15,7 +15,9 @@ use kactor_text::terminal::escape;
 use kactor_volume_model::commands::HostCommand;
 use kactor_volume_model::records::{RestoreOrder, claim_of, host_of, uses_claim};
 use kactor_volume_ops::evidence::{Candidate, Evidence, HostAnswer};
+use kactor_volume_ops::failover;
 use kactor_volume_ops::plan::{self, NewClaim, Stamp, VolumePlan};
+use kactor_volume_ops::settings::BACKUP_LABEL;
 
 use super::backup::{BackupRow, describe, print_json};
 use super::backup_hosts::{BackupHosts, VOLUMES_PATH, claims_path};
@@ -134,6 +136,10 @@ impl Orders<'_> {
         };
         self.check(evidence, order, Some(volume)).await?;
         let mut lines = describe_losers(evidence, volume, order);
+        if failover::is_pending(volume, order) {
+            let old_host = host_of(volume);
+            lines.push(format!("if {old_host} returns with the data first, this is canceled"));
+        }
         if !order.only_if_missing || order.host != host_of(volume) {
             let pods = self
                 .hosts
@@ -192,10 +198,53 @@ impl Orders<'_> {
         chosen: Candidate,
         host: &str,
     ) -> anyhow::Result<OrderedVolume> {
-        let plan = plan::replace(evidence, volume, chosen, host, Stamp::new(&self.hosts.env))?;
+        let stamp = Stamp::new(&self.hosts.env);
+        let plan = plan::replace(evidence, volume, chosen.clone(), host, stamp)?;
         self.announce(evidence, volume, &plan).await?;
         self.confirm()?;
-        self.store(volume, plan).await
+        let ordered = self.store(volume, plan).await?;
+        if let Err(error) = self.continue_backups(evidence, volume, &chosen).await {
+            let (claim, error) = (claim_of(volume), error_chain(&error));
+            eprintln!("warning: scheduled backups may skip {claim}: {}", escape(&error));
+        }
+        Ok(ordered)
+    }
+
+    /// Selects the PVC for backups if its new data was selected as another PVC's.
+    async fn continue_backups(
+        &self,
+        evidence: &Evidence,
+        volume: &Value,
+        chosen: &Candidate,
+    ) -> anyhow::Result<()> {
+        let (name, mut evidence) = (claim_of(volume), evidence.clone());
+        if let Some((host, copy)) = chosen.as_local()
+            && let Some(source) = copy.claim.as_ref().filter(|it| **it != name)
+            && evidence.report(host).is_some_and(|it| it.has_backup_store)
+        {
+            evidence = evidence.with_backups(self.hosts.list(host, source).await?);
+        }
+        let Some(former) = plan::former_labels(&evidence, volume, chosen) else { return Ok(()) };
+        let path = format!("{}/{}", claims_path(&name.namespace), name.name);
+        let claim = self.hosts.get(&path).await?.context("it was deleted")?;
+        let was_labeled = former.get(BACKUP_LABEL).is_some_and(|it| it == "true");
+        match meta::label(&claim, BACKUP_LABEL) {
+            Some("true") => {}
+            Some(value) => bail!("it has the label {BACKUP_LABEL}={value}"),
+            None if was_labeled => {
+                let patch = json!({ "metadata": { "labels": { BACKUP_LABEL: "true" } } });
+                self.hosts.client.merge_patch(&path, &patch).await?.json()?;
+                eprintln!("{name} gets the label {BACKUP_LABEL}=true, which its data had");
+            }
+            None => {
+                let mut former = former.iter();
+                let lost = former.find(|(key, value)| meta::label(&claim, key) != Some(value));
+                if let Some((key, value)) = lost {
+                    bail!("its data was backed up with the label {key}={value}, which it lacks");
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Creates the PVC `name` with the data of a copy of the PVC `source`.
@@ -247,6 +296,19 @@ impl Orders<'_> {
         Ok((volume, Some(new.order)))
     }
 
+    /// Whether `order` was a failover that has ended with the volume on its old host, which is up.
+    async fn has_stayed(&self, volume: &Value, order: &RestoreOrder) -> anyhow::Result<bool> {
+        if !failover::is_pending(volume, order) {
+            return Ok(false);
+        }
+        let old_host = host_of(volume);
+        let current = self.hosts.get(&format!("{VOLUMES_PATH}/{}", meta::name(volume))).await?;
+        let is_up = self.hosts.ready_nodes().await?.iter().any(|it| meta::name(it) == old_host);
+        Ok(is_up
+            && current
+                .is_some_and(|it| host_of(&it) == old_host && RestoreOrder::of(&it).is_none()))
+    }
+
     pub async fn follow(
         &self,
         ordered: &[OrderedVolume],
@@ -274,6 +336,12 @@ impl Orders<'_> {
                 }
                 Err(error) => {
                     eprintln!("kactor: {}", error_chain(&error));
+                    if let Some(order) = order
+                        && self.has_stayed(volume, order).await.unwrap_or(false)
+                    {
+                        let old_host = host_of(volume);
+                        eprintln!("{old_host} is up again, so {claim} stays there with its data");
+                    }
                     code = ExitCode::FAILURE;
                 }
             }
@@ -287,7 +355,6 @@ impl Orders<'_> {
 
 #[cfg(test)]
 mod tests {
-    use kactor_json::json;
     use kactor_protocol::Timestamp;
     use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 
