@@ -48,6 +48,9 @@ use crate::workloads::{Deployment, ReplicaSet};
 
 mod side_tables;
 
+/// The group of the store's records that are not API objects.
+const INTERNAL_GROUP: &str = "kactor.internal";
+
 /// Declares the released projections (the cached fields of a kind): table name, type, group and resource. The list
 /// cannot grow, because scheduler plugins match `Object`; later kinds are in `side_tables`.
 macro_rules! projections {
@@ -229,7 +232,10 @@ impl ObjectGraph {
         for owner in &meta.owners {
             self.dependents.entry(owner.uid.clone()).or_default().insert(meta.key.clone());
         }
-        self.by_uid.insert(meta.uid.clone(), meta.key.clone());
+        // An internal record carries the UID of the object that it is kept for, such as a Service's address.
+        if meta.key.group() != INTERNAL_GROUP {
+            self.by_uid.insert(meta.uid.clone(), meta.key.clone());
+        }
         if !meta.kind.is_empty() && kinds::by_kind(meta.key.group(), &meta.kind).is_none() {
             let kind = (meta.key.group().to_owned(), meta.kind.clone());
             let version = kinds::version_of(&meta.api_version).to_owned();
@@ -418,6 +424,7 @@ impl ClusterCache {
             .take_while(move |it| it.key.group() == group && it.key.resource() == resource)
     }
 
+    /// The API object with this UID.
     pub fn by_uid(&self, uid: &Uid) -> Option<&Arc<Meta>> {
         self.meta(self.graph.by_uid.get(uid)?)
     }

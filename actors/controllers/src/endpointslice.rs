@@ -233,6 +233,9 @@ fn sync_slices(
             warn_on_failure(plan.patch_if_unchanged(&slice.meta, patch), group.service);
         }
     }
+    if group.service.meta.is_terminating() {
+        return; // A new slice would block a foreground deletion, or be left without an owner.
+    }
     let mut names = Vec::new();
     while (!unplaced.is_empty() || n_slices == 0) && !plan.is_full() {
         let slice_len = unplaced.len().min(ENDPOINTS_PER_SLICE_MAX);

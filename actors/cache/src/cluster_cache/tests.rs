@@ -12,6 +12,23 @@ fn names<'a>(pods: impl IntoIterator<Item = &'a Arc<Pod>>) -> Vec<&'a str> {
 }
 
 #[test]
+fn an_internal_record_does_not_hide_the_object_whose_uid_it_carries() {
+    let service = key_of("svc/web");
+    let address = Key::new(INTERNAL_GROUP, "clusterips", "", "10.96.0.7").unwrap();
+    let uid = Uid::from("shared");
+    for keys in [[&service, &address], [&address, &service]] {
+        let mut cache = ClusterCache::default();
+        for (revision, key) in (1..).map(Revision).zip(keys) {
+            let value = CurrentValue { uid: &uid, modified: revision, body: &Value::Null };
+            cache.apply(revision, key, Some(value));
+        }
+        assert_eq!(cache.by_uid(&uid).map(|it| &it.key), Some(&service));
+        cache.apply(Revision(3), &address, None);
+        assert_eq!(cache.by_uid(&uid).map(|it| &it.key), Some(&service));
+    }
+}
+
+#[test]
 fn pods_are_found_by_owner_node_and_label() {
     let fixture = fixture::parse(
         "

@@ -52,6 +52,15 @@ fn withholds_pods_of_suspected_hosts_unless_they_are_the_last() {
 }
 
 #[test]
+fn creates_no_slice_for_a_service_that_is_being_deleted() {
+    let pod = "pod/a app=web ip=10.0.0.1 ready node=n1 port=web:8080";
+    for (deleting, n_slices) in [("", 1), ("deleting=5 finalizer=foregroundDeletion", 0)] {
+        let plan = plan(&format!("svc/web port=http:80:web {deleting} <- subject\n{pod}"));
+        assert_eq!(created_bodies(&plan).len(), n_slices, "{deleting}");
+    }
+}
+
+#[test]
 fn sets_ready_serving_and_terminating() {
     let plan = plan(
         "
