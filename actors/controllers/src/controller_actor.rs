@@ -6,7 +6,6 @@
 //! that plan's writes. A panic in `reconcile` drops the key's state and backs the key off; other keys are unaffected.
 //! The actor makes no decisions itself.
 
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,6 @@ use kactor_cache::leader::{
     Batch, LeadershipChanged, RequestActorHandle, Resync, Traced, is_server_fault, subscribe_actor,
 };
 use kactor_cache::reflector::{SharedCache, WakeFilter};
-use kactor_cache::watches::Watches;
 use kactor_cache::{ClusterCache, ObjectChange};
 use kactor_json::json;
 use kactor_protocol::store::Key;
@@ -31,7 +29,8 @@ use kactor_runtime::{current_trace, report, with_trace};
 use parking_lot::Mutex;
 
 use crate::certificate_requests::SignFn;
-use crate::controller::{Controller, ReconcileContext};
+use crate::controller::ReconcileContext;
+use crate::controller_entry::{ControllerEntry, DynState};
 use crate::failing_keys::{FAILING_BACKOFF_MAX, FailingKeys, ReconcileEnd};
 use crate::plan::{EventSeverity, ObjectEvent, Observations, Plan, RequestVerb};
 use crate::plan_messages::{PlanFinished, PlannedReconcile, SendPlan};
@@ -83,73 +82,6 @@ impl ReporterAccounts {
     pub(crate) fn get(&self, reporter: &str) -> &'static str {
         let accounts = self.0.lock();
         accounts.get(reporter).copied().unwrap_or("controller")
-    }
-}
-
-/// When `kactor whatif` runs a controller. Earlier stages take precedence.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum WhatIfStage {
-    /// The admission of other objects depends on the controller's writes.
-    Admission,
-    /// The controller creates pods, directly or through another controller.
-    Workloads,
-    /// The scheduling or eviction of pods depends on the controller's writes.
-    Placement,
-}
-
-/// A registered controller: one entry in the list of controllers.
-#[derive(Clone)]
-pub(crate) struct ControllerEntry {
-    /// The actor's name.
-    pub(crate) name: &'static str,
-    pub(crate) service_account: &'static str,
-    reporter: &'static str,
-    watches: Watches,
-    pub(crate) controller: Arc<dyn DynController>,
-    /// `None` if `kactor whatif` does not run the controller.
-    pub(crate) what_if_stage: Option<WhatIfStage>,
-}
-
-impl ControllerEntry {
-    pub(crate) fn new<C: Controller>(name: &'static str, controller: C) -> Self {
-        Self {
-            name,
-            service_account: C::NAME,
-            reporter: C::REPORTER,
-            watches: C::WATCHES,
-            controller: Arc::new(controller),
-            what_if_stage: None,
-        }
-    }
-
-    pub(crate) fn in_what_if(self, stage: WhatIfStage) -> Self {
-        Self { what_if_stage: Some(stage), ..self }
-    }
-}
-
-/// A type-erased [`Controller`], so that the actor is compiled once instead of once per controller.
-pub(crate) trait DynController: Send + Sync {
-    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key>;
-    fn new_state(&self) -> DynState;
-    fn reconcile(&self, input: &ReconcileContext<'_>, state: &mut DynState) -> Plan;
-}
-
-/// A type-erased `Controller::KeyState`.
-pub(crate) type DynState = Box<dyn Any + Send>;
-
-impl<C: Controller> DynController for C {
-    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
-        Controller::affected_keys(self, change, cache)
-    }
-
-    fn new_state(&self) -> DynState {
-        Box::new(C::KeyState::default())
-    }
-
-    fn reconcile(&self, input: &ReconcileContext<'_>, state: &mut DynState) -> Plan {
-        let state =
-            state.downcast_mut().expect("the state was created by this controller's `new_state`");
-        Controller::reconcile(self, input, state)
     }
 }
 

@@ -23,6 +23,8 @@ mod conditions;
 pub mod controller;
 #[cfg(feature = "shell")]
 mod controller_actor;
+#[cfg(feature = "shell")]
+mod controller_entry;
 pub mod crd;
 pub mod cronjob;
 pub mod daemonset;

@@ -16,8 +16,9 @@ use serde_json::Value;
 
 use crate::api_client::ControllerClient;
 use crate::controller::Controller;
-use crate::controller_actor::{ControllerActor, ControllerEntry, ReporterAccounts};
+use crate::controller_actor::{ControllerActor, ReporterAccounts};
 pub use crate::controller_actor::{ControllerContext, NodeLiveness, ReconcileHook};
+use crate::controller_entry::ControllerEntry;
 use crate::queue_metrics::WorkQueueMetrics;
 use crate::selection::ControllerSelection;
 pub use crate::table::ControllersConfig;

@@ -12,7 +12,7 @@ use kactor_protocol::store::Key;
 
 use crate::api_client::{ControllerClient, PlanResults};
 use crate::controller::ReconcileContext;
-use crate::controller_actor::{ControllerEntry, WhatIfStage};
+use crate::controller_entry::{ControllerEntry, WhatIfStage};
 use crate::plan::{ObjectEvent, Observations, Plan, RequestVerb};
 use crate::table;
 

@@ -13,6 +13,8 @@
 mod api_client;
 #[cfg(feature = "shell")]
 mod attempt_facts;
+#[cfg(feature = "shell")]
+mod bind_batches;
 mod builtin_plugins;
 pub mod configuration;
 mod default_plugins;
