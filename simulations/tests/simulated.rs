@@ -15,6 +15,7 @@ mod network;
 mod scenarios;
 mod simulated_containers;
 mod task_coverage;
+mod timers;
 mod verdicts;
 mod worker;
 mod world;

@@ -10,6 +10,9 @@
 //! Every sender waits until its last messages have been handled before it sends more, and collects what happens in the
 //! meantime into the next batch. So batches grow with the load, and a mailbox never fills up.
 //!
+//! The leader's lease lapses whenever a quorum is silent for half a second. If the same epoch resumes, the actors have
+//! only paused, and keep their queues and timers.
+//!
 //! No change is lost when an actor restarts. Its cache subscription and its request actor stop with the old incarnation
 //! (one run of the actor), and the new incarnation starts with `LeadershipChanged` and `Resync`. Messages for the old
 //! incarnation precede these two in the mailbox. The new incarnation ignores them, because at that point it does not
@@ -21,6 +24,6 @@ mod request_actor;
 mod server_fault;
 
 pub use batch::{Batch, BatchItem, Traced, send_items};
-pub use messages::{LeadershipChanged, Resync, subscribe_actor};
+pub use messages::{Delivery, LeadershipChanged, Resync, RoleChange, subscribe_actor};
 pub use request_actor::{LeaderRequest, RequestActorHandle};
 pub use server_fault::is_server_fault;

@@ -37,6 +37,8 @@ pub mod meta;
 pub mod namespaces;
 pub mod network_policies;
 pub mod nodes;
+#[cfg(feature = "reflector")]
+mod outages;
 pub mod persistent_volume_claims;
 pub mod persistent_volumes;
 mod pod_changes;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
-use kactor_protocol::{LeaderEpoch, Revision};
 use kactor_runtime::{report, watch, yield_now};
 use kactor_store::{Change, Store, StoredObject, Watch, WatchClosed, WatchItem};
 use parking_lot::Mutex;
@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 
 use crate::cluster_cache::{ClusterCache, CurrentValue, ObjectChange};
 use crate::json;
+use crate::outages::Outages;
 use crate::watches::Watches;
 
 /// Maximum number of changes buffered for one subscriber.
@@ -58,6 +59,7 @@ pub struct SharedCache {
 struct SharedCacheState {
     cache: Mutex<Arc<ClusterCache>>,
     revision: watch::Sender<Revision>,
+    outages: watch::Sender<Outages>,
     subscribers: Mutex<Vec<Arc<SubscriberBuffer>>>,
 }
 
@@ -80,6 +82,7 @@ impl Default for SharedCache {
         let shared = SharedCacheState {
             cache: Mutex::default(),
             revision: watch::Sender::new(Revision::ZERO),
+            outages: watch::Sender::new(Outages::default()),
             subscribers: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
@@ -100,26 +103,15 @@ impl SharedCache {
         let _ = revisions.wait_for(|it| *it >= revision).await;
     }
 
-    /// Waits until this host's leader epoch differs from `current`, and returns the new one (`Some(None)` if the host
-    /// is no longer the leader). A new epoch is returned only once the cache includes everything committed before it.
-    /// Returns `None` if the store has stopped.
-    pub(crate) fn next_leader_epoch(
-        &self,
-        store: &Store,
-        current: Option<LeaderEpoch>,
-    ) -> impl Future<Output = Option<Option<LeaderEpoch>>> + use<> {
-        let (store, cache) = (store.clone(), self.clone());
-        let mut leadership = store.leadership();
-        async move {
-            while leadership.current().local_epoch == current {
-                leadership.changed().await?;
-            }
-            let epoch = leadership.current().local_epoch;
-            if epoch.is_some() {
-                cache.wait_for_revision(store.revision()).await;
-            }
-            Some(epoch)
-        }
+    /// Records that this host reaches a quorum at the monotonic time `now`. Without a call every few seconds, timers
+    /// start again whenever this host begins to lead.
+    pub fn record_quorum(&self, now: Duration) {
+        self.shared.outages.send_if_modified(|it| it.record_quorum(now));
+    }
+
+    /// Changes whenever an outage ends.
+    pub(crate) fn outages(&self) -> watch::Receiver<Outages> {
+        self.shared.outages.subscribe()
     }
 
     /// Subscribes to the changes of all resources. The first batch is a resync.
@@ -293,7 +285,7 @@ impl SharedCache {
     }
 }
 
-/// A follower runs no controllers, so it collects changes for a moment instead of being woken for each one.
+/// A follower sends no plans, so it collects changes for a moment instead of being woken for each one.
 async fn next_item(watch: &mut Watch, store: &Store) -> Result<WatchItem, WatchClosed> {
     if let Some(item) = watch.next().now_or_never() {
         return item;

@@ -85,9 +85,9 @@ impl MembershipActor {
                 Some((epoch, since))
             }
             (Some(epoch), _) => Some((epoch, now)),
-            (None, _) => None,
+            (None, paused) => paused, // The epoch may resume, and its time must not start again.
         };
-        let leadership = self.leadership;
+        let leadership = self.leadership.filter(|_| current_epoch.is_some());
         let (records, members, own_replica) =
             (self.records.clone(), self.members.clone(), self.own_replica);
         let result = async move {
@@ -199,7 +199,7 @@ impl Inspect for MembershipActor {
     fn state(&self) -> kactor_json::Value {
         json!({
             // Whether this host is the Raft leader.
-            "leads": self.leadership.is_some(),
+            "leads": self.records.store().leadership().current().local_epoch.is_some(),
             "steps": self.n_steps,
             "last_step": self.last_step,
             // Hosts that are skipped because their records cannot be read.

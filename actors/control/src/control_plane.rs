@@ -146,6 +146,7 @@ impl ControlPlane {
                 endpoints: self.endpoints.clone(),
                 leader_host: self.leader_host(),
                 network,
+                sessions: context.clone(),
             };
             let child = ChildSpec::new(host_monitor_actor::NAME, Executor::Control);
             let monitor = system.start(child, move || HostMonitorActor::new(context.clone()))?;

@@ -1,5 +1,7 @@
 //! Runs the [`HostMonitor`] on a control host. A follower reports silent hosts to the leader, and the leader annotates
 //! the Nodes of suspected hosts. While all hosts are heard, it sends no message and writes nothing.
+//!
+//! Each tick also tells the cache whether this host has a quorum, which decides whether timers survive an election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,6 +20,7 @@ use kactor_runtime::env::BoxFuture;
 use kactor_runtime::prelude::*;
 use kactor_runtime::{MessageOrigin, report};
 use kactor_sessions::heartbeats_actor::LeaderHostFn;
+use kactor_sessions::session_actor::SessionContext;
 use kactor_store::LEVEL_0_3;
 
 use crate::endpoints::ApiEndpoints;
@@ -50,6 +53,7 @@ pub(crate) struct HostMonitorContext {
     pub endpoints: ApiEndpoints,
     pub leader_host: LeaderHostFn,
     pub network: Arc<dyn HostNetwork>,
+    pub sessions: SessionContext,
 }
 
 pub(crate) struct HostMonitorActor {
@@ -64,7 +68,11 @@ impl HostMonitorActor {
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
-        let HostMonitorContext { system, api, endpoints, network, cache, .. } = &self.context;
+        let HostMonitorContext { system, api, endpoints, network, cache, sessions, .. } =
+            &self.context;
+        if sessions.has_quorum.get().is_some_and(|has_quorum| has_quorum()) {
+            cache.record_quorum(system.env().monotonic());
+        }
         let mut connected = endpoints.connected_hosts.clone();
         connected.mark_unchanged();
         let (hosts, activity) = (endpoints.records.hosts(), network.activity());

@@ -42,6 +42,7 @@ impl Controller for AttachDetachController {
         watches::VOLUME_ATTACHMENTS,
         watches::CSI_DRIVERS,
     ]);
+    const HAS_TIMERS: bool = true;
     /// When each attachment stopped being needed, by name.
     type KeyState = BTreeMap<String, Timestamp>;
 

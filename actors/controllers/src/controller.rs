@@ -32,6 +32,10 @@ pub trait Controller: Send + Sync + 'static {
     /// object is deleted.
     const WATCHES: Watches;
 
+    /// Whether the state holds times at which something was first seen. Followers then keep it too, with `observe`,
+    /// so that the timers run on under a new leader. Only a restart or an outage of the control plane resets them.
+    const HAS_TIMERS: bool = false;
+
     /// In-memory state per key, which may be lost at any time.
     type KeyState: Default + Debug + Send + 'static;
 
@@ -40,6 +44,12 @@ pub trait Controller: Send + Sync + 'static {
 
     /// Plans the next actions for the key. Must depend only on its arguments.
     fn reconcile(&self, ctx: &ReconcileContext<'_>, state: &mut Self::KeyState) -> Plan;
+
+    /// With `HAS_TIMERS`, a follower calls this in place of `reconcile`, after changes only. No plan is sent, so the
+    /// state must not record one.
+    fn observe(&self, ctx: &ReconcileContext<'_>, state: &mut Self::KeyState) {
+        self.reconcile(ctx, state);
+    }
 }
 
 /// The `KeyState` of stateless controllers.

@@ -1,19 +1,21 @@
 //! The actor that runs a controller: it turns `CacheChanged` messages into keys in a work queue, calls `reconcile`, and
 //! sends the resulting plans (lists of API requests) to its request actor, which replies with `PlansFinished`.
 //!
-//! The controller actor exists on every control host, but only works while the host is the leader. Each request is
-//! fenced by the leader epoch. A key has at most one plan in flight, and its next reconcile sees a cache that includes
+//! The controller actor exists on every control host, but only works while the host is the leader; on a follower, it
+//! only keeps the controller's timers. Each request is fenced by the leader epoch.
+//! A key has at most one plan in flight, and its next reconcile sees a cache that includes
 //! that plan's writes. A panic in `reconcile` drops the key's state and backs the key off; other keys are unaffected.
 //! The actor makes no decisions itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::Api;
 use kactor_cache::events::writer::EventWriter;
 use kactor_cache::leader::{
-    Batch, LeadershipChanged, RequestActorHandle, Resync, Traced, is_server_fault, subscribe_actor,
+    Batch, Delivery, LeadershipChanged, RequestActorHandle, Resync, RoleChange, Traced,
+    is_server_fault, subscribe_actor,
 };
 use kactor_cache::reflector::{SharedCache, WakeFilter};
 use kactor_cache::{ClusterCache, ObjectChange};
@@ -90,6 +92,8 @@ pub(crate) struct ControllerActor {
     reporter: Arc<str>,
     context: ControllerContext,
     leader_epoch: Option<LeaderEpoch>,
+    /// Whether the leader's lease has lapsed.
+    is_paused: bool,
     /// Incremented at each leadership change, so that the results of earlier plans are ignored.
     generation: u64,
     queue: WorkQueue,
@@ -122,6 +126,7 @@ impl ControllerActor {
             entry,
             context,
             leader_epoch: None,
+            is_paused: false,
             generation: 0,
             queue: WorkQueue::default(),
             traces: BTreeMap::new(),
@@ -152,6 +157,44 @@ impl ControllerActor {
         })
     }
 
+    /// Returns the keys that the change affects.
+    fn accept_change(&mut self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        if change.after.is_none() {
+            // Not every controller reconciles a deleted object, so clean up here.
+            self.state.remove(&change.key);
+            self.observations.remove(&change.key);
+        }
+        let affected_keys = || self.entry.controller.affected_keys(change, cache);
+        self.context.system.run_step(affected_keys).unwrap_or_default()
+    }
+
+    /// Updates the controller's timers on a follower.
+    fn observe(&mut self, changes: impl IntoIterator<Item = ObjectChange>, cache: &ClusterCache) {
+        if !self.entry.has_timers {
+            return;
+        }
+        let keys: BTreeSet<Key> =
+            changes.into_iter().flat_map(|it| self.accept_change(&it, cache)).collect();
+        let (observations, now) = (&Observations::default(), self.context.system.env().wall());
+        for key in keys.into_iter().filter(|it| cache.meta(it).is_some()) {
+            let controller = &self.entry.controller;
+            let mut state = self.state.remove(&key).unwrap_or_else(|| controller.new_state());
+            let observe = || {
+                let input = ReconcileContext { cache, key: &key, observations, now };
+                controller.observe(&input, &mut state);
+                Plan::new()
+            };
+            let step = || self.reconcile_unless_quarantined(cache, &key, observe);
+            if self.context.system.run_step(step).is_ok() {
+                self.state.insert(key, state);
+            }
+        }
+    }
+
+    fn active_epoch(&self) -> Option<LeaderEpoch> {
+        self.leader_epoch.filter(|_| !self.is_paused)
+    }
+
     /// Enqueues the keys that the change affects.
     fn enqueue(
         &mut self,
@@ -160,14 +203,7 @@ impl ControllerActor {
         cache: &ClusterCache,
         now: Duration,
     ) {
-        if change.after.is_none() {
-            // Not every controller reconciles a deleted object, so clean up here.
-            self.state.remove(&change.key);
-            self.observations.remove(&change.key);
-        }
-        let keys =
-            self.context.system.run_step(|| self.entry.controller.affected_keys(change, cache));
-        for key in keys.unwrap_or_default() {
+        for key in self.accept_change(change, cache) {
             // One reconcile can have several causes. It continues the trace of the first cause, unless a later one
             // changed the object's spec, because a user wants to follow the request that changed the spec.
             if trace != TraceId::NONE
@@ -181,7 +217,7 @@ impl ControllerActor {
     }
 
     fn process_queue(&mut self, ctx: &mut Context<Self>) {
-        if self.leader_epoch.is_none() {
+        if self.active_epoch().is_none() {
             return;
         }
         let free_slots = PLANS_MAX.saturating_sub(self.queue.n_running());
@@ -474,6 +510,7 @@ impl Actor for ControllerActor {
             self.context.api.store(),
             self.entry.watches,
             Some(self.wake_filter()),
+            if self.entry.has_timers { Delivery::AllHosts } else { Delivery::Leader },
         );
         ctx.spawn(subscription.into_actor(self));
         ctx.spawn(self.requests.run(&this, Executor::Control).into_actor(self));
@@ -483,8 +520,13 @@ impl Actor for ControllerActor {
 impl Handler<Tell<LeadershipChanged>> for ControllerActor {
     type Result = ();
 
-    fn handle(&mut self, tell: Tell<LeadershipChanged>, _: &mut Context<Self>) {
-        self.leader_epoch = tell.body.into_epoch();
+    fn handle(&mut self, tell: Tell<LeadershipChanged>, ctx: &mut Context<Self>) {
+        let change = tell.body.into_change();
+        self.is_paused = change == RoleChange::Paused;
+        let RoleChange::Started { epoch, follows_outage } = change else {
+            return self.process_queue(ctx);
+        };
+        self.leader_epoch = epoch;
         self.generation += 1;
         self.failing_keys = FailingKeys::default();
         report::success(); // Ends the failures of the work that is dropped here.
@@ -492,7 +534,9 @@ impl Handler<Tell<LeadershipChanged>> for ControllerActor {
         self.metrics.set_depth(0);
         self.traces.clear();
         self.observations.clear();
-        self.state.clear();
+        if follows_outage || !self.entry.has_timers {
+            self.state.clear();
+        }
     }
 }
 
@@ -500,12 +544,12 @@ impl Handler<Tell<Resync>> for ControllerActor {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<Resync>, ctx: &mut Context<Self>) {
-        if self.leader_epoch.is_none() {
-            return;
-        }
         let (cache, now) = (self.context.cache.snapshot(), self.context.system.env().monotonic());
         self.state.retain(|key, _| cache.meta(key).is_some());
         self.observations.retain(|key, _| cache.meta(key).is_some());
+        if self.leader_epoch.is_none() {
+            return self.observe(tell.body.into_changes(), &cache);
+        }
         for change in tell.body.into_changes() {
             self.enqueue(&change, (ReconcileTrigger::Resync, TraceId::NONE), &cache, now);
         }
@@ -517,10 +561,10 @@ impl Handler<Tell<Batch<ObjectChange>>> for ControllerActor {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<Batch<ObjectChange>>, ctx: &mut Context<Self>) {
-        if self.leader_epoch.is_none() {
-            return;
-        }
         let (cache, now) = (self.context.cache.snapshot(), self.context.system.env().monotonic());
+        if self.leader_epoch.is_none() {
+            return self.observe(tell.body.into_items().into_iter().map(|it| it.item), &cache);
+        }
         let is_last = tell.body.is_last();
         for Traced { trace, item: change } in tell.body.into_items() {
             let trigger = match (&change.before, &change.after) {
@@ -557,7 +601,7 @@ impl Inspect for ControllerActor {
     fn work(&self) -> ActorWork {
         let now = self.context.system.env().monotonic();
         ActorWork {
-            status: self.leader_epoch.map_or(QueueStatus::Standby, |_| QueueStatus::Active),
+            status: self.active_epoch().map_or(QueueStatus::Standby, |_| QueueStatus::Active),
             items: self.queue.items(now),
             finished: Some(self.finished.stats(now)),
             ..ActorWork::default()
@@ -569,7 +613,7 @@ impl Inspect for ControllerActor {
         json!({
             "controller": self.entry.service_account,
             // `reign` is the released JSON key of the leader epoch.
-            "reign": self.leader_epoch.map(|it| it.0),
+            "reign": self.active_epoch().map(|it| it.0),
             "waiting": self.queue.n_waiting(),
             "inFlight": self.queue.n_running(),
             // The number of keys with in-memory state, and the number of reconciles.

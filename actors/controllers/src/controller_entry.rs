@@ -29,6 +29,7 @@ pub(crate) struct ControllerEntry {
     pub(crate) service_account: &'static str,
     pub(crate) reporter: &'static str,
     pub(crate) watches: Watches,
+    pub(crate) has_timers: bool,
     pub(crate) controller: Arc<dyn DynController>,
     /// `None` if `kactor whatif` does not run the controller.
     pub(crate) what_if_stage: Option<WhatIfStage>,
@@ -41,6 +42,7 @@ impl ControllerEntry {
             service_account: C::NAME,
             reporter: C::REPORTER,
             watches: C::WATCHES,
+            has_timers: C::HAS_TIMERS,
             controller: Arc::new(controller),
             what_if_stage: None,
         }
@@ -56,6 +58,7 @@ pub(crate) trait DynController: Send + Sync {
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key>;
     fn new_state(&self) -> DynState;
     fn reconcile(&self, input: &ReconcileContext<'_>, state: &mut DynState) -> Plan;
+    fn observe(&self, input: &ReconcileContext<'_>, state: &mut DynState);
 }
 
 /// A type-erased `Controller::KeyState`.
@@ -71,8 +74,14 @@ impl<C: Controller> DynController for C {
     }
 
     fn reconcile(&self, input: &ReconcileContext<'_>, state: &mut DynState) -> Plan {
-        let state =
-            state.downcast_mut().expect("the state was created by this controller's `new_state`");
-        Controller::reconcile(self, input, state)
+        Controller::reconcile(self, input, downcast::<C>(state))
     }
+
+    fn observe(&self, input: &ReconcileContext<'_>, state: &mut DynState) {
+        Controller::observe(self, input, downcast::<C>(state));
+    }
+}
+
+fn downcast<C: Controller>(state: &mut DynState) -> &mut C::KeyState {
+    state.downcast_mut().expect("the state was created by this controller's `new_state`")
 }

@@ -52,6 +52,7 @@ impl Controller for LocalPathProvisioner {
     const NAME: &'static str = "folder-provisioner";
     const WATCHES: Watches =
         Watches::Only(&[watches::PVCS, watches::PVS, watches::NODES, watches::NAMESPACES]);
+    const HAS_TIMERS: bool = true;
     type KeyState = MissingVolumeNode;
 
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {

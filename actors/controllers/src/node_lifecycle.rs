@@ -3,7 +3,8 @@
 //!
 //! Follows Kubernetes' pkg/controller/nodelifecycle. A node counts as alive when it sends a message in its session (its
 //! connection to the control plane), or when its Lease or Ready heartbeat advances. Time is measured from when *this*
-//! host observed that, never by the node's clock. A new leader has no observations and so waits a full grace period.
+//! host observed that, never by the node's clock. Followers observe the stored heartbeats too, so a new leader carries
+//! on with the grace period. After an outage of the control plane, it starts again.
 //! The NoSchedule taint is added here; `node_eviction.rs` decides when pods are evicted.
 //!
 //! A grace period below the default applies only to a suspected host, whose kernel does not answer. A node that merely
@@ -27,6 +28,9 @@ use crate::plan::{EventSeverity, Plan};
 pub const GRACE_PERIOD: Duration = Duration::from_secs(50);
 /// How long a host has been silent when it becomes suspected.
 pub const SUSPICION_DELAY: Duration = Duration::from_secs(3);
+/// How long a new leader waits for heartbeats, because the old one may have heard nodes without storing that. Nodes send
+/// one every five seconds, and followers forward it within a second.
+const TAKEOVER_DELAY: Duration = Duration::from_secs(8);
 
 /// (condition type, status that causes the taint, taint key)
 const CONDITION_TAINTS: &[(&str, &str, &str)] = &[
@@ -50,11 +54,28 @@ pub struct ObservedHeartbeat {
     observed_at: Option<Timestamp>,
     /// When this host first saw the node both Ready and suspected.
     suspected_at: Option<Timestamp>,
+    /// When this host first reconciled the node as the leader.
+    led_since: Option<Timestamp>,
+}
+
+impl ObservedHeartbeat {
+    /// Returns when this host first observed the node's latest stored heartbeat.
+    fn update(&mut self, node: &Node, ctx: &ReconcileContext<'_>) -> Timestamp {
+        let heartbeat = last_heartbeat(node, ctx);
+        // If the clock was set back, restart the grace period; otherwise it would be extended by the size of the jump.
+        let unchanged_since =
+            self.observed_at.filter(|it| heartbeat <= self.heartbeat && *it <= ctx.now);
+        unchanged_since.unwrap_or_else(|| {
+            (self.heartbeat, self.observed_at) = (heartbeat, Some(ctx.now));
+            ctx.now
+        })
+    }
 }
 
 impl Controller for NodeLifecycleController {
     const NAME: &'static str = "node-controller";
     const WATCHES: Watches = Watches::Only(&[watches::NODES, watches::LEASES, watches::PODS]);
+    const HAS_TIMERS: bool = true;
     type KeyState = ObservedHeartbeat;
 
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
@@ -75,25 +96,30 @@ impl Controller for NodeLifecycleController {
         }
     }
 
+    fn observe(&self, ctx: &ReconcileContext<'_>, observed: &mut ObservedHeartbeat) {
+        // Only the leader hears whether a suspected host still sends heartbeats.
+        (observed.suspected_at, observed.led_since) = (None, None);
+        if let Some(node) = ctx.cache.nodes().get(ctx.key) {
+            observed.update(node, ctx);
+        }
+    }
+
     fn reconcile(&self, ctx: &ReconcileContext<'_>, observed: &mut ObservedHeartbeat) -> Plan {
         let mut plan = Plan::new();
         let Some(node) = ctx.cache.nodes().get(ctx.key) else {
             *observed = ObservedHeartbeat::default();
             return plan;
         };
-        let heartbeat = last_heartbeat(node, ctx);
-        // If the clock was set back, restart the grace period; otherwise it would be extended by the size of the jump.
-        let is_clock_set_back = observed.observed_at.is_some_and(|it| ctx.now < it);
-        if observed.observed_at.is_none() || heartbeat > observed.heartbeat || is_clock_set_back {
-            (observed.heartbeat, observed.observed_at) = (heartbeat, Some(ctx.now));
-        }
+        let observed_at = observed.update(node, ctx);
         // A session timestamp comes from this host's clock, so it counts from when the message arrived.
-        let observed_at = observed.observed_at.expect("observed_at was just set");
         let last_alive_at = ctx
             .observations
             .last_seen
             .map_or(observed_at, |it| it.clamp(observed_at, ctx.now.max(observed_at)));
         let mut deadline = last_alive_at.plus(self.grace_period.max(GRACE_PERIOD));
+        let led_since = observed.led_since.map_or(ctx.now, |it| it.min(ctx.now));
+        observed.led_since = Some(led_since);
+        deadline = deadline.max(led_since.plus(TAKEOVER_DELAY));
         if node.is_suspected() && node.ready().is_some_and(Condition::is_true) {
             if observed.suspected_at.is_none() {
                 let message = "The host answers no control host; moving traffic to other hosts";
@@ -283,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn new_leader_waits_full_grace_period() {
+    fn waits_a_full_grace_period_after_an_outage() {
         let fixture = fixture::parse("node/a ready=True@10 <- subject");
         let mut monitor = Monitor::default();
         assert_eq!(
@@ -297,6 +323,25 @@ mod tests {
             timed_out.contains("NodeStatusUnknown") && timed_out.contains("NodeStatusNeverUpdated"),
             "{timed_out}"
         );
+    }
+
+    #[test]
+    fn new_leader_counts_from_what_it_saw_as_a_follower() {
+        let fixture = fixture::parse("node/a ready=True@10 <- subject");
+        for (elected_at, deadline) in [(1030, 1050), (1100, 1108)] {
+            let mut monitor = Monitor::default();
+            let ctx = ReconcileContext {
+                cache: fixture.cache(),
+                key: fixture.subject(),
+                observations: &Observations::default(),
+                now: Timestamp::from_seconds(1000),
+            };
+            let controller = NodeLifecycleController { grace_period: GRACE_PERIOD };
+            controller.observe(&ctx, &mut monitor.observed);
+            let planned = monitor.reconcile_at(&fixture, elected_at, None);
+            assert_eq!(planned, format!("requeue at {deadline}s\n"));
+            assert!(monitor.reconcile_at(&fixture, deadline, None).contains("NodeStatusUnknown"));
+        }
     }
 
     #[test]

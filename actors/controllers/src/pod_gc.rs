@@ -35,6 +35,7 @@ pub struct MissingNode {
 impl Controller for PodGarbageCollector {
     const NAME: &'static str = "pod-garbage-collector";
     const WATCHES: Watches = Watches::Only(&[watches::PODS, watches::NODES]);
+    const HAS_TIMERS: bool = true;
     type KeyState = MissingNode;
 
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {

@@ -2,8 +2,8 @@
 //! for a time.
 //!
 //! Follows Kubernetes' pkg/controller/tainteviction. The work queue's keys are pods. Toleration time counts from the
-//! taint's `timeAdded` or, if that is unset, from when the controller first saw the taint. A new leader first gives an
-//! unreachable or unready node time to report.
+//! taint's `timeAdded` or, if that is unset, from when the controller first saw the taint. After an outage of the control
+//! plane, an unreachable or unready node first gets time to report.
 
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ impl Controller for TaintEvictionController {
     const NAME: &'static str = "node-controller";
     const REPORTER: &'static str = "taint-eviction-controller";
     const WATCHES: Watches = Watches::Only(&[watches::PODS, watches::NODES]);
+    const HAS_TIMERS: bool = true;
     type KeyState = TaintObservation;
 
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn new_leader_lets_an_unreachable_node_report_first() {
+    fn an_unreachable_node_may_report_first_after_an_outage() {
         let fixture = kactor_cache::fixture::parse(
             "pod/a node=n1 tolerates=node.kubernetes.io/unreachable:NoExecute:300 <- subject
 node/n1 taint=node.kubernetes.io/unreachable:NoExecute@100",

@@ -14,7 +14,8 @@ use kactor_api::{Api, INTERNAL_GROUP};
 use kactor_cache::events::writer::{EventWriteResult, EventWriter};
 use kactor_cache::events::{EventSeverity, EventWrite, ObjectEvent};
 use kactor_cache::leader::{
-    Batch, LeadershipChanged, RequestActorHandle, Resync, Traced, subscribe_actor,
+    Batch, Delivery, LeadershipChanged, RequestActorHandle, Resync, RoleChange, Traced,
+    subscribe_actor,
 };
 use kactor_cache::reflector::SharedCache;
 use kactor_cache::watches::{self, Watches};
@@ -118,7 +119,9 @@ struct SchedulerActor {
     scheduler: Scheduler,
     reporter: Arc<str>,
     leader_epoch: Option<LeaderEpoch>,
-    /// The last epoch in which this host led. A leader that loses its lease can regain it in the same epoch.
+    /// Whether the leader's lease has lapsed.
+    has_lapsed: bool,
+    /// The last epoch in which this host led. It can resume after an outage.
     last_epoch: Option<LeaderEpoch>,
     /// Incremented at each resync, so that the results of earlier requests are ignored.
     generation: u64,
@@ -150,6 +153,7 @@ impl SchedulerActor {
             scheduler,
             reporter: DEFAULT_SCHEDULER.into(),
             leader_epoch: None,
+            has_lapsed: false,
             last_epoch: None,
             generation: 0,
             timer: None,
@@ -197,7 +201,7 @@ impl SchedulerActor {
     }
 
     fn step(&mut self, ctx: &mut Context<Self>) {
-        if self.leader_epoch.is_none() {
+        if self.leader_epoch.is_none() || self.has_lapsed {
             return;
         }
         let now = self.context.system.env().monotonic();
@@ -276,7 +280,7 @@ impl SchedulerActor {
 
     /// Sends queued requests while slots are free.
     fn send_queued(&mut self) {
-        if self.leader_epoch.is_none() {
+        if self.leader_epoch.is_none() || self.has_lapsed {
             return; // Without a leader epoch, the writes would not be fenced.
         }
         let by_node = std::iter::from_fn(|| self.bindings.take_batch(|it| it.0.len())).collect();
@@ -550,8 +554,8 @@ impl Actor for SchedulerActor {
     fn started(&mut self, ctx: &mut Context<Self>) {
         let this: ActorRef<Self> =
             self.context.system.find(ACTOR_NAME).expect("a running actor is registered");
-        let subscription =
-            subscribe_actor(&this, &self.context.cache, self.context.api.store(), WATCHES, None);
+        let (cache, store) = (&self.context.cache, self.context.api.store());
+        let subscription = subscribe_actor(&this, cache, store, WATCHES, None, Delivery::Leader);
         ctx.spawn(subscription.into_actor(self));
         // Requests cost more than scheduling decisions, so they run on another executor.
         ctx.spawn(self.requests.run(&this, Executor::Api).into_actor(self));
@@ -561,8 +565,11 @@ impl Actor for SchedulerActor {
 impl Handler<Tell<LeadershipChanged>> for SchedulerActor {
     type Result = ();
 
-    fn handle(&mut self, tell: Tell<LeadershipChanged>, _: &mut Context<Self>) {
-        self.leader_epoch = tell.body.into_epoch();
+    fn handle(&mut self, tell: Tell<LeadershipChanged>, ctx: &mut Context<Self>) {
+        let change = tell.body.into_change();
+        self.has_lapsed = change == RoleChange::Paused;
+        let RoleChange::Started { epoch, .. } = change else { return self.step(ctx) };
+        self.leader_epoch = epoch;
         if self.leader_epoch.is_some() && self.leader_epoch != self.last_epoch {
             self.last_epoch = self.leader_epoch;
             self.scheduler.forget_allocations();
@@ -625,8 +632,9 @@ impl Inspect for SchedulerActor {
 
     fn work(&self) -> ActorWork {
         let env = self.context.system.env();
+        let epoch = self.leader_epoch.filter(|_| !self.has_lapsed);
         ActorWork {
-            status: self.leader_epoch.map_or(QueueStatus::Standby, |_| QueueStatus::Active),
+            status: epoch.map_or(QueueStatus::Standby, |_| QueueStatus::Active),
             items: self.scheduler.queue_items(env.monotonic(), env.wall()),
             finished: Some(self.finished.stats(env.monotonic())),
             ..ActorWork::default()

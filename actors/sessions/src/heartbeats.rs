@@ -2,8 +2,8 @@
 //! not written to the store.
 //!
 //! Sessions record heartbeats here. The node lifecycle controller and the Lease renewer read them on the leader, which
-//! also receives the heartbeats from the other control hosts (`heartbeats_actor`). Nothing is persisted, so a new
-//! leader waits a full grace period before it marks a node as unreachable.
+//! also receives the heartbeats from the other control hosts (`heartbeats_actor`). Nothing is persisted: a new
+//! leader counts from when it saw a node's Lease renewed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

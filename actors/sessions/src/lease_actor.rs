@@ -52,7 +52,7 @@ impl LeaseActor {
                 () = heartbeats.wait_for_new_node() => {}
             }
             // Only the leader renews Leases. Other control hosts forward their heartbeats to it.
-            let is_leader = api.store().leadership().current().local_epoch.is_some();
+            let is_leader = is_leader_after_lapse(&api).await;
             let nodes =
                 if is_leader { heartbeats.take_fresh(api.env().monotonic()) } else { Vec::new() };
             (renew_leases(&api, &nodes).await, nodes.len())
@@ -78,6 +78,18 @@ impl LeaseActor {
             errors.last().filter(|_| errors.len() == n_nodes),
         );
         self.last_error = errors.into_iter().next_back().or(self.last_error.take());
+    }
+}
+
+/// Waits while the leader's lease has lapsed. Followers count a node's silence from its Lease, so no round is skipped.
+async fn is_leader_after_lapse(api: &Api) -> bool {
+    let (mut leadership, replica) = (api.store().leadership(), api.store().status().replica);
+    loop {
+        let state = leadership.current();
+        let is_lapse = state.local_epoch.is_none() && state.leader == Some(replica);
+        if !is_lapse || leadership.changed().await.is_none() {
+            return state.local_epoch.is_some();
+        }
     }
 }
 

@@ -131,7 +131,14 @@ impl Task for LeaderTask {
         let coordinator = Coordinator::new(api.clone(), hosts.clone(), Some(fence));
         report::success();
         let epoch_end = async {
-            while leadership.changed().await?.local_epoch == Some(epoch) {}
+            // The steps are fenced, so they go on while the lease has only lapsed.
+            let replica = Some(api.store().status().replica);
+            loop {
+                let state = leadership.changed().await?;
+                if state.local_epoch.map_or(state.leader != replica, |it| it != epoch) {
+                    break;
+                }
+            }
             Some(Next::After(Duration::ZERO))
         };
         tokio::select! {

@@ -30,6 +30,7 @@ const PRESSURE_CONDITIONS: [(&str, &str); 7] = [
     (PROTECTION_DISABLED, "Repair the reported problem on the host."),
 ];
 
+const SUSPECTED_ANNOTATION: &str = "kactor.dev/suspected-down";
 const UNINITIALIZED_TAINT: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 
 const NO_PATH: &str = "no working path";
@@ -41,6 +42,18 @@ pub(crate) fn explain(node: &Value) -> Finding {
     let name = meta::name(node);
     if let Some(finding) = explain_unavailable(node) {
         return finding;
+    }
+    if let Some(since) =
+        meta::annotation(node, SUSPECTED_ANNOTATION).filter(|_| is_kactor_host(node))
+    {
+        let cause = format!(
+            "Node {name} is suspected to be down: it stopped answering the control hosts at {since}, and has not \
+             reported since. Its pods get no traffic that other pods can take."
+        );
+        return code::NODE_NOT_READY
+            .proved(cause)
+            .with_fix("Check the host's power and network, and that kactor runs on it.")
+            .with_link(node, "suspected");
     }
     for (condition_type, fix) in PRESSURE_CONDITIONS {
         if let Some(it) = condition(node, condition_type, "True") {

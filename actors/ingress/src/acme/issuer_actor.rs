@@ -9,7 +9,9 @@ use std::sync::Arc;
 use kactor_api::Api;
 use kactor_cache::ObjectChange;
 use kactor_cache::events::writer::EventWriter;
-use kactor_cache::leader::{Batch, LeadershipChanged, Resync, subscribe_actor};
+use kactor_cache::leader::{
+    Batch, Delivery, LeadershipChanged, Resync, RoleChange, subscribe_actor,
+};
 use kactor_cache::reflector::SharedCache;
 use kactor_cache::watches::Watches;
 use kactor_json::{Value, json};
@@ -66,6 +68,7 @@ impl IssuerHandle {
                 config: config.clone(),
                 requests: published.clone(),
                 run: None,
+                is_paused: false,
                 timer: None,
             })?;
         Ok(Self { actor, requests })
@@ -117,6 +120,8 @@ struct IssuerActor {
     requests: PublishedRequests,
     /// `None` on a follower.
     run: Option<IssuerRun>,
+    /// While the leader's lease has lapsed, steps may finish, but none starts.
+    is_paused: bool,
     timer: Option<SpawnHandle>,
 }
 
@@ -152,7 +157,7 @@ impl IssuerActor {
             ctx.cancel_future(timer);
         }
         let (now, this, env) = (self.now(), self.this(), self.config.system.env());
-        let Some(run) = &mut self.run else { return };
+        let Some(run) = self.run.as_mut().filter(|_| !self.is_paused) else { return };
         let plan = run.issuer.plan(now);
         for step in plan.steps {
             let (run_id, runner, this) = (run.id, run.runner.clone(), this.clone());
@@ -191,8 +196,14 @@ impl Actor for IssuerActor {
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         let (config, secrets) = (&self.config, Watches::Only(&[("", "secrets")]));
-        let changes =
-            subscribe_actor(&self.this(), &config.cache, config.api.store(), secrets, None);
+        let changes = subscribe_actor(
+            &self.this(),
+            &config.cache,
+            config.api.store(),
+            secrets,
+            None,
+            Delivery::Leader,
+        );
         ctx.spawn(changes.into_actor(self));
     }
 }
@@ -219,7 +230,13 @@ impl Handler<Tell<LeadershipChanged>> for IssuerActor {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<LeadershipChanged>, ctx: &mut Context<Self>) {
-        self.replace_run(tell.body.into_epoch(), ctx);
+        let change = tell.body.into_change();
+        self.is_paused = change == RoleChange::Paused;
+        match change {
+            RoleChange::Started { epoch, .. } => self.replace_run(epoch, ctx),
+            RoleChange::Paused => {}
+            RoleChange::Resumed => self.plan(ctx),
+        }
     }
 }
 
