@@ -1,4 +1,4 @@
-//! How fast traffic and pods leave a failed host, and the faults after which they must stay. All clusters have
+//! How fast traffic and pods leave a failed host, and the faults after which they must stay. Most clusters have
 //! `--failover fast`, which has the smallest margins. Times are simulated.
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
@@ -24,7 +24,11 @@ fn id(name: &str) -> HostId {
 /// Starts the load balancer `web` with a pod on each worker, and the StatefulSet `db` with one pod on w1.
 async fn start(world: Rc<SimWorld>, n_control: usize) -> Rc<SimCluster> {
     let spec = SimClusterSpec { has_fast_failover: true, ..SimClusterSpec::new(n_control, 4) };
-    let cluster = SimCluster::start(world, &spec).await.unwrap();
+    start_with(world, &spec).await
+}
+
+async fn start_with(world: Rc<SimWorld>, spec: &SimClusterSpec) -> Rc<SimCluster> {
+    let cluster = SimCluster::start(world, spec).await.unwrap();
     let db = json!({
         "metadata": {"name": "db"},
         "spec": {
@@ -135,6 +139,28 @@ fn traffic_and_stateless_pods_leave_a_host_without_power() {
             assert_eq!(db()["metadata"]["uid"], db_uid);
         });
     }
+}
+
+#[test]
+fn a_rebooted_host_gets_traffic_only_after_it_has_reported_its_pods() {
+    SimWorld::run(7, |world| async move {
+        let cluster = start_with(world, &SimClusterSpec::new(3, 4)).await;
+        let worker = cluster.worker_host("w2").unwrap();
+        let has_traffic = || endpoints(&cluster, "web").contains(&"w2".to_owned());
+        worker.crash().await;
+        cluster.wait_until("traffic has left w2", || !has_traffic()).await.unwrap();
+        worker.connect();
+        for _ in 0..100 {
+            cluster.world.sleep(Duration::from_millis(250)).await;
+            assert!(!has_traffic(), "the node has not started yet");
+        }
+        worker.start_node();
+        cluster.wait_within(Duration::from_secs(20), "w2 serves", has_traffic).await.unwrap();
+        let pod =
+            objects(&cluster, "", "pods").into_iter().find(|it| it["spec"]["nodeName"] == "w2");
+        let container = &pod.unwrap()["status"]["containerStatuses"][0];
+        assert_eq!((&container["restartCount"], &container["ready"]), (&json!(1), &json!(true)));
+    });
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_model::hosts::is_kactor_version;
+use kactor_protocol::Revision;
 use kactor_protocol::node::LOCAL_PV_ROOT_ANNOTATION;
 use serde_json::Value;
 
@@ -91,6 +92,33 @@ impl Node {
 
     pub fn ready(&self) -> Option<&Condition> {
         Condition::find(&self.conditions, "Ready")
+    }
+}
+
+/// What the versions of a Node have shown about its boots.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NodeBoot {
+    id_fingerprint: u64,
+    revision: Revision,
+    /// The revision of the Node's last version with an earlier boot ID. A pod that was written later may have been
+    /// reported in this boot already, because a node sends its own status and those of its pods at once.
+    pub previous_boot_through: Option<Revision>,
+}
+
+impl NodeBoot {
+    /// A version without a boot ID changes nothing: a client has cleared it, and the node writes it again.
+    pub(crate) fn next(previous: Option<&Self>, revision: Revision, node: &Value) -> Option<Self> {
+        let id = json::text(node, "/status/nodeInfo/bootID");
+        if id.is_empty() {
+            return previous.copied();
+        }
+        let id_fingerprint = json::fingerprint(id.as_bytes());
+        let previous_boot_through =
+            previous.and_then(|it| match it.id_fingerprint == id_fingerprint {
+                true => it.previous_boot_through,
+                false => Some(it.revision),
+            });
+        Some(Self { id_fingerprint, revision, previous_boot_through })
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) struct Outages {
 
 impl Outages {
     /// Returns whether this ends an outage. A pause of this process counts as one.
-    pub fn record_quorum(&mut self, now: Duration) -> bool {
+    pub(crate) fn record_quorum(&mut self, now: Duration) -> bool {
         let previous = self.quorum_seen_at.replace(now);
         let has_ended = previous.is_none_or(|it| now >= it + OUTAGE_MIN);
         self.n_ended += u64::from(has_ended);

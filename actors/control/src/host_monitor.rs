@@ -19,7 +19,7 @@ const QUIET_TICKS: u64 = 6;
 const SILENT_TICKS: u64 = (SUSPICION_DELAY.as_millis() / TICK.as_millis()) as u64;
 /// This many probes in a row must go unanswered, so that packet loss is not silence.
 const SILENT_PROBES: u32 = 6;
-/// How long a suspected host must be heard again. After a boot, its node first has to report that its pods are not ready.
+/// How long a suspected host must be heard again to count as connected.
 const RECOVERY_TICKS: u64 = 12;
 /// How long another control host's report counts.
 const REPORT_TICKS: u64 = 4;
@@ -215,8 +215,8 @@ impl HostMonitor {
         self.peers.iter().filter(|it| it.1.answers_probes != Some(true)).map(|it| it.0)
     }
 
-    /// The leader's decision: the hosts whose suspicion begins (true) or ends (false). An answered probe ends none,
-    /// because a host that has just booted answers before its pods run.
+    /// The leader's decision: the hosts whose suspicion begins (true), and the suspected hosts that are connected again
+    /// (false). `returning_hosts` decides when their suspicion ends.
     pub fn verdicts(&self, suspected: &BTreeSet<String>) -> Vec<(&HostId, bool)> {
         let now = self.now;
         let is_settled = self.mass_failure_at.is_none_or(|it| now - it > SILENT_TICKS);

@@ -27,6 +27,7 @@ use crate::endpoints::ApiEndpoints;
 use crate::host_monitor::{
     HostMonitor, LinkActivity, PROBE_TIMEOUT, PeerSample, ProbeOutcome, TICK,
 };
+use crate::returning_hosts::{NodeSample, ReturningHosts, has_reported};
 
 /// The actor's name on every control host.
 pub(crate) const NAME: &str = "host-monitor";
@@ -59,12 +60,18 @@ pub(crate) struct HostMonitorContext {
 pub(crate) struct HostMonitorActor {
     context: HostMonitorContext,
     monitor: HostMonitor,
+    returning: ReturningHosts,
     is_writing: bool,
 }
 
 impl HostMonitorActor {
     pub fn new(context: HostMonitorContext) -> Self {
-        Self { context, monitor: HostMonitor::default(), is_writing: false }
+        Self {
+            context,
+            monitor: HostMonitor::default(),
+            returning: ReturningHosts::default(),
+            is_writing: false,
+        }
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
@@ -93,7 +100,10 @@ impl HostMonitorActor {
         let local_epoch = api.store().leadership().current().local_epoch;
         match local_epoch {
             Some(epoch) => self.write_verdicts(epoch, ctx),
-            None => self.report(ctx),
+            None => {
+                self.returning = ReturningHosts::default();
+                self.report(ctx);
+            }
         }
         let wait = async move {
             sleep.await;
@@ -163,23 +173,46 @@ impl HostMonitorActor {
         }
     }
 
-    fn write_verdicts(&mut self, epoch: LeaderEpoch, ctx: &mut Context<Self>) {
-        if self.is_writing {
-            return;
-        }
-        let (system, cache) = (&self.context.system, self.context.cache.snapshot());
+    /// The hosts whose suspicion begins (true) or ends (false).
+    fn verdicts(&mut self) -> Vec<(HostId, bool)> {
+        let HostMonitorContext { system, cache, endpoints, sessions, .. } = &self.context;
+        let (cache, records) = (cache.snapshot(), endpoints.records.hosts());
         let mut verdicts = self.monitor.verdicts(cache.suspected_nodes());
         if cache.suspected_nodes().contains(system.host().as_str()) {
             verdicts.push((system.host(), false));
         }
-        // A host may run no node.
-        verdicts.retain(|(host, _)| {
+        let (mut changes, mut connected) = (Vec::new(), Vec::new());
+        for (host, is_silent) in verdicts {
             let key = Key::new("", "nodes", "", host.as_str()).ok();
-            key.and_then(|it| cache.nodes().get(&it)).is_some_and(|it| it.is_kactor_host())
-        });
+            // A host may run no node.
+            let node = key.and_then(|it| cache.nodes().get(&it)).filter(|it| it.is_kactor_host());
+            let Some(node) = node else { continue };
+            if is_silent {
+                changes.push((host.clone(), true));
+                continue;
+            }
+            let sample = NodeSample {
+                heartbeat_at: sessions.heartbeats.last_heartbeat(host.as_str()),
+                has_reported: records
+                    .get(host)
+                    .is_some_and(|it| has_reported(node, it.started_at, &cache)),
+            };
+            connected.push((host, sample));
+        }
+        let returned = self.returning.update(connected, system.env().monotonic());
+        changes.extend(returned.into_iter().map(|it| (it.clone(), false)));
+        changes
+    }
+
+    fn write_verdicts(&mut self, epoch: LeaderEpoch, ctx: &mut Context<Self>) {
+        let verdicts = self.verdicts();
+        if self.is_writing {
+            return;
+        }
         if verdicts.is_empty() {
             return report::success();
         }
+        let system = &self.context.system;
         let mut requests = Vec::new();
         for (host, is_suspected) in verdicts {
             tracing::info!(%host, is_suspected, "changing whether a host is suspected to be down");

@@ -22,6 +22,7 @@ pub mod load_balancer_pool;
 pub mod manifest_sync;
 mod quorum;
 mod released_load_balancers;
+mod returning_hosts;
 mod role_label;
 pub mod shared_settings;
 pub mod what_if;

@@ -1,5 +1,5 @@
 //! Node lifecycle controller: marks nodes without heartbeats as Unknown, turns node conditions into taints, and marks
-//! the pods of not-ready nodes as not ready.
+//! the pods of not-ready nodes and of rebooted hosts as not ready.
 //!
 //! Follows Kubernetes' pkg/controller/nodelifecycle. A node counts as alive when it sends a message in its session (its
 //! connection to the control plane), or when its Lease or Ready heartbeat advances. Time is measured from when *this*
@@ -156,7 +156,12 @@ impl Controller for NodeLifecycleController {
         plan_taints(&mut plan, node, ctx.now);
         if Condition::find(&node.conditions, "Ready").is_some_and(|it| !it.is_true()) {
             for pod in ctx.cache.pods().on_node(node.name()).filter(|it| it.is_ready()) {
-                mark_not_ready(&mut plan, pod, ctx.now);
+                mark_not_ready(&mut plan, pod, ctx.now, ("NodeNotReady", "Node is not ready"));
+            }
+        } else {
+            // A slow host takes long to report each pod. It sets the condition again for those that are ready.
+            for pod in ctx.cache.pods_ready_before_boot(node) {
+                mark_not_ready(&mut plan, pod, ctx.now, ("NodeRebooted", "Node has been rebooted"));
             }
         }
         plan
@@ -249,7 +254,12 @@ fn plan_taints(plan: &mut Plan, node: &Node, now: Timestamp) {
     }
 }
 
-fn mark_not_ready(plan: &mut Plan, pod: &Pod, now: Timestamp) {
+fn mark_not_ready(
+    plan: &mut Plan,
+    pod: &Pod,
+    now: Timestamp,
+    (reason, message): (&'static str, &str),
+) {
     let mut conditions = pod.conditions.clone();
     for ready in conditions.iter_mut().filter(|it| it.kind == "Ready") {
         ready.status = "False".to_owned();
@@ -258,7 +268,7 @@ fn mark_not_ready(plan: &mut Plan, pod: &Pod, now: Timestamp) {
     }
     let status = json!({"conditions": conditions::values(&conditions)});
     plan.patch_status_if_unchanged(&pod.meta, status);
-    plan.record_event(&pod.meta.key, EventSeverity::Warning, "NodeNotReady", "Node is not ready");
+    plan.record_event(&pod.meta.key, EventSeverity::Warning, reason, message);
 }
 
 // Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
@@ -411,6 +421,24 @@ mod tests {
                 requeue at 1050s
             "#]],
         );
+    }
+
+    #[test]
+    fn marks_only_the_pods_that_a_rebooted_host_has_not_reported() {
+        let node = |boot: &str| {
+            format!(
+                r#"node/a ready=True .status.nodeInfo={{"kubeletVersion":"v1+kactor","bootID":"{boot}"}} <- subject"#
+            )
+        };
+        for (boots, is_rebooted) in [(["1", "1"], false), (["", "1"], false), (["2", "2"], true)] {
+            let pods = "pod/old node=a ready=10\npod/elsewhere node=b ready=10";
+            let mut fixture = fixture::parse(&format!("{pods}\n{}", node("1")));
+            fixture.apply_line("pod/reported node=a ready=900");
+            boots.iter().for_each(|it| drop(fixture.apply_line(&node(it))));
+            let planned = Monitor::default().reconcile_at(&fixture, 1000, None);
+            assert_eq!(planned.contains("status pod/old"), is_rebooted, "{planned}");
+            assert_eq!(planned.matches("status pod/").count(), usize::from(is_rebooted));
+        }
     }
 
     #[test]

@@ -43,6 +43,9 @@ pub struct SimWorkerHost {
     runtime: SimContainerRuntime,
     dependencies: NodeBackends,
     n_starts: Cell<u64>,
+    n_boots: Cell<u64>,
+    /// The control hosts, as the running process knows them.
+    known_hosts: RefCell<Option<watch::Receiver<Vec<HostId>>>>,
     system: RefCell<Option<ActorSystem>>,
 }
 
@@ -81,6 +84,8 @@ impl SimWorkerHost {
             spec: cluster.spec.workers.clone(),
             options: cluster.spec.workers.node_options(cluster.workers.borrow().len()),
             n_starts: Cell::new(0),
+            n_boots: Cell::new(1),
+            known_hosts: RefCell::default(),
             system: RefCell::default(),
         }
     }
@@ -111,6 +116,12 @@ impl SimWorkerHost {
     }
 
     pub(super) fn start(&self) {
+        self.connect();
+        self.start_node();
+    }
+
+    /// The first half of a start: the host connects to the cluster, but its node does not run yet.
+    pub fn connect(&self) {
         self.n_starts.set(self.n_starts.get() + 1);
         let incarnation = Incarnation(self.n_starts.get());
         let transport = self.network.net.transport(&self.id);
@@ -125,23 +136,29 @@ impl SimWorkerHost {
         );
         self.network.net.attach(&system, &[PeerRole::Worker]);
         self.network.set_live(&self.id, true);
-        self.start_actors(&system, incarnation).expect("a host's actors are started only once");
+        self.start_membership(&system).expect("a host's actors are started only once");
         self.observer.record(SimEvent::HostStarted);
         *self.system.borrow_mut() = Some(system);
     }
 
-    fn start_actors(
-        &self,
-        system: &ActorSystem,
-        incarnation: Incarnation,
-    ) -> Result<(), ActorStartError> {
-        let (control_sender, control_hosts) = watch::channel(self.control_hosts.clone());
-        let session = start_session_client(system, incarnation, control_hosts.clone())?;
+    /// The second half of a start, which on a slow machine comes much later.
+    pub fn start_node(&self) {
+        let system = self.system().expect("the host has connected");
+        self.start_node_actors(&system).expect("a host's actors are started only once");
+    }
+
+    fn start_node_actors(&self, system: &ActorSystem) -> Result<(), ActorStartError> {
+        let control_hosts = self.known_hosts.take().expect("a node starts once per process");
+        let incarnation = Incarnation(self.n_starts.get());
+        let session = start_session_client(system, incarnation, control_hosts)?;
         let dependencies = self.dependencies.clone();
         let config = node_config(self.name(), &self.spec);
         let mut deps = dependencies.agent_dependencies(system.env(), session.clone(), config);
         Arc::make_mut(&mut deps.kubelet_config).node = self.options.clone();
-        let machine_info = machine_info(self.name(), &self.spec, &dependencies.driver.version());
+        let machine_info = MachineInfo {
+            boot_id: format!("boot-{}-{}", self.name(), self.n_boots.get()),
+            ..machine_info(self.name(), &self.spec, &dependencies.driver.version())
+        };
         let setup = NodeSetup {
             name_suffix: None,
             deps,
@@ -152,7 +169,12 @@ impl SimWorkerHost {
             session,
             routes: StreamRoutes { system: system.clone(), local: None },
         };
-        start_node(system, setup)?;
+        start_node(system, setup).map(drop)
+    }
+
+    fn start_membership(&self, system: &ActorSystem) -> Result<(), ActorStartError> {
+        let (control_sender, control_hosts) = watch::channel(self.control_hosts.clone());
+        self.known_hosts.replace(Some(control_hosts.clone()));
         let (address, started_at) = (address_of(self.name()), system.env().wall());
         let hooks = WorkerCallbacks {
             info: Arc::new(move || HostInfo {
@@ -185,6 +207,7 @@ impl SimWorkerHost {
         self.network.powered_off.lock().insert(self.id.clone());
         self.host.crash().await;
         self.runtime.lose_power();
+        self.n_boots.set(self.n_boots.get() + 1);
         self.observer.record(SimEvent::HostCrashed);
     }
 
@@ -250,7 +273,7 @@ fn machine_info(name: &str, spec: &WorkerSpec, runtime_version: &str) -> Machine
         swap_bytes: 0,
         disk_bytes: 64 << 30,
         machine_id: format!("machine-{name}"),
-        boot_id: format!("boot-{name}"),
+        boot_id: String::new(),
         kernel_version: "6.0-simulated".to_owned(),
         os_image: "Simulated".to_owned(),
         architecture: "amd64".to_owned(),

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
 use serde_json::Value;
 
@@ -14,6 +15,8 @@ use super::{ClusterCache, Object};
 use crate::device_taint_rules::DeviceTaintRule;
 use crate::extended_requests::PodExtendedResources;
 use crate::meta::Meta;
+use crate::nodes::{Node, NodeBoot};
+use crate::pods::Pod;
 use crate::storage_migrations::StorageVersionMigration;
 use crate::table::{Projected, Table};
 use crate::trust_bundles::TrustBundle;
@@ -31,6 +34,7 @@ pub(super) struct SideTables {
     required_drivers: FieldTable<bool>,
     installed_drivers: FieldTable<Arc<[String]>>,
     total_capacities: FieldTable<i64>,
+    boots: FieldTable<NodeBoot>,
     device_taint_rules: Arc<Table<DeviceTaintRule>>,
     storage_migrations: Arc<Table<StorageVersionMigration>>,
     trust_bundles: Arc<Table<TrustBundle>>,
@@ -45,6 +49,12 @@ impl SideTables {
                     PodExtendedResources::parse(body, &object.as_pod()?.spec.requests)
                 });
                 set_field(&mut self.extended_resources, key, parsed.map(Arc::new));
+            }
+            watches::NODES => {
+                let boot = current.and_then(|(object, body)| {
+                    NodeBoot::next(self.boots.get(key), object.meta().revision, body)
+                });
+                set_field(&mut self.boots, key, boot);
             }
             watches::PVCS => {
                 let conditions =
@@ -184,6 +194,20 @@ impl ClusterCache {
     /// The `capacity` of a CSIStorageCapacity in bytes, if its projection holds `maximumVolumeSize` instead.
     pub fn total_capacity(&self, capacity: &Key) -> Option<i64> {
         self.side_tables.total_capacities.get(capacity).copied()
+    }
+
+    /// The pods whose status still says that they are ready, although their host has booted since it was written.
+    /// Empty unless this cache has seen the Node's boot ID change.
+    pub fn pods_ready_before_boot<'a>(
+        &'a self,
+        node: &'a Node,
+    ) -> impl Iterator<Item = &'a Arc<Pod>> {
+        let boot = self.side_tables.boots.get(&node.meta.key).filter(|_| node.is_kactor_host());
+        let stale_through: Option<Revision> = boot.and_then(|it| it.previous_boot_through);
+        stale_through.into_iter().flat_map(move |revision| {
+            let pods = self.pods().on_node(node.name());
+            pods.filter(move |it| it.is_ready() && it.meta.revision <= revision)
+        })
     }
 
     pub fn device_taint_rules(&self) -> &Table<DeviceTaintRule> {
