@@ -3,10 +3,13 @@
 //! The load balancer controller does that itself while it is enabled. This covers an upgrade that also hands load
 //! balancers to another controller: the Services would otherwise keep kactor's addresses and finalizer. Their
 //! `managedFields` tell who wrote those.
+//! The record is written as an annotation, which a leader of any version since 0.3 reads and removes.
 
 use kactor_api::internal_client::InternalClient;
 use kactor_api::{Api, Resource, Status};
-use kactor_controllers::load_balancer::{FIELD_MANAGER, OWNER_ANNOTATION, owner_record};
+use kactor_controllers::load_balancer::{
+    FIELD_MANAGER, OWNER_ANNOTATION, OWNER_CONDITION, owner_record,
+};
 use kactor_json::{Value, json};
 use kactor_model::well_known::LOAD_BALANCER_FINALIZER;
 use kactor_objects::{json, meta};
@@ -49,6 +52,7 @@ fn missing_record(service: &Value) -> Option<String> {
     let is_writer =
         |it: &Value| it["manager"] == FIELD_MANAGER && it["fieldsV1"].pointer(written).is_some();
     let is_missing = meta::annotation(service, OWNER_ANNOTATION).is_none()
+        && json::list(service, "status.conditions").iter().all(|it| it["type"] != OWNER_CONDITION)
         && meta::finalizers(service).contains(&LOAD_BALANCER_FINALIZER)
         && json::list(service, "metadata.managedFields").iter().any(is_writer);
     let addresses: Vec<&str> = ingress.iter().map(|it| json::text(it, "ip")).collect();

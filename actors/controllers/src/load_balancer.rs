@@ -20,7 +20,7 @@ use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use self::annotations::has_address_request;
-pub use self::ownership::{OWNER_ANNOTATION, owner_record};
+pub use self::ownership::{OWNER_ANNOTATION, OWNER_CONDITION, owner_record};
 use self::pool::{AddressFamily, AddressPool};
 use self::sharing::{Allocations, announcement_groups};
 use crate::controller::{Controller, ReconcileContext};
@@ -87,13 +87,18 @@ impl Controller for LoadBalancerController {
             || is_disabled(cache, BuiltInComponent::LoadBalancer)
         {
             for service in cache.services().iter() {
-                hand_over(&mut plan, service);
+                hand_over(&mut plan, service, cache);
             }
             reported.clear();
             return plan;
         }
-        for service in cache.services().iter().filter(|it| needs_cleanup(it)) {
-            clean_up(&mut plan, service);
+        for service in cache.services().iter().filter(|it| !needs_load_balancer(it)) {
+            if needs_cleanup(service) {
+                clean_up(&mut plan, service, cache);
+            } else if service.kind != LOAD_BALANCER {
+                // Version 0.3 leaves the condition behind when it releases an address.
+                remove_record(&mut plan, service, cache);
+            }
         }
         let mut managed: Vec<&Service> =
             cache.services().iter().map(|it| &**it).filter(|it| needs_load_balancer(it)).collect();
@@ -130,9 +135,11 @@ impl Controller for LoadBalancerController {
                 errors.insert(warning);
             }
             match outcome {
-                Ok(assignment) => ensure_load_balancer(&mut plan, service, &assignment),
-                Err(_) if may_keep_addresses(service, pool.as_ref(), cache) => {}
-                Err(_) => withdraw_addresses(&mut plan, service),
+                Ok(assignment) => ensure_load_balancer(&mut plan, ctx, service, &assignment),
+                Err(_) if may_keep_addresses(service, pool.as_ref(), cache) => {
+                    convert_record(&mut plan, ctx, service);
+                }
+                Err(_) => withdraw_addresses(&mut plan, ctx, service),
             }
         }
         *reported = errors;
@@ -171,12 +178,18 @@ fn needs_cleanup(service: &Service) -> bool {
 }
 
 /// Removes what this controller made, and leaves what another controller has written since.
-fn hand_over(plan: &mut Plan, service: &Service) {
-    if ownership::is_owned(service) && service.meta.has_finalizer(LOAD_BALANCER_FINALIZER) {
-        clean_up(plan, service);
-    } else if service.meta.annotation(OWNER_ANNOTATION).is_some() {
-        let (ingress, metadata) = (service.ingress.clone(), annotations_patch(None, None));
-        patch_status_and_metadata(plan, service, ingress, metadata, None);
+fn hand_over(plan: &mut Plan, service: &Service, cache: &ClusterCache) {
+    if ownership::is_owned(service, cache) && service.meta.has_finalizer(LOAD_BALANCER_FINALIZER) {
+        clean_up(plan, service, cache);
+    } else {
+        remove_record(plan, service, cache);
+    }
+}
+
+fn remove_record(plan: &mut Plan, service: &Service, cache: &ClusterCache) {
+    if ownership::has_record(service, cache) {
+        let status = ownership::released_status(service, cache, service.ingress.clone());
+        patch_status_and_metadata(plan, service, status, annotations_patch(None), None);
     }
 }
 
@@ -492,17 +505,23 @@ fn node_addresses(
 
 /// Updates the status, annotation and finalizer if needed. The finalizer ensures that the address is released before
 /// the Service is deleted.
-fn ensure_load_balancer(plan: &mut Plan, service: &Service, assignment: &AddressAssignment) {
+fn ensure_load_balancer(
+    plan: &mut Plan,
+    ctx: &ReconcileContext<'_>,
+    service: &Service,
+    assignment: &AddressAssignment,
+) {
     let meta = &service.meta;
     let ingress = assignment.ingress();
     let announcer = meta.annotation(ANNOUNCED_BY_ANNOTATION);
     let is_announced = announcer == assignment.announcer.as_deref();
-    let record = ownership::record_for(service, &ingress);
-    let mut metadata = annotations_patch(assignment.announcer.as_deref(), Some(&record));
-    if service.ingress == ingress && is_announced && meta.has_finalizer(LOAD_BALANCER_FINALIZER) {
+    let has_addresses = service.ingress == ingress;
+    let status = ownership::owned_status(ctx, service, ingress);
+    let mut metadata = annotations_patch(assignment.announcer.as_deref());
+    if has_addresses && is_announced && meta.has_finalizer(LOAD_BALANCER_FINALIZER) {
         // An earlier version assigned these addresses, or a client removed the record.
-        if meta.annotation(OWNER_ANNOTATION) != Some(record.as_str()) {
-            patch_status_and_metadata(plan, service, ingress, metadata, None);
+        if !ownership::is_recorded(service, ctx.cache) {
+            patch_status_and_metadata(plan, service, status, metadata, None);
         }
         return;
     }
@@ -525,7 +544,7 @@ fn ensure_load_balancer(plan: &mut Plan, service: &Service, assignment: &Address
         metadata["finalizers"] = json!(finalizers);
     }
     let success_event = ObjectEvent::new(key, EventSeverity::Normal, reason, message);
-    patch_status_and_metadata(plan, service, ingress, metadata, Some(success_event));
+    patch_status_and_metadata(plan, service, status, metadata, Some(success_event));
 }
 
 /// Whether a Service keeps its current addresses after an assignment error. A pool address may soon be assigned to
@@ -547,28 +566,39 @@ fn may_keep_addresses(
         }
 }
 
+/// Replaces the record of version 0.3 on a Service that otherwise stays as it is.
+fn convert_record(plan: &mut Plan, ctx: &ReconcileContext<'_>, service: &Service) {
+    if service.meta.annotation(OWNER_ANNOTATION).is_some()
+        && ownership::is_owned(service, ctx.cache)
+    {
+        let status = ownership::owned_status(ctx, service, service.ingress.clone());
+        let metadata = annotations_patch(service.meta.annotation(ANNOUNCED_BY_ANNOTATION));
+        patch_status_and_metadata(plan, service, status, metadata, None);
+    }
+}
+
 /// Removes the addresses. The Service still needs a load balancer, so the finalizer stays.
-fn withdraw_addresses(plan: &mut Plan, service: &Service) {
+fn withdraw_addresses(plan: &mut Plan, ctx: &ReconcileContext<'_>, service: &Service) {
     let (key, message) = (&service.meta.key, "Removed the load balancer's address");
     let success_event =
         ObjectEvent::new(key, EventSeverity::Normal, "UpdatedLoadBalancer", message);
-    let metadata = annotations_patch(None, Some(&ownership::record_for(service, &[])));
-    patch_status_and_metadata(plan, service, Vec::new(), metadata, Some(success_event));
+    let status = ownership::owned_status(ctx, service, Vec::new());
+    patch_status_and_metadata(plan, service, status, annotations_patch(None), Some(success_event));
 }
 
-/// The metadata patch that sets or removes the announcing node and the ownership record.
-fn annotations_patch(announcer: Option<&str>, record: Option<&str>) -> Value {
-    json!({"annotations": {ANNOUNCED_BY_ANNOTATION: announcer, OWNER_ANNOTATION: record}})
+/// The metadata patch that sets or removes the announcing node, and removes the ownership record of version 0.3.
+fn annotations_patch(announcer: Option<&str>) -> Value {
+    json!({"annotations": {ANNOUNCED_BY_ANNOTATION: announcer, OWNER_ANNOTATION: null}})
 }
 
 /// Releases the addresses and removes the finalizer.
-fn clean_up(plan: &mut Plan, service: &Service) {
+fn clean_up(plan: &mut Plan, service: &Service, cache: &ClusterCache) {
     let meta = &service.meta;
     let key = &meta.key;
     plan.record_event(key, EventSeverity::Normal, "DeletingLoadBalancer", "Deleting load balancer");
     let remaining: Vec<&String> =
         meta.finalizers.iter().filter(|it| *it != LOAD_BALANCER_FINALIZER).collect();
-    let mut metadata = annotations_patch(None, None);
+    let mut metadata = annotations_patch(None);
     metadata["finalizers"] = json!(remaining);
     let success_event = ObjectEvent::new(
         key,
@@ -576,7 +606,8 @@ fn clean_up(plan: &mut Plan, service: &Service) {
         "DeletedLoadBalancer",
         "Deleted load balancer",
     );
-    patch_status_and_metadata(plan, service, Vec::new(), metadata, Some(success_event));
+    let status = ownership::released_status(service, cache, Vec::new());
+    patch_status_and_metadata(plan, service, status, metadata, Some(success_event));
 }
 
 /// Writes status and metadata in one request to the `status` subresource, which is all that the controller's role
@@ -584,12 +615,10 @@ fn clean_up(plan: &mut Plan, service: &Service) {
 fn patch_status_and_metadata(
     plan: &mut Plan,
     service: &Service,
-    ingress: Vec<Value>,
+    status: Value,
     metadata: Value,
     success_event: Option<ObjectEvent>,
 ) {
-    let ingress = if ingress.is_empty() { Value::Null } else { Value::from(ingress) };
-    let status = json!({"loadBalancer": {"ingress": ingress}});
     let request = plan.patch_status_if_unchanged(&service.meta, status);
     let request = match success_event {
         Some(event) => request.on_success(event),

@@ -16,13 +16,12 @@ const SUFFIX_LEN: usize = 5;
 const ROUTINE_RESOURCES: [(&str, &str); 3] =
     [("", "events"), ("events.k8s.io", "events"), ("coordination.k8s.io", "leases")];
 /// Fields that the cluster or an operator framework fills in, and that depend on the history of a run.
-const DROPPED_FIELDS: [&str; 12] = [
+const DROPPED_FIELDS: [&str; 11] = [
     "metadata.name",
     "metadata.generation",
     "metadata.managedFields",
     "metadata.annotations.deployment.kubernetes.io/revision",
     "metadata.annotations.deprecated.daemonset.template.generation",
-    "metadata.annotations.kactor.dev/load-balancer-assigned",
     "metadata.annotations.kubectl.kubernetes.io/last-applied-configuration",
     "metadata.annotations.volume.kubernetes.io/selected-node",
     "spec.clusterIPs",

@@ -29,6 +29,7 @@ type FieldTable<V> = Arc<BTreeMap<Key, V>>;
 pub(super) struct SideTables {
     claim_conditions: FieldTable<Arc<[Value]>>,
     clone_sources: FieldTable<Key>,
+    service_conditions: FieldTable<Arc<[Value]>>,
     extended_resources: FieldTable<Arc<PodExtendedResources>>,
     shared_counters: FieldTable<Arc<[Value]>>,
     required_drivers: FieldTable<bool>,
@@ -62,6 +63,11 @@ impl SideTables {
                 set_field(&mut self.claim_conditions, key, conditions);
                 let source = current.and_then(|it| clone_source(key, it.1));
                 set_field(&mut self.clone_sources, key, source);
+            }
+            watches::SERVICES => {
+                let conditions =
+                    current.and_then(|it| shared(json::list(it.1, "/status/conditions")));
+                set_field(&mut self.service_conditions, key, conditions);
             }
             watches::RESOURCE_SLICES => {
                 let counters =
@@ -158,6 +164,11 @@ impl ClusterCache {
     /// The `status.conditions` of a PVC.
     pub fn claim_conditions(&self, claim: &Key) -> &[Value] {
         self.side_tables.claim_conditions.get(claim).map(|it| &**it).unwrap_or_default()
+    }
+
+    /// The `status.conditions` of a Service.
+    pub fn service_conditions(&self, service: &Key) -> &[Value] {
+        self.side_tables.service_conditions.get(service).map(|it| &**it).unwrap_or_default()
     }
 
     /// `None` if the pod has no extended resources.

@@ -1,14 +1,22 @@
 //! The record of which load balancers this controller made.
 //!
 //! Neither the finalizer nor the addresses can tell: cloud controllers use the same finalizer, and their addresses may
-//! be those of nodes. The record names the Service's UID, so that it means nothing in a copy of the Service, and the
-//! addresses, so that a status that another controller has since written is left alone.
+//! be those of nodes. The record is a status condition, so that tools which compare metadata see no drift and a copy of
+//! the Service has none. It names the addresses, so that a status that another controller has written is left alone.
+//!
+//! Version 0.3 kept the record in an annotation, which still counts until the controller has replaced it. After a
+//! rollback, that version writes the annotation again and ignores the condition.
 
-use kactor_cache::Service;
+use kactor_cache::{ClusterCache, Service};
 use kactor_protocol::node::ANNOUNCED_BY_ANNOTATION;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-/// The annotation that holds the record, as `UID/ADDRESS,ADDRESS`.
+use crate::conditions::WholeSeconds;
+use crate::controller::ReconcileContext;
+
+/// The type of the condition that holds the record.
+pub const OWNER_CONDITION: &str = "kactor.dev/LoadBalancerAssigned";
+/// The annotation in which 0.3 keeps the record, as `UID/ADDRESS,ADDRESS`.
 pub const OWNER_ANNOTATION: &str = "kactor.dev/load-balancer-assigned";
 
 /// Returns the annotation's value for a Service with this UID and these addresses.
@@ -16,23 +24,90 @@ pub fn owner_record(uid: &str, addresses: &[&str]) -> String {
     format!("{uid}/{}", addresses.join(","))
 }
 
-/// Returns the record for a Service whose `status.loadBalancer.ingress` is `ingress`.
-pub(super) fn record_for(service: &Service, ingress: &[Value]) -> String {
-    // An entry with only a hostname is never this controller's, and must not look like an empty list.
-    let addresses: Vec<&str> = ingress.iter().map(|it| it["ip"].as_str().unwrap_or("?")).collect();
-    owner_record(service.meta.uid.as_str(), &addresses)
+/// An entry with only a hostname is never this controller's, and must not look like an empty list.
+fn addresses(ingress: &[Value]) -> Vec<&str> {
+    ingress.iter().map(|it| it["ip"].as_str().unwrap_or("?")).collect()
+}
+
+/// The condition's message. It is compared with stored ones, so it must not change.
+fn message(ingress: &[Value]) -> String {
+    match ingress {
+        [] => "kactor assigned no address".to_owned(),
+        _ => format!("kactor assigned {}", addresses(ingress).join(", ")),
+    }
+}
+
+fn condition<'a>(service: &Service, cache: &'a ClusterCache) -> Option<&'a Value> {
+    cache.service_conditions(&service.meta.key).iter().find(|it| it["type"] == OWNER_CONDITION)
+}
+
+/// Whether the Service has a record in either form, current or not.
+pub(super) fn has_record(service: &Service, cache: &ClusterCache) -> bool {
+    condition(service, cache).is_some() || service.meta.annotation(OWNER_ANNOTATION).is_some()
+}
+
+/// Whether the condition, and only it, records the Service's current addresses.
+pub(super) fn is_recorded(service: &Service, cache: &ClusterCache) -> bool {
+    condition(service, cache).is_some_and(|it| it["message"] == message(&service.ingress))
+        && service.meta.annotation(OWNER_ANNOTATION).is_none()
 }
 
 /// Whether this controller made the Service's current load balancer.
-pub(super) fn is_owned(service: &Service) -> bool {
-    service.load_balancer_class.is_empty()
-        && match service.meta.annotation(OWNER_ANNOTATION) {
-            Some(record) if service.ingress.is_empty() => {
-                // The API server clears the status when the Service's type changes.
-                record.starts_with(&record_for(service, &[]))
-            }
-            Some(record) => record == record_for(service, &service.ingress),
-            // Earlier versions recorded only the announcing node.
-            None => service.meta.annotation(ANNOUNCED_BY_ANNOTATION).is_some(),
-        }
+pub(super) fn is_owned(service: &Service, cache: &ClusterCache) -> bool {
+    let (meta, ingress) = (&service.meta, &service.ingress);
+    // The API server clears the addresses when the Service's type changes.
+    let by_condition = condition(service, cache)
+        .is_some_and(|it| ingress.is_empty() || it["message"] == message(ingress));
+    let expected = owner_record(meta.uid.as_str(), &addresses(ingress));
+    let by_annotation = meta
+        .annotation(OWNER_ANNOTATION)
+        .is_some_and(|it| it == expected || (ingress.is_empty() && it.starts_with(&expected)));
+    // Versions before 0.3 recorded only the announcing node.
+    let by_announcer =
+        !has_record(service, cache) && meta.annotation(ANNOUNCED_BY_ANNOTATION).is_some();
+    service.load_balancer_class.is_empty() && (by_condition || by_annotation || by_announcer)
+}
+
+/// The status patch that sets these addresses and records them.
+pub(super) fn owned_status(
+    ctx: &ReconcileContext<'_>,
+    service: &Service,
+    ingress: Vec<Value>,
+) -> Value {
+    let (status, reason) =
+        if ingress.is_empty() { ("False", "NoAddress") } else { ("True", "Assigned") };
+    let unchanged = condition(service, ctx.cache).filter(|it| it["status"] == status);
+    let since = unchanged.and_then(|it| it["lastTransitionTime"].as_str());
+    let record = json!({
+        "type": OWNER_CONDITION,
+        "status": status,
+        "reason": reason,
+        "message": message(&ingress),
+        "lastTransitionTime": since.map_or_else(|| ctx.now.whole_seconds().to_string(), str::to_owned),
+    });
+    status_patch(service, ctx.cache, ingress, Some(record))
+}
+
+/// The status patch that sets these addresses and removes the record.
+pub(super) fn released_status(
+    service: &Service,
+    cache: &ClusterCache,
+    ingress: Vec<Value>,
+) -> Value {
+    status_patch(service, cache, ingress, None)
+}
+
+fn status_patch(
+    service: &Service,
+    cache: &ClusterCache,
+    ingress: Vec<Value>,
+    record: Option<Value>,
+) -> Value {
+    let stored = cache.service_conditions(&service.meta.key).iter();
+    let others = stored.filter(|it| it["type"] != OWNER_CONDITION).cloned();
+    let or_null = |list: Vec<Value>| if list.is_empty() { Value::Null } else { Value::from(list) };
+    json!({
+        "conditions": or_null(others.chain(record).collect()),
+        "loadBalancer": {"ingress": or_null(ingress)},
+    })
 }

@@ -47,9 +47,18 @@ const CLASSES: [(&str, &str, &str); 3] = [
     ("storage.k8s.io", "storageclasses", "provisioner"),
 ];
 /// Marks a Service whose address the built-in load balancer has assigned.
+const BALANCER_CONDITION: &str = "kactor.dev/LoadBalancerAssigned";
+/// The same in the data of version 0.3.
 const BALANCER_ANNOTATION: &str = "kactor.dev/load-balancer-assigned";
 const KUBELET_VERSION: &str = "status.nodeInfo.kubeletVersion";
 const RECLAIM_POLICY: &str = "spec.persistentVolumeReclaimPolicy";
+
+fn has_built_in_balancer(service: &Value) -> bool {
+    meta::annotation(service, BALANCER_ANNOTATION).is_some()
+        || json::list(service, "status.conditions")
+            .iter()
+            .any(|it| it["type"] == BALANCER_CONDITION)
+}
 
 pub(super) fn apply(inventory: &mut Inventory, minor_version: u32) {
     for (group, resource, since) in NEW_RESOURCES.into_iter().filter(|it| it.2 > minor_version) {
@@ -163,7 +172,10 @@ fn release(inventory: &mut Inventory, id: &ObjectId, object: &mut Value) {
                 it.starts_with("settings.kactor.dev/")
             });
         }
-        ("", "services") if meta::annotation(object, BALANCER_ANNOTATION).is_some() => {
+        ("", "services") if has_built_in_balancer(object) => {
+            if let Some(Value::Array(conditions)) = json::find_mut(object, "status.conditions") {
+                conditions.retain(|it| it["type"] != BALANCER_CONDITION);
+            }
             remove_keys(object, "metadata.annotations", |it| it == BALANCER_ANNOTATION);
             meta::remove_finalizer(object, LOAD_BALANCER_FINALIZER);
             json::remove(object, "status.loadBalancer.ingress");
