@@ -147,6 +147,23 @@ spec: {{minReplicas: 3, maxReplicas: 5, scaleTargetRef: {{apiVersion: apps/v1, k
 }
 
 #[test]
+fn an_autoscaled_workload_is_measured_at_its_minimum() {
+    let text = format!(
+        "{ZONES}---
+{{apiVersion: v1, kind: Service, metadata: {{name: web}}, spec: {{selector: {{app: web}}, ports: [{{port: 80}}]}}}}
+---
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata: {{name: web}}
+spec: {{minReplicas: 1, maxReplicas: 5, scaleTargetRef: {{apiVersion: apps/v1, kind: Deployment, name: web}}}}"
+    );
+    let text = text.replace("DoNotSchedule", "ScheduleAnyway");
+    let findings = survey_of(&text, Some(Duration::from_secs(30))).findings;
+    let outage = findings.iter().find(|it| it.code == "outage");
+    assert_eq!(outage.map(|it| it.status), Some(FindingStatus::Failed), "{findings:?}");
+}
+
+#[test]
 fn rollout_without_room_fails_the_gate_unless_it_is_accepted() {
     let text = ZONES
         .replace("replicas: 3", "replicas: 2")

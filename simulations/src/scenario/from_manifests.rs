@@ -11,7 +11,7 @@ use kactor_objects::{json, meta};
 use super::kinds::ScenarioKinds;
 use super::manifests::{self, Manifest};
 use super::syntax::Expectation;
-use super::workloads::{Workload, fitting_workers, workers_needed, workloads};
+use super::workloads::{Workload, fitting_workers, scale_to_minimum, workers_needed, workloads};
 use super::{Scenario, ScenarioError, parse_hosts};
 
 const DEFAULT_CONTROL_HOSTS: usize = 3;
@@ -69,6 +69,7 @@ impl Scenario {
         let has_webhooks =
             objects.extract_if(.., |it| is_webhook_configuration(&it.object)).count() > 0;
         remove_exported_state(&mut objects);
+        scale_to_minimum(&mut objects);
         objects.iter_mut().for_each(|it| allow_pulls(&mut it.object));
         objects.extend(missing_namespaces(&objects));
         objects.sort_by_key(|it| {

@@ -108,6 +108,23 @@ pub(super) fn workloads(manifests: &[Manifest]) -> Vec<Workload<'_>> {
     workloads
 }
 
+/// Gives each autoscaled workload the replicas that it has when it is idle. A simulated autoscaler gets no metrics, so
+/// it would never scale down.
+pub(super) fn scale_to_minimum(manifests: &mut [Manifest]) {
+    let scalable = workloads(manifests).into_iter().filter(|it| {
+        it.is_long_running()
+            && !it.is_daemon_set()
+            && autoscaled_min(manifests, &it.target).is_some()
+    });
+    let minimums: Vec<(ObjectTarget, i64)> = scalable.map(|it| (it.target, it.replicas)).collect();
+    for Manifest { object, .. } in manifests {
+        let target = ObjectTarget::of(object);
+        if let Some((_, replicas)) = minimums.iter().find(|it| it.0 == target) {
+            json::set(object, "spec.replicas", *replicas);
+        }
+    }
+}
+
 fn autoscaled_min(manifests: &[Manifest], target: &ObjectTarget) -> Option<i64> {
     let autoscalers = manifests.iter().map(|it| &it.object).filter(|it| {
         meta::kind(it) == "HorizontalPodAutoscaler"
