@@ -17,7 +17,7 @@ pub(crate) use self::listeners::{NamespaceFilter, client_validation_spec};
 pub(crate) use self::ports::{AllowedPorts, PORTS_SETTING};
 use self::translation::Translation;
 pub(crate) use self::translation::{
-    ApiObject, GatewayInputs, GatewayOutput, ResolveService, RouteItems,
+    ApiObject, GatewayInputs, GatewayOutput, ResolveService, ResolvedService, RouteItems,
 };
 use crate::route_limits::RouteTotals;
 

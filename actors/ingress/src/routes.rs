@@ -44,6 +44,7 @@ mod open_listeners;
 mod preview;
 mod service_ports;
 mod settings;
+mod shared_backends;
 mod tenancy;
 mod tls_hosts;
 
@@ -327,6 +328,18 @@ impl Routing {
             backends::resolve_service_port(inputs.cache, slices, refused, &service, port);
         self.services.insert(service);
         resolved
+    }
+
+    /// Returns why a Service port has no usable endpoints.
+    fn explain_no_endpoints(
+        &mut self,
+        inputs: &RoutingInputs<'_>,
+        service: (&str, &str),
+        port: BackendPort<'_>,
+    ) -> backends::Explanation {
+        let settings = self.settings.clone();
+        let refused = &settings.proxy.service_addresses;
+        self.slices_of(inputs, service.0).explain(inputs.cache, refused, service, port)
     }
 
     /// Uses the Secret's certificate for the host, unless an older object has set one. The objects of each kind must

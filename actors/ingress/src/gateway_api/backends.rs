@@ -9,7 +9,7 @@ use kactor_protocol::store::Key;
 
 use super::backend_tls::BackendTlsPolicies;
 use super::references::{Reference, ReferenceError};
-use super::translation::{RouteKind, Translation};
+use super::translation::{ResolvedService, RouteKind, Translation};
 use crate::conditions::DesiredCondition;
 use crate::config::gateways::TransportPort;
 use crate::route_table::{Backend, BackendProtocol};
@@ -67,8 +67,13 @@ impl BackendResolver<'_, '_> {
         let not_found = || reference.unusable(&format!("{transport} port {port}"));
         let service = reference.key().ok_or_else(not_found)?;
         self.looked_up.insert(service.clone());
-        let (endpoints, protocol) =
+        let ResolvedService { endpoints, protocol, refusal } =
             (self.translation.resolve_service)(&service, target).ok_or_else(not_found)?;
+        if let Some((reason, message)) = refusal {
+            self.unresolved.get_or_insert_with(|| {
+                DesiredCondition::unsatisfied("ResolvedRefs", reason, message)
+            });
+        }
         let protocol = if self.kind == RouteKind::Grpc { BackendProtocol::Http2 } else { protocol };
         let backend = Backend::new(weight, endpoints, protocol);
         if matches!(self.kind, RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp) {

@@ -108,7 +108,8 @@ fn run_with(
     change(&mut inputs);
     let resolve = |service: &Key, _| {
         let [letter] = service.name().as_bytes() else { return None };
-        Some((vec![SocketAddr::from(([10, 0, 0, 1], u16::from(*letter)))], BackendProtocol::Http1))
+        let endpoints = vec![SocketAddr::from(([10, 0, 0, 1], u16::from(*letter)))];
+        Some(ResolvedService { endpoints, protocol: BackendProtocol::Http1, refusal: None })
     };
     translate(&inputs, Box::new(resolve))
 }

@@ -69,7 +69,14 @@ impl<'a> GatewayInputs<'a> {
 
 /// Resolves a Service port to its endpoints. Returns `None` if there is no such port.
 pub(crate) type ResolveService<'a> =
-    Box<dyn FnMut(&Key, TransportPort) -> Option<(Vec<SocketAddr>, BackendProtocol)> + 'a>;
+    Box<dyn FnMut(&Key, TransportPort) -> Option<ResolvedService> + 'a>;
+
+pub(crate) struct ResolvedService {
+    pub endpoints: Vec<SocketAddr>,
+    pub protocol: BackendProtocol,
+    /// The reason and the message, if the Service has ready endpoints and the proxy may connect to none of them.
+    pub refusal: Option<(&'static str, String)>,
+}
 
 /// Proxy routes by the name of their `DedicatedGateway`, or `None` for the shared addresses.
 #[derive(Debug, Default)]

@@ -17,7 +17,7 @@ use super::{RoutingInputs, Tenancy};
 use crate::config::ServiceAddresses;
 use crate::port_conflicts::is_ingress_service;
 use crate::route_table::{BackendProtocol, is_allowed_backend, is_in_networks};
-use crate::target_policy::{EgressIndex, TargetPolicy};
+use crate::target_policy::{EgressIndex, TargetPolicy, TargetRefusal};
 
 /// The `appProtocol` for cleartext HTTP/2 (KEP-3726). `kubernetes.io/ws` is HTTP/1.1 with an upgrade.
 const H2C: &str = "kubernetes.io/h2c";
@@ -49,7 +49,7 @@ pub(super) struct NamespaceSlices {
 }
 
 /// The severity, reason and cause of an Event.
-type Explanation = (EventSeverity, &'static str, String);
+pub(super) type Explanation = (EventSeverity, &'static str, String);
 
 impl NamespaceSlices {
     /// Returns why the port of a Service in this namespace has no usable endpoints.
@@ -177,6 +177,7 @@ pub(super) fn resolve_service_port(
             .filter(|it| !slices.forbidden.contains(&it.ip()) && !service_addresses.contains(it))
             .filter(|it| {
                 slices.pods.contains(&it.ip())
+                    || slices.tenancy.shared_backends.contains(*it)
                     || slices.tenancy.targets.check_indexed(slices.egress.as_ref(), *it).is_ok()
             })
             .collect()
@@ -282,7 +283,10 @@ fn explain_no_endpoints(
     if let Some((endpoint, refusal)) =
         refusal.filter(|_| ready.is_some_and(|it| !service_addresses.contains(&it)))
     {
-        let cause = format!("the endpoint {endpoint} of Service {name:?} {refusal}");
+        let mut cause = format!("the endpoint {endpoint} of Service {name:?} {refusal}");
+        if refusal == TargetRefusal::Internal {
+            cause += ", or the pod's NAMESPACE or NAMESPACE/SERVICE to shared-backends there";
+        }
         return (EventSeverity::Warning, "ForbiddenTarget", cause);
     }
     match ready {

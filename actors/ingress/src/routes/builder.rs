@@ -148,6 +148,16 @@ impl RouteBuilder {
 
     /// Records a change of an object that is read from the cache. Returns whether it needs an update.
     pub fn record_change(&mut self, objects: &RoutingObjects, changed: &ObjectChange) -> bool {
+        let is_shared = self.shared.tenancy.shared_backends.is_affected_by(changed);
+        self.ownership.is_stale |= is_shared;
+        self.record_dependency_change(objects, changed) || is_shared
+    }
+
+    fn record_dependency_change(
+        &mut self,
+        objects: &RoutingObjects,
+        changed: &ObjectChange,
+    ) -> bool {
         let is_serving = !self.own.tally.served.is_empty();
         match changed.object() {
             _ if is_record(&changed.key) => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kactor_cache::ClusterCache;
+use kactor_cache::events::EventSeverity;
 use kactor_json::Value;
 use kactor_model::json;
 use kactor_protocol::store::Key;
@@ -14,7 +15,7 @@ use super::{
     creation_time, key_of, name,
 };
 use crate::config::gateways::TransportPort;
-use crate::gateway_api::{self, ApiObject, GatewayInputs, KeptRoutes};
+use crate::gateway_api::{self, ApiObject, GatewayInputs, KeptRoutes, ResolvedService};
 use crate::host_owners::{HostOwners, HostUse};
 
 /// Returns the GatewayClasses of this controller.
@@ -94,7 +95,13 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing, kept: &mu
             TransportPort::Tcp(number) => BackendPort::Number(number.into()),
             TransportPort::Udp(number) => BackendPort::Udp(number.into()),
         };
-        routing.endpoints(inputs, (service.namespace(), service.name()), port)
+        let service = (service.namespace(), service.name());
+        let (endpoints, protocol) = routing.endpoints(inputs, service, port)?;
+        let explanation =
+            endpoints.is_empty().then(|| routing.explain_no_endpoints(inputs, service, port));
+        let refusal =
+            explanation.filter(|it| it.0 == EventSeverity::Warning).map(|it| (it.1, it.2));
+        Some(ResolvedService { endpoints, protocol, refusal })
     };
     let output = gateway_api::translate_changes(&gateway_inputs, Box::new(resolve_service), kept);
     for (host, secret, gateway) in output.certificates {

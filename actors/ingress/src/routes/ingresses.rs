@@ -564,12 +564,8 @@ impl<'a> IngressBuilder<'a> {
         let (endpoints, protocol) =
             self.routing.endpoints(self.inputs, service, port).unwrap_or_default();
         if endpoints.is_empty() {
-            let Routing { slices, tenancy, settings, .. } = &mut *self.routing;
-            let read = || backends::namespace_slices(self.inputs, service.0, tenancy);
-            let slices = slices.entry(service.0.to_owned()).or_insert_with(read);
-            let refused = &settings.proxy.service_addresses;
             let (severity, reason, cause) =
-                slices.explain(self.inputs.cache, refused, service, port);
+                self.routing.explain_no_endpoints(self.inputs, service, port);
             self.routing.report_problem(self.key, severity, reason, format!("{cause}; {effect}"));
             self.is_complete = false;
         }

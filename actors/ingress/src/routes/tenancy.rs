@@ -12,6 +12,7 @@ use kactor_json::Value;
 use kactor_model::json;
 use kactor_protocol::store::Key;
 
+use super::shared_backends::SharedBackends;
 use super::{RoutingInputs, RoutingObjects, host_claims, ingresses, key_of, namespace};
 use crate::annotations::values::{self, ExpectedFormat, Parsed};
 use crate::annotations::{AnnotationProblem, AnnotationSwitch, IngressOptions, NGINX_PREFIX};
@@ -32,6 +33,7 @@ pub(super) struct TenancySettings {
     hosts: HostRules,
     switch: AnnotationSwitch,
     targets: TargetPolicy,
+    shared_backends: SharedBackends,
     shared_auth_services: BTreeSet<Key>,
     default_certificate: Option<Key>,
 }
@@ -57,6 +59,7 @@ impl TenancySettings {
                 self.targets.internal = parsed.as_ref().map_or_else(|_| all(), Vec::clone);
                 parsed.map(drop)
             }
+            "shared-backends" => SharedBackends::parse(value).map(|it| self.shared_backends = it),
             "shared-auth-services" => {
                 let keys = value.split(',').map(|it| parse_key("services", it));
                 keys.collect::<Parsed<BTreeSet<Key>>>().map(|it| self.shared_auth_services = it)
@@ -96,6 +99,7 @@ pub(crate) struct Tenancy {
     pub records: ClaimRecords,
     pub switch: AnnotationSwitch,
     pub targets: TargetPolicy,
+    pub(super) shared_backends: SharedBackends,
     pub default_certificate: Option<Key>,
     /// The Services that every namespace may name in `auth-url`, because the administrator says so.
     shared_auth_services: BTreeSet<Key>,
@@ -109,17 +113,20 @@ impl Tenancy {
             hosts,
             switch,
             mut targets,
+            mut shared_backends,
             shared_auth_services,
             default_certificate,
         } = settings;
         let records = ClaimRecords::read(inputs.cache, inputs.objects.was_unclaimed);
         let claims = host_claims::collect(inputs.cache, inputs.objects, &switch);
         targets.add_cluster(inputs.cache, [inputs.ports.http, inputs.ports.https]);
+        shared_backends.resolve(inputs.cache);
         Self {
             owners: HostOwners::new(hosts, &records, &claims),
             records,
             switch,
             targets,
+            shared_backends,
             default_certificate,
             shared_auth_services,
             public_auth_services: public_auth_services(inputs.cache, inputs.objects),

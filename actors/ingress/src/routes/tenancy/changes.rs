@@ -16,6 +16,7 @@ impl Tenancy {
             records: _,
             switch,
             targets,
+            shared_backends,
             default_certificate,
             shared_auth_services,
             public_auth_services: _,
@@ -24,6 +25,7 @@ impl Tenancy {
             |it: &TargetPolicy| TargetPolicy { egress: BTreeMap::new(), ..it.clone() };
         let is_same = *switch == old.switch
             && without_egress(targets) == without_egress(&old.targets)
+            && *shared_backends == old.shared_backends
             && *default_certificate == old.default_certificate
             && *shared_auth_services == old.shared_auth_services;
         owners.changed_hosts(&old.owners).filter(|_| is_same)

@@ -288,3 +288,64 @@ fn room_within_the_limits_passes_between_routes() {
         assert_eq!(is_last_refused(&world), is_refused);
     }
 }
+
+/// The route's Service names a pod of another namespace, as that of an idle Knative revision does.
+#[test]
+fn route_says_why_a_foreign_pod_is_refused_until_the_administrator_shares_it() {
+    let slice = |id: &str, service: &str, address: &str, port: u16| {
+        let (labels, ports) =
+            (json!({"kubernetes.io/service-name": service}), json!([{"port": port}]));
+        let endpoints = json!([{"addresses": [address]}]);
+        format!("slice/{id} .metadata.labels={labels} .ports={ports} .endpoints={endpoints}")
+    };
+    let (activator, other) = ("10.244.1.5", "10.244.1.6");
+    for (setting, address, port, is_allowed) in [
+        ("", activator, 8012, false),
+        ("system", activator, 8012, true),
+        ("other, system/activator", activator, 8012, true),
+        ("system/activator", activator, 9090, false),
+        ("system/unknown", activator, 8012, false),
+        ("system/", activator, 8012, false),
+        // The shared Service lists this pod of a third namespace.
+        ("system/activator", other, 8012, false),
+        // A host-network pod of the namespace has the node's address.
+        ("system", "192.0.2.2", 22, false),
+    ] {
+        let (mut world, case) = (World::new(), format!("{setting}: {address}:{port}"));
+        let entry = ("shared-backends".to_owned(), setting.to_owned());
+        world.data.insert(settings::key(), ReferencedData::new([entry]));
+        for line in [
+            r#"node/n .spec.podCIDR="10.244.1.0/24" .status.addresses=[{"type":"InternalIP","address":"192.0.2.2"}]"#,
+            r#"svc/infra/web .spec.ports=[{"port":80}]"#,
+            "pod/third/other ip=10.244.1.6",
+            "pod/system/agent ip=192.0.2.2 .spec.hostNetwork=true",
+            &slice("infra/web", "web", address, port),
+        ] {
+            world.apply_line(line);
+        }
+        world.set_gateway(json!({"name": "http", "protocol": "HTTP", "port": 80}));
+        let route = world.set_http_route("rev.test", "/");
+        let resolved_refs = |world: &mut World| {
+            world.check_update(&case);
+            let status = world.builder.gateways().statuses.iter().find(|it| it.key == route);
+            status.unwrap().status["parents"][0]["conditions"][1].clone()
+        };
+        let refused = resolved_refs(&mut world);
+        assert_eq!(refused["reason"], "ForbiddenTarget", "{case}");
+        let message = refused["message"].as_str().unwrap();
+        assert!(message.contains(address) && message.contains("shared-backends"), "{message}");
+
+        world.apply_line("pod/system/activator ip=10.244.1.5");
+        resolved_refs(&mut world);
+        world.apply_line(&slice("system/a", "activator", activator, 8012));
+        world.apply_line(&slice("system/b", "activator", other, 8012));
+        assert_eq!(resolved_refs(&mut world)["status"] == "True", is_allowed, "{case}");
+        let config = world.builder.config().to_config();
+        let n_endpoints: usize =
+            config.routes.iter().flat_map(|it| &it.1.backends).map(|it| it.endpoints.len()).sum();
+        assert_eq!(n_endpoints, usize::from(is_allowed), "{case}");
+
+        world.apply_line("pod/system/activator ip=10.244.1.5 phase=Succeeded");
+        assert_eq!(resolved_refs(&mut world)["status"], "False", "{case}");
+    }
+}
