@@ -187,7 +187,7 @@ fn hand_over(plan: &mut Plan, service: &Service, cache: &ClusterCache) {
 }
 
 fn remove_record(plan: &mut Plan, service: &Service, cache: &ClusterCache) {
-    if ownership::has_record(service, cache) {
+    if ownership::has_traces(service, cache) {
         let status = ownership::released_status(service, cache, service.ingress.clone());
         patch_status_and_metadata(plan, service, status, annotations_patch(None), None);
     }

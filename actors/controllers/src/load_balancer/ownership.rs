@@ -41,9 +41,11 @@ fn condition<'a>(service: &Service, cache: &'a ClusterCache) -> Option<&'a Value
     cache.service_conditions(&service.meta.key).iter().find(|it| it["type"] == OWNER_CONDITION)
 }
 
-/// Whether the Service has a record in either form, current or not.
-pub(super) fn has_record(service: &Service, cache: &ClusterCache) -> bool {
-    condition(service, cache).is_some() || service.meta.annotation(OWNER_ANNOTATION).is_some()
+/// Whether the Service has a record in either form, current or not, or an announcing node.
+pub(super) fn has_traces(service: &Service, cache: &ClusterCache) -> bool {
+    let annotations = [OWNER_ANNOTATION, ANNOUNCED_BY_ANNOTATION];
+    condition(service, cache).is_some()
+        || annotations.into_iter().any(|it| service.meta.annotation(it).is_some())
 }
 
 /// Whether the condition, and only it, records the Service's current addresses.
@@ -62,10 +64,7 @@ pub(super) fn is_owned(service: &Service, cache: &ClusterCache) -> bool {
     let by_annotation = meta
         .annotation(OWNER_ANNOTATION)
         .is_some_and(|it| it == expected || (ingress.is_empty() && it.starts_with(&expected)));
-    // Versions before 0.3 recorded only the announcing node.
-    let by_announcer =
-        !has_record(service, cache) && meta.annotation(ANNOUNCED_BY_ANNOTATION).is_some();
-    service.load_balancer_class.is_empty() && (by_condition || by_annotation || by_announcer)
+    service.load_balancer_class.is_empty() && (by_condition || by_annotation)
 }
 
 /// The status patch that sets these addresses and records them.
