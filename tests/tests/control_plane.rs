@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 mod device_allocation;
+mod every_kind;
 mod quarantine;
 
 use kactor_tests::harness::kubectl::{self, Kubectl, with_each_kubectl};
