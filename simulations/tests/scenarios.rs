@@ -174,9 +174,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0x173a_dd40_f1e9_3683),
-    ("lost-node", 0xc18e_42a3_8382_dd2e),
-    ("leader-lost", 0x8b0d_6faf_2c39_d387),
+    ("rolling-update", 0x675e_c27a_3384_3253),
+    ("lost-node", 0x35f1_3f17_a4c0_6d04),
+    ("leader-lost", 0x0683_7a38_5c12_423c),
 ];
 
 #[test]

@@ -289,4 +289,19 @@ mod tests {
             assert!(text.contains(expected), "{text}");
         }
     }
+
+    #[test]
+    fn a_suspected_host_is_a_problem_while_it_is_still_ready() {
+        let mut node = kactor_json::json!({
+            "kind": "Node",
+            "metadata": {"name": "a"},
+            "status": {
+                "nodeInfo": {"kubeletVersion": "v1+kactor"},
+                "conditions": [{"type": "Ready", "status": "True"}],
+            },
+        });
+        assert_eq!(explain(&node).cause, "Node a is Ready and reports no problems.");
+        meta::set_annotation(&mut node, SUSPECTED_ANNOTATION, "2026-01-01T00:00:00Z");
+        assert!(explain(&node).cause.starts_with("Node a is suspected to be down"));
+    }
 }
