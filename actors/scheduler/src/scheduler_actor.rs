@@ -14,7 +14,8 @@ use kactor_api::{Api, INTERNAL_GROUP};
 use kactor_cache::events::writer::{EventWriteResult, EventWriter};
 use kactor_cache::events::{EventSeverity, EventWrite, ObjectEvent};
 use kactor_cache::leader::{
-    Batch, LeadershipChanged, RequestActorHandle, Resync, Traced, subscribe_actor,
+    Batch, Delivery, LeadershipChanged, RequestActorHandle, Resync, RoleChange, Traced,
+    subscribe_actor,
 };
 use kactor_cache::reflector::SharedCache;
 use kactor_cache::watches::{self, Watches};
@@ -31,6 +32,7 @@ use serde_json::{Value, json};
 
 use crate::api_client::SchedulerClient;
 use crate::attempt_facts::AttemptFacts;
+use crate::bind_batches::{BindBatch, merge_batches};
 use crate::configuration::SchedulerConfiguration;
 use crate::metrics::{AttemptResult, SchedulerMetrics};
 use crate::outbox::Outbox;
@@ -67,11 +69,6 @@ const WATCHES: Watches = Watches::Only(&[
 const BINDINGS_MAX: usize = 256;
 const PREEMPTIONS_MAX: usize = 64;
 const STATUS_UPDATES_MAX: usize = 16;
-/// If bindings to at least this many nodes are ready at once, they share transactions. Otherwise each node has its own
-/// transaction, and so its own trace.
-const NODE_BACKLOG_MIN: usize = 8;
-/// Maximum number of bindings in a transaction for several nodes.
-const SHARED_BATCH_MAX: usize = 32;
 
 /// Starts the scheduler actor and returns its metrics. It only schedules while this host is the leader.
 pub fn start(
@@ -109,30 +106,6 @@ struct SchedulerContext {
     metrics: SchedulerMetrics,
 }
 
-/// The bindings of one transaction, and the start time of the step that produced the first of them.
-type BindBatch = (Vec<BindRequest>, Duration);
-
-/// Combines the batches of different nodes, because a log entry costs about as much as a binding.
-fn merge_batches(mut batches: Vec<BindBatch>) -> Vec<BindBatch> {
-    if batches.len() >= NODE_BACKLOG_MIN {
-        batches.dedup_by(|(next, _), (merged, _)| {
-            // An extender writes the binding itself, and a slow webhook of one namespace must not delay the others.
-            let can_merge = merged.len() + next.len() <= SHARED_BATCH_MAX
-                && merged
-                    .iter()
-                    .chain(&*next)
-                    .all(|it| it.pod.namespace() == next[0].pod.namespace())
-                && merged[0].binder.is_none()
-                && next[0].binder.is_none();
-            if can_merge {
-                merged.append(next);
-            }
-            can_merge
-        });
-    }
-    batches
-}
-
 /// The status update and Event for an unschedulable pod.
 struct UnschedulableUpdate {
     uid: Uid,
@@ -146,7 +119,9 @@ struct SchedulerActor {
     scheduler: Scheduler,
     reporter: Arc<str>,
     leader_epoch: Option<LeaderEpoch>,
-    /// The last epoch in which this host led. A leader that loses its lease can regain it in the same epoch.
+    /// Whether the leader's lease has lapsed.
+    has_lapsed: bool,
+    /// The last epoch in which this host led. It can resume after an outage.
     last_epoch: Option<LeaderEpoch>,
     /// Incremented at each resync, so that the results of earlier requests are ignored.
     generation: u64,
@@ -178,6 +153,7 @@ impl SchedulerActor {
             scheduler,
             reporter: DEFAULT_SCHEDULER.into(),
             leader_epoch: None,
+            has_lapsed: false,
             last_epoch: None,
             generation: 0,
             timer: None,
@@ -225,7 +201,7 @@ impl SchedulerActor {
     }
 
     fn step(&mut self, ctx: &mut Context<Self>) {
-        if self.leader_epoch.is_none() {
+        if self.leader_epoch.is_none() || self.has_lapsed {
             return;
         }
         let now = self.context.system.env().monotonic();
@@ -304,7 +280,7 @@ impl SchedulerActor {
 
     /// Sends queued requests while slots are free.
     fn send_queued(&mut self) {
-        if self.leader_epoch.is_none() {
+        if self.leader_epoch.is_none() || self.has_lapsed {
             return; // Without a leader epoch, the writes would not be fenced.
         }
         let by_node = std::iter::from_fn(|| self.bindings.take_batch(|it| it.0.len())).collect();
@@ -578,8 +554,8 @@ impl Actor for SchedulerActor {
     fn started(&mut self, ctx: &mut Context<Self>) {
         let this: ActorRef<Self> =
             self.context.system.find(ACTOR_NAME).expect("a running actor is registered");
-        let subscription =
-            subscribe_actor(&this, &self.context.cache, self.context.api.store(), WATCHES, None);
+        let (cache, store) = (&self.context.cache, self.context.api.store());
+        let subscription = subscribe_actor(&this, cache, store, WATCHES, None, Delivery::Leader);
         ctx.spawn(subscription.into_actor(self));
         // Requests cost more than scheduling decisions, so they run on another executor.
         ctx.spawn(self.requests.run(&this, Executor::Api).into_actor(self));
@@ -589,8 +565,11 @@ impl Actor for SchedulerActor {
 impl Handler<Tell<LeadershipChanged>> for SchedulerActor {
     type Result = ();
 
-    fn handle(&mut self, tell: Tell<LeadershipChanged>, _: &mut Context<Self>) {
-        self.leader_epoch = tell.body.into_epoch();
+    fn handle(&mut self, tell: Tell<LeadershipChanged>, ctx: &mut Context<Self>) {
+        let change = tell.body.into_change();
+        self.has_lapsed = change == RoleChange::Paused;
+        let RoleChange::Started { epoch, .. } = change else { return self.step(ctx) };
+        self.leader_epoch = epoch;
         if self.leader_epoch.is_some() && self.leader_epoch != self.last_epoch {
             self.last_epoch = self.leader_epoch;
             self.scheduler.forget_allocations();
@@ -653,8 +632,9 @@ impl Inspect for SchedulerActor {
 
     fn work(&self) -> ActorWork {
         let env = self.context.system.env();
+        let epoch = self.leader_epoch.filter(|_| !self.has_lapsed);
         ActorWork {
-            status: self.leader_epoch.map_or(QueueStatus::Standby, |_| QueueStatus::Active),
+            status: epoch.map_or(QueueStatus::Standby, |_| QueueStatus::Active),
             items: self.scheduler.queue_items(env.monotonic(), env.wall()),
             finished: Some(self.finished.stats(env.monotonic())),
             ..ActorWork::default()
@@ -671,30 +651,5 @@ impl Inspect for SchedulerActor {
             "conflicts": self.n_conflicts,
             "eventsDropped": self.context.events.n_dropped(),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use kactor_cache::fixture::key_of;
-
-    use super::*;
-
-    #[test]
-    fn merges_whole_nodes_and_only_in_a_backlog() {
-        let request = BindRequest {
-            pod: key_of("pod/a"),
-            uid: "u".into(),
-            node: "n".into(),
-            body: Value::Null,
-            allocation: None,
-            binder: None,
-        };
-        let merge = |sizes: &[usize]| -> Vec<usize> {
-            let batches = sizes.iter().map(|it| (vec![request.clone(); *it], Duration::ZERO));
-            merge_batches(batches.collect()).iter().map(|it| it.0.len()).collect()
-        };
-        assert_eq!(merge(&[1; 7]), [1; 7]);
-        assert_eq!(merge(&[1, 1, 29, 2, 64, 1, 1, 1]), [31, 2, 64, 3]);
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
 use serde_json::Value;
 
@@ -14,6 +15,8 @@ use super::{ClusterCache, Object};
 use crate::device_taint_rules::DeviceTaintRule;
 use crate::extended_requests::PodExtendedResources;
 use crate::meta::Meta;
+use crate::nodes::{Node, NodeBoot};
+use crate::pods::Pod;
 use crate::storage_migrations::StorageVersionMigration;
 use crate::table::{Projected, Table};
 use crate::trust_bundles::TrustBundle;
@@ -26,11 +29,13 @@ type FieldTable<V> = Arc<BTreeMap<Key, V>>;
 pub(super) struct SideTables {
     claim_conditions: FieldTable<Arc<[Value]>>,
     clone_sources: FieldTable<Key>,
+    service_conditions: FieldTable<Arc<[Value]>>,
     extended_resources: FieldTable<Arc<PodExtendedResources>>,
     shared_counters: FieldTable<Arc<[Value]>>,
     required_drivers: FieldTable<bool>,
     installed_drivers: FieldTable<Arc<[String]>>,
     total_capacities: FieldTable<i64>,
+    boots: FieldTable<NodeBoot>,
     device_taint_rules: Arc<Table<DeviceTaintRule>>,
     storage_migrations: Arc<Table<StorageVersionMigration>>,
     trust_bundles: Arc<Table<TrustBundle>>,
@@ -46,12 +51,23 @@ impl SideTables {
                 });
                 set_field(&mut self.extended_resources, key, parsed.map(Arc::new));
             }
+            watches::NODES => {
+                let boot = current.and_then(|(object, body)| {
+                    NodeBoot::next(self.boots.get(key), object.meta().revision, body)
+                });
+                set_field(&mut self.boots, key, boot);
+            }
             watches::PVCS => {
                 let conditions =
                     current.and_then(|it| shared(json::list(it.1, "/status/conditions")));
                 set_field(&mut self.claim_conditions, key, conditions);
                 let source = current.and_then(|it| clone_source(key, it.1));
                 set_field(&mut self.clone_sources, key, source);
+            }
+            watches::SERVICES => {
+                let conditions =
+                    current.and_then(|it| shared(json::list(it.1, "/status/conditions")));
+                set_field(&mut self.service_conditions, key, conditions);
             }
             watches::RESOURCE_SLICES => {
                 let counters =
@@ -150,6 +166,11 @@ impl ClusterCache {
         self.side_tables.claim_conditions.get(claim).map(|it| &**it).unwrap_or_default()
     }
 
+    /// The `status.conditions` of a Service.
+    pub fn service_conditions(&self, service: &Key) -> &[Value] {
+        self.side_tables.service_conditions.get(service).map(|it| &**it).unwrap_or_default()
+    }
+
     /// `None` if the pod has no extended resources.
     pub fn extended_resources(&self, pod: &Key) -> Option<&Arc<PodExtendedResources>> {
         self.side_tables.extended_resources.get(pod)
@@ -184,6 +205,20 @@ impl ClusterCache {
     /// The `capacity` of a CSIStorageCapacity in bytes, if its projection holds `maximumVolumeSize` instead.
     pub fn total_capacity(&self, capacity: &Key) -> Option<i64> {
         self.side_tables.total_capacities.get(capacity).copied()
+    }
+
+    /// The pods whose status still says that they are ready, although their host has booted since it was written.
+    /// Empty unless this cache has seen the Node's boot ID change.
+    pub fn pods_ready_before_boot<'a>(
+        &'a self,
+        node: &'a Node,
+    ) -> impl Iterator<Item = &'a Arc<Pod>> {
+        let boot = self.side_tables.boots.get(&node.meta.key).filter(|_| node.is_kactor_host());
+        let stale_through: Option<Revision> = boot.and_then(|it| it.previous_boot_through);
+        stale_through.into_iter().flat_map(move |revision| {
+            let pods = self.pods().on_node(node.name());
+            pods.filter(move |it| it.is_ready() && it.meta.revision <= revision)
+        })
     }
 
     pub fn device_taint_rules(&self) -> &Table<DeviceTaintRule> {
