@@ -606,7 +606,10 @@ impl Handler<Tell<UpdatePod>> for PodActor {
         }
         self.reconcile_conditions(ctx);
         delay_image_restarts(&mut self.observed, &old, &new, self.deps.env.wall());
-        self.is_refresh_due |= old != new;
+        if old != new {
+            self.is_refresh_due = true;
+            self.recheck_readiness();
+        }
         self.sync(ctx);
     }
 }

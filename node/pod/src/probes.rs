@@ -2,11 +2,20 @@
 //!
 //! Follows the kubelet's prober worker: `successThreshold` and `failureThreshold` count consecutive outcomes; a startup
 //! probe suspends the others until it has succeeded once; readiness starts as failed, and liveness as succeeded.
+//!
+//! *Regular* runs are a period apart. The kubelet's timers start before the container does, so the first regular run
+//! comes a period after the start. *Extra* runs come in between, while a startup or readiness probe has not passed. They
+//! can only bring a success forward: their failures neither count nor are reported.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::spec::{Container, Probe};
+
+/// The first pause between extra runs. Each further one is a quarter longer, until they exceed the period.
+const EXTRA_PAUSE_MIN: Duration = Duration::from_millis(100);
+/// When a readiness probe without an initial delay first counts. The kubelet runs it at the syncs that follow a start.
+const FIRST_READINESS_RUN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbeKind {
@@ -58,16 +67,97 @@ struct ProbeCounter {
     passing: bool,
     n_consecutive: u32,
     last_was_success: bool,
+    /// When the next regular run is due.
     due_at: Duration,
+    extra_at: Option<Duration>,
+    /// The pause before the next extra run. `None` once the probe has passed, and for a liveness probe.
+    extra_pause: Option<Duration>,
     run: ProbeRun,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ProbeRun {
     Idle,
-    Running,
-    /// Still running after its period has ended. The next run starts as soon as this one finishes.
-    Overdue,
+    /// `is_overdue` means that the next regular run is due, and starts as soon as this run finishes.
+    Running {
+        is_extra: bool,
+        is_overdue: bool,
+        since: Duration,
+    },
+}
+
+fn period(probe: &Probe) -> Duration {
+    Duration::from_secs(probe.period_seconds.max(1))
+}
+
+/// The time between a probe becoming active and its first regular run, unless its initial delay ends later.
+fn lead_time(kind: ProbeKind, probe: &Probe) -> Duration {
+    match kind {
+        ProbeKind::Readiness if probe.initial_delay_seconds == 0 => {
+            period(probe).min(FIRST_READINESS_RUN)
+        }
+        _ => period(probe),
+    }
+}
+
+impl ProbeCounter {
+    fn new(kind: ProbeKind, probe: &Probe, now: Duration, age: Duration) -> Self {
+        let delay = Duration::from_secs(probe.initial_delay_seconds);
+        let is_liveness = kind == ProbeKind::Liveness;
+        let pause = EXTRA_PAUSE_MIN.max(age.saturating_sub(delay) / 4);
+        Self {
+            passing: is_liveness,
+            n_consecutive: 0,
+            last_was_success: false,
+            due_at: now + delay.max(lead_time(kind, probe)).saturating_sub(age),
+            extra_at: (!is_liveness).then(|| now + delay.saturating_sub(age)),
+            extra_pause: (!is_liveness).then_some(pause),
+            run: ProbeRun::Idle,
+        }
+    }
+
+    /// Returns whether a run starts now.
+    fn take_due(&mut self, period: Duration, now: Duration) -> bool {
+        if self.next_due() > now {
+            return false;
+        }
+        let is_extra = self.due_at > now;
+        self.extra_at = None;
+        if !is_extra {
+            self.due_at = now + period;
+        }
+        if let ProbeRun::Running { is_overdue, .. } = &mut self.run {
+            *is_overdue |= !is_extra;
+            return false;
+        }
+        self.run = ProbeRun::Running { is_extra, is_overdue: false, since: now };
+        true
+    }
+
+    fn next_due(&self) -> Duration {
+        self.extra_at.map_or(self.due_at, |it| it.min(self.due_at))
+    }
+
+    fn counts(&self, success: bool) -> bool {
+        success || !matches!(self.run, ProbeRun::Running { is_extra: true, .. })
+    }
+
+    /// Ends the run, and schedules the next one.
+    fn finish_run(&mut self, success: bool, period: Duration, now: Duration) {
+        let run = std::mem::replace(&mut self.run, ProbeRun::Idle);
+        let ProbeRun::Running { is_extra, is_overdue, since } = run else { return };
+        if is_extra && success {
+            // The successes that `successThreshold` asks for are a period apart.
+            self.due_at = since + period;
+        } else if is_overdue {
+            self.due_at = Duration::ZERO;
+        }
+        if let Some(pause) = self.extra_pause.filter(|it| !success && *it < period) {
+            // A slow probe, such as one that starts an interpreter, runs for at most half of the time.
+            self.extra_at = Some(now + pause.max(now.saturating_sub(since)));
+            self.extra_pause = Some(pause + pause / 4);
+        }
+    }
 }
 
 /// The probe state of one container attempt, recreated at each start.
@@ -105,16 +195,7 @@ impl ContainerProbes {
     /// `now` is monotonic time, and `age` is how long the container has been running.
     pub fn new(container: &Container, now: Duration, age: Duration) -> Self {
         let counters = ProbeKind::ALL.map(|kind| {
-            kind.probe_spec(container).map(|probe| {
-                Box::new(ProbeCounter {
-                    passing: kind == ProbeKind::Liveness,
-                    n_consecutive: 0,
-                    last_was_success: false,
-                    run: ProbeRun::Idle,
-                    due_at: now
-                        + Duration::from_secs(probe.initial_delay_seconds).saturating_sub(age),
-                })
-            })
+            kind.probe_spec(container).map(|it| Box::new(ProbeCounter::new(kind, it, now, age)))
         });
         Self { counters, startup_passed: container.startup_probe.is_none() }
     }
@@ -123,8 +204,8 @@ impl ContainerProbes {
     /// repeats a successful startup probe.
     pub fn resume(&mut self, ready: bool, started: bool) {
         self.startup_passed |= started;
-        if let Some(counter) = self.counter_mut(ProbeKind::Readiness) {
-            counter.passing |= ready;
+        if let Some(counter) = self.counter_mut(ProbeKind::Readiness).filter(|_| ready) {
+            (counter.passing, counter.extra_at, counter.extra_pause) = (true, None, None);
         }
     }
 
@@ -141,24 +222,36 @@ impl ContainerProbes {
                 continue;
             }
             let Some(probe) = kind.probe_spec(container) else { continue };
-            let period = Duration::from_secs(probe.period_seconds.max(1));
-            if let Some(counter) = self.counter_mut(kind).filter(|it| it.due_at <= now) {
-                counter.due_at = now + period;
-                if counter.run == ProbeRun::Idle {
-                    counter.run = ProbeRun::Running;
-                    due.push(kind);
-                } else {
-                    counter.run = ProbeRun::Overdue;
-                }
+            if self.counter_mut(kind).is_some_and(|it| it.take_due(period(probe), now)) {
+                due.push(kind);
             }
         }
         due
     }
 
+    /// Asks for an extra run of a failing readiness probe, as the kubelet does at each sync of the pod. Returns whether
+    /// it is due now.
+    pub fn recheck_readiness(&mut self, now: Duration) -> bool {
+        let is_active = self.is_active(ProbeKind::Readiness);
+        let Some(counter) = self.counter_mut(ProbeKind::Readiness) else { return false };
+        // A probe that has failed is past its initial delay.
+        let is_failing = !counter.passing && !counter.last_was_success && counter.n_consecutive > 0;
+        let is_due = is_active && is_failing && counter.run == ProbeRun::Idle;
+        if is_due {
+            counter.extra_at = Some(now);
+        }
+        is_due
+    }
+
     /// When the next probe is due.
     pub fn next_due(&self) -> Option<Duration> {
         let active = ProbeKind::ALL.into_iter().filter(|it| self.is_active(*it));
-        active.filter_map(|it| self.counter(it)).map(|it| it.due_at).min()
+        active.filter_map(|it| self.counter(it)).map(ProbeCounter::next_due).min()
+    }
+
+    /// Whether this outcome of the running probe counts towards a threshold, and appears in Events and metrics.
+    pub fn counts(&self, kind: ProbeKind, outcome: &ProbeOutcome) -> bool {
+        self.counter(kind).is_none_or(|it| it.counts(outcome.is_success()))
     }
 
     pub fn record(
@@ -166,6 +259,7 @@ impl ContainerProbes {
         container: &Container,
         kind: ProbeKind,
         outcome: &ProbeOutcome,
+        now: Duration,
     ) -> ProbeChange {
         let Some(probe) = kind.probe_spec(container) else { return ProbeChange::None };
         if !self.is_active(kind) {
@@ -173,8 +267,10 @@ impl ContainerProbes {
         }
         let success = outcome.is_success();
         let Some(counter) = self.counter_mut(kind) else { return ProbeChange::None };
-        if std::mem::replace(&mut counter.run, ProbeRun::Idle) == ProbeRun::Overdue {
-            counter.due_at = Duration::ZERO;
+        let counts = counter.counts(success);
+        counter.finish_run(success, period(probe), now);
+        if !counts {
+            return ProbeChange::None;
         }
         counter.n_consecutive = if counter.last_was_success == success {
             counter.n_consecutive.saturating_add(1)
@@ -187,9 +283,12 @@ impl ContainerProbes {
             return ProbeChange::None;
         }
         let was_passing = std::mem::replace(&mut counter.passing, success);
+        if success {
+            counter.extra_pause = None;
+        }
         match (kind, was_passing, success) {
             (ProbeKind::Startup, _, true) => {
-                self.startup_passed = true;
+                self.activate_after_startup(container, now);
                 ProbeChange::Started
             }
             (ProbeKind::Startup | ProbeKind::Liveness, _, false) => {
@@ -200,6 +299,15 @@ impl ContainerProbes {
             (ProbeKind::Readiness, false, true) => ProbeChange::BecameReady,
             (ProbeKind::Readiness, true, false) => ProbeChange::BecameUnready,
             _ => ProbeChange::None,
+        }
+    }
+
+    fn activate_after_startup(&mut self, container: &Container, now: Duration) {
+        self.startup_passed = true;
+        for kind in [ProbeKind::Liveness, ProbeKind::Readiness] {
+            if let (Some(probe), Some(it)) = (kind.probe_spec(container), self.counter_mut(kind)) {
+                it.due_at = it.due_at.max(now + lead_time(kind, probe));
+            }
         }
     }
 
@@ -217,106 +325,4 @@ impl ContainerProbes {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn container(probes: &str) -> Container {
-        serde_json::from_str(&format!(r#"{{"name":"a"{probes}}}"#)).unwrap()
-    }
-
-    fn failed() -> ProbeOutcome {
-        ProbeOutcome::Failure("HTTP probe failed with statuscode: 500".to_owned())
-    }
-
-    const SECOND: Duration = Duration::from_secs(1);
-
-    #[test]
-    fn container_without_probes_is_ready() {
-        let probes = ContainerProbes::new(&container(""), SECOND, Duration::ZERO);
-        assert!(probes.is_ready());
-        assert_eq!(probes.next_due(), None);
-    }
-
-    #[test]
-    fn readiness_changes_only_at_thresholds() {
-        let it =
-            container(r#","readinessProbe":{"exec":{},"successThreshold":2,"failureThreshold":3}"#);
-        let mut probes = ContainerProbes::new(&it, SECOND, Duration::ZERO);
-        let mut record = |outcome: &ProbeOutcome| probes.record(&it, ProbeKind::Readiness, outcome);
-        assert_eq!(record(&ProbeOutcome::Success), ProbeChange::None);
-        assert_eq!(record(&ProbeOutcome::Success), ProbeChange::BecameReady);
-        assert_eq!(record(&failed()), ProbeChange::None);
-        assert_eq!(record(&ProbeOutcome::Success), ProbeChange::None);
-        assert_eq!(record(&failed()), ProbeChange::None);
-        assert_eq!(record(&failed()), ProbeChange::None);
-        assert_eq!(record(&failed()), ProbeChange::BecameUnready);
-    }
-
-    #[test]
-    fn startup_probe_suspends_other_probes() {
-        let it = container(
-            r#","startupProbe":{"exec":{},"failureThreshold":2},"livenessProbe":{"exec":{},"failureThreshold":1}"#,
-        );
-        let mut probes = ContainerProbes::new(&it, SECOND, Duration::ZERO);
-        assert_eq!(probes.take_due(&it, SECOND), [ProbeKind::Startup]);
-        assert_eq!(probes.take_due(&it, SECOND), []);
-        assert!(!probes.is_ready());
-        assert_eq!(probes.record(&it, ProbeKind::Liveness, &failed()), ProbeChange::None);
-        assert_eq!(
-            probes.record(&it, ProbeKind::Startup, &ProbeOutcome::Success),
-            ProbeChange::Started
-        );
-        assert!(probes.is_ready());
-        assert_eq!(probes.take_due(&it, SECOND * 2), [ProbeKind::Liveness]);
-        assert_eq!(probes.record(&it, ProbeKind::Liveness, &failed()), ProbeChange::MustRestart);
-    }
-
-    #[test]
-    fn failing_startup_probe_restarts_container() {
-        let it = container(r#","startupProbe":{"exec":{},"failureThreshold":2}"#);
-        let mut probes = ContainerProbes::new(&it, SECOND, Duration::ZERO);
-        assert_eq!(probes.record(&it, ProbeKind::Startup, &failed()), ProbeChange::None);
-        assert_eq!(probes.record(&it, ProbeKind::Startup, &failed()), ProbeChange::MustRestart);
-        assert_eq!(probes.next_due(), None, "a container that is being stopped is not probed");
-    }
-
-    #[test]
-    fn honors_initial_delay_and_period() {
-        let it =
-            container(r#","livenessProbe":{"exec":{},"initialDelaySeconds":5,"periodSeconds":2}"#);
-        let mut probes = ContainerProbes::new(&it, SECOND, Duration::ZERO);
-        assert_eq!(probes.next_due(), Some(SECOND * 6));
-        assert_eq!(probes.take_due(&it, SECOND * 5), []);
-        assert_eq!(probes.take_due(&it, SECOND * 6), [ProbeKind::Liveness]);
-        assert_eq!(probes.next_due(), Some(SECOND * 8));
-    }
-
-    #[test]
-    fn slow_probe_delays_its_next_run() {
-        let it = container(r#","livenessProbe":{"exec":{},"periodSeconds":2,"timeoutSeconds":9}"#);
-        let mut probes = ContainerProbes::new(&it, SECOND, Duration::ZERO);
-        assert_eq!(probes.take_due(&it, SECOND), [ProbeKind::Liveness]);
-        assert_eq!(probes.take_due(&it, SECOND * 3), []);
-        assert_eq!(probes.next_due(), Some(SECOND * 5), "the timer must not spin");
-        probes.record(&it, ProbeKind::Liveness, &ProbeOutcome::Success);
-        assert_eq!(probes.take_due(&it, SECOND * 4), [ProbeKind::Liveness]);
-    }
-
-    #[test]
-    fn resumes_from_pod_status_after_agent_restart() {
-        let it = container(
-            r#","startupProbe":{"exec":{}},"readinessProbe":{"exec":{},"initialDelaySeconds":30,"failureThreshold":2}"#,
-        );
-        let mut probes = ContainerProbes::new(&it, SECOND, SECOND * 20);
-        probes.resume(true, true);
-        assert!(probes.is_ready(), "restarting kactor must not make the pod unready");
-        assert_eq!(
-            probes.next_due(),
-            Some(SECOND * 11),
-            "the delay counts from the container's start"
-        );
-        assert_eq!(probes.record(&it, ProbeKind::Readiness, &failed()), ProbeChange::None);
-        let change = probes.record(&it, ProbeKind::Readiness, &failed());
-        assert_eq!(change, ProbeChange::BecameUnready);
-    }
-}
+mod tests;

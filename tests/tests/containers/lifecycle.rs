@@ -310,3 +310,15 @@ fn reports_start_failures_in_status_and_events() {
         assert_eq!(kubectl.field("pod/apparmor", ".status.phase"), "Failed");
     }
 }
+
+#[test]
+fn pod_is_ready_long_before_its_probes_period_and_without_a_warning() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let probe = "{tcpSocket: {port: 8080}, initialDelaySeconds: 1, periodSeconds: 3600, failureThreshold: 1}";
+    let probes = format!("startupProbe: {probe}, livenessProbe: {probe}, readinessProbe: {probe}");
+    kubectl.set_up(&pod_manifest("web", "sleep 2; exec httpd -f -p 8080", &probes, ""));
+    wait_pod_ready(&kubectl, "web");
+    let events = kubectl.ok(&["get", "events"]);
+    assert!(!events.contains("Unhealthy"), "{events}");
+}

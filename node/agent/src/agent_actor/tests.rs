@@ -28,6 +28,7 @@ mod node_status;
 mod pending_admission;
 mod pods_api;
 mod policy_watch;
+mod probes;
 mod problem_conditions;
 mod references;
 mod restart_all;

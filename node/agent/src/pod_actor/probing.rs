@@ -73,6 +73,15 @@ impl PodActor {
         }
     }
 
+    /// Has the next sync probe the unready containers again. Returns whether there are any.
+    pub(super) fn recheck_readiness(&mut self) -> bool {
+        let (now, mut is_due) = (self.deps.env.monotonic(), false);
+        for (_, probes) in self.probes.values_mut() {
+            is_due |= probes.recheck_readiness(now);
+        }
+        is_due
+    }
+
     /// Runs the probes that are due.
     pub(super) fn run_due_probes(&mut self, pod: &Arc<Pod>, ctx: &mut Context<Self>) {
         let now = self.deps.env.monotonic();
@@ -97,12 +106,10 @@ impl PodActor {
                 match kind.probe_spec(&container) {
                     Some(probe) => {
                         let run = || deps.prober.probe(&id, &container, probe, address.as_deref());
-                        let outcome = match deps.driver.freeze_gate() {
+                        match deps.driver.freeze_gate() {
                             Some(gate) => probe_unfrozen(&deps.env, gate, &id.sandbox, run).await,
                             None => run().await,
-                        };
-                        deps.probe_counts.count(&id, kind, &outcome);
-                        outcome
+                        }
                     }
                     None => ProbeOutcome::Success,
                 }
@@ -127,9 +134,13 @@ impl PodActor {
         if current != id {
             return; // The probed attempt has been replaced.
         }
-        let change = probes.record(container, kind, outcome);
+        let (counts, was_due) = (probes.counts(kind, outcome), probes.next_due());
+        let change = probes.record(container, kind, outcome, self.deps.env.monotonic());
         let (ready, started) = (probes.is_ready(), probes.startup_passed);
-        let is_overdue = probes.next_due() == Some(Duration::ZERO);
+        let is_due_sooner = probes.next_due() < was_due;
+        if counts {
+            self.deps.probe_counts.count(id, kind, outcome);
+        }
         let kind_name = kind.display_name();
         let event = match outcome {
             ProbeOutcome::Success => None,
@@ -140,12 +151,12 @@ impl PodActor {
                 Some(("Unhealthy", format!("{kind_name} probe failed: {output}")))
             }
         };
-        if let Some((reason, message)) = event {
+        if let Some((reason, message)) = event.filter(|_| counts) {
             let container = Some(name.to_owned());
             self.record_event(&pod, PodEvent { is_normal: false, reason, message, container }, ctx);
         }
         if change == ProbeChange::None {
-            if is_overdue && !self.is_syncing_new_spec(&pod) {
+            if is_due_sooner && !self.is_syncing_new_spec(&pod) {
                 self.run_state_machine(&pod, ctx);
             }
             return;

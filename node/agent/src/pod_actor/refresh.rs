@@ -29,6 +29,9 @@ impl PodActor {
         ctx.run_interval(REFRESH_INTERVAL, |actor, ctx| {
             actor.is_refresh_due |= actor.refresh_task.is_none();
             actor.refresh_if_due(ctx);
+            if actor.recheck_readiness() {
+                actor.sync(ctx);
+            }
         });
     }
 
