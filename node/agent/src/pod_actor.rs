@@ -130,6 +130,8 @@ pub struct PodActor {
     /// The refresh that is in flight or waits for a permit.
     refresh_task: Option<SpawnHandle>,
     is_refresh_due: bool,
+    /// When the volumes were mounted, in monotonic time.
+    mounted_at: Duration,
     events: Box<PodEventCorrelator>,
     /// Whether an Event has reported that the pod is quarantined: skipped because it repeatedly crashed kactor.
     has_reported_quarantine: bool,
@@ -201,6 +203,7 @@ impl PodActor {
             is_condition_reconcile_scheduled: false,
             refresh_task: None,
             is_refresh_due: false,
+            mounted_at: Duration::ZERO,
             events: Box::default(),
             has_reported_quarantine: false,
             has_reattach_failed: false,
@@ -263,6 +266,7 @@ impl PodActor {
                 self.deps.termination_counts.count_new(&pod, &previous, &self.observed);
                 for outcome in &outcomes {
                     apply(&mut self.observed, outcome, now);
+                    self.refresh_after_action(outcome);
                     if *outcome == ActionOutcome::PodDeleted {
                         return self.finish(&pod, ctx);
                     }

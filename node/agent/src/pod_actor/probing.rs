@@ -161,6 +161,7 @@ impl PodActor {
             }
             return;
         }
+        self.refresh_after_container_change();
         let step =
             (change == ProbeChange::BecameReady).then_some((RolloutStep::ContainerReady, name));
         self.trace_step(&pod, format!("{} probe of {name}: {change}", kind.display_name()), step);

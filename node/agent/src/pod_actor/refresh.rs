@@ -1,4 +1,5 @@
-//! Refreshes a pod's volumes and cached API objects, periodically and whenever its metadata or spec changes.
+//! Refreshes a pod's volumes and cached API objects, periodically, when its metadata or spec changes, and when a
+//! container starts or a probe changes its state.
 //!
 //! The kubelet does so at every pod sync, and operators annotate a pod to deliver a new ConfigMap or Secret at once.
 //! One refresh runs at a time, so that calls to a hung CSI driver do not pile up and old content never replaces new.
@@ -6,6 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_pod::action_outcome::ActionOutcome;
+use kactor_pod::event::warning;
 use kactor_pod::spec::Pod;
 use kactor_pod::state_machine::{ActionTarget, SetupState};
 use kactor_protocol::ErrorChain;
@@ -16,10 +19,13 @@ use crate::api::{ApiCallError, get_object};
 use crate::dependencies::AgentDependencies;
 use crate::object_cache::{SlowReadPolicy, restart_targets};
 use crate::start_limiter::RefreshPermit;
+use crate::volumes::error::PodVolumeError;
 use crate::volumes::setup::refresh_volumes;
 
 /// The kubelet's syncFrequency.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// For this long after the mount its files count as current, so that a quick start reads each object once.
+const FRESH_TIME: Duration = Duration::from_secs(2);
 
 impl PodActor {
     pub(super) fn start_periodic_refresh(&mut self, ctx: &mut Context<Self>) {
@@ -33,6 +39,20 @@ impl PodActor {
                 actor.sync(ctx);
             }
         });
+    }
+
+    pub(super) fn refresh_after_action(&mut self, outcome: &ActionOutcome) {
+        match outcome {
+            ActionOutcome::VolumesReady { .. } => self.mounted_at = self.deps.env.monotonic(),
+            ActionOutcome::ContainerStarted { .. } => self.refresh_after_container_change(),
+            _ => {}
+        }
+    }
+
+    pub(super) fn refresh_after_container_change(&mut self) {
+        // A host's extra hollow nodes start slowly only when it is overloaded, which more reads would make worse.
+        self.is_refresh_due |= self.deps.start_limiter.is_none()
+            && self.deps.env.monotonic() > self.mounted_at + FRESH_TIME;
     }
 
     /// A refresh stays due during the first mount or another refresh, which may have read the objects too early.
@@ -83,9 +103,22 @@ impl PodActor {
                         &pod,
                         &format!("failed to refresh volumes; keeping the old files: {reason}"),
                     );
+                    if is_fault_of_volume(&error) {
+                        actor.record_event(&pod, warning("FailedMount", reason.to_string()), ctx);
+                    }
                 }
                 actor.refresh_if_due(ctx);
             })));
+    }
+}
+
+/// An outage of the control plane is not reported for each pod.
+fn is_fault_of_volume(error: &PodVolumeError) -> bool {
+    match error {
+        PodVolumeError::SetUp { source, .. } => {
+            matches!(**source, PodVolumeError::Content(_) | PodVolumeError::Csi(_))
+        }
+        _ => false,
     }
 }
 

@@ -39,7 +39,7 @@ impl Prober for Program {
 pub(super) async fn start_program(
     env: &Env,
     runtime: &Arc<HollowDriver>,
-    pod: &Value,
+    pods: &[Value],
 ) -> (TestNode, Arc<Program>) {
     let program = Arc::new(Program::default());
     let backends = NodeBackends {
@@ -47,7 +47,7 @@ pub(super) async fn start_program(
         ..NodeBackends::with_hollow_driver(runtime.clone())
     };
     let node = TestNode::start_with_backends(env, runtime, KubeletConfig::default(), backends);
-    (node.with_initial_pods(std::slice::from_ref(pod)).await, program)
+    (node.with_initial_pods(pods).await, program)
 }
 
 fn is_ready(node: &TestNode) -> bool {
@@ -62,7 +62,7 @@ fn program_that_serves_at_once_is_ready_at_once_without_a_warning() {
         let probe = json!({ "tcpSocket": { "port": 80 } });
         let probes =
             json!({ "startupProbe": probe, "livenessProbe": probe, "readinessProbe": probe });
-        let (node, program) = start_program(&env, &runtime, &pod("p", probes, json!({}))).await;
+        let (node, program) = start_program(&env, &runtime, &[pod("p", probes, json!({}))]).await;
         env.sleep(Duration::from_millis(300)).await;
         assert!(!is_ready(&node));
         program.0.store(true, Ordering::Relaxed);
@@ -78,7 +78,7 @@ fn unready_container_is_probed_again_within_a_minute() {
         let probe =
             json!({ "tcpSocket": { "port": 80 }, "periodSeconds": 300, "failureThreshold": 1 });
         let pod = pod("p", json!({ "readinessProbe": probe }), json!({}));
-        let (node, program) = start_program(&env, &runtime, &pod).await;
+        let (node, program) = start_program(&env, &runtime, &[pod]).await;
         for (serves, seconds) in [(true, 1), (false, 310), (true, 61)] {
             program.0.store(serves, Ordering::Relaxed);
             env.sleep(Duration::from_secs(seconds)).await;

@@ -11,10 +11,33 @@ fn secret_volume() -> Value {
     json!({ "volumes": [{ "name": "s", "secret": { "secretName": "s" } }] })
 }
 
+fn secret_mount() -> Value {
+    json!({ "volumeMounts": [{ "name": "s", "mountPath": "/s" }] })
+}
+
+#[test]
+fn change_of_readiness_refreshes_volumes_and_reports_a_failure() {
+    with_simulated_time(async |env, runtime| {
+        let (mut container, mut spec) = (secret_mount(), secret_volume());
+        container["readinessProbe"] = json!({ "tcpSocket": { "port": 80 } });
+        spec["volumes"][0]["secret"]["items"] = json!([{ "key": "K", "path": "k" }]);
+        let (mut node, program) = super::probes::start_program(&env, &runtime, &[]).await;
+        *node.api.secret.lock() = json!({ "data": { "K": "b2xk" } });
+        node.send_pod(&pod("p", container, spec)).await;
+        env.sleep(SECOND * 20).await;
+        assert_eq!(node.api.n_secret_reads.load(Ordering::Relaxed), 1);
+        *node.api.secret.lock() = json!({ "data": {} });
+        program.0.store(true, Ordering::Relaxed);
+        env.sleep(SECOND * 11).await;
+        assert_eq!(node.api.n_secret_reads.load(Ordering::Relaxed), 2);
+        assert!(node.api.writes.lock().iter().any(|it| it.1["reason"] == "FailedMount"));
+    });
+}
+
 #[test]
 fn change_to_pod_refreshes_volumes_and_bursts_are_coalesced() {
     with_simulated_time(async |env, runtime| {
-        let mut pods = [pod("p", json!({}), secret_volume())];
+        let mut pods = [pod("p", secret_mount(), secret_volume())];
         let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
         pods[0]["status"] = node.wait_for_phase("p", "Running").await;
         let api = node.api.clone();
@@ -45,6 +68,7 @@ async fn start_with_references(env: &Env, runtime: &Arc<HollowDriver>, status: V
     let container = json!({ "args": ["$(K)"], "envFrom": sources, "imagePullPolicy": "Always" });
     let mut pod = pod("p", container, secret_volume());
     pod["spec"]["imagePullSecrets"] = json!([{ "name": "pull" }]);
+    pod["spec"]["containers"][0]["volumeMounts"] = secret_mount()["volumeMounts"].take();
     pod["status"] = status;
     let node = TestNode::start_unsynced(env, runtime, KubeletConfig::default());
     *node.api.secret.lock() = json!({ "data": { "K": "b2xk" } });
