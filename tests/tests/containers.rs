@@ -6,6 +6,7 @@
 
 mod certificates;
 mod cpu_manager;
+mod csi;
 mod devices;
 mod disk_host;
 mod disks;

@@ -34,7 +34,7 @@ const INDIRECTLY_USED: &[(&str, &[&str])] = &[
         ],
     ),
     // Used by files of other crates that the tests include with `#[path]`.
-    ("tests", &["kactor-devices", "kactor-plugins"]),
+    ("tests", &["kactor-csi", "kactor-devices", "kactor-plugins"]),
 ];
 
 #[test]

@@ -620,7 +620,7 @@ impl AgentActor {
             _ => {}
         }
         if !was_network_set_up && self.is_network_set_up() {
-            self.detach_leaked_pods(ctx); // The pods may have been listed before the Node.
+            self.sweep_orphans(ctx); // The pods may have been listed before the Node.
         }
         if watch_kind == NodeWatchKind::Pods {
             self.reconcile_cpusets(ctx);

@@ -34,7 +34,7 @@ use crate::offline::OfflineStart;
 use crate::reference_fetcher::ReferenceFetcher;
 use crate::resources::cpu_manager::{CpuContext, CpuManager};
 use crate::resources::cpu_policy::CpuTopologyPolicy;
-use crate::resources::devices::{DeviceCleanup, DeviceContext};
+use crate::resources::devices::DeviceContext;
 use crate::shutdown::periods::ShutdownPeriods;
 use crate::start_limiter::PodStartLimiter;
 use crate::streams::open::StreamOpener;
@@ -60,7 +60,6 @@ pub struct AgentDependencies {
     pub volume_owner: Option<Arc<dyn LocalVolumeOwner>>,
     /// `None` if pods are simulated.
     pub devices: Option<Arc<NodeDevices>>,
-    pub device_cleanup: Arc<DeviceCleanup>,
     pub cpu_manager: Arc<CpuManager>,
     pub config: Arc<NodeConfig>,
     pub addresses: HostAddresses,
@@ -172,12 +171,7 @@ impl AgentDependencies {
     }
 
     pub(crate) fn device_context(&self) -> DeviceContext {
-        DeviceContext {
-            env: self.env.clone(),
-            control_plane: self.control_plane.clone(),
-            devices: self.devices.clone(),
-            device_cleanup: self.device_cleanup.clone(),
-        }
+        DeviceContext { control_plane: self.control_plane.clone(), devices: self.devices.clone() }
     }
 
     pub(crate) fn eviction_context(&self) -> EvictionContext {

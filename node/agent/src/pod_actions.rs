@@ -187,7 +187,10 @@ async fn unmount(
 
 /// Releases the pod's devices and volumes. Idempotent. An unavailable DRA driver does not block the volumes from being
 /// released.
-async fn release_resources(deps: &AgentDependencies, uid: &str) -> Result<(), ActionError> {
+pub(crate) async fn release_resources(
+    deps: &AgentDependencies,
+    uid: &str,
+) -> Result<(), ActionError> {
     if keeps_address_between_sandboxes(deps) {
         // The pod may have been stopped between two sandboxes.
         deps.pod_network.detach(uid).await?;
@@ -535,7 +538,7 @@ async fn delete_pod(
     events: &mut ActionEventSender,
 ) -> ActionOutcome {
     let meta = &task.pod.metadata;
-    // An agent that restarted while the pod was terminating has mounted nothing, so it never scheduled an unmount.
+    // A pod can hold devices or an address although its volumes were never mounted.
     if let Err(error) = release_resources(deps, &meta.uid).await {
         events.set_failure_cause(failure_cause::of_action_error(&error));
         return ActionOutcome::PodDeleteFailed { message: ErrorChain(&error).to_string() };

@@ -167,15 +167,16 @@ impl PodActor {
         let started = start_time(&status).unwrap_or_else(|| deps.env.wall());
         let starting_since = start_time(&status).is_none().then(|| deps.env.monotonic());
         let uid = &desired.pod.metadata.uid;
-        // If ResourceClaims were prepared before the restart, start in the failed state with no backoff. The claims are
-        // then prepared again, or unprepared if the pod has terminated.
-        let volumes = match &deps.devices {
-            Some(devices) if devices.claims.pods().contains(uid) => SetupState::Failed {
+        // A pod that holds volumes or ResourceClaims from before the restart starts in the failed state, with no
+        // backoff. They are then set up again, or released if the pod has terminated meanwhile.
+        let has_claims = deps.devices.as_ref().is_some_and(|it| it.claims.pods().contains(uid));
+        let volumes = match has_claims || deps.volumes.holds_pod(uid) {
+            true => SetupState::Failed {
                 message: "the node agent restarted".to_owned(),
                 retry_at: Timestamp::EPOCH,
                 attempts: 0,
             },
-            _ => SetupState::Absent,
+            false => SetupState::Absent,
         };
         Self {
             lacks_host_address: deps.is_offline() && deps.addresses.is_loopback(),

@@ -119,7 +119,6 @@ impl NodeBackends {
             pull_records: self.pull_records.clone(),
             node_credentials: None,
             devices: self.devices.clone(),
-            device_cleanup: Arc::default(),
             cpu_manager: Arc::default(),
             stats_provider: None,
             kubelet_config: Arc::default(),

@@ -284,6 +284,11 @@ impl CsiManager {
         })
     }
 
+    /// Has the pod's volumes published again before they are next used. Publishing is idempotent.
+    pub fn distrust_mounts(&self, pod_uid: &str) {
+        self.checkpoint.update_in_memory(|it| it.mark_pod_uncertain(pod_uid));
+    }
+
     /// Stages the volume if necessary and publishes it to the pod. A volume that is already published is published
     /// again, which some drivers require.
     pub async fn publish(&self, mount: &CsiMountRequest) -> Result<PublishedVolume, CsiError> {

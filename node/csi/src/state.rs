@@ -150,6 +150,11 @@ impl CsiState {
         }
     }
 
+    pub fn mark_pod_uncertain(&mut self, pod: &str) {
+        let entries = self.volumes.values_mut().flat_map(|it| it.published.values_mut());
+        entries.filter(|it| it.pod == pod).for_each(|it| it.is_certain = false);
+    }
+
     pub fn mark_unstaged(&mut self, volume: &str) {
         if let Some(record) = self.volumes.get_mut(volume) {
             record.staged = None;

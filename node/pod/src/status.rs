@@ -348,7 +348,7 @@ impl ContainerStatusBuilder<'_> {
         let has_init = !self.pod.spec.init_containers.is_empty();
         let reason = if has_init { "PodInitializing" } else { "ContainerCreating" };
         match (&self.observed.volumes, &self.observed.sandbox) {
-            (SetupState::Failed { message, .. }, _)
+            (SetupState::Failed { message, attempts: 1.., .. }, _)
             | (_, ObservedSandbox::Failed { message, .. }) => {
                 json!({ "reason": reason, "message": message })
             }

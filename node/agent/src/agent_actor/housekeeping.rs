@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kactor_interfaces::NetworkSetupError;
+use kactor_runtime::prelude::SpawnHandle;
 
 use crate::eviction::pressure::PressureTracker;
 use crate::images::image_gc::ImageRecords;
@@ -13,6 +14,8 @@ pub struct Housekeeping {
     pub pressure: PressureTracker,
     pub images: ImageRecords,
     pub static_pods: StaticPods,
+    /// The cleanup after pods that are gone, while it runs or waits for its retry.
+    pub sweep: Option<SpawnHandle>,
     /// The result of configuring the pod network with the node's pod CIDR.
     pub network_setup: Option<Result<(), NetworkSetupError>>,
     /// Since when a protection has been missing.

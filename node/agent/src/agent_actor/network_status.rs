@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use kactor_protocol::ErrorChain;
-use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::prelude::*;
 
 use super::AgentActor;
@@ -32,15 +31,6 @@ impl AgentActor {
     /// Whether the network has been set up, and so knows which pods are attached.
     pub(super) fn is_network_set_up(&self) -> bool {
         matches!(self.housekeeping.network_setup, Some(Ok(())))
-    }
-
-    /// Detaches pods that are still attached to the network but no longer on this node. Their sandboxes may be gone, so
-    /// nothing else would find them. Does nothing until the node's pods are known.
-    pub(super) fn detach_leaked_pods(&mut self, ctx: &mut Context<Self>) {
-        if !self.watches.get(&NodeWatchKind::Pods).is_some_and(|it| it.is_complete()) {
-            return;
-        }
-        self.detach_unless_live(self.deps.pod_network.attached_pods(), ctx);
     }
 
     /// Detaches those of the pods with these UIDs that have no actor and do not wait for admission.
@@ -74,7 +64,7 @@ async fn detach_leaked(deps: &AgentDependencies, leaked: Vec<String>) {
             tracing::warn!(
                 uid,
                 error = %ErrorChain(&error),
-                "failed to tear down the network of a deleted pod; will retry on the next start"
+                "failed to tear down the network of a deleted pod; will retry once the node has its pods"
             );
         }
     }

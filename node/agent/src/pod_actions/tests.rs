@@ -1,6 +1,5 @@
 //! Tests of pod actions against a hollow node.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +7,6 @@ use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::StreamExt;
-use futures::future::{Either, select};
 use kactor_devices::{NodeDevices, PluginTimeouts};
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::{Image, ImageConfig};
@@ -28,7 +26,6 @@ use crate::images::ImageContext;
 use crate::images::access::may_use_image;
 use crate::node::host_addresses::HostAddresses;
 use crate::node::node_config::NodeConfig;
-use crate::resources::devices::release_orphaned_devices;
 use crate::start::NodeBackends;
 use crate::volumes::host_volumes::HostVolumes;
 use crate::volumes::setup::refresh_volumes;
@@ -280,27 +277,6 @@ fn image_pulled_with_secret_requires_that_secret() {
         let work = async move { may_use_image(&deps.image_context(), &pod, IMAGE, &image).await };
         assert_eq!(runtime.block_on(work).unwrap(), expected, "{secrets}");
     }
-}
-
-#[test]
-fn new_device_cleanup_aborts_previous_one() {
-    let (runtime, dir) = (HostRuntime::start(), tempfile::tempdir().unwrap());
-    let checkpoint = r#"{"cu":{"namespace":"d","name":"c","drivers":["unavailable.io"],"pods":{"deleted":["g"]}}}"#;
-    std::fs::write(dir.path().join("claims.json"), checkpoint).unwrap();
-    let timeouts = PluginTimeouts::default();
-    let devices = NodeDevices::start(runtime.env(), dir.path(), dir.path(), timeouts).unwrap();
-    let mut deps = test_dependencies(&runtime, Arc::new(EmptyApi::default()));
-    deps.devices = Some(Arc::new(devices));
-    let is_aborted = runtime.block_on(async move {
-        let first = Box::pin(release_orphaned_devices(&deps.device_context(), &BTreeSet::new()));
-        let timeout = |seconds| Box::pin(deps.env.sleep(Duration::from_secs(seconds)));
-        let Either::Right((_, first)) = select(first, timeout(2)).await else {
-            panic!("the cleanup must wait for the unavailable driver")
-        };
-        let _second = release_orphaned_devices(&deps.device_context(), &BTreeSet::new());
-        matches!(select(first, timeout(60)).await, Either::Left(_))
-    });
-    assert!(is_aborted.unwrap());
 }
 
 /// Returns a node whose `devices.json` has these allocations, and a pod that requests one device.

@@ -1,10 +1,8 @@
 //! A pod's devices: allocated before the pod starts, and released after it has terminated.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::future::{AbortHandle, abortable};
 use kactor_devices::{
     AllocatedClaim, ContainerDeviceRequest, ContainerRunOptions, DevicePluginError, DraError,
     NodeDevices,
@@ -16,15 +14,10 @@ use kactor_model::quantity;
 use kactor_pod::action_outcome::ActionOutcome;
 use kactor_pod::spec::{Container, Pod, PodResourceClaim};
 use kactor_pod::termination::TerminationReason;
-use kactor_protocol::ErrorChain;
 use kactor_protocol::node::ApiTarget;
-use kactor_runtime::env::Env;
-use parking_lot::Mutex;
 
 use crate::api::{ApiCallError, get_namespaced, get_object};
 
-/// Delay before retrying to release the devices of deleted pods.
-const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Stands for the extended resource claim, which has no name in the pod's spec. It is not a DNS label, so no other
 /// claim has it. It is stored in `claims.json`.
 pub(crate) const EXTENDED_CLAIM_NAME: &str = "<extended-resources>";
@@ -61,25 +54,9 @@ pub(crate) enum PodDeviceError {
 /// The dependencies for allocating and releasing devices.
 #[derive(Clone)]
 pub(crate) struct DeviceContext {
-    pub env: Env,
     pub control_plane: Arc<dyn ControlPlaneClient>,
     /// `None` with simulated pods.
     pub devices: Option<Arc<NodeDevices>>,
-    pub device_cleanup: Arc<DeviceCleanup>,
-}
-
-/// The current task that releases the devices of deleted pods. A new task covers the work of earlier ones and aborts
-/// them.
-#[derive(Debug, Default)]
-pub struct DeviceCleanup(Mutex<Option<AbortHandle>>);
-
-impl DeviceCleanup {
-    fn replace(&self, latest: AbortHandle) {
-        let mut current = self.0.lock();
-        if let Some(previous) = current.replace(latest) {
-            previous.abort();
-        }
-    }
 }
 
 /// Allocates the pod's device plugin resources. On failure, the pod is rejected or retried.
@@ -274,46 +251,6 @@ pub(crate) async fn release(ctx: &DeviceContext, uid: &str) -> Result<(), PodDev
     devices.device_plugins.release(uid).await.map_err(PodDeviceError::Release)?;
     let claims = devices.claims.release(uid).await;
     claims.map_err(PodDeviceError::Unprepare)
-}
-
-/// Releases the devices of pods that are not in `live`, retrying for as long as their drivers are unavailable. Pods
-/// that start later are not affected.
-pub(crate) fn release_orphaned_devices(
-    ctx: &DeviceContext,
-    live: &BTreeSet<String>,
-) -> impl Future<Output = ()> + use<> {
-    let ctx = ctx.clone();
-    let mut pods = BTreeSet::new();
-    if let Some(devices) = &ctx.devices {
-        pods.extend(devices.device_plugins.pods());
-        pods.extend(devices.claims.pods());
-    }
-    pods.retain(|it| !live.contains(it));
-    let cleanup = ctx.device_cleanup.clone();
-    let (work, handle) = abortable(async move {
-        let mut logged = BTreeMap::new();
-        while !pods.is_empty() {
-            for uid in std::mem::take(&mut pods) {
-                let Err(error) = release(&ctx, &uid).await else { continue };
-                let error = ErrorChain(&error).to_string();
-                if logged.insert(uid.clone(), error.clone()).as_ref() != Some(&error) {
-                    tracing::warn!(
-                        uid,
-                        error,
-                        "failed to release the devices of a deleted pod; will retry"
-                    );
-                }
-                pods.insert(uid);
-            }
-            if !pods.is_empty() {
-                ctx.env.sleep(RETRY_DELAY).await;
-            }
-        }
-    });
-    cleanup.replace(handle);
-    async move {
-        let _ = work.await; // If it was aborted, a later task continues the work.
-    }
 }
 
 #[cfg(test)]

@@ -77,6 +77,10 @@ pub trait VolumeBackend: Send + Sync {
     fn pods_with_dirs(&self) -> BTreeSet<String> {
         BTreeSet::new()
     }
+    /// Whether `unmount` has anything to remove.
+    fn holds_pod(&self, _pod_uid: &str) -> bool {
+        false
+    }
     async fn unmount(&self, pod_uid: &str) -> Result<(), VolumeBackendError>;
     /// Writes an agent-managed file (`etc-hosts`, `resolv.conf`, `CONTAINER/termination-log`).
     async fn write_file(

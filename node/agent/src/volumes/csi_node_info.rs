@@ -3,12 +3,11 @@
 //!
 //! Upstream: pkg/volume/csi/nodeinfomanager, and the kubelet's `volumesInUse`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kactor_csi::{CsiDriverInfo, CsiNodeState};
 use kactor_json::{Value, json};
-use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
@@ -16,7 +15,6 @@ use kactor_runtime::{report, watch};
 
 use crate::api::{ApiCallError, get_object};
 use crate::volumes::VolumeContext;
-use crate::volumes::setup::unmount_all;
 
 const TASK: TaskSpec =
     TaskSpec::new("csi/node-info", Executor::Node, "publishes the node's CSI drivers and volumes")
@@ -49,26 +47,6 @@ impl Task for CsiInfoPublisher {
 
     async fn changed(&mut self) {
         self.updates.next_change().await;
-    }
-}
-
-/// Returns the pods that have CSI or iSCSI volumes but are not in `live`. Pods that start later are not included.
-pub(crate) fn orphaned_pods(ctx: &VolumeContext, live: &BTreeSet<String>) -> Vec<String> {
-    let mut pods = ctx.volumes.csi().map(|it| it.pods()).unwrap_or_default();
-    pods.extend(ctx.volumes.iscsi_pods());
-    pods.difference(live).cloned().collect()
-}
-
-/// Unmounts the volumes of orphaned pods.
-pub(crate) async fn unmount_orphans(ctx: &VolumeContext, pods: Vec<String>) {
-    for uid in pods {
-        if let Err(error) = unmount_all(ctx, &uid).await {
-            tracing::warn!(
-                uid,
-                error = %ErrorChain(&error),
-                "failed to unmount the volumes of a deleted pod; will retry after the next relist"
-            );
-        }
     }
 }
 

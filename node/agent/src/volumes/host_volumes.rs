@@ -325,6 +325,12 @@ impl VolumeBackend for HostVolumes {
         entries.filter_map(|it| it.file_name().into_string().ok()).collect()
     }
 
+    fn holds_pod(&self, pod_uid: &str) -> bool {
+        self.pod_dir(pod_uid).exists()
+            || self.csi_manager.as_ref().is_some_and(|it| it.pods().contains(pod_uid))
+            || self.iscsi_pods().contains(pod_uid)
+    }
+
     async fn unmount(&self, pod_uid: &str) -> Result<(), VolumeBackendError> {
         if let Some(csi_manager) = &self.csi_manager {
             csi_manager.unpublish(pod_uid).await.map_err(|it| to_failure(&it))?;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use kactor_pod::references::{self, PodReferences};
 use kactor_pod::spec::Pod;
-use kactor_pod::state_machine::{AttemptState, ObservedPod, SetupState};
+use kactor_pod::state_machine::{AttemptState, ObservedPod, ObservedSandbox, SetupState};
 use kactor_pod::{huge_pages, limits};
 use kactor_volumes::content::{PodSizeLimiter, VolumePayload, build_payload};
 use kactor_volumes::volume_spec;
@@ -26,6 +26,13 @@ pub(crate) async fn mount_all(
     let mut volumes = desired_volumes(ctx, pod)?;
     let (mut pvc_sources, local_volumes) = pvc::resolve_all(ctx, pod, &mut volumes).await?;
     let (uid, started) = (&pod.metadata.uid, ctx.env.monotonic());
+    // The boot ID does not show every loss of the mounts: a host in a container keeps it when the container restarts.
+    if matches!(observed.volumes, SetupState::Failed { attempts: 0, .. })
+        && !matches!(observed.sandbox, ObservedSandbox::Ready { .. })
+        && let Some(csi) = ctx.volumes.csi()
+    {
+        csi.distrust_mounts(uid);
+    }
     // Determine the plugin names first, because mounting overwrites each volume's `source`.
     let plugins: Vec<_> = volumes.iter().map(|it| plugin_name(&it.source)).collect();
     ctx.metrics.volumes.set_desired(uid, plugins.clone());

@@ -58,7 +58,7 @@ pub enum SetupState {
     #[default]
     Absent,
     Ready,
-    /// Try again at `retry_at`.
+    /// Try again at `retry_at`. With zero `attempts`, nothing has failed, but an earlier agent left the state unknown.
     Failed {
         message: String,
         retry_at: Timestamp,
