@@ -141,13 +141,13 @@ objects:
     spec:
       nodeName: spare # There is no CSI driver, so on a real worker the pod would wait for its volume forever.
       tolerations: [{operator: Exists}]
-      containers: [{name: reader, image: "reader:1"}]
+      containers: [{name: reader, image: "reader:1", volumeMounts: [{name: files, mountPath: /files}]}]
       volumes: [{name: files, persistentVolumeClaim: {claimName: files}}]
   - apiVersion: v1
     kind: Pod
     metadata: {name: builder}
     spec:
-      containers: [{name: builder, image: "builder:1"}]
+      containers: [{name: builder, image: "builder:1", volumeMounts: [{name: scratch, mountPath: /scratch}]}]
       volumes:
         - name: scratch
           ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}}

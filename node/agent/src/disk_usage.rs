@@ -28,8 +28,7 @@ impl DiskUsageProvider for DiskUsageMeter {
     async fn measure(&self, pod: &Pod, scope: DiskUsageScope) -> PodDiskUsage {
         let mut usage =
             PodDiskUsage { measured_at: self.volumes.env.wall(), ..PodDiskUsage::default() };
-        // Volumes that fail to parse were never created.
-        let volumes = pod.spec.volumes.parse().unwrap_or_default();
+        let volumes = pod.spec.used_volumes();
         let (claims, others): (Vec<_>, Vec<_>) =
             volumes.into_iter().partition(|it| matches!(it.source, VolumeSource::Pvc { .. }));
         for volume in claims {

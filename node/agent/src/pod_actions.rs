@@ -407,7 +407,9 @@ async fn prepare_container(
     let mut fetched = fetcher.fetch(pod, &references::required_by_env(container)).await?;
     // All volumes were mounted before the first start, so a restart uses their existing files even if refreshing them
     // fails.
-    let (mut volumes, _) = sync_volumes(&deps.volume_context(), pod, &task.observed).await?;
+    let debugger = pod.spec.ephemeral_containers.iter().find(|it| it.name == container.name);
+    let (mut volumes, _) =
+        sync_volumes(&deps.volume_context(), pod, debugger, &task.observed).await?;
     volumes.extend(image_volumes::mount(&deps.image_context(), pod, container).await?);
     // Simulated containers write no files.
     if !deps.driver.is_ephemeral() {

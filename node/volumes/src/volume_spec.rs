@@ -282,7 +282,11 @@ pub fn parse(volumes: &[Value]) -> Result<Vec<Volume>, UnsupportedVolumeError> {
     volumes.iter().enumerate().map(|(index, it)| parse_volume(index, it)).collect()
 }
 
-fn parse_volume(index: usize, json: &Value) -> Result<Volume, UnsupportedVolumeError> {
+/// Parses the entry of `spec.volumes` at `index`.
+///
+/// # Errors
+/// If this node does not support the volume.
+pub fn parse_volume(index: usize, json: &Value) -> Result<Volume, UnsupportedVolumeError> {
     let name = json["name"].as_str().unwrap_or_default().to_owned();
     let reject = |source| UnsupportedVolumeError { index, name: name.clone(), source };
     let raw: RawVolume = serde_path_to_error::deserialize(json).map_err(|error| {

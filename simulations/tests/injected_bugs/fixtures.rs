@@ -33,7 +33,7 @@ pub const CONTROLLER_WORKLOAD: &str = "  - apiVersion: v1
     kind: Pod
     metadata: {name: reader}
     spec:
-      containers: [{name: reader, image: 'reader:1'}]
+      containers: [{name: reader, image: 'reader:1', volumeMounts: [{name: files, mountPath: /files}]}]
       volumes: [{name: files, persistentVolumeClaim: {claimName: files}}]
   - apiVersion: apps/v1
     kind: Deployment

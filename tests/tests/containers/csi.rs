@@ -97,3 +97,31 @@ fn volumes_converge_when_the_driver_starts_after_the_node() {
     kubectl.wait_for(&in_use, str::is_empty);
     assert!(driver.state().is_empty());
 }
+
+#[test]
+fn unused_volume_is_mounted_only_for_a_later_ephemeral_container() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let runtime = HostRuntime::start();
+    let driver = start_driver(&runtime, &cluster);
+    let host_path = cluster.dir().join("not-made");
+    let volumes = format!(
+        "volumes: [{{name: v, persistentVolumeClaim: {{claimName: data}}}}, {{name: c, configMap: {{name: absent}}}}, \
+         {{name: h, hostPath: {{path: {}, type: DirectoryOrCreate}}}}, {{name: i, csi: {{driver: absent.example}}}}]",
+        host_path.display()
+    );
+    kubectl.set_up(&(storage("ReadWriteOnce") + &pod_manifest("app", SLEEP, "", &volumes)));
+    wait_pod_ready(&kubectl, "app");
+    assert!(driver.calls().is_empty() && !host_path.exists());
+
+    let mut pod = kubectl.json(&["get", "pod", "app"]);
+    pod["spec"]["ephemeralContainers"] = serde_json::json!([{
+        "name": "e", "image": "busybox:latest", "imagePullPolicy": "Never", "command": ["ls", "-d", "/v"],
+        "volumeMounts": [{ "name": "v", "mountPath": "/v" }],
+    }]);
+    pod["metadata"]["resourceVersion"].take();
+    let path = "/api/v1/namespaces/test/pods/app/ephemeralcontainers";
+    kubectl.ok_with_stdin(&["replace", "--raw", path, "-f", "-"], &pod.to_string());
+    kubectl.wait_for(&["logs", "app", "-c", "e"], |it| it == "/v\n");
+    assert!(driver.calls().iter().any(|it| it.starts_with("publish")));
+}

@@ -170,7 +170,12 @@ fn collector_that_mounts_only_the_log_directory_reads_all_logs() {
 fn logs_and_volumes_of_a_stopped_kubelet_are_covered_and_come_back() {
     let Some(mut cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.set_up(&pod_manifest("app", SLEEP, "", "volumes: [{name: v, emptyDir: {}}]"));
+    kubectl.set_up(&pod_manifest(
+        "app",
+        SLEEP,
+        "volumeMounts: [{name: v, mountPath: /v}]",
+        "volumes: [{name: v, emptyDir: {}}]",
+    ));
     wait_pod_ready(&kubectl, "app");
     let (var_log, uid) = (cluster.dir().join("var-log"), uid(&kubectl, "app"));
     let (old, foreign) =

@@ -113,10 +113,8 @@ pub(crate) async fn check(
     pod: &Pod,
 ) -> (Option<(EvictionCause, TerminationReason)>, Duration) {
     let started = ctx.env.monotonic();
-    let reason = match pod.spec.volumes.parse() {
-        Ok(volumes) => eviction_reason(pod, &volumes, &measure(ctx, pod, &volumes).await),
-        Err(_) => None, // Invalid volumes are reported when they are mounted.
-    };
+    let volumes = pod.spec.used_volumes();
+    let reason = eviction_reason(pod, &volumes, &measure(ctx, pod, &volumes).await);
     let elapsed = ctx.env.monotonic().saturating_sub(started);
     (reason, delay_after_check(elapsed))
 }
@@ -127,9 +125,7 @@ fn delay_after_check(duration: Duration) -> Duration {
 
 /// Measures a pod's storage usage, whether or not it has limits.
 pub(crate) async fn storage_usage(ctx: &EvictionContext, pod: &Pod) -> PodResourceUsage {
-    // Volumes that fail to parse were never created.
-    let volumes = pod.spec.volumes.parse().unwrap_or_default();
-    measure(ctx, pod, &volumes).await
+    measure(ctx, pod, &pod.spec.used_volumes()).await
 }
 
 async fn measure(ctx: &EvictionContext, pod: &Pod, volumes: &[Volume]) -> PodResourceUsage {

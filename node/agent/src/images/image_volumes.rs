@@ -76,9 +76,7 @@ fn mounted_by(pod: &Pod, container: &Container) -> Result<Vec<Volume>, ImageVolu
     if pod.spec.volumes.names_of(&["image"]).next().is_none() {
         return Ok(Vec::new());
     }
-    let mut volumes = pod.spec.volumes.parse()?;
-    volumes.retain(|volume| container.volume_mounts.iter().any(|it| it.name == volume.name));
-    Ok(volumes)
+    Ok(pod.spec.volumes.used_by(std::iter::once(container)).collect::<Result<_, _>>()?)
 }
 
 /// Mounts the container's image volumes and returns their paths by volume name.

@@ -196,8 +196,7 @@ impl Saver {
             return Ok(None);
         }
 
-        let mut required =
-            references::required_by_volumes(&pod.spec.volumes.parse().unwrap_or_default());
+        let mut required = references::required_by_volumes(&pod.spec.used_volumes());
         for it in pod.spec.all_containers().map(references::required_by_env) {
             required.config_maps.extend(it.config_maps);
             required.secrets.extend(it.secrets);

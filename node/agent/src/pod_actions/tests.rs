@@ -1,7 +1,6 @@
 //! Tests of pod actions against a hollow node.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use base64::Engine;
@@ -112,13 +111,14 @@ fn missing_config_map_does_not_block_other_volumes() {
     let runtime = HostRuntime::start();
     let deps = test_dependencies(&runtime, Arc::new(EmptyApi::default()));
     let pod = kactor_pod::spec::parse(
-        br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[],
+        br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[{"name":"c",
+        "volumeMounts":[{"name":"a","mountPath":"/a"},{"name":"b","mountPath":"/b"}]}],
         "volumes":[{"name":"a","configMap":{"name":"missing"}},{"name":"b","emptyDir":{}}]}}"#,
     )
     .unwrap();
     let work = async move {
         let observed = ObservedPod::default();
-        let resync = sync_volumes(&deps.volume_context(), &pod, &observed).await;
+        let resync = sync_volumes(&deps.volume_context(), &pod, None, &observed).await;
         (resync, mount_all(&deps.volume_context(), &pod, &observed).await)
     };
     let (resync, first_mount) = runtime.block_on(work).unwrap();
@@ -132,7 +132,8 @@ fn missing_config_map_does_not_block_other_volumes() {
 /// Volume `a` is a PVC, and `b` is an optional Secret.
 fn pod_with_pvc() -> Pod {
     kactor_pod::spec::parse(
-        br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[],
+        br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[{"name":"c",
+        "volumeMounts":[{"name":"a","mountPath":"/a"},{"name":"b","mountPath":"/b"}]}],
         "volumes":[{"name":"a","persistentVolumeClaim":{"claimName":"claim"}},
         {"name":"b","secret":{"secretName":"optional-secret","optional":true}}]}}"#,
     )
@@ -160,7 +161,7 @@ fn restart_reuses_volumes_while_api_is_unreachable() {
     let claims = [("a".to_owned(), local_dir)].into();
     let observed = ObservedPod { pvc_sources: claims, ..ObservedPod::default() };
     let work =
-        async move { sync_volumes(&deps.volume_context(), &pod_with_pvc(), &observed).await };
+        async move { sync_volumes(&deps.volume_context(), &pod_with_pvc(), None, &observed).await };
     let (paths, first_error) = runtime.block_on(work).unwrap().unwrap();
     assert_eq!(paths.into_keys().collect::<Vec<_>>(), ["a", "b"]);
     assert!(first_error.is_some());
@@ -381,9 +382,10 @@ fn metrics_follow_mounts_and_runtime_calls() {
     let runtime = HostRuntime::start();
     let deps = test_dependencies(&runtime, Arc::new(EmptyApi::default()));
     let perform = |action, is_optional: bool, expected: &[&str]| {
+        let mounts = ["a", "b"].map(|it| json!({ "name": it, "mountPath": format!("/{it}") }));
         let config_map = json!({ "name": "missing", "optional": is_optional });
         let pod = json!({ "metadata": { "name": "web", "namespace": "d", "uid": "u" }, "spec": {
-            "containers": [{ "name": "main", "image": "i", "imagePullPolicy": "Always" }],
+            "containers": [{ "name": "main", "image": "i", "imagePullPolicy": "Always", "volumeMounts": mounts }],
             "volumes": [{ "name": "a", "emptyDir": {} }, { "name": "b", "configMap": config_map }],
         }});
         let pod = Arc::new(kactor_pod::spec::parse(pod.to_string().as_bytes()).unwrap());

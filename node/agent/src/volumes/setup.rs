@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use kactor_pod::references::{self, PodReferences};
-use kactor_pod::spec::Pod;
+use kactor_pod::spec::{Container, Pod};
 use kactor_pod::state_machine::{AttemptState, ObservedPod, ObservedSandbox, SetupState};
 use kactor_pod::{huge_pages, limits};
 use kactor_volumes::content::{PodSizeLimiter, VolumePayload, build_payload};
@@ -17,13 +17,21 @@ use crate::volumes::error::PodVolumeError;
 use crate::volumes::plugin_name::plugin_name;
 use crate::volumes::{VolumeContext, csi, local_volume_quota, pvc};
 
-/// Sets up all volumes and returns the resolved PVC sources.
+/// Sets up the volumes of the init and regular containers, and returns the resolved PVC sources.
 pub(crate) async fn mount_all(
     ctx: &VolumeContext,
     pod: &Pod,
     observed: &ObservedPod,
 ) -> Result<BTreeMap<String, volume_spec::VolumeSource>, PodVolumeError> {
-    let mut volumes = desired_volumes(ctx, pod)?;
+    mount_volumes(ctx, pod, observed, desired_volumes(ctx, pod, None)?).await
+}
+
+async fn mount_volumes(
+    ctx: &VolumeContext,
+    pod: &Pod,
+    observed: &ObservedPod,
+    mut volumes: Vec<volume_spec::Volume>,
+) -> Result<BTreeMap<String, volume_spec::VolumeSource>, PodVolumeError> {
     let (mut pvc_sources, local_volumes) = pvc::resolve_all(ctx, pod, &mut volumes).await?;
     let (uid, started) = (&pod.metadata.uid, ctx.env.monotonic());
     // The boot ID does not show every loss of the mounts: a host in a container keeps it when the container restarts.
@@ -100,11 +108,14 @@ async fn mount_file_systems(
     Ok(replaced)
 }
 
+/// Returns the volumes of the init and regular containers, and of `other`.
 fn desired_volumes(
     ctx: &VolumeContext,
     pod: &Pod,
+    other: Option<&Container>,
 ) -> Result<Vec<volume_spec::Volume>, PodVolumeError> {
-    let mut volumes = pod.spec.volumes.parse()?;
+    let containers = pod.spec.init_containers.iter().chain(&pod.spec.containers).chain(other);
+    let mut volumes = pod.spec.volumes.used_by(containers).collect::<Result<Vec<_>, _>>()?;
     let allocatable = ctx.config.node_values.allocatable_memory_bytes;
     limits::limit_memory_volumes(pod, allocatable, &mut volumes);
     huge_pages::set_default_page_size(pod, &mut volumes);
@@ -118,7 +129,7 @@ pub(crate) async fn refresh_volumes(
     pod: &Pod,
     observed: &ObservedPod,
 ) -> Result<(), PodVolumeError> {
-    let volumes = pod.spec.volumes.parse()?;
+    let volumes = pod.spec.used_volumes();
     let (projected, mut csi_volumes): (Vec<_>, Vec<_>) = volumes
         .into_iter()
         .partition(|it| matches!(it.source, volume_spec::VolumeSource::Projected { .. }));
@@ -139,12 +150,20 @@ pub(crate) async fn refresh_volumes(
 /// files and does not block the others, so that a deleted ConfigMap cannot prevent a service account token from being
 /// renewed. All keep their files if the API server does not reply promptly. Returns the volume paths and the first
 /// error.
+///
+/// A volume that only the ephemeral container `debugger` uses is mounted now, so that its failure holds up no other
+/// container.
 pub(crate) async fn sync_volumes(
     ctx: &VolumeContext,
     pod: &Pod,
+    debugger: Option<&Container>,
     observed: &ObservedPod,
 ) -> Result<(BTreeMap<String, PathBuf>, Option<PodVolumeError>), PodVolumeError> {
-    let mut volumes = desired_volumes(ctx, pod)?;
+    let mut volumes = desired_volumes(ctx, pod, debugger)?;
+    if debugger.is_some() && volumes.len() > desired_volumes(ctx, pod, None)?.len() {
+        let sources = Box::pin(mount_volumes(ctx, pod, observed, volumes.clone())).await?;
+        pvc::apply_resolved(&sources, &mut volumes);
+    }
     pvc::apply_resolved(&observed.pvc_sources, &mut volumes);
     // The first containers use the files that `mount_all` has just written, as with the kubelet. A label may have
     // changed during that mount, so volumes that expose labels are always rebuilt.

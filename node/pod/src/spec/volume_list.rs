@@ -2,10 +2,14 @@
 //!
 //! Volumes are rarely read once the pod runs, and as a JSON tree the service account token volume alone takes 8 kB.
 
+use std::collections::BTreeSet;
+
 use kactor_drivers::interned::Interned;
 use kactor_json::Value;
 use kactor_volumes::volume_spec::{self, UnsupportedVolumeError, Volume};
 use serde::{Deserialize, Deserializer};
+
+use super::{Container, PodSpec};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VolumeList(Box<[VolumeJson]>);
@@ -83,6 +87,30 @@ impl VolumeList {
     pub fn parse(&self) -> Result<Vec<Volume>, UnsupportedVolumeError> {
         volume_spec::parse(&self.to_values())
     }
+
+    /// Returns the volumes that one of the containers mounts, maps as a device, or reads variables from. As for the
+    /// kubelet, any other volume is neither looked up nor mounted.
+    pub fn used_by<'a>(
+        &self,
+        containers: impl Iterator<Item = &'a Container>,
+    ) -> impl Iterator<Item = Result<Volume, UnsupportedVolumeError>> {
+        let mut names = BTreeSet::new();
+        for container in containers {
+            names.extend(container.volume_mounts.iter().map(|it| it.name.as_str()));
+            names.extend(container.volume_devices.iter().map(|it| it.name.as_str()));
+            let sources = container.env.iter().filter_map(|it| it.value_from.as_ref());
+            names.extend(sources.filter_map(|it| Some(&*it.file_key_ref.as_ref()?.volume_name)));
+        }
+        let used = self.0.iter().enumerate().filter(move |(_, it)| names.contains(&*it.name));
+        used.map(|(index, it)| volume_spec::parse_volume(index, &it.to_value()))
+    }
+}
+
+impl PodSpec {
+    /// Returns the volumes that the node may have set up: those that it supports and that a container uses.
+    pub fn used_volumes(&self) -> Vec<Volume> {
+        self.volumes.used_by(self.all_containers()).flatten().collect()
+    }
 }
 
 impl<'de> Deserialize<'de> for VolumeList {
@@ -97,6 +125,29 @@ mod tests {
     use kactor_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_volumes_that_a_container_names_are_used() {
+        let mount = |name: &str| json!([{ "name": name, "mountPath": "/v" }]);
+        let file = json!({ "volumeName": "env", "path": "p", "key": "K" });
+        let mut volumes: Vec<Value> = ["init", "unused", "device", "env", "debug"]
+            .map(|name| json!({ "name": name, "emptyDir": {} }))
+            .into();
+        volumes.push(json!({ "name": "unsupported", "fc": { "lun": 0 } }));
+        let pod = json!({ "metadata": {}, "spec": {
+            "volumes": volumes,
+            "initContainers": [{ "name": "i", "volumeMounts": mount("init") }],
+            "containers": [{
+                "name": "c",
+                "volumeDevices": [{ "name": "device", "devicePath": "/d" }],
+                "env": [{ "name": "K", "valueFrom": { "fileKeyRef": file } }],
+            }],
+            "ephemeralContainers": [{ "name": "e", "volumeMounts": mount("debug") }],
+        }});
+        let spec = crate::spec::parse(&pod.to_vec()).unwrap().spec;
+        let used = spec.volumes.used_by(spec.all_containers()).map(|it| it.unwrap().name);
+        assert_eq!(used.collect::<Vec<_>>(), ["init", "device", "env", "debug"]);
+    }
 
     #[test]
     fn returns_the_volumes_that_it_was_read_from() {

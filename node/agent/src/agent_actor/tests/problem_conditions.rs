@@ -65,7 +65,11 @@ fn lasting_failure_of_the_node_sets_the_condition_until_it_ends() {
                     json!({ "env": [{ "name": "A", "valueFrom": key_ref }] }),
                     json!({}),
                 ),
-                pod("unbound-claim", json!({}), json!({ "volumes": [volume] })),
+                pod(
+                    "unbound-claim",
+                    json!({ "volumeMounts": [{ "name": "v", "mountPath": "/v" }] }),
+                    json!({ "volumes": [volume] }),
+                ),
             ];
             let node =
                 TestNode::start_with_backends(&env, &runtime, KubeletConfig::default(), backends);

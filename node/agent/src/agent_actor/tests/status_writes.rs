@@ -133,7 +133,8 @@ fn slow_api_server_gets_one_read_and_one_status_write_per_pod() {
         let api = node.api.clone();
         let gate = api.request_gate.write().await;
         let volumes = json!({ "volumes": [{ "name": "v", "configMap": { "name": "settings" } }] });
-        node.send_pod(&pod("web", json!({}), volumes)).await;
+        let mounts = json!({ "volumeMounts": [{ "name": "v", "mountPath": "/v" }] });
+        node.send_pod(&pod("web", mounts, volumes)).await;
         env.sleep(Duration::from_secs(1)).await;
         drop(gate);
         node.settle().await;
