@@ -3,6 +3,7 @@
 //! `setup` is the entry point. It resolves PVCs (`pvc`), mounts CSI volumes (`csi`), and has a `VolumeBackend` (defined
 //! in `backend`, implemented in `host_volumes`) create the directories and files.
 
+mod access_modes;
 pub(crate) mod backend;
 mod certificate_files;
 pub(crate) mod csi;

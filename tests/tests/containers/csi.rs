@@ -125,3 +125,29 @@ fn unused_volume_is_mounted_only_for_a_later_ephemeral_container() {
     kubectl.wait_for(&["logs", "app", "-c", "e"], |it| it == "/v\n");
     assert!(driver.calls().iter().any(|it| it.starts_with("publish")));
 }
+
+#[test]
+fn second_pod_waits_for_a_single_pod_volume() {
+    let Some(mut cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let runtime = HostRuntime::start();
+    let driver = start_driver(&runtime, &cluster);
+    let spec = format!("nodeName: {}, {VOLUME}", cluster.node());
+    kubectl.set_up(&(storage("ReadWriteOncePod") + &pod_manifest("holder", SLEEP, MOUNT, &spec)));
+    wait_pod_ready(&kubectl, "holder");
+    // It sorts first, so after a restart it asks first.
+    kubectl.set_up(&pod_manifest("another", SLEEP, MOUNT, &spec));
+    let events = ["get", "events", "--field-selector", "reason=FailedMount", "--no-headers"];
+    let wait_for_refusals = |n: usize| {
+        let message = "ReadWriteOncePod access mode and is already in use by another pod";
+        let is_refusal = |it: &&str| it.contains("pod/another") && it.contains(message);
+        kubectl.wait_for(&events, |it| it.lines().filter(is_refusal).count() >= n);
+    };
+    wait_for_refusals(1);
+    cluster.kill();
+    cluster.restart();
+    wait_for_refusals(2);
+    assert_eq!(driver.calls().iter().filter(|it| it.starts_with("publish")).count(), 1);
+    kubectl.ok(&["delete", "pod", "holder"]);
+    wait_pod_ready(&kubectl, "another");
+}

@@ -51,6 +51,15 @@ pub trait VolumeBackend: Send + Sync {
     ) -> Result<Option<VolumeSource>, VolumeBackendError> {
         Ok(None)
     }
+    /// Reserves these ReadWriteOncePod PersistentVolumes until `unmount`, for a pod given by its UID and whether it is
+    /// running. If another pod holds one, reserves none and returns its index.
+    async fn reserve_for_single_pod(
+        &self,
+        _pod: (&str, bool),
+        _volumes: Vec<String>,
+    ) -> Result<Option<usize>, VolumeBackendError> {
+        Ok(None)
+    }
     /// Reports an iSCSI PersistentVolume as in use until `unmount`. The control plane must know that before the iSCSI
     /// login.
     async fn mark_lun_in_use(

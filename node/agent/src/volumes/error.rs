@@ -61,6 +61,8 @@ pub(crate) enum UnusableVolumeError {
     PvHeld { name: String, reason: String },
     #[error("persistentvolume \"{name}\": {source}")]
     PvUnsupported { name: String, source: PvSourceError },
+    #[error("volume uses the ReadWriteOncePod access mode and is already in use by another pod")]
+    InUseByOtherPod,
     #[error("secret {namespace}/{name} not found")]
     SecretNotFound { namespace: String, name: String },
     #[error("volume mode \"{mode}\" not supported by driver {driver} (only supports {modes:?})")]

@@ -38,6 +38,7 @@ mod command;
 mod file_systems;
 mod iscsi;
 mod log_links;
+mod single_pod;
 
 /// The name of the file to which a container writes its termination message.
 const TERMINATION_LOG: &str = "termination-log";
@@ -301,6 +302,20 @@ impl VolumeBackend for HostVolumes {
             })
         });
         self.ensure_mounted_at(desired, target.await?).await
+    }
+
+    async fn reserve_for_single_pod(
+        &self,
+        (pod_uid, is_running): (&str, bool),
+        volumes: Vec<String>,
+    ) -> Result<Option<usize>, VolumeBackendError> {
+        let (pods_dir, uid) = (self.root.join("pods"), pod_uid.to_owned());
+        self.blocking(move || {
+            single_pod::reserve(&pods_dir, (&uid, is_running), &volumes).map_err(|it| {
+                VolumeBackendError { message: format!("failed to record the volume's pod: {it}") }
+            })
+        })
+        .await
     }
 
     async fn mark_lun_in_use(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeBackendError> {

@@ -15,7 +15,7 @@ use crate::volumes::backend::VolumeBackendError;
 use crate::volumes::certificate_files::{self, FilesByVolume};
 use crate::volumes::error::PodVolumeError;
 use crate::volumes::plugin_name::plugin_name;
-use crate::volumes::{VolumeContext, csi, local_volume_quota, pvc};
+use crate::volumes::{VolumeContext, access_modes, csi, local_volume_quota, pvc};
 
 /// Sets up the volumes of the init and regular containers, and returns the resolved PVC sources.
 pub(crate) async fn mount_all(
@@ -32,7 +32,9 @@ async fn mount_volumes(
     observed: &ObservedPod,
     mut volumes: Vec<volume_spec::Volume>,
 ) -> Result<BTreeMap<String, volume_spec::VolumeSource>, PodVolumeError> {
+    let claims = access_modes::claim_uses(pod, &volumes);
     let (mut pvc_sources, local_volumes) = pvc::resolve_all(ctx, pod, &mut volumes).await?;
+    access_modes::reserve(ctx, pod, observed, claims).await?;
     let (uid, started) = (&pod.metadata.uid, ctx.env.monotonic());
     // The boot ID does not show every loss of the mounts: a host in a container keeps it when the container restarts.
     if matches!(observed.volumes, SetupState::Failed { attempts: 0, .. })
