@@ -18,6 +18,7 @@ use kactor_protocol::node::ApiTarget;
 
 use crate::api::{ApiCallError, get_namespaced, get_object};
 
+const CDI_ANNOTATION_PREFIX: &str = "cdi.k8s.io/";
 /// Stands for the extended resource claim, which has no name in the pod's spec. It is not a DNS label, so no other
 /// claim has it. It is stored in `claims.json`.
 pub(crate) const EXTENDED_CLAIM_NAME: &str = "<extended-resources>";
@@ -241,6 +242,15 @@ fn merge_run_options(spec: &mut ContainerSpec, options: ContainerRunOptions) {
     spec.devices.extend(options.devices);
     spec.cdi_devices = options.cdi_devices;
     for (name, value) in options.annotations {
+        // Plugins from before the field `cdi_devices` name their devices here. Of the runtimes, only containerd reads
+        // that itself, and it ignores a device that is named twice.
+        if name.starts_with(CDI_ANNOTATION_PREFIX) {
+            for device in value.split(',') {
+                if !spec.cdi_devices.iter().any(|it| it == device) {
+                    spec.cdi_devices.push(device.to_owned());
+                }
+            }
+        }
         spec.annotations.entry(name).or_insert(value);
     }
 }
@@ -330,6 +340,22 @@ mod tests {
             let message = check_claim(&pod, pod_claim, &claim).unwrap_err().to_string();
             assert!(message.contains(error), "{message}");
         }
+    }
+
+    #[test]
+    fn only_the_annotations_of_plugins_name_cdi_devices() {
+        let id =
+            ContainerId { sandbox: SandboxId("u".to_owned()), name: "a".to_owned(), attempt: 0 };
+        let mut spec = ContainerSpec::new(id, "i", "/log");
+        spec.annotations.insert("cdi.k8s.io/pod".to_owned(), "x.y/gpu=9".to_owned());
+        let annotations = [("cdi.k8s.io/plugin_a", "x.y/gpu=0,x.y/gpu=1"), ("other", "x.y/gpu=2")];
+        let options = ContainerRunOptions {
+            annotations: annotations.map(|(key, it)| (key.to_owned(), it.to_owned())).into(),
+            cdi_devices: vec!["x.y/gpu=0".to_owned()],
+            ..ContainerRunOptions::default()
+        };
+        merge_run_options(&mut spec, options);
+        assert_eq!(spec.cdi_devices, ["x.y/gpu=0", "x.y/gpu=1"]);
     }
 
     #[test]
