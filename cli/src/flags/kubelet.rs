@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use clap::Args;
 use kactor_agent::image_gc::ImageGcPolicy;
-use kactor_agent::kubelet_config::KubeletConfig;
+use kactor_agent::kubelet_config::{BACKOFF_MAX, KubeletConfig};
 use kactor_agent::thresholds::{self, EVICTION_HARD, ThresholdError};
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_history::time::parse_duration;
@@ -39,6 +39,9 @@ pub struct KubeletArgs {
     /// How much to reclaim beyond the threshold, such as nodefs.available=1Gi.
     #[arg(long, value_name = "SIGNAL=AMOUNT,...", default_value = "", hide_default_value = true)]
     pub eviction_minimum_reclaim: String,
+    /// Longest wait before a crashed container is restarted, from 1s to 5m.
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
+    pub max_container_restart_period: Duration,
     /// Disk usage at which unused images are removed; 100 disables this. Default: just before pods would be evicted.
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(0..=100))]
     pub image_gc_high_threshold: Option<u64>,
@@ -87,6 +90,7 @@ impl KubeletArgs {
         Ok(KubeletConfig {
             thresholds: all_thresholds,
             pod_grace_seconds_max: self.eviction_max_pod_grace_period,
+            restart_backoff_max: self.restart_backoff_max()?,
             image_gc: self.image_gc_policy()?,
             volume_trash_retention: self.volume_trash_retention,
             log_bytes_max: self.log_bytes_max()?,
@@ -98,6 +102,14 @@ impl KubeletArgs {
             memory: self.memory.to_policy(),
             node: self.node.to_options()?,
         })
+    }
+
+    fn restart_backoff_max(&self) -> anyhow::Result<Duration> {
+        let period = self.max_container_restart_period;
+        if !(Duration::from_secs(1)..=BACKOFF_MAX).contains(&period) {
+            bail!("--max-container-restart-period must be between 1s and 5m");
+        }
+        Ok(period)
     }
 
     fn image_gc_policy(&self) -> anyhow::Result<ImageGcPolicy> {
@@ -214,6 +226,9 @@ mod tests {
                 "--eviction-minimum-reclaim:",
             ),
             ("--image-gc-high-threshold 70", RuntimeKind::Embedded, "must be more than"),
+            ("--max-container-restart-period 1m30s", RuntimeKind::Embedded, ""),
+            ("--max-container-restart-period 0s", RuntimeKind::Embedded, "between 1s and 5m"),
+            ("--max-container-restart-period 301s", RuntimeKind::Embedded, "between 1s and 5m"),
             ("--container-log-max-size 0", RuntimeKind::Embedded, "must be positive"),
             (
                 "--eviction-hard imagefs.available<5%",

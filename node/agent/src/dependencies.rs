@@ -262,6 +262,7 @@ impl AgentDependencies {
         KubeletSettings {
             cluster_domain: self.config.cluster_domain.clone(),
             max_pods: config.node.pods_max,
+            max_container_restart_period: config.restart_backoff_max,
             cpu_manager_policy: if static_policy.is_some() { "static" } else { "none" },
             reserved_system_cpus: config
                 .cpus

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use kactor_pod::memory_policy::MemoryPolicy;
+pub use kactor_pod::state_machine::BACKOFF_MAX;
 
 use crate::eviction::thresholds::{self, EVICTION_HARD, EvictionThreshold};
 use crate::images::image_gc::ImageGcPolicy;
@@ -18,6 +19,8 @@ pub struct KubeletConfig {
     /// Maximum grace period for a pod evicted by a soft threshold. If negative, the pod's own grace period applies
     /// (kubelet evictionMaxPodGracePeriod).
     pub pod_grace_seconds_max: i64,
+    /// The longest wait before a crashed container is restarted (kubelet crashLoopBackOff.maxContainerRestartPeriod).
+    pub restart_backoff_max: Duration,
     pub image_gc: ImageGcPolicy,
     /// How long the data of a deleted local volume is kept. Zero switches the trash off.
     pub volume_trash_retention: Duration,
@@ -60,6 +63,7 @@ impl Default for KubeletConfig {
             thresholds: thresholds::parse_hard(EVICTION_HARD)
                 .expect("the default thresholds are valid"),
             pod_grace_seconds_max: 0,
+            restart_backoff_max: BACKOFF_MAX,
             image_gc: ImageGcPolicy::NearEviction,
             volume_trash_retention: Duration::from_secs(24 * 3600),
             log_bytes_max: kactor_drivers::spec::LOG_BYTES_MAX,

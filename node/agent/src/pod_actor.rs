@@ -178,6 +178,7 @@ impl PodActor {
             },
             false => SetupState::Absent,
         };
+        let restart_backoff_max = Some(deps.kubelet_config.restart_backoff_max);
         Self {
             lacks_host_address: deps.is_offline() && deps.addresses.is_loopback(),
             deps,
@@ -191,6 +192,7 @@ impl PodActor {
                 volumes,
                 containers,
                 started: Some(started),
+                restart_backoff_max,
                 ..ObservedPod::default()
             },
             probes: ContainerMap::default(),

@@ -45,6 +45,7 @@ pub struct KubeletBackends {
 pub struct KubeletSettings {
     pub cluster_domain: String,
     pub max_pods: u32,
+    pub max_container_restart_period: Duration,
     pub cpu_manager_policy: &'static str,
     pub reserved_system_cpus: String,
     pub topology_manager_policy: &'static str,

@@ -32,6 +32,7 @@ pub fn configz(listen: SocketAddr, dns: Option<&str>, settings: &KubeletSettings
             "clusterDomain": settings.cluster_domain,
             "clusterDNS": dns.into_iter().collect::<Vec<_>>(),
             "maxPods": settings.max_pods,
+            "crashLoopBackOff": { "maxContainerRestartPeriod": seconds(settings.max_container_restart_period) },
             "cpuManagerPolicy": settings.cpu_manager_policy,
             "reservedSystemCPUs": settings.reserved_system_cpus,
             "topologyManagerPolicy": settings.topology_manager_policy,

@@ -369,7 +369,7 @@ fn sync_container(
         }
         AttemptState::Terminated(_) if state.needs_replacement => None,
         AttemptState::Terminated(terminated) if should_restart(pod, container, terminated) => {
-            Some(terminated.finished.plus(restart_backoff(state.consecutive_exits)))
+            Some(terminated.finished.plus(restart_backoff(observed, state.consecutive_exits)))
         }
         AttemptState::Terminated(_) => return,
     };
@@ -408,10 +408,11 @@ fn pull_or_start(
 }
 
 /// Returns the restart backoff after `failures` consecutive exits. The first restart is immediate.
-pub fn restart_backoff(failures: u32) -> Duration {
+pub fn restart_backoff(observed: &ObservedPod, failures: u32) -> Duration {
+    let max = observed.restart_backoff_max.unwrap_or(BACKOFF_MAX);
     match failures {
         0 | 1 => Duration::ZERO,
-        n => BACKOFF_INITIAL.saturating_mul(1 << (n - 2).min(10)).min(BACKOFF_MAX),
+        n => BACKOFF_INITIAL.saturating_mul(1 << (n - 2).min(10)).min(max),
     }
 }
 

@@ -328,7 +328,8 @@ impl ContainerStatusBuilder<'_> {
         let message = format!(
             "back-off {} restarting failed container={} pod={}_{}({})",
             format_go_duration(
-                crate::state_machine::restart_backoff(it.consecutive_exits).as_secs()
+                crate::state_machine::restart_backoff(self.observed, it.consecutive_exits)
+                    .as_secs()
             ),
             container.name,
             meta.name,

@@ -69,6 +69,10 @@ fn read_kubelet_config(path: &Path) -> Result<ConfigFile, String> {
 }
 
 fn as_argument(field: &str, value: &Value) -> String {
+    if let ("crashLoopBackOff", Some(period)) = (field, value["maxContainerRestartPeriod"].as_str())
+    {
+        return format!("max-container-restart-period={period}");
+    }
     let hyphenate = |it: char| match it.is_ascii_uppercase() {
         true => format!("-{}", it.to_ascii_lowercase()),
         false => it.to_string(),
@@ -103,6 +107,18 @@ fn report_containerd_files(dir: &Path, inventory: &mut Inventory) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn maximum_crash_backoff_is_translated() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("agent/etc/kubelet.conf.d");
+        std::fs::create_dir_all(&dir).unwrap();
+        let text = "crashLoopBackOff:\n  maxContainerRestartPeriod: 30s\n";
+        std::fs::write(dir.join("10-a.conf"), text).unwrap();
+        let mut settings = ClusterSettings::default();
+        apply(temp.path(), &mut settings, &mut Inventory::default());
+        assert_eq!(settings.to_yaml(), "max-container-restart-period: \"30s\"\n");
+    }
 
     #[test]
     fn kubelet_drop_ins_are_translated_or_reported() {

@@ -46,6 +46,8 @@ const KUBELET: RuleTable = &[
          image-credential-provider-config image-credential-provider-bin-dir",
         Same,
     ),
+    // The kubelet has only a field for this, which `agent_files` passes on under this name.
+    ("max-container-restart-period", Same),
     ("node-labels", Rename("node-label")),
     ("register-with-taints", Rename("node-taint")),
     ("hostname-override", Rename("node-name")),

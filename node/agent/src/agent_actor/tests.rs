@@ -32,6 +32,7 @@ mod probes;
 mod problem_conditions;
 mod references;
 mod restart_all;
+mod restart_backoff;
 mod start_limiter;
 mod status_writes;
 mod terminations;

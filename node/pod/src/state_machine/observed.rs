@@ -42,6 +42,8 @@ pub struct ObservedPod {
     /// The restart generation that newly started containers belong to. Each `RestartAllContainers` restart increments
     /// it; see `restart_all`.
     pub restart_generation: u32,
+    /// The node's limit for the restart backoff. `None` means `BACKOFF_MAX`, which is also the most that is allowed.
+    pub restart_backoff_max: Option<Duration>,
 }
 
 /// Delays the next action on a target.
