@@ -67,9 +67,9 @@ pub enum ImageError {
         detail: String,
         retry_after: Option<Duration>,
     },
-    /// `earlier` describes the failures of the mirrors that were tried before the last endpoint.
-    #[error("{last}; tried before: {earlier}")]
-    AllEndpointsFailed { last: Box<ImageError>, earlier: String },
+    /// `message` describes the failures of all endpoints, and `last` decides about a retry.
+    #[error("{message}")]
+    AllEndpointsFailed { last: Box<ImageError>, message: String },
     #[error("{context}")]
     Io {
         context: String,
@@ -126,12 +126,12 @@ pub fn driver_error(reference: &str, error: ImageError) -> DriverError {
             let reason = cause.describe(&detail) + &retry_hint.unwrap_or_default();
             DriverError::Pull { reference, reason, retry: cause.retry_policy() }
         }
-        ImageError::AllEndpointsFailed { last, earlier } => {
+        ImageError::AllEndpointsFailed { last, message } => {
             let mut error = driver_error(&reference, *last);
             if let DriverError::Pull { reason, .. } | DriverError::InvalidImage { reason, .. } =
                 &mut error
             {
-                reason.push_str(&format!("; tried before: {earlier}"));
+                *reason = message;
             }
             error
         }

@@ -25,11 +25,13 @@ use crate::store::ImageStore;
 mod blob;
 mod challenge;
 mod client;
+mod failures;
 pub mod hosts;
 mod redirect;
 pub mod upstream;
 
 use client::{CONNECT_TIMEOUT, RegistryClient, RegistryRequestError};
+use failures::EndpointFailure;
 use hosts::{RegistryEndpoint, RegistryHosts};
 
 /// How long a registry may send nothing (containerd's `image_pull_progress_timeout`).
@@ -48,34 +50,28 @@ pub async fn pull(
     reference: &ImageReference,
     auth: &RegistryAuth,
 ) -> Result<Image, ImageError> {
-    let mut endpoints = hosts.endpoints(reference, auth);
-    let Some(last) = endpoints.pop() else {
+    let endpoints = hosts.endpoints(reference, auth);
+    if endpoints.is_empty() {
         let detail = format!(
             "{} has no mirror endpoint, and --disable-default-registry-endpoint is set",
             reference.registry
         );
         let reference = reference.to_string();
         return Err(ImageError::Pull { reference, cause: PullFailure::Other, detail });
-    };
-    let mut mirror_failures = Vec::new();
+    }
+    let mut failures = Vec::new();
     for endpoint in &endpoints {
         let error = match pull_from_endpoint(store, endpoint, reference, IDLE_TIMEOUT).await {
-            Err(error) if !matches!(error, ImageError::DiskFull { .. }) => {
-                ErrorChain(&error).to_string()
-            }
+            Err(error) if !matches!(error, ImageError::DiskFull { .. }) => error,
             result => return result,
         };
-        let cause = error.strip_prefix(&format!("{reference}: ")).unwrap_or(&error);
-        tracing::info!(image = %reference, mirror = endpoint.url, cause, "failed to pull from a mirror");
-        mirror_failures.push(format!("mirror {}: {cause}", endpoint.url));
+        if failures.len() + 1 < endpoints.len() {
+            let cause = ErrorChain(&error);
+            tracing::info!(mirror = endpoint.url, %cause, "failed to pull from a mirror");
+        }
+        failures.push(EndpointFailure { url: endpoint.url.clone(), error });
     }
-    match pull_from_endpoint(store, &last, reference, IDLE_TIMEOUT).await {
-        Err(error) if !mirror_failures.is_empty() => Err(ImageError::AllEndpointsFailed {
-            last: Box::new(error),
-            earlier: mirror_failures.join("; "),
-        }),
-        result => result,
-    }
+    Err(failures::combine(&reference.to_string(), failures))
 }
 
 /// Pulls an image that was imported on another host. Returns `None` if the embedded registry is disabled or no host has
@@ -116,6 +112,7 @@ struct ImagePuller<'a> {
     version: String,
     client: RegistryClient<'a>,
     idle_timeout: Duration,
+    is_anonymous: bool,
     /// The manifests and blobs that this pull has needed so far.
     needed_digests: BTreeSet<Digest>,
 }
@@ -149,6 +146,7 @@ impl<'a> ImagePuller<'a> {
             version: digest.or_else(|| reference.tag.clone()).unwrap_or_default(),
             client,
             idle_timeout,
+            is_anonymous: endpoint.auth == RegistryAuth::Anonymous,
             display_name,
             needed_digests: BTreeSet::new(),
         })
@@ -310,6 +308,9 @@ impl<'a> ImagePuller<'a> {
                     "{detail}; a pull times out after {connect} s without a connection and {idle} s \
                          without data"
                 )
+            }
+            PullFailure::Denied if self.is_anonymous => {
+                format!("no pull secret has an entry for this registry; {detail}")
             }
             _ => detail,
         };

@@ -13,6 +13,7 @@ use kactor_drivers::ImageConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+mod endpoints;
 mod limits;
 
 /// Optionally overrides the response to a request. Also receives the number of earlier requests with the same method
