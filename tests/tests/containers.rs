@@ -16,6 +16,7 @@ mod lifecycle;
 mod node_files;
 mod policies;
 mod power_cuts;
+mod pulls;
 mod regressions;
 mod restarts;
 mod services;

@@ -26,6 +26,7 @@ mod containers;
 mod files;
 mod hooks;
 mod http_proxy;
+mod image_progress;
 mod images;
 pub(crate) mod obstacle;
 mod output;

@@ -156,6 +156,7 @@ impl AgentDependencies {
             driver: self.driver.clone(),
             control_plane: self.control_plane.clone(),
             references: self.reference_fetcher(),
+            fact_ledger: self.fact_ledger.clone(),
             pull_records: self.pull_records.clone(),
             node_credentials: self.node_credentials.clone(),
             is_offline: self.is_offline(),

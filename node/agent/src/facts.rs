@@ -9,9 +9,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::{Either, join_all, select};
 use kactor_drivers::driver::Driver;
+use kactor_drivers::image::ImageProgress;
 use kactor_drivers::spec::SandboxId;
 use kactor_drivers::status::{ContainerState, ContainerStatus};
-use kactor_facts::{ContainerFacts, PodFacts, Throttling};
+use kactor_facts::{AwaitedImage, ContainerFacts, ImageStep, PodFacts, Throttling};
 use kactor_interfaces::{PodFactsProvider, PodNetworkBackend};
 use kactor_runtime::env::Env;
 
@@ -50,7 +51,29 @@ impl FactCollector {
             self.network.failed_connections(uid),
             self.measure_containers(uid),
         );
-        PodFacts { failed_lookups, failed_connections, containers, ..PodFacts::default() }
+        let images = self.ledger.awaited_images(uid).into_iter().map(|it| self.measure_image(it));
+        let awaited_images = join_all(images).await.into_iter().flatten().collect();
+        PodFacts {
+            failed_lookups,
+            failed_connections,
+            containers,
+            awaited_images,
+            ..PodFacts::default()
+        }
+    }
+
+    async fn measure_image(&self, image: String) -> Option<AwaitedImage> {
+        let step = match self.driver.image_progress(&image).await? {
+            ImageProgress::Downloading { received_bytes, total_bytes, last_received } => {
+                let idle_seconds =
+                    last_received.map_or(0, |it| self.env.wall().since(it).as_secs());
+                ImageStep::Downloading { received_bytes, total_bytes, idle_seconds }
+            }
+            ImageProgress::Unpacking { n_unpacked, n_layers } => {
+                ImageStep::Unpacking { unpacked_layers: n_unpacked, layers: n_layers }
+            }
+        };
+        Some(AwaitedImage { image, step })
     }
 
     async fn measure_containers(&self, uid: &str) -> Vec<ContainerFacts> {

@@ -8,6 +8,7 @@ use kactor_images::node_credentials::NodeCredentials;
 use kactor_interfaces::{ControlPlaneClient, PodMetrics};
 use kactor_runtime::env::Env;
 
+use crate::facts::ledger::FactLedger;
 use crate::reference_fetcher::ReferenceFetcher;
 
 pub(crate) mod access;
@@ -23,6 +24,7 @@ pub(crate) struct ImageContext {
     pub driver: Arc<dyn Driver>,
     pub control_plane: Arc<dyn ControlPlaneClient>,
     pub references: ReferenceFetcher,
+    pub fact_ledger: Arc<FactLedger>,
     pub pull_records: Arc<PullRecords>,
     pub node_credentials: Option<Arc<dyn NodeCredentials>>,
     /// Whether the node started offline. It then uses its local images whatever the pull policy.

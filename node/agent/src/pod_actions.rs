@@ -352,8 +352,12 @@ async fn start_container(
     remove_stale_attempts(deps, &task.pod.metadata.uid).await;
     let first_kept = attempt.saturating_sub(1);
     deps.logs().remove_attempts_before(&task.pod.metadata, name, first_kept).await;
+    // The first container of an image unpacks its layers.
+    let wait = deps.fact_ledger.await_image(&task.pod.metadata.uid, &container.image);
     let create = deps.driver.create_container(&spec);
-    match deps.measure(RuntimeOperation::CreateContainer, create).await {
+    let created = deps.measure(RuntimeOperation::CreateContainer, create).await;
+    drop(wait);
+    match created {
         Ok(()) | Err(DriverError::AlreadyExists { .. }) => {}
         Err(error) => {
             // `Invalid` is an error in the pod spec, not a node failure.

@@ -18,7 +18,7 @@ use crate::error::DriverError;
 use crate::event::DriverEventReceiver;
 use crate::features::Features;
 use crate::freeze_gate::FreezeGate;
-use crate::image::{Image, RegistryAuth};
+use crate::image::{Image, ImageProgress, RegistryAuth};
 use crate::session::{
     AttachSpec, EXEC_OUTPUT_BYTES_MAX, ExecOutput, ExecSession, ExecSpec, OnDrop,
 };
@@ -100,6 +100,10 @@ pub trait Driver: Send + Sync {
     /// Pulls an image. Always contacts the registry, because only that proves that these credentials grant access to
     /// the image.
     async fn pull_image(&self, reference: &str, auth: &RegistryAuth) -> Result<Image, DriverError>;
+    /// Returns `None` unless the image's layers are being downloaded or unpacked, and the runtime can tell.
+    async fn image_progress(&self, _reference: &str) -> Option<ImageProgress> {
+        None
+    }
     /// Pulls an image that was imported on another host. Returns `None` if there is none, or if this runtime does not
     /// share images.
     async fn pull_imported_image(&self, _reference: &str) -> Result<Option<Image>, DriverError> {

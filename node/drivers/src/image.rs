@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kactor_protocol::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// An image that is present on this host.
@@ -23,6 +24,21 @@ impl Image {
     pub fn is_pinned(&self) -> bool {
         self.digests.is_empty() && !self.tags.is_empty()
     }
+}
+
+/// How far the runtime is with making an image usable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ImageProgress {
+    /// `last_received` is `None` between two layers.
+    Downloading {
+        received_bytes: u64,
+        total_bytes: u64,
+        last_received: Option<Timestamp>,
+    },
+    Unpacking {
+        n_unpacked: usize,
+        n_layers: usize,
+    },
 }
 
 /// The image's default run configuration.

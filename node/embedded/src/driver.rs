@@ -14,6 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::FutureExt;
 use kactor_drivers::features::{self, Features, LINUX_RECURSIVE_READ_ONLY};
+use kactor_drivers::image::ImageProgress;
 use kactor_drivers::validation;
 use kactor_drivers::{
     AttachSpec, CgroupLimits, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet,
@@ -397,6 +398,11 @@ impl Driver for EmbeddedDriver {
 
     async fn pull_image(&self, reference: &str, auth: &RegistryAuth) -> Result<Image, DriverError> {
         self.with_image_space(|| self.pull(reference, auth)).await
+    }
+
+    async fn image_progress(&self, reference: &str) -> Option<ImageProgress> {
+        let reference = reference.to_owned();
+        self.blocking(move |inner| Ok(inner.images.progress(&reference))).await.ok().flatten()
     }
 
     async fn pull_imported_image(&self, reference: &str) -> Result<Option<Image>, DriverError> {

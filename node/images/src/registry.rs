@@ -164,6 +164,7 @@ impl<'a> ImagePuller<'a> {
         // Retain all layers now, so that those which an earlier attempt downloaded survive if this attempt fails
         // sooner.
         self.needed_digests.extend(manifest.layers.iter().map(|it| it.digest.clone()));
+        let _tracked = self.store.track_pull(&self.display_name, &manifest.layers);
         self.fetch_layers(&manifest.layers).await?;
         let mut names = vec![reference.with_digest(&root_digest)];
         names.extend(reference.digest.is_none().then(|| reference.clone()));

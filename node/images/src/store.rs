@@ -29,6 +29,7 @@ mod downloads;
 mod index_file;
 mod layers;
 mod parallel;
+mod progress;
 
 pub(crate) use downloads::Download;
 use downloads::{DigestLocks, Downloads};
@@ -69,6 +70,7 @@ pub struct ImageStore {
     /// The last damage that was found and has not been reported.
     damage: Mutex<Option<String>>,
     downloads: Downloads,
+    active_pulls: progress::ActivePulls,
     unpack_locks: DigestLocks<Mutex<()>>,
 }
 
@@ -135,6 +137,7 @@ impl ImageStore {
             is_lost_image_in_use: AtomicBool::new(false),
             damage: Mutex::new(damage),
             downloads: Downloads::default(),
+            active_pulls: progress::ActivePulls::default(),
             unpack_locks: DigestLocks::default(),
         })
     }

@@ -4,6 +4,7 @@
 //! remembered events and the send rate are limited (upstream: client-go's record.EventCorrelator).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kactor_json::{Value, json};
 use kactor_protocol::fnv;
@@ -177,11 +178,34 @@ pub struct PodEvent {
 impl PodEvent {
     /// A collision would only count one of a pod's events as a repetition of another.
     fn fingerprint(&self) -> u64 {
-        let parts =
-            [self.reason, self.container.as_deref().unwrap_or_default(), self.message.as_str()];
+        // A crash loop that pulls for each restart would otherwise create Events without end.
+        let timed = self.message.split_once("\" in ").filter(|_| self.reason == "Pulled");
+        let message = timed.map_or(self.message.as_str(), |it| it.0);
+        let parts = [self.reason, self.container.as_deref().unwrap_or_default(), message];
         parts.iter().fold(fnv::hash_64(&[u8::from(self.is_normal)]), |hash, it| {
             fnv::extend_64(fnv::extend_64(hash, it.as_bytes()), &[0])
         })
+    }
+}
+
+/// The Event for a successful pull, given its own duration and that with all waiting.
+pub fn pulled(image: &str, (own, total): (Duration, Duration), size_bytes: u64) -> PodEvent {
+    let (own, total) = (format_go_duration(own), format_go_duration(total));
+    let message = format!(
+        "Successfully pulled image \"{image}\" in {own} ({total} including waiting). Image size: {size_bytes} bytes."
+    );
+    normal("Pulled", message)
+}
+
+/// Formats a duration as Go does, truncated to milliseconds.
+pub(crate) fn format_go_duration(duration: Duration) -> String {
+    let ms = duration.as_millis();
+    let seconds = (ms % 60_000) as f64 / 1000.0;
+    match (ms / 3_600_000, ms / 60_000 % 60) {
+        _ if (1..1000).contains(&ms) => format!("{ms}ms"),
+        (0, 0) => format!("{seconds}s"),
+        (0, minutes) => format!("{minutes}m{seconds}s"),
+        (hours, minutes) => format!("{hours}h{minutes}m{seconds}s"),
     }
 }
 
@@ -291,5 +315,20 @@ mod tests {
             correlator.record(&pod(), "n", &warning(&n.to_string()), Timestamp(n), n);
         }
         assert_eq!(correlator.recorded.len(), RECORDED_EVENTS_MAX);
+    }
+
+    #[test]
+    fn pulls_of_one_image_are_one_event_whatever_their_duration() {
+        let event = |image, ms| pulled(image, (Duration::from_millis(ms), Duration::ZERO), 7);
+        for (ms, text) in
+            [(523, "523ms"), (1230, "1.23s"), (62_000, "1m2s"), (3_600_500, "1h0m0.5s")]
+        {
+            let expected = format!(
+                "Successfully pulled image \"i\" in {text} (0s including waiting). Image size: 7 bytes."
+            );
+            assert_eq!(event("i", ms).message, expected);
+            assert_eq!(event("i", ms).fingerprint(), event("i", 1).fingerprint());
+            assert_ne!(event("i", ms).fingerprint(), event("j", ms).fingerprint());
+        }
     }
 }

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use kactor_json::{Map, Value, json};
 use kactor_protocol::time::Timestamp;
 
+use crate::event::format_go_duration;
 use crate::requests::qos_class;
 use crate::spec::{Container, Pod};
 use crate::state_machine::resize::is_sandbox_outdated;
@@ -20,7 +21,7 @@ use crate::state_machine::restart_all::{
 use crate::state_machine::{
     ActionTarget, AttemptState, ContainerTermination, LifecycleStage, ObservedContainer,
     ObservedPod, ObservedSandbox, SetupState, is_awaiting_post_start, lifecycle_stage,
-    should_restart,
+    restart_backoff, should_restart,
 };
 use crate::termination::{TERMINATED_REASON, TerminationReason};
 
@@ -327,10 +328,7 @@ impl ContainerStatusBuilder<'_> {
         let meta = &self.pod.metadata;
         let message = format!(
             "back-off {} restarting failed container={} pod={}_{}({})",
-            format_go_duration(
-                crate::state_machine::restart_backoff(self.observed, it.consecutive_exits)
-                    .as_secs()
-            ),
+            format_go_duration(restart_backoff(self.observed, it.consecutive_exits)),
             container.name,
             meta.name,
             meta.namespace,
@@ -411,11 +409,6 @@ fn is_ready(pod: &Pod, container: &Container, it: &ObservedContainer) -> bool {
         AttemptState::Terminated(terminated) => is_init && terminated.exit_code == 0,
         AttemptState::NotStarted => false,
     }
-}
-
-/// Formats a duration as Go does: `10s`, `2m40s`, `5m0s`.
-fn format_go_duration(seconds: u64) -> String {
-    if seconds < 60 { format!("{seconds}s") } else { format!("{}m{}s", seconds / 60, seconds % 60) }
 }
 
 fn conditions(

@@ -20,6 +20,31 @@ pub struct PodFacts {
     pub readiness_changes: Vec<ReadinessChange>,
     /// Of this pod, and of earlier pods with its name on its node. The oldest first.
     pub evictions: Vec<Eviction>,
+    /// The images that the pod is waiting for, if its runtime can tell how far they are.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub awaited_images: Vec<AwaitedImage>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AwaitedImage {
+    pub image: String,
+    pub step: ImageStep,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum ImageStep {
+    /// `idle_seconds` is for how long nothing has arrived.
+    Downloading {
+        received_bytes: u64,
+        total_bytes: u64,
+        idle_seconds: u64,
+    },
+    Unpacking {
+        unpacked_layers: usize,
+        layers: usize,
+    },
 }
 
 /// A name for which the pod got no address. The misses of a search path that ends in an answer are left out.

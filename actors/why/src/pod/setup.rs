@@ -6,7 +6,7 @@ use kactor_json::Value;
 use kactor_model::json;
 
 use super::view::{mentions, words};
-use super::{hooks, references};
+use super::{hooks, image_progress, references};
 use crate::cluster::Cluster;
 use crate::code::{CANNOT_START, MOUNT_FAILS, NODE_DISK_FAULT, POD_STARTING, UNEXPLAINED};
 use crate::evidence::describe_duration;
@@ -48,6 +48,9 @@ pub(super) fn explain_disk(pod: &Value, error: &str, cause: &str) -> Option<Find
 pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     let (subject, node) = (title(pod), json::text(pod, "spec.nodeName"));
     if let Some(finding) = references::explain_claim_problem(cluster, pod).await {
+        return finding;
+    }
+    if let Some(finding) = image_progress::explain(cluster, pod).await {
         return finding;
     }
     let event = cluster.last_event(pod, &REASONS).await.unwrap_or_default();

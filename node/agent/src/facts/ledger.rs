@@ -1,8 +1,10 @@
-//! The facts that only the agent can keep: changes of readiness, evictions, and the last facts of a pod that has ended.
+//! The facts that only the agent can keep: changes of readiness, evictions, the images that a pod is waiting for, and
+//! the last facts of a pod that has ended.
 //!
 //! No IO. A pod to which none of this has happened has no entry.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
 
 use kactor_facts::{Eviction, PodFacts, ReadinessChange};
 use kactor_protocol::Timestamp;
@@ -27,6 +29,13 @@ struct Entries {
     pods: BTreeMap<String, PodEntry>,
     /// The evictions of deleted pods, the oldest first. A StatefulSet replaces an evicted pod at once.
     earlier: VecDeque<EarlierEviction>,
+    awaited_images: Vec<Weak<ImageWait>>,
+}
+
+/// A pod's wait for an image, which lasts until this is dropped.
+pub(crate) struct ImageWait {
+    uid: String,
+    image: String,
 }
 
 #[derive(Default)]
@@ -62,6 +71,20 @@ impl FactLedger {
         }
     }
 
+    pub(crate) fn await_image(&self, uid: &str, image: &str) -> Arc<ImageWait> {
+        let wait = Arc::new(ImageWait { uid: uid.to_owned(), image: image.to_owned() });
+        let waits = &mut self.0.lock().awaited_images;
+        waits.retain(|it| it.strong_count() > 0);
+        waits.push(Arc::downgrade(&wait));
+        wait
+    }
+
+    pub(crate) fn awaited_images(&self, uid: &str) -> BTreeSet<String> {
+        let waits = &self.0.lock().awaited_images;
+        let own = waits.iter().filter_map(Weak::upgrade).filter(|it| it.uid == uid);
+        own.map(|it| it.image.clone()).collect()
+    }
+
     pub fn record_eviction(&self, uid: &str, eviction: Eviction) {
         self.0.lock().pods.entry(uid.to_owned()).or_default().eviction = Some(eviction);
     }
@@ -73,7 +96,7 @@ impl FactLedger {
     }
 
     pub fn remove_pod(&self, (namespace, name, uid): PodId<'_>) {
-        let Entries { pods, earlier } = &mut *self.0.lock();
+        let Entries { pods, earlier, .. } = &mut *self.0.lock();
         let entry = pods.remove(uid);
         if pods.is_empty() {
             pods.clear(); // Frees the B-tree's last node.
@@ -96,7 +119,7 @@ impl FactLedger {
 
     /// Adds what is kept here to the facts that were just measured.
     pub fn complete(&self, measured: PodFacts, (namespace, name, uid): PodId<'_>) -> PodFacts {
-        let Entries { pods, earlier } = &*self.0.lock();
+        let Entries { pods, earlier, .. } = &*self.0.lock();
         let entry = pods.get(uid);
         let earlier = earlier.iter().filter(|it| it.is_of(namespace, name)).map(|it| &it.eviction);
         PodFacts {

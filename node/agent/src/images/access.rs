@@ -4,6 +4,7 @@
 //! (`kactor_images::pull_records`).
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use kactor_drivers::Image;
 use kactor_drivers::error::{DriverError, PullRetry};
@@ -94,13 +95,20 @@ pub(crate) struct ImagePullError {
     pub is_unreachable: bool,
 }
 
+pub(crate) struct PulledImage {
+    pub size_bytes: u64,
+    /// The time of the attempt that succeeded.
+    pub duration: Duration,
+}
+
 /// Tries each matching credential from the pod's pull secrets in turn, then its ServiceAccount's, then the node's.
 pub(crate) async fn pull(
     ctx: &ImageContext,
     pod: &Pod,
     image: &str,
     events: &mut ActionEventSender,
-) -> Result<(), ImagePullError> {
+) -> Result<PulledImage, ImagePullError> {
+    let _wait = ctx.fact_ledger.await_image(&pod.metadata.uid, image);
     let (keyring, missing) = load_keyring(ctx, pod).await;
     if !missing.is_empty() {
         let message = format!(
@@ -114,12 +122,15 @@ pub(crate) async fn pull(
     let mut failures: Vec<String> = Vec::new();
     let mut is_unreachable = true;
     for candidate in with_node_credentials(keyring.find(image), &lookup, account.as_ref()) {
+        let started = ctx.env.monotonic();
         let pull = ctx.driver.pull_image(image, &candidate.auth);
         let pulled = ctx.metrics.runtime.measure(&ctx.env, RuntimeOperation::PullImage, pull).await;
         let error = match pulled {
             Ok(image) => {
+                let duration = ctx.env.monotonic().saturating_sub(started);
+                let pulled = PulledImage { size_bytes: image.size_bytes, duration };
                 record_pull_success(ctx, intent, image, candidate.credentials).await;
-                return Ok(());
+                return Ok(pulled);
             }
             Err(error @ DriverError::InvalidReference { .. }) => {
                 record_pull_failure(ctx, intent).await;

@@ -2,13 +2,13 @@
 
 use kactor_drivers::error::DriverError;
 use kactor_pod::action_outcome::ActionOutcome;
-use kactor_pod::event::{normal, warning};
+use kactor_pod::event::{normal, pulled, warning};
 use kactor_pod::spec::{ImagePullPolicy, Pod};
 use kactor_protocol::ErrorChain;
 
 use crate::action::ActionEventSender;
 use crate::images::ImageContext;
-use crate::images::access::{ImagePullError, may_use_image, pull, pull_imported};
+use crate::images::access::{ImagePullError, PulledImage, may_use_image, pull, pull_imported};
 
 pub(crate) async fn ensure_image(
     ctx: &ImageContext,
@@ -63,9 +63,11 @@ pub(crate) async fn ensure_image(
         (Ok(_), _) => {}
     }
     events.push(normal("Pulling", format!("Pulling image \"{image}\"")));
+    let started = ctx.env.monotonic();
     match pull(ctx, pod, image, events).await {
-        Ok(()) => {
-            events.push(normal("Pulled", format!("Successfully pulled image \"{image}\"")));
+        Ok(PulledImage { size_bytes, duration }) => {
+            let total = ctx.env.monotonic().saturating_sub(started);
+            events.push(pulled(image, (duration, total), size_bytes));
             ActionOutcome::ImageReady { container: name.to_owned() }
         }
         Err(ImagePullError { message: cause, is_unreachable: true, .. }) if is_imported => {

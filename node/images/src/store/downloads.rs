@@ -30,6 +30,10 @@ const FETCHED_MANIFESTS_MAX: usize = 1024;
 pub(super) struct DigestLocks<L>(Mutex<BTreeMap<Digest, Weak<L>>>);
 
 impl<L: Default> DigestLocks<L> {
+    pub fn is_in_use(&self, digest: &Digest) -> bool {
+        self.0.lock().get(digest).is_some_and(|it| it.strong_count() > 0)
+    }
+
     pub fn get(&self, digest: &Digest) -> Arc<L> {
         let mut locks = self.0.lock();
         locks.retain(|_, it| it.strong_count() > 0);

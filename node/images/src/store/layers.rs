@@ -32,7 +32,7 @@ pub(super) fn entry_names(chain_id: &Digest) -> [String; 3] {
     [hex.to_owned(), format!("{hex}.{SYNCED_EXTENSION}"), format!("{hex}.{DAMAGED_EXTENSION}")]
 }
 
-fn is_synced(dir: &Path) -> bool {
+pub(super) fn is_synced(dir: &Path) -> bool {
     dir.is_dir()
         && fs::read(dir.with_extension(SYNCED_EXTENSION)).is_ok_and(|it| it == UNPACK_VERSION)
 }
