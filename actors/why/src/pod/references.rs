@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use kactor_json::Value;
 use kactor_model::meta;
+use kactor_model::pod_resources::containers;
 
 use super::obstacle::Obstacle;
 use super::view::keys;
@@ -63,7 +64,8 @@ pub(super) async fn explain_missing_configuration(
     pod: &Value,
 ) -> Option<Finding> {
     let mut required: BTreeMap<String, Vec<ConfigUse<'_>>> = BTreeMap::new();
-    for used in config_uses::of_pod(pod).into_iter().filter(|it| !it.is_optional()) {
+    let uses = containers(&pod["spec"]).flat_map(|it| config_uses::of_container(pod, it.1));
+    for used in uses.filter(|it| !it.is_optional()) {
         required.entry(title(&used.object)).or_default().push(used);
     }
     for (this, uses) in required.iter().take(REFERENCES_MAX) {

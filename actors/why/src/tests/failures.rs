@@ -216,7 +216,8 @@ fn queued_pods_do_not_hide_an_unschedulable_one() {
 #[test]
 fn forbidden_object_is_not_reported_as_missing() {
     let pod = pod_with("state: {waiting: {reason: ContainerCreating}}")
-        .replace("nodeName: n1,", "nodeName: n1, volumes: [{secret: {secretName: s}}],");
+        .replace("nodeName: n1,", "nodeName: n1, volumes: [{name: v, secret: {secretName: s}}],")
+        .replace("image: 'r/c:1',", "image: 'r/c:1', volumeMounts: [{name: v}],");
     let mut api = FakeApi::new(&pod);
     assert!(api.why(POD).finding.cause.starts_with("Secret s does not exist"));
     api.forbidden = "secrets";

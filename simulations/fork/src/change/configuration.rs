@@ -63,6 +63,9 @@ pub(super) fn references(pod: &Value) -> Vec<Reference<'_>> {
         let mounts = containers(pod).flat_map(|it| json::list(it, "volumeMounts"));
         let mounts = mounts.filter(|it| it["name"] == volume["name"]);
         let sub_paths: Vec<&str> = mounts.map(|it| json::text(it, "subPath")).collect();
+        if sub_paths.is_empty() {
+            continue; // The node does not look up a volume that no container mounts.
+        }
         for source in json::list(volume, "projected.sources").iter().chain([volume]) {
             for (kind, it) in [("ConfigMap", &source["configMap"]), ("Secret", &source["secret"])] {
                 let mut keys: Vec<&str> =

@@ -70,7 +70,8 @@ const ALIASES: &[(&str, &str)] = &[
     ),
     (
         "$NEEDS_CERT",
-        "$NEW; Deployment/new $POD/volumes=[{name: v, secret: {secretName: cert}}]; Deployment/new /stuck=true",
+        "$NEW; Deployment/new $POD/volumes=[{name: v, secret: {secretName: cert}}]; \
+         Deployment/new $CONTAINER/volumeMounts=[{name: v, mountPath: /v}]; Deployment/new /stuck=true",
     ),
     ("$SET", "ConfigMap/env /data/"),
     ("$BOX", "$WORKER$CONTAINER"),
