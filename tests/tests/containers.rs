@@ -6,6 +6,7 @@
 
 mod certificates;
 mod cpu_manager;
+mod csi;
 mod devices;
 mod disk_host;
 mod disks;
@@ -15,6 +16,7 @@ mod lifecycle;
 mod node_files;
 mod policies;
 mod power_cuts;
+mod pulls;
 mod regressions;
 mod restarts;
 mod services;

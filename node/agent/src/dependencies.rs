@@ -34,7 +34,7 @@ use crate::offline::OfflineStart;
 use crate::reference_fetcher::ReferenceFetcher;
 use crate::resources::cpu_manager::{CpuContext, CpuManager};
 use crate::resources::cpu_policy::CpuTopologyPolicy;
-use crate::resources::devices::{DeviceCleanup, DeviceContext};
+use crate::resources::devices::DeviceContext;
 use crate::shutdown::periods::ShutdownPeriods;
 use crate::start_limiter::PodStartLimiter;
 use crate::streams::open::StreamOpener;
@@ -60,7 +60,6 @@ pub struct AgentDependencies {
     pub volume_owner: Option<Arc<dyn LocalVolumeOwner>>,
     /// `None` if pods are simulated.
     pub devices: Option<Arc<NodeDevices>>,
-    pub device_cleanup: Arc<DeviceCleanup>,
     pub cpu_manager: Arc<CpuManager>,
     pub config: Arc<NodeConfig>,
     pub addresses: HostAddresses,
@@ -157,6 +156,7 @@ impl AgentDependencies {
             driver: self.driver.clone(),
             control_plane: self.control_plane.clone(),
             references: self.reference_fetcher(),
+            fact_ledger: self.fact_ledger.clone(),
             pull_records: self.pull_records.clone(),
             node_credentials: self.node_credentials.clone(),
             is_offline: self.is_offline(),
@@ -172,12 +172,7 @@ impl AgentDependencies {
     }
 
     pub(crate) fn device_context(&self) -> DeviceContext {
-        DeviceContext {
-            env: self.env.clone(),
-            control_plane: self.control_plane.clone(),
-            devices: self.devices.clone(),
-            device_cleanup: self.device_cleanup.clone(),
-        }
+        DeviceContext { control_plane: self.control_plane.clone(), devices: self.devices.clone() }
     }
 
     pub(crate) fn eviction_context(&self) -> EvictionContext {
@@ -268,6 +263,7 @@ impl AgentDependencies {
         KubeletSettings {
             cluster_domain: self.config.cluster_domain.clone(),
             max_pods: config.node.pods_max,
+            max_container_restart_period: config.restart_backoff_max,
             cpu_manager_policy: if static_policy.is_some() { "static" } else { "none" },
             reserved_system_cpus: config
                 .cpus

@@ -187,7 +187,10 @@ async fn unmount(
 
 /// Releases the pod's devices and volumes. Idempotent. An unavailable DRA driver does not block the volumes from being
 /// released.
-async fn release_resources(deps: &AgentDependencies, uid: &str) -> Result<(), ActionError> {
+pub(crate) async fn release_resources(
+    deps: &AgentDependencies,
+    uid: &str,
+) -> Result<(), ActionError> {
     if keeps_address_between_sandboxes(deps) {
         // The pod may have been stopped between two sandboxes.
         deps.pod_network.detach(uid).await?;
@@ -350,8 +353,12 @@ async fn start_container(
     remove_stale_attempts(deps, &task.pod.metadata.uid).await;
     let first_kept = attempt.saturating_sub(1);
     deps.logs().remove_attempts_before(&task.pod.metadata, name, first_kept).await;
+    // The first container of an image unpacks its layers.
+    let wait = deps.fact_ledger.await_image(&task.pod.metadata.uid, &container.image);
     let create = deps.driver.create_container(&spec);
-    match deps.measure(RuntimeOperation::CreateContainer, create).await {
+    let created = deps.measure(RuntimeOperation::CreateContainer, create).await;
+    drop(wait);
+    match created {
         Ok(()) | Err(DriverError::AlreadyExists { .. }) => {}
         Err(error) => {
             // `Invalid` is an error in the pod spec, not a node failure.
@@ -405,7 +412,9 @@ async fn prepare_container(
     let mut fetched = fetcher.fetch(pod, &references::required_by_env(container)).await?;
     // All volumes were mounted before the first start, so a restart uses their existing files even if refreshing them
     // fails.
-    let (mut volumes, _) = sync_volumes(&deps.volume_context(), pod, &task.observed).await?;
+    let debugger = pod.spec.ephemeral_containers.iter().find(|it| it.name == container.name);
+    let (mut volumes, _) =
+        sync_volumes(&deps.volume_context(), pod, debugger, &task.observed).await?;
     volumes.extend(image_volumes::mount(&deps.image_context(), pod, container).await?);
     // Simulated containers write no files.
     if !deps.driver.is_ephemeral() {
@@ -536,7 +545,7 @@ async fn delete_pod(
     events: &mut ActionEventSender,
 ) -> ActionOutcome {
     let meta = &task.pod.metadata;
-    // An agent that restarted while the pod was terminating has mounted nothing, so it never scheduled an unmount.
+    // A pod can hold devices or an address although its volumes were never mounted.
     if let Err(error) = release_resources(deps, &meta.uid).await {
         events.set_failure_cause(failure_cause::of_action_error(&error));
         return ActionOutcome::PodDeleteFailed { message: ErrorChain(&error).to_string() };

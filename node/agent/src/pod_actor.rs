@@ -131,6 +131,8 @@ pub struct PodActor {
     /// The refresh that is in flight or waits for a permit.
     refresh_task: Option<SpawnHandle>,
     is_refresh_due: bool,
+    /// When the volumes were mounted, in monotonic time.
+    mounted_at: Duration,
     events: Box<PodEventCorrelator>,
     /// Whether an Event has reported that the pod is quarantined: skipped because it repeatedly crashed kactor.
     has_reported_quarantine: bool,
@@ -166,16 +168,18 @@ impl PodActor {
         let started = start_time(&status).unwrap_or_else(|| deps.env.wall());
         let starting_since = start_time(&status).is_none().then(|| deps.env.monotonic());
         let uid = &desired.pod.metadata.uid;
-        // If ResourceClaims were prepared before the restart, start in the failed state with no backoff. The claims are
-        // then prepared again, or unprepared if the pod has terminated.
-        let volumes = match &deps.devices {
-            Some(devices) if devices.claims.pods().contains(uid) => SetupState::Failed {
+        // A pod that holds volumes or ResourceClaims from before the restart starts in the failed state, with no
+        // backoff. They are then set up again, or released if the pod has terminated meanwhile.
+        let has_claims = deps.devices.as_ref().is_some_and(|it| it.claims.pods().contains(uid));
+        let volumes = match has_claims || deps.volumes.holds_pod(uid) {
+            true => SetupState::Failed {
                 message: "the node agent restarted".to_owned(),
                 retry_at: Timestamp::EPOCH,
                 attempts: 0,
             },
-            _ => SetupState::Absent,
+            false => SetupState::Absent,
         };
+        let restart_backoff_max = Some(deps.kubelet_config.restart_backoff_max);
         Self {
             lacks_host_address: deps.is_offline() && deps.addresses.is_loopback(),
             deps,
@@ -189,6 +193,7 @@ impl PodActor {
                 volumes,
                 containers,
                 started: Some(started),
+                restart_backoff_max,
                 ..ObservedPod::default()
             },
             probes: ContainerMap::default(),
@@ -202,6 +207,7 @@ impl PodActor {
             is_condition_reconcile_scheduled: false,
             refresh_task: None,
             is_refresh_due: false,
+            mounted_at: Duration::ZERO,
             events: Box::default(),
             has_reported_quarantine: false,
             has_reattach_failed: false,
@@ -265,6 +271,7 @@ impl PodActor {
                 self.deps.termination_counts.count_new(&pod, &previous, &self.observed);
                 for outcome in &outcomes {
                     apply(&mut self.observed, outcome, now);
+                    self.refresh_after_action(outcome);
                     if *outcome == ActionOutcome::PodDeleted {
                         return self.finish(&pod, ctx);
                     }
@@ -608,7 +615,10 @@ impl Handler<Tell<UpdatePod>> for PodActor {
         }
         self.reconcile_conditions(ctx);
         delay_image_restarts(&mut self.observed, &old, &new, self.deps.env.wall());
-        self.is_refresh_due |= old != new;
+        if old != new {
+            self.is_refresh_due = true;
+            self.recheck_readiness();
+        }
         self.sync(ctx);
     }
 }

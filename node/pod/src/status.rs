@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use kactor_json::{Map, Value, json};
 use kactor_protocol::time::Timestamp;
 
+use crate::event::format_go_duration;
 use crate::requests::qos_class;
 use crate::shutdown::is_stopping_until_boot;
 use crate::spec::{Container, Pod};
@@ -21,7 +22,7 @@ use crate::state_machine::restart_all::{
 use crate::state_machine::{
     ActionTarget, AttemptState, ContainerTermination, LifecycleStage, ObservedContainer,
     ObservedPod, ObservedSandbox, SetupState, is_awaiting_post_start, lifecycle_stage,
-    should_restart,
+    restart_backoff, should_restart,
 };
 use crate::termination::{TERMINATED_REASON, TerminationReason};
 
@@ -332,9 +333,7 @@ impl ContainerStatusBuilder<'_> {
         let meta = &self.pod.metadata;
         let message = format!(
             "back-off {} restarting failed container={} pod={}_{}({})",
-            format_go_duration(
-                crate::state_machine::restart_backoff(it.consecutive_exits).as_secs()
-            ),
+            format_go_duration(restart_backoff(self.observed, it.consecutive_exits)),
             container.name,
             meta.name,
             meta.namespace,
@@ -353,7 +352,7 @@ impl ContainerStatusBuilder<'_> {
         let has_init = !self.pod.spec.init_containers.is_empty();
         let reason = if has_init { "PodInitializing" } else { "ContainerCreating" };
         match (&self.observed.volumes, &self.observed.sandbox) {
-            (SetupState::Failed { message, .. }, _)
+            (SetupState::Failed { message, attempts: 1.., .. }, _)
             | (_, ObservedSandbox::Failed { message, .. }) => {
                 json!({ "reason": reason, "message": message })
             }
@@ -415,11 +414,6 @@ fn is_ready(pod: &Pod, container: &Container, it: &ObservedContainer) -> bool {
         AttemptState::Terminated(terminated) => is_init && terminated.exit_code == 0,
         AttemptState::NotStarted => false,
     }
-}
-
-/// Formats a duration as Go does: `10s`, `2m40s`, `5m0s`.
-fn format_go_duration(seconds: u64) -> String {
-    if seconds < 60 { format!("{seconds}s") } else { format!("{}m{}s", seconds / 60, seconds % 60) }
 }
 
 fn conditions(

@@ -1,14 +1,11 @@
 //! Tests of pod actions against a hollow node.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::StreamExt;
-use futures::future::{Either, select};
 use kactor_devices::{NodeDevices, PluginTimeouts};
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::{Image, ImageConfig};
@@ -28,7 +25,6 @@ use crate::images::ImageContext;
 use crate::images::access::may_use_image;
 use crate::node::host_addresses::HostAddresses;
 use crate::node::node_config::NodeConfig;
-use crate::resources::devices::release_orphaned_devices;
 use crate::start::NodeBackends;
 use crate::volumes::host_volumes::HostVolumes;
 use crate::volumes::setup::refresh_volumes;
@@ -115,13 +111,14 @@ fn missing_config_map_does_not_block_other_volumes() {
     let runtime = HostRuntime::start();
     let deps = test_dependencies(&runtime, Arc::new(EmptyApi::default()));
     let pod = kactor_pod::spec::parse(
-        br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[],
+        br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[{"name":"c",
+        "volumeMounts":[{"name":"a","mountPath":"/a"},{"name":"b","mountPath":"/b"}]}],
         "volumes":[{"name":"a","configMap":{"name":"missing"}},{"name":"b","emptyDir":{}}]}}"#,
     )
     .unwrap();
     let work = async move {
         let observed = ObservedPod::default();
-        let resync = sync_volumes(&deps.volume_context(), &pod, &observed).await;
+        let resync = sync_volumes(&deps.volume_context(), &pod, None, &observed).await;
         (resync, mount_all(&deps.volume_context(), &pod, &observed).await)
     };
     let (resync, first_mount) = runtime.block_on(work).unwrap();
@@ -135,7 +132,8 @@ fn missing_config_map_does_not_block_other_volumes() {
 /// Volume `a` is a PVC, and `b` is an optional Secret.
 fn pod_with_pvc() -> Pod {
     kactor_pod::spec::parse(
-        br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[],
+        br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[{"name":"c",
+        "volumeMounts":[{"name":"a","mountPath":"/a"},{"name":"b","mountPath":"/b"}]}],
         "volumes":[{"name":"a","persistentVolumeClaim":{"claimName":"claim"}},
         {"name":"b","secret":{"secretName":"optional-secret","optional":true}}]}}"#,
     )
@@ -163,7 +161,7 @@ fn restart_reuses_volumes_while_api_is_unreachable() {
     let claims = [("a".to_owned(), local_dir)].into();
     let observed = ObservedPod { pvc_sources: claims, ..ObservedPod::default() };
     let work =
-        async move { sync_volumes(&deps.volume_context(), &pod_with_pvc(), &observed).await };
+        async move { sync_volumes(&deps.volume_context(), &pod_with_pvc(), None, &observed).await };
     let (paths, first_error) = runtime.block_on(work).unwrap().unwrap();
     assert_eq!(paths.into_keys().collect::<Vec<_>>(), ["a", "b"]);
     assert!(first_error.is_some());
@@ -282,27 +280,6 @@ fn image_pulled_with_secret_requires_that_secret() {
     }
 }
 
-#[test]
-fn new_device_cleanup_aborts_previous_one() {
-    let (runtime, dir) = (HostRuntime::start(), tempfile::tempdir().unwrap());
-    let checkpoint = r#"{"cu":{"namespace":"d","name":"c","drivers":["unavailable.io"],"pods":{"deleted":["g"]}}}"#;
-    std::fs::write(dir.path().join("claims.json"), checkpoint).unwrap();
-    let timeouts = PluginTimeouts::default();
-    let devices = NodeDevices::start(runtime.env(), dir.path(), dir.path(), timeouts).unwrap();
-    let mut deps = test_dependencies(&runtime, Arc::new(EmptyApi::default()));
-    deps.devices = Some(Arc::new(devices));
-    let is_aborted = runtime.block_on(async move {
-        let first = Box::pin(release_orphaned_devices(&deps.device_context(), &BTreeSet::new()));
-        let timeout = |seconds| Box::pin(deps.env.sleep(Duration::from_secs(seconds)));
-        let Either::Right((_, first)) = select(first, timeout(2)).await else {
-            panic!("the cleanup must wait for the unavailable driver")
-        };
-        let _second = release_orphaned_devices(&deps.device_context(), &BTreeSet::new());
-        matches!(select(first, timeout(60)).await, Either::Left(_))
-    });
-    assert!(is_aborted.unwrap());
-}
-
 /// Returns a node whose `devices.json` has these allocations, and a pod that requests one device.
 fn node_with_devices(
     runtime: &HostRuntime,
@@ -405,9 +382,10 @@ fn metrics_follow_mounts_and_runtime_calls() {
     let runtime = HostRuntime::start();
     let deps = test_dependencies(&runtime, Arc::new(EmptyApi::default()));
     let perform = |action, is_optional: bool, expected: &[&str]| {
+        let mounts = ["a", "b"].map(|it| json!({ "name": it, "mountPath": format!("/{it}") }));
         let config_map = json!({ "name": "missing", "optional": is_optional });
         let pod = json!({ "metadata": { "name": "web", "namespace": "d", "uid": "u" }, "spec": {
-            "containers": [{ "name": "main", "image": "i", "imagePullPolicy": "Always" }],
+            "containers": [{ "name": "main", "image": "i", "imagePullPolicy": "Always", "volumeMounts": mounts }],
             "volumes": [{ "name": "a", "emptyDir": {} }, { "name": "b", "configMap": config_map }],
         }});
         let pod = Arc::new(kactor_pod::spec::parse(pod.to_string().as_bytes()).unwrap());

@@ -51,6 +51,15 @@ pub trait VolumeBackend: Send + Sync {
     ) -> Result<Option<VolumeSource>, VolumeBackendError> {
         Ok(None)
     }
+    /// Reserves these ReadWriteOncePod PersistentVolumes until `unmount`, for a pod given by its UID and whether it is
+    /// running. If another pod holds one, reserves none and returns its index.
+    async fn reserve_for_single_pod(
+        &self,
+        _pod: (&str, bool),
+        _volumes: Vec<String>,
+    ) -> Result<Option<usize>, VolumeBackendError> {
+        Ok(None)
+    }
     /// Reports an iSCSI PersistentVolume as in use until `unmount`. The control plane must know that before the iSCSI
     /// login.
     async fn mark_lun_in_use(
@@ -76,6 +85,10 @@ pub trait VolumeBackend: Send + Sync {
     /// The UIDs of all pods that have a directory of volumes and files.
     fn pods_with_dirs(&self) -> BTreeSet<String> {
         BTreeSet::new()
+    }
+    /// Whether `unmount` has anything to remove.
+    fn holds_pod(&self, _pod_uid: &str) -> bool {
+        false
     }
     async fn unmount(&self, pod_uid: &str) -> Result<(), VolumeBackendError>;
     /// Writes an agent-managed file (`etc-hosts`, `resolv.conf`, `CONTAINER/termination-log`).

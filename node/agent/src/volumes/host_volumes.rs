@@ -38,6 +38,7 @@ mod command;
 mod file_systems;
 mod iscsi;
 mod log_links;
+mod single_pod;
 
 /// The name of the file to which a container writes its termination message.
 const TERMINATION_LOG: &str = "termination-log";
@@ -303,6 +304,20 @@ impl VolumeBackend for HostVolumes {
         self.ensure_mounted_at(desired, target.await?).await
     }
 
+    async fn reserve_for_single_pod(
+        &self,
+        (pod_uid, is_running): (&str, bool),
+        volumes: Vec<String>,
+    ) -> Result<Option<usize>, VolumeBackendError> {
+        let (pods_dir, uid) = (self.root.join("pods"), pod_uid.to_owned());
+        self.blocking(move || {
+            single_pod::reserve(&pods_dir, (&uid, is_running), &volumes).map_err(|it| {
+                VolumeBackendError { message: format!("failed to record the volume's pod: {it}") }
+            })
+        })
+        .await
+    }
+
     async fn mark_lun_in_use(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeBackendError> {
         self.initiator()?.mark_in_use(pod_uid, volume).await.map_err(|it| to_failure(&it))
     }
@@ -323,6 +338,12 @@ impl VolumeBackend for HostVolumes {
     fn pods_with_dirs(&self) -> BTreeSet<String> {
         let entries = std::fs::read_dir(self.root.join("pods")).into_iter().flatten().flatten();
         entries.filter_map(|it| it.file_name().into_string().ok()).collect()
+    }
+
+    fn holds_pod(&self, pod_uid: &str) -> bool {
+        self.pod_dir(pod_uid).exists()
+            || self.csi_manager.as_ref().is_some_and(|it| it.pods().contains(pod_uid))
+            || self.iscsi_pods().contains(pod_uid)
     }
 
     async fn unmount(&self, pod_uid: &str) -> Result<(), VolumeBackendError> {
