@@ -311,8 +311,8 @@ mod tests {
     fn trial_pauses_even_a_hosts_own_flags() {
         let own = vec![BackupSetting::Bucket(Box::default()), VolumeSchedule("@daily".to_owned())];
         let text = include_str!("formats/shared-settings-trial.1.json").trim_end();
-        let cluster: SharedBackupSettings = serde_json::from_str(text).unwrap();
-        assert_eq!(serde_json::to_string(&cluster).unwrap(), text);
+        let cluster: SharedBackupSettings = kactor_json::from_str(text).unwrap();
+        assert_eq!(kactor_json::to_string(&cluster).unwrap(), text);
         let it = resolve(own, &cluster);
         assert!(it.bucket.is_some() && it.writable_bucket().is_none());
         assert_eq!(it.volumes.schedule, None);

@@ -2,10 +2,11 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 use kactor_tests::harness::kubectl::newest_kubectl;
 use kactor_tests::harness::wait_until;
+use parking_lot::RwLock;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -61,7 +62,8 @@ fn why_shows_a_pulls_progress_and_the_event_its_size() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let image = format!("{}/slow:1", listener.local_addr().unwrap());
     let gate = Arc::new(RwLock::new(()));
-    let (closed, for_server) = (gate.write().unwrap(), gate.clone());
+    let (closed, for_server) = (gate.write(), gate.clone());
+    #[expect(clippy::disallowed_methods, reason = "the registry is outside the cluster")]
     std::thread::spawn(move || {
         listener.incoming().flatten().for_each(|it| drop(serve(it, &for_server)));
     });

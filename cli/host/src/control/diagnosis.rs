@@ -163,7 +163,7 @@ impl ControlAdminBackend {
 
         let comparable = nodes().filter(|node| {
             !not_reporting.contains(node.meta.name())
-                && node.meta.annotations.get(NAT_ANNOTATION).is_none()
+                && !node.meta.annotations.contains_key(NAT_ANNOTATION)
         });
         let mismatches = comparable.filter_map(|node| {
             let record = hosts.get(&HostId::new(node.meta.name()).ok()?)?;

@@ -59,10 +59,10 @@ fn container(plan: &Plan, shape: &ContainerShape, port: usize) -> Value {
         }
         Role::Sidecar | Role::Main => server_script(name, port, shape.handles_sigterm),
     };
-    let key = if obstacle == Some(Obstacle::MissingKey) { "missing" } else { "key" };
+    let key = if obstacle == Some(Obstacle::SecretKey) { "missing" } else { "key" };
     let mut container = json!({
         "name": name,
-        "image": if obstacle == Some(Obstacle::MissingImage) { "missing:1" } else { busybox::IMAGE },
+        "image": if obstacle == Some(Obstacle::Image) { "missing:1" } else { busybox::IMAGE },
         "imagePullPolicy": "Never",
         "command": ["sh", "-c", script],
         "env": [{ "name": "KEY", "valueFrom": { "secretKeyRef": { "name": self::name(plan), "key": key } } }],

@@ -57,13 +57,13 @@ pub enum Resources {
     Guaranteed,
 }
 
-/// What keeps the pod from starting.
+/// What is missing, and keeps the pod from starting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Obstacle {
     /// Until a step creates it.
-    MissingSecret,
-    MissingImage,
-    MissingKey,
+    Secret,
+    Image,
+    SecretKey,
 }
 
 pub struct Step {
@@ -135,7 +135,7 @@ impl Plan {
         let shape = PodShape::generate(&choices);
         let mut plan = Self { seed, shape, steps: Vec::new() };
         plan.push(Action::Create);
-        if plan.shape.obstacle == Some(Obstacle::MissingSecret) {
+        if plan.shape.obstacle == Some(Obstacle::Secret) {
             plan.push(Action::CreateSecret);
         }
         for _ in 0..choices.number(1..=5) {
@@ -191,9 +191,9 @@ impl Plan {
         let (shape, mut state) = (&self.shape, self.state());
         match &action {
             Action::Create => match shape.obstacle {
-                Some(Obstacle::MissingSecret) => state.blocked_by = Some("FailedMount"),
-                Some(Obstacle::MissingImage) => state.blocked_by = Some("ErrImageNeverPull"),
-                Some(Obstacle::MissingKey) => state.blocked_by = Some("Failed"),
+                Some(Obstacle::Secret) => state.blocked_by = Some("FailedMount"),
+                Some(Obstacle::Image) => state.blocked_by = Some("ErrImageNeverPull"),
+                Some(Obstacle::SecretKey) => state.blocked_by = Some("Failed"),
                 None => state.start(shape),
             },
             Action::CreateSecret => state.start(shape),
@@ -266,9 +266,7 @@ impl PodShape {
         Self {
             restart_policy,
             containers: roles.into_iter().enumerate().map(container).collect(),
-            obstacle: choices
-                .chance(12)
-                .then(|| choices.pick(&[MissingSecret, MissingImage, MissingKey])),
+            obstacle: choices.chance(12).then(|| choices.pick(&[Secret, Image, SecretKey])),
             is_non_root: choices.chance(40),
             shares_processes: choices.chance(20),
         }

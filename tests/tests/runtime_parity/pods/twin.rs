@@ -69,7 +69,7 @@ impl<'a> Twin<'a> {
         let secret = manifest::secret(self.plan, step.expected.secret_version);
         match &step.action {
             Action::Create => {
-                if self.plan.shape.obstacle != Some(Obstacle::MissingSecret) {
+                if self.plan.shape.obstacle != Some(Obstacle::Secret) {
                     self.send(RestRequest::post(&self.collection("secrets"), &secret))
                         .await
                         .object();
