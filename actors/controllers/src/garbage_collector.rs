@@ -131,7 +131,7 @@ enum OwnerState {
     Exists,
     /// A live read confirmed that the owner is gone.
     Dangling,
-    /// The owner is being deleted in the foreground and waits for this dependent.
+    /// The owner is being deleted in the foreground.
     Waiting,
     /// The owner is not in the cache and needs a live read.
     NeedsLiveRead(Key),
@@ -190,9 +190,10 @@ fn check_owners(plan: &mut Plan, object: &Meta, ctx: &ReconcileContext<'_>) {
 /// Deletes in the foreground if an owner waits and the object has dependents; otherwise as its finalizers specify.
 fn delete(plan: &mut Plan, object: &Meta, owner_waits: bool, cache: &ClusterCache) {
     let waits_for_dependents = |it: &Arc<Meta>| it.is_terminating() && it.has_finalizer(FOREGROUND);
-    if owner_waits && dependents_in_scope(object, cache).any(waits_for_dependents) {
-        // The owner references may form a cycle, which would deadlock. Unblock the owners; the object is deleted once
-        // they are gone.
+    let blocks_owner = object.owners.iter().any(|it| it.blocks_deletion);
+    if owner_waits && blocks_owner && dependents_in_scope(object, cache).any(waits_for_dependents) {
+        // The owner references may form a cycle, which would deadlock. Unblock the owners; the next reconcile deletes
+        // the object.
         plan.patch_if_unchanged(object, unblocking_patch(object));
         return;
     }
@@ -222,13 +223,8 @@ fn classify_owner(reference: &OwnerRef, object: &Meta, ctx: &ReconcileContext<'_
     // An owner in another namespace does not count. The name is looked up in the object's own namespace instead.
     if let Some(owner) = owner.filter(|it| is_in_scope(object, it)) {
         let waits_for_dependents = owner.is_terminating() && owner.has_finalizer(FOREGROUND);
-        // A waiting owner only affects dependents that block its deletion; the others treat it as existing until it is
-        // gone.
-        return if waits_for_dependents && reference.blocks_deletion {
-            OwnerState::Waiting
-        } else {
-            OwnerState::Exists
-        };
+        // `blockOwnerDeletion` only decides whether the owner waits. Its other dependents are deleted at once too.
+        return if waits_for_dependents { OwnerState::Waiting } else { OwnerState::Exists };
     }
     let Some((key, _)) = ctx.cache.owner_key(reference, object.key.namespace()) else {
         let message = format!(

@@ -107,6 +107,23 @@ fn foreground_deletion_cascades_then_removes_finalizer() {
 }
 
 #[test]
+fn foreground_deletion_also_deletes_dependents_that_do_not_block_it() {
+    let cluster =
+        "deploy/web deleting=5 finalizer=foregroundDeletion\nrs/web-1 owner=deploy/web <- subject";
+    for (pod, expected) in [
+        ("", "delete rs/web-1 Background\n"),
+        ("pod/a owner=rs/web-1", "delete rs/web-1 Foreground\n"),
+        (
+            "pod/a owner=rs/web-1 deleting=5 finalizer=foregroundDeletion",
+            "delete rs/web-1 Foreground\n",
+        ),
+    ] {
+        let plan = testing::plan(&GarbageCollector, &format!("{cluster}\n{pod}"), 100);
+        assert_eq!(plan.to_string(), expected, "{pod}");
+    }
+}
+
+#[test]
 fn breaks_ownership_cycle() {
     check(
         "
