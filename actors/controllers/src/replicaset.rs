@@ -131,7 +131,11 @@ impl ReplicaKind {
             assert!(n_missing == 0 || n_surplus == 0, "pods cannot be both missing and surplus");
             plan.pod_counts = Some((counts.active, n_desired));
             self.create_pods(&mut plan, replica_set, n_missing, ctx);
-            self.delete_pods(&mut plan, replica_set, &active, n_surplus.min(BURST_REPLICAS), ctx);
+            // Deletions are sent first, so they would hit a pod whose adoption may still fail.
+            if active.iter().all(|it| it.meta.is_controlled_by(&replica_set.meta.uid)) {
+                let n_surplus = n_surplus.min(BURST_REPLICAS);
+                self.delete_pods(&mut plan, replica_set, &active, n_surplus, ctx);
+            }
         }
         status::plan_status(&mut plan, replica_set, counts, ctx, self.reports_terminating);
         if n_pods > UNTHROTTLED_PODS_MAX {
@@ -215,12 +219,8 @@ impl ReplicaKind {
         let order = ranking::deletion_order(active, &related_pods, ctx.now);
         for victim in order.into_iter().take(n_surplus) {
             assert!(
-                !victim
-                    .meta
-                    .owners
-                    .iter()
-                    .any(|it| it.is_controller && it.uid != replica_set.meta.uid),
-                "a pod of another controller must not be deleted"
+                victim.meta.is_controlled_by(&replica_set.meta.uid),
+                "only pods that this ReplicaSet controls may be deleted"
             );
             let deleted = format!("Deleted pod: {}", victim.name());
             plan.delete(&victim.meta)

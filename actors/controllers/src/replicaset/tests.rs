@@ -121,6 +121,16 @@ pod/c   app=web owner=rs/other
 }
 
 #[test]
+fn deletes_a_surplus_pod_only_after_adopting_it() {
+    for (owner, is_deleted) in [("", false), ("owner=rs/web", true)] {
+        let cluster = format!("rs/web replicas=0 <- subject\npod/a app=web {owner}");
+        let plan = testing::plan(&ReplicaSetController, &cluster, 100).to_string();
+        assert_eq!(plan.contains("delete pod/a"), is_deleted, "{plan}");
+        assert_eq!(plan.contains("patch pod/a"), !is_deleted, "{plan}");
+    }
+}
+
+#[test]
 fn terminating_replica_set_does_not_manage_pods() {
     check(
         "rs/web replicas=3 deleting=5 observed-generation=1 finalizer=foregroundDeletion <- subject\npod/a app=web",
