@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{DeploymentSync, max_unavailable};
 use crate::conditions::{self, WholeSeconds};
-use crate::plan::RequestVerb;
+use crate::plan::{PlanOperation, PlannedRequest, RequestVerb};
 
 const AVAILABLE: &str = "Available";
 const PROGRESSING: &str = "Progressing";
@@ -45,10 +45,15 @@ impl DeploymentSync<'_> {
         let current = Condition::find(&status.conditions, PROGRESSING).cloned();
         let was_complete = status.replicas == status.updated
             && current.as_ref().is_some_and(|it| it.reason == NEW_REPLICA_SET_AVAILABLE);
+        let is_create = |it: &PlannedRequest| matches!(it.operation, PlanOperation::Create { .. });
         if self.deployment.progress_deadline_seconds.is_none() {
             status.conditions.retain(|it| it.kind != PROGRESSING);
         } else if self.report_creation_failure(&mut status) {
             // The condition reports the error; the retry follows the queue's backoff.
+        } else if self.plan.requests.iter().any(is_create) {
+            // Without surge, the counts may never show that a rollout is under way, and its deadline would not apply.
+            let (reason, message) = self.initial_progress();
+            self.set_condition(&mut status, PROGRESSING, ("True", reason, message));
         } else if !was_complete {
             self.update_progressing(&mut status, current);
         }

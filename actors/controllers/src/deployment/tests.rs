@@ -225,6 +225,20 @@ fn condition(fake: &FakeCluster, kind: &str) -> Value {
 }
 
 #[test]
+fn rollout_without_surge_is_progressing_until_its_pod_is_available() {
+    let mut fake = FakeCluster::new("deploy/web replicas=1 surge=0 unavailable=1 deadline=600");
+    settle(&mut fake, 0..=1);
+    set_template(&mut fake, "v2");
+    for _ in 0..5 {
+        // The ReplicaSets react before the Deployment can count both an old pod and a new ReplicaSet.
+        fake.reconcile(&DeploymentController, &key_of("deploy/web"));
+        fake.settle(&ReplicaSetController);
+        assert_ne!(condition(&fake, "Progressing")["reason"], "NewReplicaSetAvailable");
+    }
+    assert_eq!(fake.field("pods", "/spec/containers/0/image")[0].1, "v2");
+}
+
+#[test]
 fn rollout_and_undo_keep_bounds_and_number_revisions() {
     let mut fake =
         FakeCluster::new("deploy/web replicas=4 surge=1 unavailable=1 deadline=600 history=10");
