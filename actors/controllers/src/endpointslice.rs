@@ -103,7 +103,10 @@ impl Controller for EndpointSliceController {
         if let Some(postponed) = state.throttle.postponed_plan(ctx) {
             return postponed;
         }
-        let mut existing = managed_slices(service, ctx.cache);
+        // Those of an earlier Service with this name are replaced, or they would outlive this one.
+        let (mut existing, leftovers): (Vec<_>, Vec<_>) = managed_slices(service, ctx.cache)
+            .into_iter()
+            .partition(|it| it.meta.owners.iter().any(|it| it.uid == service.meta.uid));
         let n_endpoints: usize = existing.iter().map(|it| it.endpoints.len()).sum();
         // A topology-aware hint depends on all other endpoints, and with one slice there is no work to save.
         let should_cache_slices = existing.len() > 1 && !zones::is_enabled(service);
@@ -147,6 +150,8 @@ impl Controller for EndpointSliceController {
                 synced.mark_pending_unless_synced(service, &group.key.address_type, endpoint);
             }
         }
+        // While the Service is deleted, they may be its own that are being orphaned.
+        existing.extend(leftovers.into_iter().filter(|_| !service.meta.is_terminating()));
         for slice in existing {
             plan.delete(&slice.meta);
         }

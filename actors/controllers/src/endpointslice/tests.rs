@@ -295,3 +295,21 @@ pod/b    app=web ready ip=10.0.0.2
     fake.set_field(&key_of("svc/web"), "/spec/ipFamilies", json!(["IPv6"]));
     assert_eq!(slices(&mut fake), ["IPv6 fd00::1"]);
 }
+
+#[test]
+fn replaces_slices_that_the_service_does_not_own() {
+    let mut fake = FakeCluster::new("svc/web port=80\npod/a app=web ready ip=10.0.0.1");
+    fake.settle(&EndpointSliceController);
+    fake.set_field(&key_of("svc/web"), "/metadata/uid", json!("recreated"));
+    fake.settle(&EndpointSliceController);
+    let owners = fake.field("endpointslices", "/metadata/ownerReferences/0/uid");
+    assert_eq!(owners.into_iter().map(|it| it.1).collect::<Vec<_>>(), ["recreated"]);
+
+    let slice = fake.fixture.cache().endpoint_slices().iter().next().unwrap().meta.key.clone();
+    fake.set_field(&slice, "/metadata/ownerReferences", json!([]));
+    let mut service = fake.fixture.body(&key_of("svc/web")).unwrap().clone();
+    service["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:05Z");
+    fake.fixture.put(&key_of("svc/web"), service);
+    fake.settle(&EndpointSliceController);
+    assert!(fake.fixture.body(&slice).is_some(), "an orphaned slice stays");
+}
