@@ -54,6 +54,10 @@ impl StatefulSetSync<'_> {
             self.ensure_claims(ordinal); // the pod may be waiting for a PVC that was deleted
         }
         if !self.stateful_set.is_parallel && !self.is_available(pod) {
+            // A pod may stay pending for good, and a change to `Retain` must still protect its PVCs.
+            if pod.phase == Phase::Pending {
+                self.sync_claim_owners(pod, ordinal);
+            }
             return OrdinalProgress::Wait;
         }
         if pod.meta.labels.get(POD_NAME).map(String::as_str) != Some(pod.name()) {

@@ -139,6 +139,16 @@ pvc/data-web-3",
 }
 
 #[test]
+fn retain_protects_the_pvc_of_a_pending_pod() {
+    let rest =
+        "pod/web-0 owner=sts/web phase=Pending revision-hash=web-1\npvc/data-web-0 owner=sts/web";
+    assert_eq!(
+        planned_requests_with("claim=data", rest),
+        [r#"patch pvc/data-web-0 {"metadata":{"ownerReferences":[]}}"#]
+    );
+}
+
+#[test]
 fn creates_pvcs_first_and_applies_retention_policy() {
     assert_eq!(planned_requests_with("claim=data", ""), ["create pvc/data-web-0"]);
     assert_eq!(planned_requests_with("claim=data", "pvc/data-web-0 deleting=5"), [""; 0]);
