@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 mod confinement;
+mod controllers;
 mod corpus;
 mod differences;
 mod guards;

@@ -1,5 +1,5 @@
-//! Runs the upstream Kubernetes control plane as a baseline for benchmarks, using the binaries in the directory
-//! named by the environment variable `KUBERNETES` and the etcd on PATH.
+//! Runs the upstream Kubernetes control plane as a baseline for tests and benchmarks, with the etcd on PATH. Benchmarks
+//! use the binaries in the directory named by the environment variable `KUBERNETES`.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,22 @@ impl Kubernetes {
 
     /// Starts one kube-apiserver on an etcd cluster of `n_members`.
     pub async fn start_with_etcd(n_members: usize) -> anyhow::Result<Option<Self>> {
-        let Some(binary_dir) = binary_dir() else { return Ok(None) };
+        Self::start_from(binary_dir(), n_members, &[]).await
+    }
+
+    /// Starts the kube-apiserver on PATH with extra flags, or returns `None` if there is none.
+    pub async fn start_installed(extra: &[&str]) -> anyhow::Result<Option<Self>> {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let found = std::env::split_paths(&path).find(|it| it.join("kube-apiserver").exists());
+        Self::start_from(found, 1, extra).await
+    }
+
+    async fn start_from(
+        binary_dir: Option<PathBuf>,
+        n_members: usize,
+        extra: &[&str],
+    ) -> anyhow::Result<Option<Self>> {
+        let Some(binary_dir) = binary_dir else { return Ok(None) };
         let etcd = Etcd::cluster(n_members).await;
         let etcd = etcd.context("kube-apiserver needs an etcd on PATH (Debian: etcd-server)")?;
         let files = tempfile::Builder::new().prefix("kactor-bench-kubernetes-").tempdir()?;
@@ -53,7 +68,7 @@ impl Kubernetes {
         let urls: Vec<_> = it.etcd.iter().map(|it| format!("http://{}", it.address)).collect();
         let etcd = format!("--etcd-servers={}", urls.join(","));
         let port = format!("--secure-port={}", it.port.number);
-        it.spawn("kube-apiserver", &[&[etcd.as_str(), port.as_str()], API_FLAGS].concat())?;
+        it.spawn("kube-apiserver", &[&[etcd.as_str(), port.as_str()], API_FLAGS, extra].concat())?;
         it.wait_ready().await?;
         Ok(Some(it))
     }
@@ -66,8 +81,13 @@ impl Kubernetes {
     /// Starts kube-controller-manager, also without a request limit. Nodes have no kubelet here, so it does not check
     /// their heartbeats.
     pub fn start_controller_manager(&mut self) -> anyhow::Result<()> {
+        self.start_controller_manager_with(&[])
+    }
+
+    /// Like `start_controller_manager`, with extra flags.
+    pub fn start_controller_manager_with(&mut self, extra: &[&str]) -> anyhow::Result<()> {
         let flags = ["--controllers=*,-node-lifecycle-controller", "--root-ca-file=ca.crt"];
-        self.spawn("kube-controller-manager", &[CLIENT_FLAGS, &flags[..]].concat())
+        self.spawn("kube-controller-manager", &[CLIENT_FLAGS, &flags[..], extra].concat())
     }
 
     /// Like `start_controller_manager`, for nodes that send heartbeats.

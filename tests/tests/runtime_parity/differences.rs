@@ -36,6 +36,46 @@ const KNOWN_DIFFERENCES: &[KnownDifference] = &[
         cases: &[fact("pod.status.allocatedResources*", "*", ABSENT)],
     },
     // Workloads, Services, claims and owners, beside the controller manager and the scheduler.
+    KnownDifference {
+        subject: "Claims and suspended Jobs",
+        reason: "As after 1.34, claims have `Unused`, and suspension clears `startTime`",
+        cases: &[
+            fact("PersistentVolumeClaim *.status.conditions.Unused", "*", ABSENT),
+            fact("Job *.suspendedStartTime", ABSENT, "*"),
+        ],
+    },
+    KnownDifference {
+        subject: "Owner references",
+        reason: "A controller that edits them omits `blockOwnerDeletion: false`, which is the default",
+        cases: &[fact("*.ownerReferences.*.blockOwnerDeletion", ABSENT, "false")],
+    },
+    KnownDifference {
+        subject: "ExternalName Services",
+        reason: "They never have `internalTrafficPolicy`. Kubernetes hides it in reads, but not in watches",
+        cases: &[fact("Service *.externalNameSpec.internalTrafficPolicy", ABSENT, "Cluster")],
+    },
+    KnownDifference {
+        subject: "A StatefulSet that is being deleted",
+        reason: "Its ControllerRevision is not recreated, so its `status` stays",
+        cases: &[
+            fact("ControllerRevision * of a deleted owner.*", ABSENT, "*"),
+            fact("StatefulSet *.lastStatus.*", "*", "*"),
+        ],
+    },
+    KnownDifference {
+        subject: "Events of a StatefulSet",
+        reason: "None reports a changed owner of a claim, or the wait for a claim that is being deleted",
+        cases: &[
+            fact("StatefulSet * event SuccessfulUpdate", ABSENT, "*"),
+            fact("StatefulSet * event FailedCreate", ABSENT, "*"),
+        ],
+    },
+    KnownDifference {
+        subject: "Parallel StatefulSets",
+        reason: "One pod that is unavailable or cannot be created does not hold up the repair of the others",
+        // All later steps would differ too, so the generator avoids these states.
+        cases: &[],
+    },
 ];
 
 /// What one side has shown, by name.
