@@ -311,8 +311,9 @@ mod tests {
     fn trial_pauses_even_a_hosts_own_flags() {
         let own = vec![BackupSetting::Bucket(Box::default()), VolumeSchedule("@daily".to_owned())];
         let text = include_str!("formats/shared-settings-trial.1.json").trim_end();
-        let cluster: SharedBackupSettings = kactor_json::from_str(text).unwrap();
-        assert_eq!(kactor_json::to_string(&cluster).unwrap(), text);
+        let golden = kactor_json::parse(text.as_bytes()).unwrap();
+        let cluster: SharedBackupSettings = kactor_json::from_value(golden.clone()).unwrap();
+        assert_eq!(kactor_json::to_value(&cluster).unwrap(), golden);
         let it = resolve(own, &cluster);
         assert!(it.bucket.is_some() && it.writable_bucket().is_none());
         assert_eq!(it.volumes.schedule, None);
