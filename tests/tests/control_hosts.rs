@@ -13,7 +13,7 @@ mod history;
 mod identity;
 mod key_rotation;
 mod recovery;
-mod rejected_entries;
+pub mod rejected_entries;
 mod returning_hosts;
 mod stale_state;
 

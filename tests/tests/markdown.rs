@@ -8,6 +8,7 @@ use kactor_tests::tidy;
 const COLUMNS_MAX: usize = 120;
 const FORMATS_PAGE: &str = "docs/formats.md";
 const INDEX_PAGE: &str = "docs/README.md";
+const RELEASED_LINKS: &str = "tests/data/released/links.txt";
 const SITE_SUMMARY: &str = "docs/site/SUMMARY.md";
 
 /// The lines outside fenced code blocks, numbered from 1.
@@ -24,12 +25,18 @@ fn prose_lines(text: &str) -> Vec<(usize, &str)> {
     lines
 }
 
-/// The anchors that GitHub generates from the headings. A repeated heading gets a numeric suffix.
+/// The anchor that GitHub generates from the line of a heading.
+pub fn heading_slug(line: &str) -> String {
+    let mut slug = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    slug.retain(|it| it.is_alphanumeric() || it == '-' || it == '_');
+    slug
+}
+
+/// The anchors of a page. A repeated heading gets a numeric suffix.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     for (_, line) in prose_lines(text).into_iter().filter(|(_, it)| it.starts_with('#')) {
-        let mut slug = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-        slug.retain(|it| it.is_alphanumeric() || it == '-' || it == '_');
+        let slug = heading_slug(line);
         let (mut anchor, mut n_repeats) = (slug.clone(), 0);
         while !anchors.insert(anchor) {
             n_repeats += 1;
@@ -77,6 +84,29 @@ fn broken_links_are_detected() {
     for link in ["#missing", "docs/missing.md", "docs/install.md#missing"] {
         assert!(!link_resolves(&readme, link), "{link}");
     }
+}
+
+/// Returns the paths such as `docs/network.md#dns` in a text.
+fn manual_paths(text: &str) -> impl Iterator<Item = &str> {
+    let words = text.split(|it: char| !it.is_ascii_alphanumeric() && !"/.-_#".contains(it));
+    let paths = words.filter(|it| it.starts_with("docs/") && it.contains(".md"));
+    paths.map(|it| it.trim_end_matches('.'))
+}
+
+#[test]
+fn pages_that_messages_and_releases_name_exist() {
+    let sample = "see docs/a.md. Or (docs/b-c.md#d), but not /docs/e.md";
+    assert_eq!(Vec::from_iter(manual_paths(sample)), ["docs/a.md", "docs/b-c.md#d"]);
+    let readme = tidy::root().join("README.md");
+    let mut broken = Vec::new();
+    for file in tidy::files(&["*.rs", "*.yaml", "*.js", "cli/packaging", RELEASED_LINKS]) {
+        if file.path != file!() {
+            let missing = manual_paths(&file.text).filter(|it| !link_resolves(&readme, it));
+            broken.extend(missing.map(|it| format!("{}: {it}", file.path)));
+        }
+    }
+    assert!(tidy::root().join(RELEASED_LINKS).exists());
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
 
 #[test]

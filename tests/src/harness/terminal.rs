@@ -139,6 +139,15 @@ impl Terminal {
         }
     }
 
+    /// Waits until the process closes the terminal, or for [`WAIT_TIMEOUT`], and returns all of its output.
+    pub fn read_to_end(&mut self) -> String {
+        let timeout = PollTimeout::new(WAIT_TIMEOUT);
+        while let Ok(bytes) = self.screen.recv_timeout(timeout.remaining()) {
+            self.output.push_str(&String::from_utf8_lossy(&bytes));
+        }
+        self.output.clone()
+    }
+
     /// Returns the exit code, or -1 if the process was killed by a signal.
     ///
     /// # Panics

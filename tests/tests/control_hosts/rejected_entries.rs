@@ -81,15 +81,21 @@ async fn append_unappliable_entry(env: &Env, dir: &Path) -> u64 {
     apply_failure.index
 }
 
+/// Appends such an entry to the log in a stopped host's data directory, and returns its index.
+pub fn break_log(data_dir: &Path) -> u64 {
+    let runtime = HostRuntime::start();
+    let (env, dir) = (runtime.env().clone(), data_dir.join("store"));
+    let index =
+        runtime.block_on(async move { append_unappliable_entry(&env, &dir).await }).unwrap();
+    wait_unlocked(&data_dir.join("store"));
+    index
+}
+
 #[test]
 fn only_an_unappliable_entry_can_be_rejected() {
     let mut host = TestCluster::start(NodeRuntime::None);
     host.kill();
-    let runtime = HostRuntime::start();
-    let (env, dir) = (runtime.env().clone(), host.data_dir().join("store"));
-    let index =
-        runtime.block_on(async move { append_unappliable_entry(&env, &dir).await }).unwrap();
-    wait_unlocked(&host.data_dir().join("store"));
+    let index = break_log(&host.data_dir());
     let reject = |host: &TestCluster, index: u64, extra_args: &[&str]| {
         host.kactor(&[&["recover", "--reject-entry", &index.to_string()], extra_args].concat())
     };

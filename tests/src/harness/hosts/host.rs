@@ -241,6 +241,11 @@ impl TestHost {
         command
     }
 
+    /// Makes a command run in this host's network namespace.
+    pub fn enter_netns(&self, command: &mut Command) {
+        self.namespace.enter(command);
+    }
+
     /// Runs `work` in this host's network namespace.
     pub fn in_netns<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         self.namespace.run_inside(work)
