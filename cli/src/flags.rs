@@ -59,7 +59,7 @@ pub use up::UpArgs;
 pub struct Cli {
     /// Log informational messages to stderr, not only warnings. For finer control, set e.g.
     /// KACTOR_LOG=kactor_agent=debug.
-    #[arg(short, long, global = true)]
+    #[arg(short, long, global = true, display_order = 900)] // After each command's own flags.
     pub verbose: bool,
     #[command(subcommand)]
     pub command: CliCommand,

@@ -174,7 +174,7 @@ impl Handler<Ask<FindHosts>> for PeerDiscoveryActor {
 
 impl Inspect for PeerDiscoveryActor {
     // The kind that `kactor inspect` shows: the released name of peer discovery.
-    const KIND: &'static str = "Whereabouts";
+    const KIND: &'static str = "PeerDiscovery";
 
     fn state(&self) -> Value {
         let mut moved = self.transport.peer_addresses().borrow().clone();

@@ -169,6 +169,12 @@ mod tests {
     }
 
     #[test]
+    fn verbose_follows_the_flags_of_a_command() {
+        let help = output("kactor recover --help", 0);
+        assert!(help.find("--verbose").unwrap() > help.find("--yes").unwrap(), "{help}");
+    }
+
+    #[test]
     fn short_help_of_up_fits_one_screen() {
         let help = output("kactor up -h", 0);
         let rows: usize = help.lines().map(|it| it.chars().count().div_ceil(80).max(1)).sum();

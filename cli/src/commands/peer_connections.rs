@@ -8,14 +8,14 @@ use kactor_transport::{ConnectionsReport, PeerConnectionReport};
 
 use crate::print::table;
 
-/// Renders one row per host and traffic priority (the `LANE` column).
+/// Renders one row per host and traffic priority.
 pub fn render(report: &ConnectionsReport) -> String {
     let heading = format!("host {}, listening on {}/udp\n", report.host, report.listen);
     if report.connections.is_empty() {
         return format!("{heading}no connections: this host knows no other hosts\n");
     }
     let columns =
-        ["HOST", "LANE", "STATE", "ADDRESS", "ROUND-TRIP", "SENT", "RECEIVED", "LAST-ERROR"];
+        ["HOST", "PRIORITY", "STATE", "ADDRESS", "ROUND-TRIP", "SENT", "RECEIVED", "LAST-ERROR"];
     let rows: Vec<_> = report.connections.iter().map(connection_row).collect();
     format!("{heading}{}", table(&columns, &rows))
 }

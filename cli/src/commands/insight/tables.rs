@@ -140,12 +140,11 @@ fn actors_table(actors: &[ActorRow], hosts: &RowHosts) -> String {
             it.last_error.clone().unwrap_or_default(),
         ]
     };
-    // `LANE` is the executor that the actor runs on.
     let header = [
         "ACTOR",
         "KIND",
         "STATUS",
-        "LANE",
+        "EXECUTOR",
         "MAILBOX",
         "HANDLED",
         "BUSY-MS",
