@@ -30,8 +30,8 @@ const READ_ONLY: [&str; 12] = [
     "curl ",
     "grep ",
     "kactor checksum",
-    "kactor get ",
     "kactor history",
+    "kactor links",
     "kactor status",
     "kactor trace ",
     "kactor volume list",
@@ -41,7 +41,7 @@ const READ_ONLY: [&str; 12] = [
     "test ",
 ];
 /// These exit with 1 when they report a problem.
-const DIAGNOSES: [&str; 4] = ["kactor checksum", "kactor status", "kactor whatif ", "kactor why"];
+const DIAGNOSES: [&str; 4] = ["kactor checksum", "kactor status", "kactor try ", "kactor why"];
 
 pub struct Machines {
     hosts: TestHosts,
