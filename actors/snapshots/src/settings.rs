@@ -313,7 +313,7 @@ mod tests {
         let text = include_str!("formats/shared-settings-trial.1.json").trim_end();
         let golden = kactor_json::parse(text.as_bytes()).unwrap();
         let cluster: SharedBackupSettings = kactor_json::from_value(golden.clone()).unwrap();
-        assert_eq!(kactor_json::to_value(&cluster).unwrap(), golden);
+        assert_eq!(kactor_json::json!(cluster), golden);
         let it = resolve(own, &cluster);
         assert!(it.bucket.is_some() && it.writable_bucket().is_none());
         assert_eq!(it.volumes.schedule, None);
