@@ -224,6 +224,15 @@ impl Machines {
         })
     }
 
+    /// The service's start returns once the API is ready.
+    fn wait_serving(&mut self, index: usize) {
+        self.wait_server_output(index, "… kubeconfig");
+        wait_until("the host is serving", || {
+            let status = self.run(index, "kactor status");
+            if status.is_ok() { Ok(()) } else { Err(status.stdout) }
+        });
+    }
+
     pub fn run_step(&mut self, step: &Step) {
         println!("{}# {}", self.host(step.host).name(), step.command);
         let line = self.translate_command(step.host, &step.command);
@@ -232,9 +241,7 @@ impl Machines {
         } else if line.starts_with("systemctl ") {
             self.spawn_server(step.host, "kactor up");
             match line.as_str() {
-                "systemctl start kactor" => {
-                    drop(self.wait_server_output(step.host, "… kubeconfig"))
-                }
+                "systemctl start kactor" => self.wait_serving(step.host),
                 "systemctl start --no-block kactor" => {}
                 _ => panic!("the test has no stand-in for `{line}`"),
             }
