@@ -21,7 +21,8 @@ use kactor_tests::harness::{ClientAccess, NodeRuntime, RestConnection, TestClust
 use self::mirror::Mirror;
 use super::seeds::{SlowSteps, seeds};
 
-const SEEDS_AT_ONCE: usize = 30;
+/// With more, Kubernetes' Events fall far behind on a busy machine.
+const SEEDS_AT_ONCE: usize = 20;
 /// Those that are on in the version that kactor implements.
 const FEATURE_GATES: &str =
     "--feature-gates=DeploymentReplicaSetTerminatingReplicas=true,MaxUnavailableStatefulSet=true";
@@ -37,10 +38,7 @@ async fn operations_settle_as_on_kubernetes() {
     let Some(mut kubernetes) = Kubernetes::start_installed(&[FEATURE_GATES]).await.unwrap() else {
         return skip("kube-apiserver is not on PATH; run tests/setup.sh");
     };
-    // By default, a claim waits up to 15 s for a volume that was created after it.
-    kubernetes
-        .start_controller_manager_with(&[FEATURE_GATES, "--pvclaimbinder-sync-period=5s"])
-        .unwrap();
+    kubernetes.start_controller_manager_with(&[FEATURE_GATES]).unwrap();
     kubernetes.start_scheduler().unwrap();
     let mut kactor = TestCluster::new_stopped(NodeRuntime::None);
     kactor.spawn_with(&["--controllers=*,-node-lifecycle"]);
@@ -57,9 +55,12 @@ async fn operations_settle_as_on_kubernetes() {
 
     let slow_steps = RefCell::new(SlowSteps::default());
     let run = async |seed| {
-        let report = seed_run::run(&sides, seed, &slow_steps).await.err()?;
-        println!("seed {seed} differs:\n{report}");
-        Some(seed)
+        let result = seed_run::run(&sides, seed, &slow_steps).await;
+        match &result {
+            Ok(()) => println!("seed {seed} agrees"),
+            Err(report) => println!("seed {seed} differs:\n{report}"),
+        }
+        result.is_err().then_some(seed)
     };
     let runs = stream::iter(seeds(1..=5)).map(run).buffer_unordered(SEEDS_AT_ONCE);
     let failed: Vec<u64> = tokio::select! {

@@ -19,7 +19,7 @@ pub fn find_busy(objects: &Objects) -> Option<String> {
             || match kind {
                 Kind::Pod => is_pod_busy(objects, object),
                 Kind::PersistentVolume => is_volume_busy(objects, object),
-                Kind::Job => is_job_busy(objects, object),
+                Kind::Job => !is_deleting(object) && is_job_busy(objects, object),
                 _ => Kind::WORKLOADS.contains(&kind) && is_workload_busy(objects, kind, object),
             }
     })?;
@@ -99,8 +99,27 @@ fn is_job_busy(objects: &Objects, job: &Value) -> bool {
     let n_ready = pods.iter().filter(|it| condition(it, "Ready") == "True").count();
     let uncounted = job["status"]["uncountedTerminatedPods"].as_object();
     uncounted.is_none_or(|it| !it.is_empty())
+        || desired_pods(job).is_some_and(|it| it < pods.len() || it > pods.len() + n_terminating)
         || ["active", "ready", "terminating"].map(|it| count(job, it))
             != [pods.len(), n_ready, n_terminating]
+}
+
+/// Returns how many active pods a Job needs, unless that depends on more than its counts.
+fn desired_pods(job: &Value) -> Option<usize> {
+    let (spec, status) = (&job["spec"], &job["status"]);
+    let has_outcome = items(&status["conditions"]).iter().any(|it| it["type"] != "Suspended");
+    if has_outcome || spec["suspend"] == true {
+        return Some(0);
+    }
+    let (parallelism, n_succeeded) =
+        (spec["parallelism"].as_u64()? as usize, count(job, "succeeded"));
+    match spec["completions"].as_u64() {
+        _ if !text(&status["failedIndexes"]).is_empty() => None,
+        Some(completions) => {
+            Some(parallelism.min((completions as usize).saturating_sub(n_succeeded)))
+        }
+        None => (n_succeeded == 0).then_some(parallelism),
+    }
 }
 
 fn is_workload_busy(objects: &Objects, kind: Kind, workload: &Value) -> bool {

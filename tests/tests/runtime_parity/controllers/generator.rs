@@ -108,6 +108,11 @@ impl Generator<'_> {
     fn delete(&mut self, target: Target) {
         let propagation =
             self.pick(&[Propagation::Background, Propagation::Foreground, Propagation::Orphan]);
+        let propagation = match (target.kind, propagation) {
+            // Kubernetes deletes the orphaned slices if it looks at the Service before that is gone.
+            (Kind::Service, Propagation::Orphan) => Propagation::Background,
+            _ => propagation,
+        };
         self.operations.push(Operation::Delete(target, propagation));
     }
 
@@ -115,7 +120,15 @@ impl Generator<'_> {
         self.operations.extend((rounds > 0).then_some(Operation::PlayNode { rounds }));
     }
 
+    /// Kubernetes does not watch claims. If a StatefulSet needs one that is being deleted, it may stall.
+    fn let_claims_go(&mut self, kind: Kind) {
+        if kind == Kind::StatefulSet && self.has_claims {
+            self.play_node(ALL_ROUNDS);
+        }
+    }
+
     fn create_workload(&mut self, kind: Kind) {
+        self.let_claims_go(kind);
         let target = Target::workload(kind);
         let mut spec = match kind {
             Kind::Job => self.job_spec(),
@@ -239,6 +252,9 @@ impl Generator<'_> {
             (Kind::ReplicaSet, _) => return self.create_adoptable_pod(),
             _ => json!({"updateStrategy": self.strategy(kind)}),
         };
+        if spec.get("replicas").or(spec.get("ordinals")).is_some() {
+            self.let_claims_go(kind);
+        }
         self.patch_spec(target, spec);
     }
 

@@ -24,8 +24,8 @@ use crate::runtime_parity::seeds::SlowSteps;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The clusters are compared once both have been silent for this long.
 const QUIET: Duration = Duration::from_millis(150);
-/// After this much silence, nothing more will happen. It exceeds the backoffs that the operations can cause.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// After this much silence, nothing more will happen. It is well above the binder's period of 15 s.
+const PATIENCE: Duration = Duration::from_secs(60);
 /// Two ReplicaSets that were created in the same second are ordered by their hashes.
 const TIMESTAMP_STEP: Duration = Duration::from_secs(1);
 
