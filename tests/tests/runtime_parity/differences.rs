@@ -71,6 +71,12 @@ const KNOWN_DIFFERENCES: &[KnownDifference] = &[
         ],
     },
     KnownDifference {
+        subject: "Endpoints",
+        reason: "The same addresses and ports may be grouped into other `subsets`",
+        // Each pair of an address and a port is compared instead.
+        cases: &[],
+    },
+    KnownDifference {
         subject: "Parallel StatefulSets",
         reason: "One pod that is unavailable or cannot be created does not hold up the repair of the others",
         // All later steps would differ too, so the generator avoids these states.

@@ -16,9 +16,11 @@ pub fn find_busy(objects: &Objects) -> Option<String> {
     }
     let (kind, object) = objects.iter().find(|&(kind, object)| {
         awaits_garbage_collector(objects, kind, object)
+            || awaits_adoption(objects, kind, object)
             || match kind {
                 Kind::Pod => is_pod_busy(objects, object),
                 Kind::PersistentVolume => is_volume_busy(objects, object),
+                Kind::PersistentVolumeClaim => is_claim_busy(objects, object),
                 Kind::Job => !is_deleting(object) && is_job_busy(objects, object),
                 _ => Kind::WORKLOADS.contains(&kind) && is_workload_busy(objects, kind, object),
             }
@@ -60,18 +62,39 @@ fn awaits_garbage_collector(objects: &Objects, kind: Kind, object: &Value) -> bo
         || (is_collectable && !owners(object).iter().all(is_solid))
 }
 
+fn awaits_adoption(objects: &Objects, kind: Kind, object: &Value) -> bool {
+    let adopters: &[Kind] = match kind {
+        Kind::Pod if !has_ended(object) => &[Kind::ReplicaSet, Kind::StatefulSet, Kind::DaemonSet],
+        Kind::ReplicaSet => &[Kind::Deployment],
+        _ => &[],
+    };
+    let mut adopters = adopters.iter().flat_map(|it| objects.of(*it));
+    owners(object).is_empty()
+        && !is_deleting(object)
+        && adopters.any(|it| name(it) == label(object, "app") && !is_deleting(it))
+}
+
+fn claim_names(pod: &Value) -> impl Iterator<Item = String> {
+    items(&pod["spec"]["volumes"]).iter().filter_map(move |volume| {
+        match volume["persistentVolumeClaim"]["claimName"].as_str() {
+            Some(it) => Some(it.to_owned()),
+            None if volume["ephemeral"].is_null() => None,
+            None => Some(format!("{}-{}", name(pod), text(&volume["name"]))),
+        }
+    })
+}
+
+fn is_claim_busy(objects: &Objects, claim: &Value) -> bool {
+    is_deleting(claim) && !objects.of(Kind::Pod).flat_map(claim_names).any(|it| it == name(claim))
+}
+
 fn is_pod_busy(objects: &Objects, pod: &Value) -> bool {
     if has_ended(pod) {
         let is_replaced = |it: &Value| it["kind"] == "DaemonSet";
         return has_finalizer(pod, "batch.kubernetes.io/job-tracking")
             || (!is_deleting(pod) && owners(pod).iter().any(is_replaced));
     }
-    let lacks_volume = items(&pod["spec"]["volumes"]).iter().any(|volume| {
-        let claim = match volume["persistentVolumeClaim"]["claimName"].as_str() {
-            Some(it) => it.to_owned(),
-            None if volume["ephemeral"].is_null() => return false,
-            None => format!("{}-{}", name(pod), text(&volume["name"])),
-        };
+    let lacks_volume = claim_names(pod).any(|claim| {
         let claim = objects.get(&Target::new(Kind::PersistentVolumeClaim, &claim));
         claim.is_none_or(|it| is_deleting(it) || it["status"]["phase"] != "Bound")
     });
@@ -87,6 +110,7 @@ fn is_volume_busy(objects: &Objects, volume: &Value) -> bool {
     let mut claims = objects.of(Kind::PersistentVolumeClaim);
     let phase = text(&volume["status"]["phase"]);
     match claims.find(|it| it["metadata"]["uid"] == reference["uid"]) {
+        None if is_deleting(volume) => true,
         Some(claim) => phase != "Bound" || claim["status"]["phase"] == "Pending",
         None => phase != if reference.is_null() { "Available" } else { "Released" },
     }

@@ -23,8 +23,7 @@ const UNDETERMINED_FIELDS: &[&str] = &[
     "message",
 ];
 /// The lists whose order has no meaning.
-const SETS: &[&str] =
-    &["addresses", "endpoints", "finalizers", "notReadyAddresses", "ports", "subsets"];
+const SETS: &[&str] = &["endpoints", "finalizers", "ports", "subsets"];
 /// The reasons of Events that depend on a race between two controllers, or on a stale cache.
 const UNDETERMINED_REASONS: &[&str] = &[
     "FailedToCreateEndpoint",
@@ -124,12 +123,27 @@ fn determined_part(objects: &Objects, kind: Kind, object: &Value) -> Value {
         Kind::Job if object["spec"]["suspend"] == true => {
             object["suspendedStartTime"] = object["status"]["startTime"].take();
         }
+        Kind::Endpoints => object["subsets"] = one_subset_per_port_and_address(&object["subsets"]),
         Kind::Service if object["spec"]["type"] == "ExternalName" => {
             object["externalNameSpec"] = object["spec"].take();
         }
         _ => {}
     }
     object
+}
+
+/// The list of differences explains why the grouping is not compared.
+fn one_subset_per_port_and_address(subsets: &Value) -> Value {
+    let mut pairs = Vec::new();
+    for subset in items(subsets) {
+        for (port, field) in items(&subset["ports"])
+            .iter()
+            .flat_map(|it| [(it, "addresses"), (it, "notReadyAddresses")])
+        {
+            pairs.extend(items(&subset[field]).iter().map(|it| json!({"port": port, field: it})));
+        }
+    }
+    pairs.into()
 }
 
 fn normalize(objects: &Objects, field: &str, value: &Value) -> Value {

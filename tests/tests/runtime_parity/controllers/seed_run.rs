@@ -22,7 +22,7 @@ use crate::runtime_parity::differences::{Facts, unexplained};
 use crate::runtime_parity::seeds::SlowSteps;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The clusters are compared once both have been silent for this long.
+/// The clusters are compared once both have been silent for at least this long.
 const QUIET: Duration = Duration::from_millis(150);
 /// After this much silence, nothing more will happen. It is well above the binder's period of 15 s.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -141,12 +141,14 @@ impl<'a> SeedRun<'a> {
     /// Waits until the clusters agree and have nothing left to do, or until both stay silent.
     async fn settle(&mut self, start: Instant) -> Result<(), String> {
         let (mut compared_at, timeout) = (None, PollTimeout::new(WAIT_TIMEOUT));
+        // A machine that was slow with the operation is also slow with the controllers' reactions.
+        let quiet = QUIET.max(2 * (now() - start));
         loop {
             sleep(POLL_INTERVAL).await;
             let changed_at = self.changed_at().into_iter().fold(start, Instant::max);
             let silence = now() - changed_at;
             let is_final = silence > PATIENCE || timeout.is_expired();
-            if !is_final && (silence < QUIET || compared_at == Some(changed_at)) {
+            if !is_final && (silence < quiet || compared_at == Some(changed_at)) {
                 continue;
             }
             compared_at = Some(changed_at);
