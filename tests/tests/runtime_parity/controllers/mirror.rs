@@ -30,7 +30,8 @@ pub struct Objects {
     aliases: BTreeMap<String, String>,
     pub changed_at: Instant,
     pub had_deleting_job: bool,
-    pub replica_set_created_at: Option<Instant>,
+    /// Of the newest object that a controller orders by age: a ReplicaSet or a daemon pod.
+    pub aged_object_created_at: Option<Instant>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -150,7 +151,7 @@ impl Objects {
             aliases,
             changed_at: now(),
             had_deleting_job: false,
-            replica_set_created_at: None,
+            aged_object_created_at: None,
         }
     }
 
@@ -199,8 +200,9 @@ impl Objects {
         self.changed_at = now();
         self.learn_aliases(kind, &object);
         self.had_deleting_job |= kind == Kind::Job && is_deleting(&object);
-        if (kind, change) == (Kind::ReplicaSet, "ADDED") {
-            self.replica_set_created_at = Some(self.changed_at);
+        let is_daemon = kind == Kind::Pod && label(&object, "app") == "daemonset";
+        if change == "ADDED" && (kind == Kind::ReplicaSet || is_daemon) {
+            self.aged_object_created_at = Some(self.changed_at);
         }
         let key = (kind, name(&object).to_owned());
         match change {

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const QUIET: Duration = Duration::from_millis(150);
 /// After this much silence, nothing more will happen. It is well above the binder's period of 15 s.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Two ReplicaSets that were created in the same second are ordered by their hashes.
+/// Two objects that were created in the same second are ordered by their generated names.
 const TIMESTAMP_STEP: Duration = Duration::from_secs(1);
 
 struct SeedRun<'a> {
@@ -105,7 +105,7 @@ impl<'a> SeedRun<'a> {
 
     async fn wait_for_next_timestamp(&self) {
         for side in self.sides {
-            let created_at = side.mirror.objects(&self.namespace).replica_set_created_at;
+            let created_at = side.mirror.objects(&self.namespace).aged_object_created_at;
             if let Some(it) = created_at {
                 sleep_until((it + TIMESTAMP_STEP).into()).await;
             }
