@@ -20,7 +20,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::process::ExitCode;
 use std::rc::Rc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use nix::sys::signalfd::SignalFd;
 use rustix::fs::Mode;
@@ -105,12 +105,6 @@ fn run_shim(request: LaunchRequest, trim_heap: fn()) -> ExitCode {
     let shim = Shim::start(dir, trim_heap).map_err(record_error);
     drop(request.progress); // The driver now finds either the socket or the error.
     shim.and_then(|it| it.run().map_err(record_error)).err().unwrap_or(ExitCode::SUCCESS)
-}
-
-/// Returns the Unix time in milliseconds.
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 struct Shim {

@@ -6,12 +6,12 @@
 //! the directory, any existing cluster is moved to `before-restore-TIME`, and then the new one is renamed into place.
 //! An interrupted restore leaves `restore.new` behind, and `kactor up` refuses to start from such a directory.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use kactor_cluster::host::{HostRecord, HostRole};
+use kactor_cluster::host::HostRole;
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
 use kactor_cluster::unreadable::UnreadableError;
 use kactor_data_dir::ca_file::{CA_FILE, CaFile};
@@ -38,10 +38,12 @@ use kactor_state::ClusterState;
 use kactor_text::terminal::escape;
 use kactor_volume_ops::recovery_marker::RecoveryMarker;
 
+use self::saving_host::{is_local, saved_address, saved_setting};
 use crate::flags::{SnapshotRestoreArgs, UpArgs};
 use crate::prompt::confirm;
 use crate::shell::shell_quote;
 
+mod saving_host;
 mod trial;
 
 /// The entries of the data directory that make up a cluster. Everything else in it belongs to the node and is kept.
@@ -355,23 +357,6 @@ fn inherit_host_key(
         create_private_dir(&dir.host_dir())?;
     }
     ProtectedFile::HostKey.write(dir, &key.content)
-}
-
-/// The advertised address of the host that saved the snapshot.
-fn saved_address(snapshot: &SnapshotFileInfo, state: &ClusterState) -> Option<SocketAddr> {
-    let key = HostRecord::key(&HostId::new(saved_setting(snapshot, "node")?).ok()?).ok()?;
-    let record: HostRecord = serde_json::from_slice(&state.get(&key)?.value.body).ok()?;
-    Some(record.address)
-}
-
-/// Whether the IP address belongs to this host. Binds port 0, because it does not matter whether the port is free.
-fn is_local(address: SocketAddr) -> bool {
-    TcpListener::bind((address.ip(), 0)).is_ok()
-}
-
-/// Returns one setting that the saving host was started with.
-fn saved_setting<'a>(snapshot: &'a SnapshotFileInfo, name: &str) -> Option<&'a str> {
-    snapshot.header.host_flags.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
 }
 
 /// Returns the command that starts the restored cluster on this host. An existing host keeps its name, address and

@@ -15,7 +15,7 @@ use rustix::process::{
     Pid, PidfdFlags, WaitId, WaitIdOptions, WaitOptions, WaitStatus, pidfd_open, wait, waitid,
 };
 
-use super::{now_ms, process, task};
+use super::{process, task};
 use crate::protocol::{KillScope, ProcessExit};
 
 /// How many exits of children without a handle are remembered for `Child::adopt`.
@@ -95,7 +95,7 @@ impl Child {
         let status = self.status.get()?;
         let signal = status.terminating_signal();
         let code = signal.map_or_else(|| status.exit_status().unwrap_or_default(), |it| 128 + it);
-        Some(ProcessExit { finished_ms: now_ms(), code, signal, oom_killed: false })
+        Some(ProcessExit { finished_ms: process::now_ms(), code, signal, oom_killed: false })
     }
 
     /// `KillScope::All` includes the process group.

@@ -20,7 +20,7 @@ use super::log::{ContainerLogWriter, LineBuffer};
 use super::poll::{PollEvent, PollSet, is_writable};
 use super::runtime::{ContainerFiles, OciRuntime};
 use super::stdio::ProcessStdio;
-use super::{now_ms, pipe, process};
+use super::{pipe, process};
 use crate::cgroups::parse_keyed_value;
 use crate::layout::{ContainerLayout, read_json, write_record};
 use crate::protocol::{KillScope, ProcessExit, ShimRecord, StdinMode, VERSION};
@@ -120,8 +120,11 @@ impl ShimContainer {
                 container.signal_cgroup(libc::SIGKILL);
                 delete(&container.files, runtime).await;
                 let reason = error.to_string();
-                let exit =
-                    ProcessExit { finished_ms: now_ms(), code: 128, ..ProcessExit::default() };
+                let exit = ProcessExit {
+                    finished_ms: process::now_ms(),
+                    code: 128,
+                    ..ProcessExit::default()
+                };
                 (container.record.pid, container.record.started_ms) = (None, None);
                 container.record.start_error = Some(reason.clone());
                 container.record.exit = Some(exit.clone());
@@ -147,7 +150,7 @@ impl ShimContainer {
         // regardless of its restart policy.
         let mut save_start = |pid: Pid, warnings: &[String]| {
             self.record.pid = u32::try_from(pid.as_raw_pid()).ok();
-            self.record.started_ms = Some(now_ms());
+            self.record.started_ms = Some(process::now_ms());
             self.record.warnings = warnings.to_vec();
             self.save();
         };

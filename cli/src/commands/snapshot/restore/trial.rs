@@ -10,7 +10,7 @@ use kactor_replica::snapshot_file::SnapshotFileInfo;
 use kactor_snapshots::trial::TrialCondition;
 use kactor_state::ClusterState;
 
-use super::{is_local, saved_address};
+use super::saving_host::{is_local, saved_address};
 use crate::flags::SnapshotRestoreArgs;
 
 /// Returns `None` if this host takes the cluster's place, because the other hosts accept its key.
