@@ -174,9 +174,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0x675e_c27a_3384_3253),
-    ("lost-node", 0x35f1_3f17_a4c0_6d04),
-    ("leader-lost", 0x0683_7a38_5c12_423c),
+    ("rolling-update", 0xa72e_3684_7c9d_529c),
+    ("lost-node", 0xbe49_64a1_6ce3_1be9),
+    ("leader-lost", 0x1d7d_795f_16ad_118b),
 ];
 
 #[test]

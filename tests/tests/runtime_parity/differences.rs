@@ -32,7 +32,7 @@ const KNOWN_DIFFERENCES: &[KnownDifference] = &[
     // Pods, beside the kubelet. A status is that of a `blocked-pod`, a running `pod` or an `ended-pod`.
     KnownDifference {
         subject: "Fields and Events that are newer than 1.34",
-        reason: "kactor implements 1.37, and the components in the comparison are of 1.34",
+        reason: "kactor implements 1.37, and is compared with components of 1.34",
         cases: &[
             fact("*pod.status.allocatedResources*", "*", ABSENT),
             fact("event.pod.ResizeStarted", "Normal", ABSENT),
@@ -53,8 +53,8 @@ const KNOWN_DIFFERENCES: &[KnownDifference] = &[
         )],
     },
     KnownDifference {
-        subject: "The directory of a Secret or projected volume",
-        reason: "Its mode is 755 and not 1777, which sshd refuses; it is read-only in both",
+        subject: "A Secret or projected volume",
+        reason: "Its directory has mode 755 and not 1777, which sshd refuses; both are read-only",
         cases: &[
             fact("file.*./secret", "40755 0:0 ", "41777 0:0 "),
             fact("file.*./secret", "40755 0:3000 ", "43777 0:3000 "),
@@ -87,7 +87,7 @@ const KNOWN_DIFFERENCES: &[KnownDifference] = &[
     },
     KnownDifference {
         subject: "A pod whose volume cannot be mounted",
-        reason: "Its status already has the resources, and the cause that the kubelet gives only in an Event",
+        reason: "Its status has the resources, and the cause that the kubelet puts in an Event",
         cases: &[
             fact("blocked-pod.status.*.state.waiting.message", "MountVolume.*", ABSENT),
             fact("blocked-pod.status.*esources*", "*", ABSENT),

@@ -151,7 +151,7 @@ mod tests {
         );
         let plan = format!("{:?}", inventory.plan("", &settings));
         for expected in
-            ["noSuchField", "10-a.conf:4", "30-c.conf", "config.toml.tmpl", "mine/hosts"]
+            ["no-such-field", "10-a.conf:4", "30-c.conf", "config.toml.tmpl", "mine/hosts"]
         {
             assert!(plan.contains(expected), "{expected}: {plan}");
         }

@@ -182,7 +182,8 @@ impl Objects {
             let state = (is_deleting(it), text(&it["status"]["phase"]), condition(it, "Ready"));
             let ends = it["status"]["containerStatuses"].to_string();
             let annotations = it["metadata"]["annotations"].to_string();
-            (identity, text(&it["spec"]["nodeName"]), state, ends, annotations)
+            let generation = label(it, "pod-template-generation");
+            (identity, text(&it["spec"]["nodeName"]), state, ends, annotations, generation)
         });
         pods
     }
