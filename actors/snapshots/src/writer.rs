@@ -47,6 +47,13 @@ impl SnapshotFileWriter {
         let mut tmp = file.as_os_str().to_owned();
         tmp.push(TEMP_SUFFIX);
         let tmp = PathBuf::from(tmp);
+        // Creating it could hide a backup disk that is not mounted.
+        if let Some(dir) = file.parent().filter(|it| !it.as_os_str().is_empty() && !it.exists()) {
+            anyhow::bail!(
+                "the directory {} does not exist; create it, or mount its disk",
+                dir.display()
+            );
+        }
         let context = || format!("failed to create {}", tmp.display());
         let out = OpenOptions::new()
             .write(true)

@@ -14,7 +14,7 @@ use kactor_host::network::node_ip::NodeIp;
 #[derive(Debug, Clone, Args)]
 pub struct NodeArgs {
     /// The node's address, which other hosts and pods connect to. In a dual-stack cluster, an IPv6 address may follow.
-    /// Default: the --listen address, or that of the default route.
+    /// Default: the --listen address, the one from which the host joined, or that of the default route.
     #[arg(long, value_name = "IP[,IP]")]
     pub node_ip: Option<NodeIp>,
     /// Public addresses of the node, such as that of a NAT router. They appear in the Node and, on a control host, in

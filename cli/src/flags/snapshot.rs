@@ -10,7 +10,7 @@ use super::remote::RemoteArgs;
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save all objects and the cluster's keys now. With FILE, kactor may be stopped.
+    /// Save all objects and the cluster's keys now. With FILE, the only control host may be stopped.
     #[command(
         after_help = "FILE contains the cluster's private keys: anyone who can read it has full control of the cluster.\nIt is written with mode 0600; encrypt it before it leaves the host (age, gpg).\n\nExamples:\n  kactor snapshot save\n  kactor snapshot save /backup/kactor-$(date +%F).snapshot"
     )]
