@@ -28,8 +28,11 @@ pub use port_forward::serve_port_forward;
 const READ_BYTES: usize = 16 * 1024;
 /// Reading pauses while more than this many bytes are unsent, because the peer may be flooding us with pings.
 const UNSENT_BYTES_MAX: usize = 512 * 1024;
-/// How long to wait for the client to close after the session ends, before dropping the socket.
+/// After the session ends, the socket is dropped once the client has been silent for this long. kubectl pings every five
+/// seconds.
 const LINGER: Duration = Duration::from_secs(10);
+/// A client that keeps sending is dropped after four hours.
+const LINGER_PERIODS_MAX: u32 = 1440;
 /// How long a client may take to open its streams (kubelet: 30 seconds).
 const STREAM_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -117,24 +120,29 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> BufferedSocket<IO> {
         }
     }
 
-    /// Closes the write half and reads until the client closes its own, so that the client loses no data.
+    /// Closes the write half and reads until the client closes its own, so that the client loses no data. The kernels
+    /// may still hold megabytes for a slow reader, and a ping to a dropped socket would make them discard that.
     async fn close(mut self, sleep: Sleep<'_>) {
-        let mut timeout = sleep(LINGER);
-        let mut closed = false;
+        let (mut timeout, mut n_periods) = (sleep(LINGER), 1);
+        let (mut closed, mut was_heard) = (false, false);
         std::future::poll_fn(|cx| {
-            if timeout.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(());
-            }
             if !closed {
                 match Pin::new(&mut self.io).poll_close(cx) {
                     Poll::Ready(Ok(())) => closed = true,
                     Poll::Ready(Err(_)) => return Poll::Ready(()),
-                    Poll::Pending => return Poll::Pending,
+                    Poll::Pending => {}
                 }
             }
             loop {
+                if timeout.as_mut().poll(cx).is_ready() {
+                    if !std::mem::take(&mut was_heard) || n_periods == LINGER_PERIODS_MAX {
+                        return Poll::Ready(());
+                    }
+                    (timeout, n_periods) = (sleep(LINGER), n_periods + 1);
+                    continue;
+                }
                 match Pin::new(&mut self.io).poll_read(cx, &mut self.buffer) {
-                    Poll::Ready(Ok(n)) if n > 0 => {}
+                    Poll::Ready(Ok(n)) if n > 0 => was_heard = true,
                     Poll::Ready(_) => return Poll::Ready(()),
                     Poll::Pending => return Poll::Pending,
                 }

@@ -193,6 +193,26 @@ fn version_5_output_waits_until_after_the_pong() {
     assert!(String::from_utf8_lossy(&received).contains("early"));
 }
 
+#[test]
+fn socket_stays_open_after_the_end_while_a_slow_reader_pings() {
+    let (mut client, server) = pipe();
+    let timers = Mutex::new(Vec::new());
+    let sleep = |_: Duration| -> BoxFuture<'static, ()> {
+        let (expire, expired) = oneshot::channel::<()>();
+        timers.lock().push(expire);
+        Box::pin(expired.map(drop))
+    };
+    let mut closing = Box::pin(BufferedSocket::new(server).close(&sleep));
+    for is_pinging in [true, true, false] {
+        if is_pinging {
+            client.write_all(&masked_frame(true, 9, &[])).now_or_never().unwrap().unwrap();
+        }
+        assert!(closing.as_mut().now_or_never().is_none());
+        timers.lock().pop().unwrap().send(()).unwrap();
+        assert_eq!(closing.as_mut().now_or_never().is_none(), is_pinging);
+    }
+}
+
 trait AsyncReadWrite: AsyncRead + AsyncWrite {}
 impl<T: AsyncRead + AsyncWrite> AsyncReadWrite for T {}
 
