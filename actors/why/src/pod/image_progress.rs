@@ -32,6 +32,20 @@ pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Option<Findin
     })
 }
 
+/// A container keeps the error of its last pull while the next one runs.
+pub(super) async fn explain_retry(
+    cluster: &Cluster<'_>,
+    pod: &Value,
+    image: &str,
+    last_error: &str,
+) -> Option<Finding> {
+    let images = cluster.facts(pod).await?.awaited_images;
+    images.iter().find(|it| it.image == image && idle_seconds(it) < STALLED_SECONDS)?;
+    let mut finding = explain(cluster, pod).await?;
+    finding.cause = format!("{} The attempt before this one failed: {last_error}.", finding.cause);
+    Some(finding)
+}
+
 fn idle_seconds(it: &AwaitedImage) -> u64 {
     match it.step {
         ImageStep::Downloading { idle_seconds, .. } => idle_seconds,

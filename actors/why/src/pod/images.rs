@@ -2,6 +2,7 @@
 
 use kactor_model::{json, meta};
 
+use super::image_progress::explain_retry;
 use super::setup::explain_disk;
 use super::view::{ContainerView, mentions};
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
@@ -22,7 +23,13 @@ pub(super) async fn explain(
 ) -> Option<Finding> {
     let waiting = &container.status["state"]["waiting"];
     Some(match json::text(waiting, "reason") {
-        "ErrImagePull" | "ImagePullBackOff" => explain_pull(cluster, container).await,
+        "ErrImagePull" | "ImagePullBackOff" => {
+            let image = json::text(container.spec, "image");
+            match explain_retry(cluster, container.pod, image, message(waiting)).await {
+                Some(finding) => finding,
+                None => explain_pull(cluster, container).await,
+            }
+        }
         "ErrImageNeverPull" => {
             let (this, image) = (container.title(), json::text(container.spec, "image"));
             let node = json::text(container.pod, "spec.nodeName");

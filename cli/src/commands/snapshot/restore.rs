@@ -24,7 +24,6 @@ use kactor_data_dir::store_swap::{
 };
 use kactor_data_dir::stored_file::{self, write_private};
 use kactor_data_dir::{DataDir, HOST_KEY, integrity};
-use kactor_protocol::HostId;
 use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::snapshot_file::{self, KeyFile, SnapshotFileInfo};
 use kactor_replica::state_db::SledStateDb;
