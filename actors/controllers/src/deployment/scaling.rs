@@ -11,15 +11,14 @@ use super::{DeploymentSync, StepResult, max_surge};
 
 impl DeploymentSync<'_> {
     pub(super) fn scale_proportionally(&mut self) -> StepResult {
-        let desired = self.deployment.replicas;
         let n_requests_before = self.plan.requests.len();
         let active: Vec<Arc<ReplicaSet>> = self.active_replica_sets().cloned().collect();
         match &active[..] {
             [] => {
                 let latest = self.new.clone().or_else(|| self.old.last().cloned());
-                latest.into_iter().for_each(|it| self.scale(&it, desired));
+                latest.into_iter().for_each(|it| self.scale_only(&it));
             }
-            [only] => self.scale(&only.clone(), desired),
+            [only] => self.scale_only(only),
             _ if self.new_is_saturated() => {
                 for replica_set in self.old.clone().iter().filter(|it| it.replicas > 0) {
                     self.scale(replica_set, 0);
@@ -34,6 +33,16 @@ impl DeploymentSync<'_> {
             StepResult::Changed
         } else {
             StepResult::Unchanged
+        }
+    }
+
+    /// As on Kubernetes, a change of `maxSurge` alone leaves the annotations as they are.
+    fn scale_only(&mut self, replica_set: &ReplicaSet) {
+        let desired = self.deployment.replicas;
+        if replica_set.replicas != desired
+            || desired_replicas_annotation(replica_set) != Some(desired)
+        {
+            self.scale(replica_set, desired);
         }
     }
 

@@ -149,6 +149,17 @@ fn paused_deployment_does_not_roll_out() {
 }
 
 #[test]
+fn new_surge_alone_does_not_change_the_set_of_a_paused_deployment() {
+    check(
+        "
+deploy/web  replicas=4 image=v2 surge=50% unavailable=25% revision=1 paused   <- subject
+rs/web-1    owner=deploy/web app=web hash=1 image=v1 replicas=4 status-replicas=4 desired-replicas=4 max-replicas=5 revision=1
+",
+        expect![""],
+    );
+}
+
+#[test]
 fn prunes_history_oldest_first() {
     check(
         "

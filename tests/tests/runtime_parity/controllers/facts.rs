@@ -26,6 +26,7 @@ const UNDETERMINED_FIELDS: &[&str] = &[
 const SETS: &[&str] = &["endpoints", "finalizers", "ports", "subsets"];
 /// The reasons of Events that depend on a race between two controllers, or on a stale cache.
 const UNDETERMINED_REASONS: &[&str] = &[
+    "FailedDelete",
     "FailedToCreateEndpoint",
     "FailedToUpdateEndpoint",
     "FailedToUpdateEndpointSlices",
