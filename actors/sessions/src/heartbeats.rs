@@ -49,6 +49,9 @@ struct LastHeartbeat {
 
 /// A node without heartbeats for this long is forgotten. No grace period is longer, and entries must not accumulate.
 const RETENTION: Duration = Duration::from_secs(3600);
+/// An older heartbeat renews no Lease. A new leader still holds those that it received as a follower, and every control
+/// host would take the renewal of a dead node's Lease for a sign of life.
+const FRESH_MAX: Duration = Duration::from_secs(10);
 /// A gap between ticks that counts as a pause. A shorter one leaves nodes enough of the grace period to reconnect.
 const PAUSE_MIN: Duration = Duration::from_secs(20);
 
@@ -103,13 +106,14 @@ impl HeartbeatTracker {
         self.last_heartbeat(node).max(resumed_at)
     }
 
-    /// Returns the nodes with a heartbeat since the last call.
+    /// Returns the nodes with a recent heartbeat since the last call.
     pub fn take_fresh(&self, now: Duration) -> Vec<String> {
         let mut nodes_seen = self.nodes_seen();
         nodes_seen.retain(|_, it| now.saturating_sub(it.received_at) < RETENTION);
-        let fresh = nodes_seen
-            .iter_mut()
-            .filter_map(|(node, it)| std::mem::take(&mut it.is_fresh).then(|| node.clone()));
+        let fresh = nodes_seen.iter_mut().filter_map(|(node, it)| {
+            let is_recent = now.saturating_sub(it.received_at) <= FRESH_MAX;
+            (std::mem::take(&mut it.is_fresh) && is_recent).then(|| node.clone())
+        });
         fresh.collect()
     }
 
@@ -170,6 +174,14 @@ mod tests {
             (heartbeats.last_heartbeat("a"), heartbeats.last_heartbeat("b")),
             (None, Some(at_second(9)))
         );
+    }
+
+    #[test]
+    fn heartbeat_from_before_this_host_led_renews_nothing() {
+        let heartbeats = HeartbeatTracker::default();
+        heartbeats.record("dead", at_second(20));
+        heartbeats.record("alive", at_second(56));
+        assert_eq!(heartbeats.take_fresh(at_second(60)), ["alive"]);
     }
 
     #[test]
