@@ -45,9 +45,13 @@ fn concurrent_peak(
     aggregate(lists).remove(resource)
 }
 
-/// A pod as a whole has a limit if it sets one at pod level, or if all of its containers do.
+/// A pod as a whole has a limit if it sets one at pod level, or if all of its containers do. The kubelet counts the
+/// limits of the sidecars towards each later init container, which therefore needs none.
 pub(crate) fn complete_limit(pod: &Pod, resource: &str) -> Option<Quantity> {
-    let mut containers = pod.spec.init_containers.iter().chain(&pod.spec.containers);
+    let init = pod.spec.init_containers.iter();
+    let first_init = init.clone().take_while(|it| !it.is_sidecar());
+    let mut containers =
+        first_init.chain(init.filter(|it| it.is_sidecar())).chain(&pod.spec.containers);
     let is_limited = get_quantity(&pod.spec.resources.limits, resource).is_some()
         || containers.all(|it| limit(it, resource).is_some_and(|it| it.value() > 0));
     is_limited.then(|| pod_limit(pod, resource)).flatten()
@@ -98,6 +102,17 @@ mod tests {
         let spec = format!(r#""initContainers":[{sidecar}],"containers":[{a},{b}]"#);
         assert_eq!(limit_of(spec).as_deref(), Some("6Mi"));
         assert_eq!(limit_of(format!(r#""containers":[{b}]"#)), None);
+    }
+
+    #[test]
+    fn init_container_after_a_sidecar_needs_no_limit() {
+        let sidecar = container("s", r#""memory":"1""#, r#","restartPolicy":"Always""#);
+        let (init, a) = (container("i", "", ""), container("a", r#""memory":"2""#, ""));
+        let limit_with = |init: String| {
+            pod_memory_limit(&pod(&format!(r#""initContainers":[{init}],"containers":[{a}]"#)))
+        };
+        assert_eq!(limit_with(format!("{sidecar},{init}")), Some(3));
+        assert_eq!(limit_with(format!("{init},{sidecar}")), None);
     }
 
     #[test]

@@ -94,9 +94,12 @@ fn merge_attempts(
             crate::recursive_read_only::enabled_paths(container, &newest.spec.mounts);
         detect_spec_changes(pod, container, state, newest);
         state.needs_replacement |= has_hidden_failure(pod, container, state);
+        // While a sandbox is removed, its attempts disappear in any order.
+        let has_record = state.last_termination.is_some();
+        let before = older.last().filter(|it| !has_record || it.id().attempt + 1 == state.restarts);
         state.last_termination = previous_attempt_termination(
             state,
-            older.last().and_then(|it| container_termination(it)),
+            before.and_then(|it| container_termination(it)),
             previous_termination,
         )
         .map(Box::new);
@@ -646,6 +649,18 @@ mod tests {
         );
         merge(&pod, &mut observed, Some(&sandbox(vec![attempt_status(4, 0, running(9000))])));
         assert!(matches!(observed.containers["i"].attempt, AttemptState::Terminated(_)));
+    }
+
+    #[test]
+    fn last_state_stays_while_attempts_are_removed() {
+        let pod = br#"{"metadata":{"uid":"u"},"spec":{"containers":[{"name":"a"}]}}"#;
+        let (pod, mut observed) = (crate::spec::parse(pod).unwrap(), ObservedPod::default());
+        for attempts in [&[0, 1, 2][..], &[0, 2], &[2]] {
+            let status = |it: &u32| attempt_status(*it, 0, exited(10 + *it as i32, SHORT_RUN));
+            merge(&pod, &mut observed, Some(&sandbox(attempts.iter().map(status).collect())));
+            let last = observed.containers["a"].last_termination.as_ref().unwrap();
+            assert_eq!(last.exit_code, 11, "{attempts:?}");
+        }
     }
 
     #[test]

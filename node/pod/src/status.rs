@@ -544,9 +544,10 @@ fn condition_updates(
     });
     let unready: Vec<&str> = pod
         .spec
-        .containers
+        .init_containers
         .iter()
-        .chain(pod.spec.init_containers.iter().filter(|it| it.is_sidecar()))
+        .filter(|it| it.is_sidecar())
+        .chain(&pod.spec.containers)
         .filter(|it| !state_of(it).is_some_and(|state| is_ready(pod, it, state)))
         .map(|it| it.name.as_str())
         .collect();

@@ -71,13 +71,15 @@ const KNOWN_DIFFERENCES: &[KnownDifference] = &[
         cases: &[fact("*pod.status.*.terminated.signal", "*", ABSENT)],
     },
     KnownDifference {
-        subject: "`lastState` of an init container, or in an ended pod",
+        subject: "A container's `lastState`",
         reason: "It stays; the kubelet drops it when it removes that container",
         cases: &[
-            fact("ended-pod.status.*.lastState", ABSENT, "{}"),
-            fact("ended-pod.status.*.lastState.terminated.*", "*", ABSENT),
-            fact("pod.status.initContainerStatuses.*.lastState", ABSENT, "{}"),
-            fact("pod.status.initContainerStatuses.*.lastState.terminated.*", "*", ABSENT),
+            fact("*pod.status.*.lastState", ABSENT, "{}"),
+            fact("*pod.status.*.lastState.terminated.exitCode", "*", ABSENT),
+            fact("*pod.status.*.lastState.terminated.containerID", "*", ABSENT),
+            fact("*pod.status.*.lastState.terminated.reason", "*", ABSENT),
+            fact("*pod.status.*.lastState.terminated.message", "*", ABSENT),
+            fact("*pod.status.*.lastState.terminated.*At", "*", ABSENT),
         ],
     },
     KnownDifference {
@@ -87,11 +89,27 @@ const KNOWN_DIFFERENCES: &[KnownDifference] = &[
     },
     KnownDifference {
         subject: "A pod whose volume cannot be mounted",
-        reason: "Its status has the resources, and the cause that the kubelet puts in an Event",
+        reason: "Its status has the cause that the kubelet puts in an Event",
+        cases: &[fact("blocked-pod.status.*.state.waiting.message", "MountVolume.*", ABSENT)],
+    },
+    KnownDifference {
+        subject: "A container that has never started",
+        reason: "It has `resources`, and keeps its cause when the pod ends; the kubelet reports exit code 137",
         cases: &[
-            fact("blocked-pod.status.*.state.waiting.message", "MountVolume.*", ABSENT),
             fact("blocked-pod.status.*esources*", "*", ABSENT),
+            fact("ended-pod.status.*Statuses.*esources*", "*", ABSENT),
+            fact("ended-pod.status.containerStatuses.*.state.waiting.*", "*", ABSENT),
+            fact("ended-pod.status.*.state.terminated.exitCode", ABSENT, "137"),
+            fact("ended-pod.status.*.state.terminated.reason", ABSENT, "ContainerStatusUnknown"),
+            fact("ended-pod.status.*.state.terminated.message", ABSENT, "The container could not*"),
+            fact("ended-pod.status.conditions.*Ready.reason", "PodFailed", "ContainersNotReady"),
+            fact("ended-pod.status.conditions.*Ready.message", ABSENT, "containers with unready*"),
         ],
+    },
+    KnownDifference {
+        subject: "The Event `BackOff`",
+        reason: "Each delayed restart has it; the kubelet omits it if the delay ends before its next sync",
+        cases: &[fact("event.*.BackOff", "Warning", ABSENT)],
     },
     // Workloads, Services, claims and owners, beside the controller manager and the scheduler.
     KnownDifference {

@@ -49,6 +49,7 @@ pub(crate) async fn ensure_image(
             let message =
                 format!("Container image \"{image}\" is not present with pull policy of Never");
             events.push(warning("ErrImageNeverPull", message.clone()));
+            events.push(warning("Failed", "Error: ErrImageNeverPull".to_owned()));
             return failed(Some("ErrImageNeverPull"), message);
         }
         (Err(error), _) => {

@@ -27,9 +27,11 @@ pub(crate) fn is_sandbox_outdated(pod: &Pod, observed: &ObservedPod) -> bool {
 /// kactor 0.3 did not derive a pod's limits from its containers'. A pod that it started may hold more than that by now,
 /// so it gets them only when its owner resizes or recreates it.
 fn differs_from_spec(pod: &Pod, applied: &CgroupLimits) -> bool {
-    let has_limits = applied.cpu_quota_us.is_some() || applied.memory_limit_bytes.is_some();
-    (has_limits || !pod.spec.resources.is_empty())
-        && *applied != resized_pod_resources(pod, applied)
+    let has_limits =
+        |it: &CgroupLimits| it.cpu_quota_us.is_some() || it.memory_limit_bytes.is_some();
+    let desired = resized_pod_resources(pod, applied);
+    let is_of_0_3 = !has_limits(applied) && has_limits(&desired) && pod.spec.resources.is_empty();
+    !is_of_0_3 && *applied != desired
 }
 
 /// Whether the pod cgroup should be resized now. Containers are resized first, because the pod's limits cannot drop
@@ -51,6 +53,20 @@ mod tests {
         let spec = format!(r#"{{"containers":[{{"name":"a","resources":{resources}}}]}}"#);
         crate::spec::parse(format!(r#"{{"metadata":{{"uid":"u"}},"spec":{spec}}}"#).as_bytes())
             .unwrap()
+    }
+
+    #[test]
+    fn pod_without_limits_gets_the_weight_of_its_new_request() {
+        let pod = |cpu: &str| {
+            let container =
+                format!(r#"{{"name":"a","resources":{{"requests":{{"cpu":"{cpu}"}}}}}}"#);
+            let text =
+                format!(r#"{{"metadata":{{"uid":"u"}},"spec":{{"containers":[{container}]}}}}"#);
+            crate::spec::parse(text.as_bytes()).unwrap()
+        };
+        let created = pod_cgroup_resources(&pod("100m"));
+        assert!(!differs_from_spec(&pod("100m"), &created));
+        assert!(differs_from_spec(&pod("200m"), &created));
     }
 
     #[test]
