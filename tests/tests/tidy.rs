@@ -57,6 +57,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "actors/runtime",
             "actors/scheduler",
             "actors/sessions",
+            "actors/transport",
             "actors/cache",
             "raft/store",
             "wire",

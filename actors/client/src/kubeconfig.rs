@@ -97,6 +97,7 @@ impl<'a> Kubeconfig<'a> {
             timeout: REQUEST_TIMEOUT,
             accept: None,
             session: None,
+            simulation: None,
         })
     }
 }

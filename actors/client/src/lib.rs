@@ -24,7 +24,7 @@ use kactor_data_dir::{DataDir, HOST_KEY, KUBELET_CERTIFICATE, LockHolder};
 use kactor_json::Value;
 use kactor_pki::HOST_SERVER_NAME;
 use kactor_protocol::Timestamp;
-use kactor_runtime::env::dial;
+use kactor_runtime::env::{BoxFuture, dial};
 use kactor_text::terminal::escape;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -75,6 +75,15 @@ pub struct ApiClient {
     /// The value of the `Accept` header.
     accept: Option<&'static str>,
     session: Option<u64>,
+    /// It gets the requests in place of the server at `address`.
+    simulation: Option<Arc<dyn SimulatedServer>>,
+}
+
+/// The API of a simulated host, in this process.
+pub trait SimulatedServer: Send + Sync {
+    fn respond(&self, request: http::Request<Bytes>) -> BoxFuture<anyhow::Result<ApiResponse>>;
+    /// The simulated time.
+    fn now(&self) -> Timestamp;
 }
 
 /// What one request authenticates with.
@@ -184,7 +193,19 @@ impl ApiClient {
             timeout: REQUEST_TIMEOUT,
             accept: None,
             session: None,
+            simulation: None,
         }
+    }
+
+    /// A client that opens no connection.
+    pub fn for_simulation(server: Arc<dyn SimulatedServer>) -> anyhow::Result<Self> {
+        let client = Self::anonymous(SocketAddr::from(([0, 0, 0, 0], 0)), &[])?;
+        Ok(Self { address: "the simulated host".to_owned(), simulation: Some(server), ..client })
+    }
+
+    /// `None` for a real server.
+    pub fn simulated_time(&self) -> Option<Timestamp> {
+        self.simulation.as_ref().map(|it| it.now())
     }
 
     /// An anonymous client that does not verify the server. Never send secrets with it, and verify every response by
@@ -318,6 +339,12 @@ impl ApiClient {
         self
     }
 
+    /// Makes lists come as the tables that kubectl prints.
+    pub fn with_tables(mut self) -> Self {
+        self.accept = Some("application/json;as=Table;g=meta.k8s.io;v=v1");
+        self
+    }
+
     /// Sends an empty POST and streams the response to `on_chunk`, buffering only one chunk at a time.
     pub async fn download(
         &self,
@@ -420,8 +447,12 @@ impl ApiClient {
         path: &str,
         body: Bytes,
     ) -> anyhow::Result<ApiResponse> {
+        let request = self.request_builder(credentials, method, path).body(body)?;
+        if let Some(server) = &self.simulation {
+            return server.respond(request).await;
+        }
         let (mut sender, connection) = self.connect(credentials).await?;
-        let request = self.request_builder(credentials, method, path).body(Full::new(body))?;
+        let request = request.map(Full::new);
         let receive = async {
             let response = sender.send_request(request).await?;
             let code = response.status().as_u16();

@@ -110,6 +110,11 @@ impl fmt::Display for MembershipChange {
     }
 }
 
+/// How many of this many healthy control hosts become voters.
+pub fn voter_count(n_control_hosts: usize) -> usize {
+    (n_control_hosts.clamp(1, VOTERS_MAX) - 1) | 1
+}
+
 /// Returns the next membership change, if one is needed.
 pub fn decide_membership_change(input: MembershipInput<'_>) -> Option<MembershipChange> {
     let voters = match input.members.voters.as_slice() {

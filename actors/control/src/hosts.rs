@@ -1,16 +1,21 @@
-//! Starts the actors that maintain host records and Raft membership.
+//! Starts the actors that maintain host records and Raft membership, and derives the directory of peers from them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_cluster::failure_reports_actor;
+use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_cluster::hosts_actor::{HOSTS, HostsActor, LocalHost};
 use kactor_cluster::membership_actor::{MEMBERSHIP, MembershipActor};
 use kactor_cluster::records::ClusterRecords;
+use kactor_protocol::HostId;
 use kactor_protocol::cluster::AnnounceHost;
 use kactor_protocol::ids::ReplicaId;
+use kactor_protocol::message::PeerRole;
 use kactor_runtime::env::Executor;
 use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec};
 use kactor_store::MembershipControl;
+use kactor_transport::HostEntry;
 
 /// Arguments of [`start_hosts`].
 #[derive(Clone)]
@@ -42,4 +47,23 @@ pub fn start_hosts(system: &ActorSystem, setup: HostActorsConfig) -> Result<(), 
     system
         .start(child, move || MembershipActor::new(records.clone(), members.clone(), replica_id))?;
     Ok(())
+}
+
+/// Builds the entries of the host directory. A host's role determines which messages it may send. Only control hosts
+/// are dialed.
+pub fn directory_entries<'a>(
+    hosts: impl Iterator<Item = &'a KnownHost>,
+    local_host: &HostId,
+) -> BTreeMap<HostId, HostEntry> {
+    let entry = |it: &KnownHost| HostEntry {
+        key_hash: Some(it.key_hash.0),
+        roles: match it.role {
+            HostRole::Control => vec![PeerRole::Replica, PeerRole::Control, PeerRole::Worker],
+            HostRole::Worker => vec![PeerRole::Worker],
+        },
+        address: Some(it.address),
+        dial: it.role == HostRole::Control,
+    };
+    let others = hosts.filter(|it| it.host != *local_host);
+    others.map(|it| (it.host.clone(), entry(it))).collect()
 }

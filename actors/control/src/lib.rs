@@ -25,6 +25,7 @@ mod released_load_balancers;
 mod returning_hosts;
 mod role_label;
 pub mod shared_settings;
+pub mod status;
 pub mod what_if;
 
 pub use control_plane::{ControlPlane, ControlPlaneSettings, Failover, start_streams_actor};
@@ -33,5 +34,5 @@ pub use endpoints::{ApiEndpoints, bootstrap, publish_endpoints};
 pub use host_monitor::{LinkActivity, ProbeOutcome};
 pub use host_monitor_actor::HostNetwork;
 pub use host_tasks::HostTasks;
-pub use hosts::{HostActorsConfig, start_hosts};
+pub use hosts::{HostActorsConfig, directory_entries, start_hosts};
 pub use quorum::QuorumProbe;

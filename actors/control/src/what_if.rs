@@ -11,11 +11,13 @@ mod three_way_patch;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kactor_api::Status;
 use kactor_api::{Api, Caller};
 use kactor_cache::reflector::SharedCache;
 use kactor_cache::{ClusterCache, ObjectChange};
 use kactor_controllers::node_metrics::NodeLifecycleMetrics;
 use kactor_controllers::queue_metrics::WorkQueueMetrics;
+use kactor_json::Value;
 use kactor_protocol::Deadline;
 use kactor_protocol::store::Key;
 use kactor_scheduler::metrics::SchedulerMetrics;
@@ -62,6 +64,15 @@ impl ControlPlaneObserver {
         text.extend(self.queue_metrics.get().map(WorkQueueMetrics::render));
         text.extend(self.scheduler_metrics.get().map(|it| it.render(&cache)));
         text
+    }
+
+    /// Answers a request to the admin endpoint.
+    pub async fn serve(&self, api: &Api, caller: Caller, query: Value) -> Result<Value, Status> {
+        let query: WhatIfQuery = kactor_json::from_value(query)
+            .map_err(|it| Status::bad_request(format!("invalid what-if request: {it}")))?;
+        let result = self.simulate(api, caller, query).await;
+        let result = result.map_err(|it| Status::bad_request(it.to_string()))?;
+        kactor_json::to_value(result).map_err(|it| Status::bad_request(it.to_string()))
     }
 
     /// Runs a what-if query without changing the cluster. Objects are applied with the caller's permissions.

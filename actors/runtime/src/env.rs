@@ -22,6 +22,7 @@ use crate::work::WorkRecords;
 pub mod dial;
 mod disk;
 pub mod durable;
+pub mod gate;
 mod host;
 pub mod open_files;
 mod processes;

@@ -283,7 +283,8 @@ impl HostTransport {
     }
 }
 
-pub(crate) type Validity = (Timestamp, Timestamp);
+/// The start and the end of a certificate's validity.
+pub type Validity = (Timestamp, Timestamp);
 
 pub(crate) fn parse_credentials(
     host: &HostId,

@@ -10,6 +10,7 @@ mod address_book;
 mod certificates_actor;
 mod connections_actor;
 mod directory;
+mod host_links;
 mod host_transport;
 mod peer_discovery_actor;
 mod quic_env;
@@ -23,13 +24,14 @@ pub use certificates_actor::{
 };
 pub use connections_actor::{CONNECTIONS, ConnectionsActor};
 pub use directory::{DirectoryChanges, HostDirectory, HostEntry};
+pub use host_links::HostLinks;
 pub use host_transport::{
-    HostTransport, HostTransportConfig, PemCredentials, RejectedHost, TransportStartError,
+    HostTransport, HostTransportConfig, PemCredentials, RejectedHost, TransportStartError, Validity,
 };
 pub use kactor_protocol::message::Priority;
 pub use kactor_quic::{DuplicateHost, PeerConnectionStatus};
 pub use peer_discovery_actor::{PEER_DISCOVERY, PeerDiscoveryActor, PeerHints};
-pub use remote_inspection::InspectTarget;
+pub use remote_inspection::{InspectTarget, merge_inspections};
 pub use renewal_actor::{
     HOST_CERTIFICATE, KubeletRenewal, RenewalActor, RenewalConfig, SaveCredentialsFn,
     SaveServingCertFn,

@@ -107,6 +107,16 @@ impl HostTransport {
     }
 }
 
+/// Merges replies that were obtained in another way, as [`HostTransport::inspect_hosts`] does.
+pub fn merge_inspections(
+    query: &InspectionQuery,
+    replies: impl IntoIterator<Item = (HostId, Result<InspectionReply, Rejection>)>,
+) -> Value {
+    let mut merged = ResponseMerger::new(query);
+    replies.into_iter().for_each(|(host, it)| merged.push(&host, it.map_err(QueryError::from)));
+    merged.finish()
+}
+
 fn connections_actor(system: &ActorSystem, host: &HostId) -> ActorRef<ConnectionsActor> {
     let name = ActorName::new(CONNECTIONS).expect("built-in actor names are valid");
     system.remote(ActorAddress { host: host.clone(), name, incarnation: Incarnation(0) })

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kactor_json::{Value, json};
 use kactor_protocol::certificates::{
-    RenewCertificate, RenewError, RenewedCertificate, check_clock, renewal_time,
+    RenewCertificate, RenewError, RenewedCertificate, WrongClockError, renewal_time,
 };
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::message::PeerRole;
@@ -23,9 +23,8 @@ use kactor_runtime::prelude::*;
 use kactor_runtime::{ActorStartError, report};
 
 use crate::certificates_actor::{CERTIFICATES, CertificatesActor};
-use crate::host_transport::{
-    HostTransport, PemCredentials, TransportStartError, Validity, parse_credentials,
-};
+use crate::host_links::HostLinks;
+use crate::host_transport::{PemCredentials, TransportStartError, Validity};
 
 /// The actor's registry name.
 pub const HOST_CERTIFICATE: &str = "host-certificate";
@@ -66,7 +65,7 @@ enum RenewalError {
 /// The actor's configuration. It does not implement `Debug`, so that the key is never logged.
 #[derive(Clone)]
 pub struct RenewalConfig {
-    pub transport: Arc<HostTransport>,
+    pub transport: Arc<dyn HostLinks>,
     /// The host's private key, in PEM.
     pub key: String,
     /// The CSR for that key (PKCS #10, PEM).
@@ -77,6 +76,8 @@ pub struct RenewalConfig {
     pub kubelet: Option<KubeletRenewal>,
     /// The current certificate is of a kind that is no longer issued, so it is renewed at startup.
     pub is_outdated: bool,
+    /// Fails for a time that cannot be right. A simulation begins before kactor's release, which no real clock does.
+    pub check_clock: fn(Timestamp) -> Result<(), WrongClockError>,
 }
 
 /// The configuration for renewing a kubelet's serving certificate.
@@ -130,7 +131,7 @@ impl RenewalActor {
     }
 
     fn check_and_renew(&mut self, ctx: &mut Context<Self>) {
-        if let Err(error) = check_clock(self.system.env().wall()) {
+        if let Err(error) = (self.config.check_clock)(self.system.env().wall()) {
             if self.last_error.replace(error.to_string()).is_none() {
                 tracing::warn!("{error}");
             }
@@ -167,7 +168,7 @@ impl RenewalActor {
 
     /// Returns the control hosts in order of preference: this one, connected ones, then the rest.
     fn candidates(&self) -> Vec<HostId> {
-        let connected = self.config.transport.connected_hosts().borrow().clone();
+        let connected = self.config.transport.connected();
         let hosts = self.config.transport.directory().snapshot().into_iter();
         let mut control_hosts: Vec<_> = hosts
             .filter(|(_, it)| it.roles.contains(&PeerRole::Control))
@@ -193,7 +194,7 @@ impl RenewalActor {
         let key = self.config.key.clone();
         let pems = PemCredentials { cert: renewed.certificate, key, ca: renewed.ca };
         let (now, offered) =
-            (self.system.env().wall(), parse_credentials(self.system.host(), &pems)?.1);
+            (self.system.env().wall(), self.config.transport.check_credentials(&pems)?);
         if !may_replace(now, self.validity, offered) {
             // A serving certificate for a lost address is of no use, however long it lasts.
             if let (Some(kubelet), Some(serving)) = (&self.config.kubelet, &serving)

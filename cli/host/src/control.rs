@@ -26,14 +26,12 @@ use crate::replica::RunningStore;
 
 pub use self::serving::AdminKubeconfigIssuer;
 
-mod address_mismatch;
 mod admin_backend;
 mod component_status;
 mod diagnosis;
 mod encryption_setting;
 mod host_metrics;
 mod host_network;
-mod hosts_status;
 mod ipv6_listener;
 mod join_handler;
 mod join_network;
@@ -82,7 +80,7 @@ impl ControlHost {
 
     /// Explains why writes and consistent reads are unavailable while no leader is known.
     pub fn no_leader_reason(&self) -> Option<String> {
-        diagnosis::no_leader_reason(self.api.store(), &self.connections)
+        kactor_control::status::no_leader_reason(self.api.store(), &*self.connections)
     }
 
     /// Completes with the reason when this host has a fatal error.

@@ -21,6 +21,7 @@ use kactor_cluster::announce_actor::{ANNOUNCE, AnnounceActor, WorkerCallbacks};
 use kactor_cluster::failure_reports_actor;
 use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_cluster::hosts_actor::HostInfo;
+use kactor_control::directory_entries;
 use kactor_data_dir::copies::ProtectedFile;
 use kactor_data_dir::file_monitor::FileMonitor;
 use kactor_data_dir::host_identity::HostIdentity;
@@ -54,7 +55,6 @@ use crate::network::{bind, ingress_addresses};
 use crate::node::kubelet::{self, KubeletListener, KubeletServer};
 use crate::node::startup::{self, NodeKind, NodeStartContext};
 use crate::node::{create_node_dependencies, offline};
-use crate::peers::directory_entries;
 use crate::{host_facts, release};
 
 mod admin;
@@ -411,6 +411,7 @@ impl LocalWorkerHost {
                 config.preferred_address(),
             )?),
             is_outdated,
+            check_clock: kactor_protocol::certificates::check_clock,
         };
         Ok(Self { system, connections, kubelet_serving_cert: serving, incarnation, renewal })
     }

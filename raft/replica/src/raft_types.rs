@@ -9,6 +9,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_runtime::env::gate;
 use kactor_state::{Command, CommandOutcome};
 use openraft::impls::{BasicNode, leader_id_std};
 use openraft::vote::RaftLeaderId;
@@ -171,7 +172,10 @@ impl AsyncRuntime for SeededTokio {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        match gate::current() {
+            None => TokioRuntime::spawn(future),
+            Some(it) => TokioRuntime::spawn(gate::run_behind(it, Box::pin(future))),
+        }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -1,8 +1,10 @@
 //! The problems that `kactor status` reports.
 //!
 //! Background work needs no code here: it returns its errors, and they become problems of the kind `Actor`.
-//! To report anything else, add a [`ProblemKind`] and push it in `control/diagnosis.rs` (control hosts) or
-//! `worker/admin.rs` (workers). The overall health status, the JSON fields `problems` (the list) and `wrong` (its
+//! To report anything else, add a [`ProblemKind`] and push it in kactor-control's `status.rs` (the cluster),
+//! `control/diagnosis.rs` (a control host) or `worker/admin.rs` (a worker).
+//!
+//! The overall health status, the JSON fields `problems` (the list) and `wrong` (its
 //! one-line summary), and the exit code of `--strict` are all derived from the list.
 
 use kactor_protocol::Timestamp;

@@ -240,6 +240,7 @@ impl TestHost {
             }),
             kubelet: None,
             is_outdated: false,
+            check_clock: kactor_protocol::certificates::check_clock,
         };
         RenewalActor::start(&self.system, config).unwrap();
         saved

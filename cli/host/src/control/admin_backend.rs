@@ -11,7 +11,7 @@ use kactor_client::admin_api::problems::ProblemKind;
 use kactor_client::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::QuorumProbe;
-use kactor_control::what_if::{ControlPlaneObserver, WhatIfQuery};
+use kactor_control::what_if::ControlPlaneObserver;
 use kactor_data_dir::file_monitor::FileMonitor;
 use kactor_data_dir::shared_pki::SharedPki;
 use kactor_data_dir::{DataDir, integrity};
@@ -42,9 +42,7 @@ use kactor_transport::{HostTransport, InspectTarget};
 use parking_lot::Mutex;
 
 use super::host_metrics;
-use super::hosts_status::HostsSnapshot;
 use super::serving::store_unready_reason;
-use crate::peers::{certificate_expiry, disconnected_hosts};
 use crate::rejoin::RejoinFailure;
 use crate::replica::rebuild::PLACEHOLDER_REPLICA;
 use crate::upgrade::upgrade_actor::UpgradeActor;
@@ -217,16 +215,7 @@ impl AdminBackend for ControlAdminBackend {
         caller: kactor_api::Caller,
         query: Value,
     ) -> BoxFuture<'_, Result<Value, Status>> {
-        Box::pin(async move {
-            let query: WhatIfQuery = kactor_json::from_value(query)
-                .map_err(|it| Status::bad_request(format!("invalid what-if request: {it}")))?;
-            let result = self
-                .observer
-                .simulate(&self.api, caller, query)
-                .await
-                .map_err(|it| Status::bad_request(it.to_string()))?;
-            kactor_json::to_value(result).map_err(|it| Status::bad_request(it.to_string()))
-        })
+        Box::pin(self.observer.serve(&self.api, caller, query))
     }
 
     fn history(
@@ -258,17 +247,7 @@ impl AdminBackend for ControlAdminBackend {
             let is_serving =
                 is_bootstrapped && store_unready_reason(&self.records, &self.quorum).is_none();
             let (hosts, members) = (self.records.hosts(), self.members.state());
-            let snapshot = HostsSnapshot {
-                hosts: &hosts,
-                members: &members,
-                leader: leadership.leader,
-                is_leader: leadership.local_epoch.is_some(),
-                own_replica: self.replica_id,
-                cluster: self.records.cluster(),
-                feature_level: self.store.shared_state().read().feature_level(),
-                certificates: certificate_expiry(&self.connections, self.system.env().wall()),
-                disconnected: disconnected_hosts(&self.connections).map(|it| it.0).collect(),
-            };
+            let snapshot = self.cluster_status().hosts(&hosts, &members);
             let leader = leadership.leader.and_then(|it| members.hosts.get(&it));
             let mut problems = self.problems(&snapshot, is_bootstrapped);
             crate::vitals_actor::report(&self.system, &self.connections, &mut problems).await;

@@ -9,8 +9,10 @@ use kactor_protocol::ids::ReplicaId;
 use kactor_store::{MembershipState, Store, WriteState};
 use kactor_transport::HostTransport;
 
-use super::hosts_status::UNRESPONSIVE_AFTER;
-use crate::peers::certificate_expiry;
+use kactor_control::status::UNRESPONSIVE_AFTER;
+use kactor_control::status::links::certificate_expiry;
+
+use crate::release::certificate_lifetime;
 
 pub(super) fn write_raft(
     page: &mut MetricsPage,
@@ -121,7 +123,8 @@ pub(super) fn write_hosts(
     let help = "When a connected host's certificate expires, in seconds since the Unix epoch.";
     let mut family =
         page.family("kactor_host_certificate_expiration_timestamp_seconds", Gauge, help);
-    for (host, not_after) in certificate_expiry(connections, now).not_after {
+    for (host, not_after) in certificate_expiry(connections, now, certificate_lifetime()).not_after
+    {
         family.sample(&[("host", host.as_str())], (not_after.0 / 1000) as f64, None);
     }
     let labels = [("host", connections.host().as_str()), ("version", env!("CARGO_PKG_VERSION"))];

@@ -14,7 +14,7 @@ use kactor_api::ServiceRange;
 use kactor_cluster::host::{HostRecord, HostRole, Hosts, KeyHash, KnownHost, known_hosts};
 use kactor_cluster::hosts_actor::{HostInfo, LocalHost, OnHosts};
 use kactor_cluster::records::ClusterRecords;
-use kactor_control::HostActorsConfig;
+use kactor_control::{HostActorsConfig, directory_entries};
 use kactor_data_dir::copies::ProtectedFile;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::shared_pki::SharedPki;
@@ -40,7 +40,6 @@ use parking_lot::Mutex;
 use super::serving::ApiServingCert;
 use crate::config::{HostConfig, LOCAL_DELIVERY};
 use crate::network::nat::recorded_address;
-use crate::peers::directory_entries;
 use crate::rejoin::{RejoinFailure, RejoinSetup, RejoinSignal};
 use crate::replica::RunningStore;
 use crate::{host_facts, release};
@@ -184,6 +183,7 @@ impl LocalControlHost {
             save: Arc::new(save),
             kubelet: None, // The kubelet's certificate is issued where its server starts.
             is_outdated: false,
+            check_clock,
         };
         let (env, name, renewal_config) = (env.clone(), name.clone(), renewal.clone());
         shared_pki.on_change(move |pki| {

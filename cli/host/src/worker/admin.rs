@@ -24,6 +24,7 @@ use kactor_client::admin_api::problems::{NodeCondition, ProblemKind, Problems};
 use kactor_client::admin_api::status::{
     ApiProxyStatus, HostStatus, HostSummary, RoleStatus, WorkerStatus, WorkerTag,
 };
+use kactor_control::status::links::{certificate_expiry, describe_disconnected};
 use kactor_data_dir::DataDir;
 use kactor_data_dir::file_monitor::FileMonitor;
 use kactor_data_dir::quarantine;
@@ -40,7 +41,7 @@ use super::{WorkerMembership, get_node_request};
 use crate::network::ingress_addresses::listener_problems;
 use crate::node::kubelet::AdminHandler;
 use crate::node::startup;
-use crate::peers::{certificate_expiry, describe_disconnected};
+use crate::release::certificate_lifetime;
 
 /// Far larger than any valid request.
 const BODY_BYTES_MAX: usize = 64 << 10;
@@ -272,14 +273,14 @@ impl WorkerAdminHandler {
             return Some(format!(
                 "this node has no session with a control host: its pods keep running, but changes are not \
                      applied{}{}",
-                describe_disconnected(&self.connections),
+                describe_disconnected(&*self.connections),
                 self.membership
                     .unconfirmed_reason()
                     .map_or_else(|| self.rejoin_advice(), |it| format!("; {it}"))
             ));
         }
         let now = self.system.env().wall();
-        let mut expiry = certificate_expiry(&self.connections, now);
+        let mut expiry = certificate_expiry(&*self.connections, now, certificate_lifetime());
         // Ignore control hosts: their renewed certificates are seen only on the next connection, which may be much
         // later.
         expiry.not_after.retain(|host, _| host == self.system.host());

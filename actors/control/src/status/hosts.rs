@@ -13,15 +13,15 @@ use kactor_protocol::ids::ReplicaId;
 use kactor_store::MembershipState;
 use kactor_text::format::format_duration;
 
-use crate::peers::CertificateExpiry;
+use super::links::CertificateExpiry;
 
 /// A member that has not responded for this long is reported.
-pub(super) const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(3);
+pub const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(3);
 /// A member that lags by more entries than this would delay writes if it were needed for a quorum.
 const LAG_MAX: u64 = 10_000;
 
 /// The state of the cluster's hosts as known to this host.
-pub(super) struct HostsSnapshot<'a> {
+pub struct HostsSnapshot<'a> {
     pub hosts: &'a Hosts,
     pub members: &'a MembershipState,
     pub leader: Option<ReplicaId>,

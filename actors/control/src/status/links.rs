@@ -1,0 +1,112 @@
+//! Which hosts are disconnected, and when the certificates of the connected ones expire.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kactor_protocol::{HostId, Timestamp};
+use kactor_text::format::format_duration;
+use kactor_transport::{HostLinks, Priority};
+
+/// Maximum number of hosts listed with their connection error.
+const DISCONNECTED_HOSTS_MAX: usize = 8;
+
+/// Lists the disconnected hosts with their connection errors (for example, that a host no longer recognizes this one).
+/// The result is a suffix for another message, and is empty if all hosts are connected.
+pub fn describe_disconnected(connections: &dyn HostLinks) -> String {
+    let disconnected =
+        disconnected_hosts(connections).map(|(host, error)| format!("{host} ({error})"));
+    let descriptions: Vec<String> = disconnected.take(DISCONNECTED_HOSTS_MAX).collect();
+    list_with_advice(&descriptions, connections.status().iter().all(|it| !it.is_live))
+}
+
+/// Returns each host whose connection has ended or failed, with the error.
+pub fn disconnected_hosts(connections: &dyn HostLinks) -> impl Iterator<Item = (HostId, String)> {
+    let status = connections.status().into_iter();
+    status
+        .filter(|it| !it.is_live && it.priority == Priority::Latency)
+        .filter_map(|it| Some((it.host, it.last_error?)))
+}
+
+fn list_with_advice(descriptions: &[String], is_alone: bool) -> String {
+    if descriptions.is_empty() {
+        return String::new();
+    }
+    let advice = match is_alone {
+        // A peer's reason for refusing a handshake arrives only as text.
+        _ if descriptions.iter().any(|it| it.contains("certificate expired")) => {
+            "; compare `date` on the hosts, because a clock that is far ahead takes valid certificates for expired"
+        }
+        true => {
+            "; if all hosts have new addresses, stop kactor on this host and start it with `kactor up \
+                 --peer HOST:PORT`, giving the new address of another host"
+        }
+        false => "",
+    };
+    format!("; not connected to: {}{advice}", descriptions.join(", "))
+}
+
+/// The expiry times of this host's certificate and those of connected hosts.
+#[derive(Clone)]
+pub struct CertificateExpiry {
+    pub now: Timestamp,
+    /// The lifetime of a newly issued certificate.
+    pub lifetime: Duration,
+    pub not_after: BTreeMap<HostId, Timestamp>,
+}
+
+impl CertificateExpiry {
+    pub fn time_left(&self, host: &HostId) -> Option<Duration> {
+        let not_after = self.not_after.get(host)?;
+        Some(Duration::from_millis(not_after.0.saturating_sub(self.now.0)))
+    }
+
+    /// Renewal starts when a third of the lifetime is left, so less than a quarter means that it is failing.
+    pub fn problem(&self) -> Option<String> {
+        let overdue = |host: &HostId| self.time_left(host).filter(|it| *it < self.lifetime / 4);
+        let (host, time_left) = self
+            .not_after
+            .keys()
+            .filter_map(|host| Some((host, overdue(host)?)))
+            .min_by_key(|(_, time_left)| *time_left)?;
+        let when = match time_left.is_zero() {
+            true => "has expired".to_owned(),
+            false => format!("expires in {}", format_duration(time_left.as_secs())),
+        };
+        Some(format!(
+            "the certificate of host {host} {when} and its renewal is overdue; `kactor inspect \
+                 host-certificate --host {host}` shows the last error; if there is none, correct that host's clock"
+        ))
+    }
+}
+
+/// The certificate expiry times of this host and the connected hosts. `lifetime` is that of a new certificate.
+pub fn certificate_expiry(
+    connections: &dyn HostLinks,
+    now: Timestamp,
+    lifetime: Duration,
+) -> CertificateExpiry {
+    let live_connections = connections.status().into_iter().filter(|it| it.is_live);
+    // While a host's connections are switching to a new certificate, use the earlier expiry.
+    let mut not_after: BTreeMap<HostId, Timestamp> = BTreeMap::new();
+    for (host, expiry) in live_connections.filter_map(|it| Some((it.host, it.certificate_expiry?)))
+    {
+        not_after.entry(host).and_modify(|it| *it = expiry.min(*it)).or_insert(expiry);
+    }
+    not_after.insert(connections.host().clone(), connections.certificate_validity().1);
+    CertificateExpiry { now, lifetime, not_after }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_certificate_points_to_the_clocks() {
+        for (error, is_clock) in
+            [("invalid peer certificate: certificate expired", true), ("timed out", false)]
+        {
+            let text = list_with_advice(&[format!("n1 ({error})")], true);
+            assert_eq!((text.contains("clock"), text.contains("--peer")), (is_clock, !is_clock));
+        }
+    }
+}
