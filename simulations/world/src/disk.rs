@@ -2,8 +2,8 @@
 //!
 //! Writes go to a cache. A crash keeps a random subset of unsynced sectors, possibly torn, and may lose directory
 //! entries whose directory was not synced. On request the disk flips bits, fails a sync (and then, like Linux, marks
-//! the data clean), fills up, takes virtual time to sync, or crashes its host before a given operation. It counts syncs
-//! per path, so that a test can count them between a proposal and its acknowledgment.
+//! the data clean), fills up, takes virtual time to sync, stalls, or crashes its host before a given operation. It
+//! counts syncs per path, so that a test can count them between a proposal and its acknowledgment.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_runtime::env::{BoxFuture, Disk, DiskFile, OpenMode};
+use kactor_runtime::watch;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::duration_range::DurationRange;
@@ -35,6 +36,7 @@ const DEFAULT_CAPACITY_BYTES: u64 = 1 << 40;
 pub struct FaultyDisk {
     state: Arc<Mutex<DiskState>>,
     on_change: Arc<dyn Fn(&str) + Send + Sync>,
+    is_stalled: watch::Sender<bool>,
 }
 
 struct DiskState {
@@ -79,7 +81,8 @@ impl FaultyDisk {
             syncs: BTreeMap::new(),
             faults,
         };
-        Self { state: Arc::new(Mutex::new(state)), on_change: Arc::new(on_change) }
+        let (state, on_change) = (Arc::new(Mutex::new(state)), Arc::new(on_change));
+        Self { state, on_change, is_stalled: watch::Sender::new(false) }
     }
 
     /// Simulates power loss: randomly keeps or loses unsynced data. Existing handles then return errors.
@@ -110,6 +113,29 @@ impl FaultyDisk {
     /// Makes each sync take a random time within `range`.
     pub fn set_sync_time_range(&self, range: DurationRange) {
         self.lock().faults.sync_time = range;
+    }
+
+    pub fn used_bytes(&self) -> u64 {
+        self.lock().used_bytes()
+    }
+
+    /// No sync completes while the disk is stalled.
+    pub fn set_stalled(&self, is_stalled: bool) {
+        self.is_stalled.send_replace(is_stalled);
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        *self.is_stalled.borrow()
+    }
+
+    /// Waits for the time that a sync takes.
+    async fn wait_for_sync(&self, time: Duration) {
+        if !time.is_zero() {
+            tokio::time::sleep(time).await;
+        }
+        if self.is_stalled() {
+            let _ = self.is_stalled.subscribe().wait_for(|it| !it).await; // This holds the sender.
+        }
     }
 
     /// Silently flips one bit in each of the next `n` non-empty writes.
@@ -323,7 +349,7 @@ impl Disk for FaultyDisk {
                 let state = disk.lock();
                 (state.faults.sync_time.sample(&state.rng), state.generation)
             };
-            sleep_for(time).await;
+            disk.wait_for_sync(time).await;
             let mut state = disk.lock();
             if state.generation != generation {
                 return Err(stale_handle(&path));
@@ -460,15 +486,9 @@ impl DiskFile for SimFile {
         let file = SimFile { disk, path, id, generation, mode };
         Box::pin(async move {
             let (snapshot, time) = file.begin_sync()?;
-            sleep_for(time).await;
+            file.disk.wait_for_sync(time).await;
             file.end_sync(snapshot)
         })
-    }
-}
-
-async fn sleep_for(time: Duration) {
-    if !time.is_zero() {
-        tokio::time::sleep(time).await;
     }
 }
 

@@ -10,6 +10,7 @@ pub mod disk;
 pub mod duration_range;
 mod livelock;
 pub mod network;
+mod processor;
 pub mod rng;
 pub mod trace;
 pub mod world;

@@ -113,6 +113,11 @@ impl SimNetwork {
         }
     }
 
+    /// A silent host sends nothing, as if its process were paused. What is sent to it still arrives.
+    pub fn set_silent(&self, host: &HostId, is_silent: bool) {
+        self.modify(|it| it.set_silent(host, is_silent));
+    }
+
     /// Partitions the two hosts and breaks their connection immediately.
     pub fn partition_and_reset(&self, one: &HostId, other: &HostId) {
         self.partition_pair(one, other);
@@ -190,8 +195,18 @@ impl SimNetwork {
 
     /// Returns whether a partition blocks either direction between the hosts, attached or not.
     pub fn is_partitioned(&self, one: &HostId, other: &HostId) -> bool {
-        let paths = self.lock().list_blocked_paths();
-        paths.iter().any(|(from, to)| (from, to) == (one, other) || (from, to) == (other, one))
+        let network = self.lock();
+        network.is_cut(one, other) || network.is_cut(other, one)
+    }
+
+    /// Returns whether a partition blocks this direction, whether or not the hosts are attached.
+    pub fn is_cut(&self, from: &HostId, to: &HostId) -> bool {
+        self.lock().is_cut(from, to)
+    }
+
+    /// The actor system of an attached host.
+    pub fn system(&self, host: &HostId) -> Option<ActorSystem> {
+        self.lock().hosts.get(host).map(|it| it.system.clone())
     }
 
     /// Returns whether `host` considers its connection to `peer` to be up.

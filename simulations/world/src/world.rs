@@ -8,7 +8,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
@@ -18,16 +17,19 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{AbortHandle, Abortable};
 use kactor_protocol::Timestamp;
+use kactor_runtime::env::gate::{self, TaskGate};
 use kactor_runtime::env::{
     Clock, Env, Executor, LocalFuture, ProcessSpec, Processes, Spawner, TaskHandle,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::LocalOptions;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::clock::SimClock;
 use crate::disk::FaultyDisk;
 use crate::livelock::{LivelockDetector, POLLS_MAX};
+use crate::processor::{Admission, Processor};
 use crate::rng::SimRng;
 use crate::trace::Trace;
 
@@ -42,6 +44,8 @@ pub struct SimWorld {
     panics: Arc<Mutex<Vec<String>>>,
     livelock: Arc<LivelockDetector>,
     hosts: RefCell<Vec<Rc<SimHost>>>,
+    /// Notified whenever no task can run, just before the clock advances.
+    idle: Arc<Notify>,
 }
 
 impl SimWorld {
@@ -73,7 +77,10 @@ impl SimWorld {
     where
         F: Future<Output = T>,
     {
+        let idle = Arc::new(Notify::new());
+        let on_idle = idle.clone();
         let runtime = tokio::runtime::Builder::new_current_thread()
+            .on_thread_park(move || on_idle.notify_waiters())
             .enable_time()
             .start_paused(true)
             .build_local(LocalOptions::default())
@@ -87,6 +94,7 @@ impl SimWorld {
                 panics: Arc::default(),
                 livelock: Arc::new(LivelockDetector::new(start, polls_max)),
                 hosts: RefCell::default(),
+                idle,
             });
             let livelock = &world.livelock;
             let result = tokio::select! {
@@ -136,6 +144,13 @@ impl SimWorld {
         tokio::time::sleep(time).await;
     }
 
+    /// Completes when everything up to and including the instant `at` has happened, and nothing later. Waiting for this
+    /// does not change the run.
+    pub async fn run_through(&self, at: Duration) {
+        tokio::time::sleep_until(self.start + at).await;
+        self.idle.notified().await;
+    }
+
     /// Creates a host with an empty disk.
     pub fn host(&self, name: &str) -> Rc<SimHost> {
         let clock = Arc::new(SimClock::new(self.start));
@@ -150,6 +165,7 @@ impl SimWorld {
             panics: self.panics.clone(),
             livelock: self.livelock.clone(),
             running: Arc::default(),
+            processor: Arc::new(Mutex::new(Processor::new(self.rng(&format!("processor {name}"))))),
         });
         let nth = self.hosts.borrow().len();
         let host = Rc::new(SimHost {
@@ -213,6 +229,30 @@ impl SimHost {
         tokio::task::yield_now().await; // Aborted tasks are dropped when they are next polled.
     }
 
+    /// Simulates SIGSTOP and SIGCONT: no task runs meanwhile, but the clocks do.
+    pub fn set_paused(&self, is_paused: bool) {
+        self.tasks.processor.lock().set_paused(is_paused);
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.tasks.processor.lock().is_paused()
+    }
+
+    /// Makes the host wait a random time of up to `wait_max` whenever it has something to do. `None` ends that.
+    pub fn starve(&self, wait_max: Option<Duration>) {
+        self.tasks.processor.lock().set_wait_max(wait_max);
+    }
+
+    pub fn n_tasks(&self) -> usize {
+        self.tasks.lock().tasks.len()
+    }
+
+    /// Lets the tasks that start from now on run even if the host is paused or starved, so that it can be looked at.
+    pub fn exempt_new_tasks(&self) {
+        let next_id = self.tasks.lock().n_started + 1;
+        self.tasks.processor.lock().exempt_from(next_id);
+    }
+
     /// Writes a line to the trace.
     pub fn trace_event(&self, event: impl std::fmt::Display) {
         let now = self.clock.world_time();
@@ -262,6 +302,22 @@ struct HostTasks {
     panics: Arc<Mutex<Vec<String>>>,
     livelock: Arc<LivelockDetector>,
     running: Arc<Mutex<RunningTasks>>,
+    processor: Arc<Mutex<Processor>>,
+}
+
+/// Is open while the processor admits the task.
+fn task_gate(processor: Arc<Mutex<Processor>>, start: Instant, task_id: u64) -> TaskGate {
+    Arc::new(move |waker| {
+        let admission = processor.lock().admit(task_id, waker, || start.elapsed());
+        if let Admission::WaitForTurn(time) = admission {
+            let processor = processor.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(time).await;
+                processor.lock().begin_turn(start.elapsed());
+            });
+        }
+        admission == Admission::Run
+    })
 }
 
 #[derive(Default)]
@@ -313,9 +369,11 @@ impl Spawner for HostTasks {
         let guard = TaskGuard { task_id, running: self.running.clone() };
         let (panics, host) = (self.panics.clone(), self.host.clone());
         let (trace, start, livelock) = (self.trace.clone(), self.start, self.livelock.clone());
+        let processor = self.processor.clone();
         let task = async move {
             let _guard = guard;
             let task = livelock.count_polls(&host, async move { create_future().await });
+            let task = gate::run_behind(task_gate(processor, start, task_id), task);
             let Err(panic) = AssertUnwindSafe(task).catch_unwind().await else { return };
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|it| (*it).to_owned()));
