@@ -1,11 +1,13 @@
 //! A complete simulated cluster: the production actors on simulated hosts, connected by a `SimNetwork`.
 //!
-//! Control hosts run the same components as `kactor up` (Raft replica, API server, control plane), and workers run the
-//! node agent with a simulated container runtime. Hosts join with a token and a host record, as real ones do. QUIC and
+//! Control hosts run the same components as `kactor up` (Raft replica, API server, control plane). Workers, and control
+//! hosts that have a node, run the node agent with a simulated container runtime.
+//!
+//! Hosts join with a token and a host record, as real ones do. QUIC and
 //! TLS, which are outside `Env`, are replaced by the `SimNetwork` and in-memory streams. `Consensus` selects openraft
 //! or a simplified model of the replicated log; everything else is identical.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,19 +15,19 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use kactor_api::MockEgress;
-use kactor_cluster::host::{FIRST_REPLICA, HostRecord, KeyHash};
-use kactor_cluster::join_policy::JoiningHost;
-use kactor_cluster::records::RecordError;
-use kactor_cluster::token::{Token, TokenRole, USES_MAX};
+use kactor_cluster::host::FIRST_REPLICA;
+use kactor_cluster::membership_policy::voter_count;
 use kactor_protocol::HostId;
-use kactor_protocol::time::Deadline;
 use kactor_runtime::watch;
+use kactor_sim_volumes::whole_cluster::VolumeModels;
 use kactor_snapshots::settings::BackupSetting;
 use kactor_state::ClusterState;
+use kactor_transport::Validity;
 use parking_lot::Mutex;
 
 use crate::ca::SimCa;
 use crate::container_runtime::BehaviorRules;
+use crate::faults::ActiveFaults;
 use crate::model_log::{ModelLog, ModelTimings};
 use crate::network::{NetworkConditions, SimNetwork};
 use crate::observer::HostObserver;
@@ -40,9 +42,15 @@ mod host_network;
 mod ingress;
 mod inspection;
 mod leadership;
+mod links;
+mod lookout;
 mod manifest_dir;
+mod membership;
+mod node;
+mod situation;
 mod snapshot_storage;
 mod state_db;
+mod webhook;
 mod worker;
 mod worker_spec;
 
@@ -51,14 +59,16 @@ pub(crate) use control::ROOT_CA;
 pub use control::{JoinMode, SimControlHost};
 pub use hooks::{NoHooks, SimHooks};
 pub use manifest_dir::SimManifestDir;
+pub(crate) use snapshot_storage::SNAPSHOT_INTERVAL;
 pub use snapshot_storage::{BucketFault, SimBucket};
+pub(crate) use webhook::{WEBHOOK_NAME, webhook_manifest};
 pub use worker::SimWorkerHost;
 pub use worker_spec::WorkerSpec;
 
 /// Maximum simulated time to wait for a condition.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
-/// Long enough for a thousand hosts.
-const TOKEN_TTL: Duration = Duration::from_secs(3600);
+/// Short, so that a run of a few minutes renews the certificates.
+const SHORT_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(270);
 /// Poll interval for conditions.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -78,6 +88,9 @@ pub enum Consensus {
 pub struct SimClusterSpec {
     pub n_control: usize,
     pub n_workers: usize,
+    /// Whether the control hosts run pods too, as they do by default in a real cluster.
+    pub has_control_nodes: bool,
+    /// Of every node.
     pub workers: WorkerSpec,
     pub consensus: Consensus,
     /// The network conditions when no fault is active.
@@ -86,6 +99,10 @@ pub struct SimClusterSpec {
     pub container_behavior: BehaviorRules,
     /// As with `--failover fast`.
     pub has_fast_failover: bool,
+    /// Of the hosts' certificates.
+    pub certificate_lifetime: Duration,
+    /// The hosts that support one feature level less, until they are upgraded.
+    pub outdated_hosts: BTreeSet<String>,
 }
 
 impl SimClusterSpec {
@@ -95,12 +112,19 @@ impl SimClusterSpec {
         Self {
             n_control,
             n_workers,
+            has_control_nodes: false,
             workers: WorkerSpec::default(),
             consensus,
             network_conditions: NetworkConditions::LAN,
             container_behavior: containers,
             has_fast_failover: false,
+            certificate_lifetime: SHORT_CERTIFICATE_LIFETIME,
+            outdated_hosts: BTreeSet::new(),
         }
+    }
+
+    fn feature_level_of(&self, host: &str) -> u32 {
+        kactor_state::FEATURE_LEVEL_MAX - u32::from(self.outdated_hosts.contains(host))
     }
 }
 
@@ -161,6 +185,12 @@ pub struct SimCluster {
     /// The hosts that are attached to the network.
     live_hosts: watch::Sender<Arc<BTreeSet<HostId>>>,
     powered_off: Arc<Mutex<BTreeSet<HostId>>>,
+    certificates: Arc<Mutex<BTreeMap<HostId, Validity>>>,
+    active_faults: Arc<Mutex<ActiveFaults>>,
+    /// The hosts whose orderly shutdown is in progress.
+    shutting_down: Arc<Mutex<BTreeSet<String>>>,
+    n_nodes: Cell<usize>,
+    pub volumes: VolumeModels,
     instruments: SimInstruments,
     /// Generates the IDs of the requests of all store clients.
     n_calls: Arc<AtomicU64>,
@@ -171,7 +201,7 @@ pub struct SimCluster {
 }
 
 impl SimCluster {
-    /// Starts the hosts in order and waits until all control hosts are voters and all nodes are Ready.
+    /// Starts the hosts in order and waits until the voters are chosen and all nodes are Ready.
     ///
     /// # Errors
     /// Fails with the condition that timed out.
@@ -202,6 +232,7 @@ impl SimCluster {
             Consensus::Model => Some(new_model_log(&world, &simulator_host, &net)),
         };
         let cluster = Rc::new(Self {
+            volumes: VolumeModels::new(&world, simulator_host.env(), snapshot_storage::schedule()),
             world,
             net,
             spec: spec.clone(),
@@ -211,100 +242,24 @@ impl SimCluster {
             workers: RefCell::default(),
             live_hosts: watch::Sender::default(),
             powered_off: Arc::default(),
+            certificates: Arc::default(),
+            active_faults: Arc::default(),
+            shutting_down: Arc::default(),
+            n_nodes: Cell::default(),
             instruments,
             n_calls: Arc::default(),
             saved_snapshot: RefCell::default(),
             current_cluster_id: Rc::new(RefCell::new(control::CLUSTER_ID.to_owned())),
         });
         for nth in 1..=spec.n_control.max(1) {
-            let name = format!("c{nth}");
-            let join_mode = match nth {
-                1 => JoinMode::Bootstrap,
-                _ => {
-                    let token = cluster.create_token(TokenRole::Control, 1).await?;
-                    JoinMode::Joined(cluster.join_host(&name, &token).await?)
-                }
-            };
-            let host = Rc::new(SimControlHost::new(&cluster, &name, join_mode));
-            cluster.control_hosts.borrow_mut().insert(name.clone(), host.clone());
-            host.start().await;
-            cluster.wait_until("the host is ready", || host.is_ready()).await?;
+            cluster.add_control_host(&format!("c{nth}")).await?;
         }
-        let n_voters = spec.n_control.max(1);
-        cluster
-            .wait_until("all control hosts are voters", || cluster.n_voters() == n_voters)
-            .await?;
-        cluster.add_workers(spec.n_workers).await?;
+        let n_voters = voter_count(spec.n_control);
+        cluster.wait_until("the voters are chosen", || cluster.n_voters() == n_voters).await?;
+        let workers: Vec<String> = (1..=spec.n_workers).map(|nth| format!("w{nth}")).collect();
+        cluster.add_workers(&workers).await?;
+        cluster.wait_for_nodes(&cluster.node_names()).await?;
         Ok(cluster)
-    }
-
-    async fn add_workers(self: &Rc<Self>, n_workers: usize) -> Result<(), WaitTimeout> {
-        let names: Vec<String> = (1..=n_workers).map(|nth| format!("w{nth}")).collect();
-        for names in names.chunks(USES_MAX as usize) {
-            let token = self.create_token(TokenRole::Worker, names.len() as u32).await?;
-            for name in names {
-                self.join_host(name, &token).await?;
-                let host = Rc::new(SimWorkerHost::new(self, name));
-                self.workers.borrow_mut().insert(name.clone(), host.clone());
-                host.start();
-            }
-        }
-        // Wait for each node separately and check them all once at the end, since checking a thousand nodes per poll is
-        // slow.
-        for name in &names {
-            self.wait_until(&format!("node {name} is Ready"), || self.node_is_ready(name)).await?;
-        }
-        let ready = || names.iter().all(|it| self.node_is_ready(it));
-        self.wait_until("all nodes are Ready", ready).await
-    }
-
-    /// Creates a join token for `n_hosts` hosts.
-    async fn create_token(&self, role: TokenRole, n_hosts: u32) -> Result<Token, WaitTimeout> {
-        let ca = KeyHash::of(b"the cluster's authority");
-        let create = async |leader: &SimControlHost, deadline| {
-            leader.records().create_token(ca, (role, TOKEN_TTL, n_hosts), deadline).await
-        };
-        self.on_leader("a token is created", create).await
-    }
-
-    /// Accepts a host into the cluster, as the join handler does.
-    async fn join_host(&self, name: &str, token: &Token) -> Result<HostRecord, WaitTimeout> {
-        let joining_host = JoiningHost {
-            host: HostId::new(name).expect("simulated host names are valid"),
-            key_hash: KeyHash::of(name.as_bytes()),
-            secret_hash: token.secret_hash(),
-            address: control::address_of(name),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            feature_level: kactor_state::FEATURE_LEVEL_MAX,
-            worker_unsupported: None,
-        };
-        let join = async |leader: &SimControlHost, deadline| {
-            leader.records().join(&joining_host, &token.id, &leader.voters(), deadline).await
-        };
-        self.on_leader(&format!("{name} has joined"), join).await
-    }
-
-    /// Runs `operation` on the current leader, retrying until it succeeds.
-    async fn on_leader<T>(
-        &self,
-        description: &str,
-        mut operation: impl AsyncFnMut(&SimControlHost, Deadline) -> Result<T, RecordError>,
-    ) -> Result<T, WaitTimeout> {
-        let mut last_error = "there is no leader".to_owned();
-        let give_up_at = self.world.now() + WAIT_TIMEOUT;
-        while self.world.now() < give_up_at {
-            if let Some(leader) = self.leader() {
-                match operation(&leader, leader.deadline(Duration::from_secs(10))).await {
-                    Ok(output) => return Ok(output),
-                    Err(error) => last_error = error.to_string(),
-                }
-            }
-            self.world.sleep(POLL_INTERVAL).await;
-        }
-        Err(WaitTimeout {
-            description: format!("{description}: {last_error}"),
-            waited: WAIT_TIMEOUT,
-        })
     }
 
     pub fn control_hosts(&self) -> Vec<Rc<SimControlHost>> {
@@ -329,6 +284,32 @@ impl SimCluster {
         control.keys().chain(workers.keys()).cloned().collect()
     }
 
+    /// The names of the hosts that run pods.
+    pub fn node_names(&self) -> Vec<String> {
+        let mut names = self.host_names();
+        names.retain(|it| self.spec.has_control_nodes || self.workers.borrow().contains_key(it));
+        names
+    }
+
+    pub(crate) fn has_active_faults(&self) -> bool {
+        self.active_faults.lock().n_faults > 0
+    }
+
+    /// The time at which the cluster resumes, if it is suspended.
+    pub(crate) fn suspended_until(&self) -> Option<Duration> {
+        self.active_faults.lock().suspended_until
+    }
+
+    /// The hosts of the voters, as far as a running control host knows. Otherwise all control hosts.
+    pub(crate) fn voter_hosts(&self) -> BTreeSet<HostId> {
+        let members = self.most_up_to_date().and_then(|it| it.members()).map(|it| it.state());
+        let voters = members.iter().flat_map(|members| {
+            members.voters.iter().flatten().filter_map(|it| members.hosts.get(it).cloned())
+        });
+        let voters: BTreeSet<HostId> = voters.collect();
+        if voters.is_empty() { self.control_names().into_iter().collect() } else { voters }
+    }
+
     /// Returns the control host that is the leader and holds its lease, if any.
     pub fn leader(&self) -> Option<Rc<SimControlHost>> {
         self.control_hosts().into_iter().find(|it| it.is_leader())
@@ -336,6 +317,11 @@ impl SimCluster {
 
     /// Restarts processes that have exited, as a service manager would. Call it periodically.
     pub async fn supervise(&self) {
+        let (is_bucket_down, leader) = (self.active_faults.lock().is_bucket_down, self.leader());
+        self.volumes.set_faults(is_bucket_down, |host| {
+            let host = HostId::new(host).expect("simulated host names are valid");
+            leader.as_ref().is_some_and(|it| self.net.is_partitioned(it.id(), &host))
+        });
         for host in self.control_hosts() {
             host.supervise().await;
         }
@@ -344,7 +330,9 @@ impl SimCluster {
     /// Returns the most up-to-date control host: the leader, or else the running host with the highest revision.
     pub fn most_up_to_date(&self) -> Option<Rc<SimControlHost>> {
         let up = self.control_hosts().into_iter().filter(|it| it.is_up());
-        up.max_by_key(|it| (it.is_leader(), it.store().map(|it| it.revision())))
+        up.max_by_key(|it| {
+            (it.is_leader(), !it.host().is_paused(), it.store().map(|it| it.revision()))
+        })
     }
 
     fn n_voters(&self) -> usize {
@@ -412,6 +400,8 @@ struct SharedNetwork {
     live_hosts: watch::Sender<Arc<BTreeSet<HostId>>>,
     /// The hosts whose kernel is down too.
     powered_off: Arc<Mutex<BTreeSet<HostId>>>,
+    /// Every host of the cluster has one.
+    certificates: Arc<Mutex<BTreeMap<HostId, Validity>>>,
 }
 
 impl SharedNetwork {
@@ -454,6 +444,7 @@ impl SimCluster {
             net: self.net.clone(),
             live_hosts: self.live_hosts.clone(),
             powered_off: self.powered_off.clone(),
+            certificates: self.certificates.clone(),
         }
     }
 }

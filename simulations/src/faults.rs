@@ -4,16 +4,20 @@
 //! scenario and replayed. Plans use their own random stream, so removing some faults changes nothing else about a run.
 //! That is what makes shrinking possible.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use crate::duration_range::DurationRange;
 use crate::rng::SimRng;
 
+mod active;
 mod generate;
 mod inject;
+mod lasting;
 mod syntax;
 
+pub use active::{ActiveFaults, WebhookFault};
 pub use generate::{FaultProfile, FaultTargets, UnknownProfile};
 pub use inject::{FaultInjectable, inject_faults};
 pub(crate) use syntax::TimedWords;
@@ -34,6 +38,8 @@ pub struct TimedFault {
     pub at: Duration,
     /// How long the fault lasts, such as a crashed host's downtime. `None` means permanently.
     pub duration: Option<Duration>,
+    /// The period with which the fault returns, for as long as the scenario lasts.
+    pub every: Option<Duration>,
     pub fault: Fault,
 }
 
@@ -54,6 +60,8 @@ pub enum Fault {
     Partition(Vec<Vec<String>>),
     /// Drops all traffic from the first host to the second.
     PartitionOneWay(HostSelector, HostSelector),
+    /// Drops all traffic between two hosts.
+    CutLink(HostSelector, HostSelector),
     /// Resets the connection between two hosts, which then reconnect. In-flight messages have an unknown outcome.
     ResetConnection(HostSelector, HostSelector),
     /// Adds this latency to all frames.
@@ -64,6 +72,14 @@ pub enum Fault {
     FailPulls(u32),
     /// Saves the cluster's state for a later restore. Not a fault by itself.
     SaveSnapshot,
+    /// The leader hands over to another voter.
+    ChangeLeader,
+    /// Concerns a validating webhook of the simulator, which sees every write to the resource with this plural name.
+    Webhook(String, WebhookFault),
+    /// The bucket for scheduled snapshots cannot be reached.
+    FailBucket,
+    /// Pauses all hosts and clients. That time costs nothing to simulate, and whatever expires meanwhile is due after it.
+    Suspend,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,6 +94,14 @@ pub enum HostFault {
     KillAtWrite(Option<u64>),
     /// Like `KillAtWrite`, but with power loss.
     CrashAtWrite(Option<u64>),
+    /// An orderly shutdown and a new boot. The fault's duration is the time without power.
+    Reboot,
+    /// SIGSTOP of kactor. The kernel and the containers keep running.
+    Pause,
+    /// kactor waits up to this long for the processor, whenever it has something to do.
+    Starve(Duration),
+    /// No sync completes.
+    StallDisk,
     /// Partitions the host from all others.
     Isolate,
     /// Adds up to this much latency to all traffic to and from the host.
@@ -122,21 +146,40 @@ impl Fault {
         }
         match self {
             Self::OnHost(host, _) => name(host).into_iter().collect(),
-            Self::PartitionOneWay(one, other) | Self::ResetConnection(one, other) => {
+            Self::PartitionOneWay(one, other)
+            | Self::CutLink(one, other)
+            | Self::ResetConnection(one, other) => {
                 name(one).into_iter().chain(name(other)).collect()
             }
             Self::Partition(groups) => groups.iter().flatten().map(String::as_str).collect(),
-            Self::SlowNetwork(_) | Self::LossyNetwork | Self::FailPulls(_) | Self::SaveSnapshot => {
-                Vec::new()
-            }
+            Self::SlowNetwork(_)
+            | Self::LossyNetwork
+            | Self::FailPulls(_)
+            | Self::SaveSnapshot
+            | Self::ChangeLeader
+            | Self::Webhook(..)
+            | Self::FailBucket
+            | Self::Suspend => Vec::new(),
         }
+    }
+
+    /// Whether the fault is over by itself, so that it needs no duration.
+    pub(crate) fn is_momentary(&self) -> bool {
+        use HostFault::{KillContainer, Reboot, RestoreSnapshot, RollBackDisk};
+        matches!(
+            self,
+            Self::ResetConnection(..)
+                | Self::SaveSnapshot
+                | Self::ChangeLeader
+                | Self::OnHost(_, KillContainer { .. } | Reboot | RestoreSnapshot | RollBackDisk)
+        )
     }
 }
 
 impl HostFault {
     /// Returns whether the fault applies only to control hosts.
     pub(crate) fn needs_control_host(&self) -> bool {
-        matches!(self, Self::KillAtWrite(_) | Self::CrashAtWrite(_))
+        matches!(self, Self::KillAtWrite(_) | Self::CrashAtWrite(_) | Self::StallDisk)
     }
 }
 
@@ -169,7 +212,16 @@ impl FaultPlan {
         self.faults.iter().any(restores_snapshot)
     }
 
-    /// Returns the end time of the last fault.
+    /// The resources whose writes a webhook must see.
+    pub(crate) fn webhook_resources(&self) -> BTreeSet<&str> {
+        let resources = self.faults.iter().filter_map(|it| match &it.fault {
+            Fault::Webhook(resource, _) => Some(resource.as_str()),
+            _ => None,
+        });
+        resources.collect()
+    }
+
+    /// Returns the end time of the last fault, without its repetitions.
     pub fn ends_at(&self) -> Duration {
         self.faults.iter().map(TimedFault::ends_at).max().unwrap_or_default()
     }

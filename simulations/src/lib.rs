@@ -10,6 +10,7 @@ pub mod availability;
 pub mod ca;
 pub mod cluster;
 pub mod container_runtime;
+pub mod deadlines;
 pub mod events;
 pub mod faults;
 pub mod first_run;
@@ -21,6 +22,7 @@ pub mod observer;
 pub mod oracle;
 pub mod oracles;
 pub mod scenario;
+mod situation;
 pub mod timeline;
 mod workload;
 

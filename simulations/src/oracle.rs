@@ -25,6 +25,11 @@ pub trait Oracle: Send {
 
     fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation>;
 
+    /// Called as time passes, for a violation that consists in something not happening.
+    fn on_tick(&mut self) -> Result<(), Violation> {
+        Ok(())
+    }
+
     /// Whether the oracle stays active after a restore. Oracles that compare an object with its own history do not,
     /// since a restore rewrites that history.
     fn survives_restore(&self) -> bool {
@@ -175,6 +180,10 @@ impl OracleRunner {
                 it.is_active = false;
             }
         }
+    }
+
+    pub(crate) fn tick(&self, at: Duration) {
+        self.lock().run_checks((at, "world"), |oracle| oracle.on_tick());
     }
 
     /// Returns whether any oracle is still pending. All are polled, since each tracks how long it has waited.

@@ -10,16 +10,17 @@ use std::time::Duration;
 use kactor_json::{Value, json};
 use serde::Deserialize;
 
-use crate::cluster::{SimClusterSpec, WorkerSpec};
+use crate::cluster::WorkerSpec;
 use crate::container_runtime::BehaviorRules;
 use crate::duration_range::{DisplayDuration, parse_duration};
-use crate::faults::{Fault, FaultPlan, FaultProfile, FaultTargets, HostFault, HostSelector};
+use crate::faults::{FaultPlan, FaultProfile};
 use crate::rng::SimRng;
 
 mod cluster_state;
 mod effects;
 pub mod finding;
 mod from_manifests;
+mod hosts;
 mod kinds;
 mod kubectl;
 mod manifests;
@@ -30,6 +31,7 @@ mod run;
 mod shrink;
 mod survey;
 mod syntax;
+mod watchdog;
 mod workloads;
 
 pub use crate::availability::pod_selector;
@@ -38,7 +40,7 @@ pub use from_manifests::is_manifest_text;
 use kinds::ScenarioKinds;
 pub use manifests::Manifest;
 pub use preflight::check_manifests;
-pub use run::{RunConfig, RunFailure, RunReport, run, run_traced};
+pub use run::{Debugger, RunConfig, RunFailure, RunReport, run, run_traced};
 pub use shrink::{ShrinkResult, shrink};
 pub use survey::{Case, CaseKind, Outage, Survey, survey};
 use syntax::ScenarioStep;
@@ -78,11 +80,21 @@ pub const BUILT_IN: &[(&str, &str)] = &[
     ("ends", include_str!("../scenarios/ends.yaml")),
     ("chaos", include_str!("../scenarios/chaos.yaml")),
     ("consistency", include_str!("../scenarios/consistency.yaml")),
+    ("one-host", include_str!("../scenarios/one-host.yaml")),
+    ("two-hosts", include_str!("../scenarios/two-hosts.yaml")),
+    ("three-hosts", include_str!("../scenarios/three-hosts.yaml")),
+    ("one-host-and-workers", include_str!("../scenarios/one-host-and-workers.yaml")),
+    ("two-hosts-and-workers", include_str!("../scenarios/two-hosts-and-workers.yaml")),
+    ("three-hosts-and-workers", include_str!("../scenarios/three-hosts-and-workers.yaml")),
+    ("maintenance", include_str!("../scenarios/maintenance.yaml")),
     ("etcd-13766", include_str!("../scenarios/etcd-13766.yaml")),
     ("etcd-14370", include_str!("../scenarios/etcd-14370.yaml")),
     ("etcd-14685", include_str!("../scenarios/etcd-14685.yaml")),
     ("etcd-15220", include_str!("../scenarios/etcd-15220.yaml")),
 ];
+
+/// The manifests that built-in scenarios share, as (file name, text).
+const BUILT_IN_FILES: &[(&str, &str)] = &[("shop.yaml", include_str!("../scenarios/shop.yaml"))];
 
 /// A parsed and validated scenario.
 #[derive(Debug, Clone, PartialEq)]
@@ -90,6 +102,8 @@ pub struct Scenario {
     pub name: String,
     pub n_control: usize,
     pub n_workers: usize,
+    /// Whether the control hosts run pods too. `None` means that they do if there are no workers.
+    pub control_nodes: Option<bool>,
     pub workers: WorkerSpec,
     /// The objects to apply, in order, once the cluster is up.
     pub objects: Vec<Manifest>,
@@ -133,6 +147,7 @@ struct ScenarioFile {
     name: Option<String>,
     /// `3+2` means three control hosts and two workers. `3` alone also has two workers.
     hosts: Option<Value>,
+    control_nodes: Option<bool>,
     #[serde(default)]
     workers: WorkerSpec,
     #[serde(default)]
@@ -166,7 +181,9 @@ impl Scenario {
             message: format!("no such scenario; the built-in ones are {}", built_in_names()),
         })?;
         Self::parse(name, text, &|path| {
-            Err(format!("built-in scenarios cannot read {}", path.display()))
+            let file = BUILT_IN_FILES.iter().find(|it| path == Path::new(it.0));
+            let text = file.map(|it| it.1.to_owned());
+            text.ok_or_else(|| format!("built-in scenarios cannot read {}", path.display()))
         })
     }
 
@@ -229,6 +246,7 @@ impl Scenario {
             name: parsed.name.unwrap_or_else(|| file.to_owned()),
             n_control,
             n_workers,
+            control_nodes: parsed.control_nodes,
             workers: parsed.workers,
             objects,
             faults: FaultPlan::new(faults),
@@ -312,85 +330,24 @@ impl Scenario {
         Err(format!("lasts: {given} is too long; the maximum with chaos is {max}"))
     }
 
-    fn cluster_spec(&self) -> SimClusterSpec {
-        SimClusterSpec {
-            workers: self.workers.clone(),
-            container_behavior: self.container_behavior.clone(),
-            ..SimClusterSpec::new(self.n_control, self.n_workers)
+    /// The time until which faults and changes repeat.
+    fn horizon(&self) -> Duration {
+        if !self.duration.is_zero() {
+            return self.duration;
         }
-    }
-
-    /// Returns the names of the scenario's hosts.
-    fn hosts(&self) -> FaultTargets {
-        let names = |prefix: char, n: usize| (1..=n).map(|nth| format!("{prefix}{nth}")).collect();
-        FaultTargets {
-            control_hosts: names('c', self.n_control),
-            workers: names('w', self.n_workers),
-        }
-    }
-
-    fn check_hosts(&self) -> Result<(), String> {
-        let FaultTargets { control_hosts: control, workers } = self.hosts();
-        let names: Vec<String> = control.into_iter().chain(workers).collect();
-        for step in &self.faults.faults {
-            if let Some(host) =
-                step.fault.hosts().into_iter().find(|host| !names.iter().any(|it| it == host))
-            {
-                let names = names.join(", ");
-                return Err(format!(
-                    "faults: \"{step}\": unknown host {host}; the hosts are {names}"
-                ));
-            }
-        }
-        self.check_drains()
-            .and_then(|()| self.check_restores())
-            .map_err(|it| format!("faults: {it}"))
-    }
-
-    fn check_drains(&self) -> Result<(), String> {
-        let workers = self.hosts().workers;
-        for it in &self.actions {
-            if let UserAction::Drain(host) = &it.action
-                && !workers.contains(host)
-            {
-                return Err(format!("\"{it}\": unknown worker {host}"));
-            }
-        }
-        Ok(())
-    }
-
-    fn check_restores(&self) -> Result<(), String> {
-        let workers = self.hosts().workers;
-        let mut is_saved = false;
-        for step in &self.faults.faults {
-            match &step.fault {
-                Fault::SaveSnapshot => is_saved = true,
-                Fault::OnHost(_, HostFault::RestoreSnapshot) if !is_saved => {
-                    return Err(format!(
-                        "\"{step}\": no snapshot was saved before this (\"save snapshot\")"
-                    ));
-                }
-                Fault::OnHost(HostSelector::Host(host), HostFault::RestoreSnapshot)
-                    if workers.contains(host) =>
-                {
-                    return Err(format!("\"{step}\": cannot restore a snapshot on a worker"));
-                }
-                Fault::OnHost(HostSelector::Host(host), it)
-                    if it.needs_control_host() && workers.contains(host) =>
-                {
-                    return Err(format!(
-                        "\"{step}\": this fault applies only to control hosts, because workers have no store"
-                    ));
-                }
-                _ => {}
-            }
-        }
-        Ok(())
+        let (faults, actions) = (self.faults.faults.iter(), self.actions.iter());
+        let last_start = faults.map(|it| it.at).chain(actions.map(|it| it.at)).max();
+        let within = self.expectations.iter().map(Expectation::within).max().unwrap_or_default();
+        within.max(last_start.unwrap_or_default() + DEFAULT_CHAOS_DURATION)
     }
 
     /// Returns the scenario with all random faults for this seed made explicit.
     pub fn with_generated_faults(&self, seed: u64) -> Self {
-        let until = if self.duration.is_zero() { DEFAULT_CHAOS_DURATION } else { self.duration };
+        let until = match self.chaos {
+            FaultProfile::Lasting => self.horizon(),
+            _ if self.duration.is_zero() => DEFAULT_CHAOS_DURATION,
+            _ => self.duration,
+        };
         let generated = FaultPlan::generate(seed, self.chaos, &self.hosts(), (CHAOS_START, until));
         // The RNG stream's name is part of its seed, so renaming it would change every run's crash points.
         let crash_point_rng = SimRng::new(seed, "writes at which hosts end");
@@ -416,6 +373,9 @@ impl Scenario {
             "faults": lines.into_iter().map(|it| it.1).collect::<Vec<_>>(),
             "expect": self.expectations.iter().map(ToString::to_string).collect::<Vec<_>>(),
         });
+        if let Some(it) = self.control_nodes {
+            text["controlNodes"] = json!(it);
+        }
         if self.workers != WorkerSpec::default() {
             text["workers"] = json!(self.workers);
         }

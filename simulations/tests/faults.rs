@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::{HostId, Incarnation};
 use kactor_runtime::{ActorSystem, LocalDelivery};
+use kactor_simulations::faults::ActiveFaults;
 use kactor_simulations::faults::inject_faults;
 use kactor_simulations::{
     FaultInjectable, FaultPlan, FaultProfile, FaultTargets, NetworkConditions, SimContainerRuntime,
@@ -81,6 +82,24 @@ impl FaultInjectable for FakeCluster {
         self.log(format_args!("rolled back {host}"));
     }
 
+    fn is_control_host(&self, _: &str) -> bool {
+        true
+    }
+
+    fn begin_shutdown(&self, host: &str) {
+        self.log(format_args!("shut down {host}"));
+    }
+
+    fn has_shut_down(&self, _: &str) -> bool {
+        true
+    }
+
+    fn change_leader(&self) {
+        self.log("change leader");
+    }
+
+    fn set_active_faults(&self, _: ActiveFaults) {}
+
     async fn restart(&self, host: &str) {
         self.log(format_args!("restart {host}"));
     }
@@ -89,6 +108,8 @@ impl FaultInjectable for FakeCluster {
         self.log(event);
     }
 }
+
+const HORIZON: Duration = Duration::from_secs(60);
 
 fn run<T>(plan: FaultPlan, observe: impl AsyncFn(Rc<FakeCluster>) -> T) -> (Rc<FakeCluster>, T) {
     SimWorld::run(1, |world| async move {
@@ -113,7 +134,7 @@ fn run<T>(plan: FaultPlan, observe: impl AsyncFn(Rc<FakeCluster>) -> T) -> (Rc<F
         let cluster = Rc::new(FakeCluster { world, net, hosts, log: RefCell::default() });
         let observed = observe(cluster.clone());
         let ((), observed) =
-            futures::join!(inject_faults(&plan, &cluster.world, &*cluster), observed);
+            futures::join!(inject_faults(&plan, HORIZON, &cluster.world, &*cluster), observed);
         (cluster, observed)
     })
 }
@@ -209,7 +230,11 @@ fn clocks_and_disks_recover_after_faults() {
 #[test]
 fn generated_plan_leaves_everything_healed() {
     let names = |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect();
-    let targets = FaultTargets { control_hosts: names(&["a", "b"]), workers: names(&["c"]) };
+    let targets = FaultTargets {
+        control_hosts: names(&["a", "b"]),
+        workers: names(&["c"]),
+        has_control_nodes: false,
+    };
     let mut n_restarted = 0;
     for seed in 0..20 {
         let period = (Duration::from_secs(5), Duration::from_secs(120));

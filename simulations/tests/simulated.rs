@@ -10,6 +10,7 @@ mod faults;
 mod full_cluster;
 mod hardware;
 mod injected_bugs;
+mod lasting_faults;
 mod model_log;
 mod network;
 mod scenarios;

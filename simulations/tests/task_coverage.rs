@@ -1,7 +1,5 @@
 //! Every background task either runs in the simulator, or its README says why not. Every actor that runs there
 //! shows its state, or what it waits for.
-//!
-//! `volumes/leader` runs here, but has data to work on only in `simulations/volumes`.
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
@@ -72,8 +70,8 @@ fn each_task_is_either_simulated_or_listed() {
             load_balancer_pool: Some("elsewhere".to_owned()),
             ..Default::default()
         };
-        let cluster =
-            SimCluster::start_with(world, &SimClusterSpec::new(1, 1), instruments).await.unwrap();
+        let spec = SimClusterSpec { has_control_nodes: true, ..SimClusterSpec::new(1, 1) };
+        let cluster = SimCluster::start_with(world, &spec, instruments).await.unwrap();
         let has_pool = || {
             cluster.leader().is_some_and(|it| {
                 it.objects("", "namespaces").iter().any(|it| it.to_string().contains("elsewhere"))

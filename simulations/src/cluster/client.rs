@@ -83,6 +83,27 @@ impl SimApiClient {
         path: &str,
         (content_type, body): (&str, Option<&Value>),
     ) -> Result<SimApiResponse, SimClientError> {
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(http::header::HOST, "kubernetes")
+            .header(http::header::CONTENT_TYPE, content_type)
+            .header(http::header::ACCEPT, "application/json")
+            .header(http::header::USER_AGENT, "simulation")
+            .body(Full::new(body.map_or_else(Bytes::new, |it| Bytes::from(it.to_string()))))
+            .map_err(|it| SimClientError::ConnectionBroken(it.to_string()))?;
+        let (code, body) = self.send(target, request).await?;
+        let body = serde_json::from_slice(&body)
+            .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&body).into_owned().into()));
+        Ok(SimApiResponse { code, body })
+    }
+
+    /// Returns the status code and the body.
+    pub(super) async fn send(
+        &self,
+        target: (&Env, Option<Arc<ApiServer>>),
+        request: Request<Full<Bytes>>,
+    ) -> Result<(u16, Bytes), SimClientError> {
         let (host_env, Some(api_server)) = target else { return Err(SimClientError::HostDown) };
         let (client_stream, server_stream) = tokio::io::duplex(STREAM_BYTES);
         let connection = Arc::new(ConnectionInfo {
@@ -105,15 +126,6 @@ impl SimApiClient {
         host_env.spawn(Executor::Http(0), async move {
             serve_stream(&server_env, server_stream, connection, api_server).await;
         });
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(http::header::HOST, "kubernetes")
-            .header(http::header::CONTENT_TYPE, content_type)
-            .header(http::header::ACCEPT, "application/json")
-            .header(http::header::USER_AGENT, "simulation")
-            .body(Full::new(body.map_or_else(Bytes::new, |it| Bytes::from(it.to_string()))))
-            .map_err(|it| SimClientError::ConnectionBroken(it.to_string()))?;
         let request_future = send_request(&self.env, client_stream, request);
         tokio::select! {
             biased;
@@ -127,12 +139,9 @@ async fn send_request(
     env: &Env,
     stream: tokio::io::DuplexStream,
     request: Request<Full<Bytes>>,
-) -> Result<SimApiResponse, hyper::Error> {
+) -> Result<(u16, Bytes), hyper::Error> {
     let mut sender = connect_http1(env, Executor::Http(0), stream, drop).await?;
     let response = sender.send_request(request).await?;
     let code = response.status().as_u16();
-    let body = response.into_body().collect().await?.to_bytes();
-    let body = serde_json::from_slice(&body)
-        .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&body).into_owned().into()));
-    Ok(SimApiResponse { code, body })
+    Ok((code, response.into_body().collect().await?.to_bytes()))
 }

@@ -1,34 +1,31 @@
 //! A simulated control host: the components of `kactor up`, on a simulated disk and network.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kactor_api::{Api, ApiConfig, ApiOptions, EncryptionKey, Endpoint, NullSink, ServiceRange};
 use kactor_apiserver::{ApiServer, ApiServerConfig, ApiServerLimits, KubeletScraper};
-use kactor_cluster::host::{FIRST_REPLICA, HostRecord, KeyHash};
-use kactor_cluster::hosts_actor::{HostInfo, LocalHost};
+use kactor_cluster::host::{FIRST_REPLICA, HostRecord, KeyHash, known_hosts};
+use kactor_cluster::hosts_actor::LocalHost;
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
 use kactor_cluster::records::ClusterRecords;
 use kactor_cluster::rejoin_actor::{REJOIN, RejoinActor, RejoinCallbacks};
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{
-    ApiEndpoints, ControlPlane, ControlPlaneSettings, HostActorsConfig, start_hosts,
+    ApiEndpoints, ControlPlane, ControlPlaneSettings, HostActorsConfig, QuorumProbe, start_hosts,
 };
 use kactor_controllers::cluster_dns::ClusterDnsController;
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_controllers::start::ReconcileHook;
-use kactor_json::Value;
 use kactor_protocol::cluster::{Rejoin, RejoinAssignment, ReplaceReplica};
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::message::PeerRole;
-use kactor_protocol::store::Key;
-use kactor_protocol::{Deadline, ErrorChain, HostId, Incarnation};
+use kactor_protocol::{ErrorChain, HostId, Incarnation};
 use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::state_db::InMemoryStateDb;
 use kactor_replica::{
@@ -40,20 +37,26 @@ use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec, LocalDelivery};
 use kactor_sessions::streams::SessionStreams;
 use kactor_state::ClusterState;
 use kactor_store::{CompactionPolicy, MembershipControl, Store, start_maintenance};
+use kactor_volume_ops::leader::HostConnector;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::inspection::{NoJoinHandler, SimInspection};
 use super::leadership::report_leadership;
+use super::links::SimLinks;
+use super::node::SimNode;
 use super::snapshot_storage::SimSnapshotDir;
 use super::state_db::SimStateDb;
+use super::webhook::SimEgress;
 use super::{SharedNetwork, SimCluster, SimInstruments};
 use crate::disk::CrashKind;
 use crate::events::SimEvent;
+use crate::faults::ActiveFaults;
 use crate::model_log::ModelLog;
 use crate::observer::HostObserver;
 use crate::world::SimHost;
 
+mod access;
 mod startup;
 
 /// The cluster ID, until a restore changes it. A simulation has only one cluster.
@@ -104,6 +107,11 @@ pub struct SimControlHost {
     observer: HostObserver,
     instruments: SimInstruments,
     has_fast_failover: bool,
+    /// `None` if the host runs no pods.
+    node: Option<Arc<SimNode>>,
+    links: Arc<SimLinks>,
+    volume_hosts: Arc<dyn HostConnector>,
+    active_faults: Arc<Mutex<ActiveFaults>>,
     snapshot_dir: Arc<Mutex<SimSnapshotDir>>,
     location: RefCell<Rc<ReplicaLocation>>,
     /// The ID of the current cluster.
@@ -132,6 +140,9 @@ struct RunningProcess {
     api_server: Arc<ApiServer>,
     system: ActorSystem,
     members: Arc<dyn MembershipControl>,
+    inspection: Arc<SimInspection>,
+    /// `None` for the model log.
+    replica: Option<Arc<Replica>>,
     ready: Arc<AtomicBool>,
     /// Set when the disk has failed and the process must exit.
     failed: Arc<AtomicBool>,
@@ -166,8 +177,13 @@ impl SimControlHost {
             JoinMode::Joined(record) => record.replica.expect("a control host has a replica ID"),
         };
         let host = cluster.world.host(name);
+        let id = HostId::new(name).expect("simulated host names are valid");
         Self {
-            id: HostId::new(name).expect("simulated host names are valid"),
+            node: cluster.spec.has_control_nodes.then(|| Arc::new(SimNode::new(cluster, &host))),
+            links: SimLinks::new(cluster, &id, host.env()),
+            volume_hosts: cluster.volumes.connector(),
+            active_faults: cluster.active_faults.clone(),
+            id,
             observer: cluster.observer(&host),
             host,
             network: cluster.network(),
@@ -279,11 +295,23 @@ impl SimControlHost {
             self.create_api(&api_store, KubeletScraper::new(&node_streams, system.env().clone()))?;
         let records = ClusterRecords::new(store.clone(), location.cluster_id.clone());
         let ready = Arc::new(AtomicBool::new(false));
+        let inspection = Arc::new(SimInspection {
+            system: system.clone(),
+            api: api.clone(),
+            records: records.clone(),
+            members: members.clone(),
+            replica_id: location.replica,
+            links: self.links.clone(),
+            network: self.network.clone(),
+            quorum: QuorumProbe::start(&store, members.clone()),
+            observer: ControlPlaneObserver::default(),
+            snapshots: OnceLock::new(),
+        });
         let api_server = ApiServer::new(ApiServerConfig {
             api: api.clone(),
             env: system.env().clone(),
             node_streams,
-            admin_backend: Arc::new(SimInspection { system: system.clone(), store: store.clone() }),
+            admin_backend: inspection.clone(),
             cluster_handler: Arc::new(NoJoinHandler),
             health_checks: Vec::new(),
             limits: ApiServerLimits::default(),
@@ -291,12 +319,13 @@ impl SimControlHost {
         });
         let setup = HostActorsConfig {
             records: records.clone(),
-            local_host: self.local_host(&system),
+            local_host: self.local_host(),
             members: members.clone(),
             replica_id: location.replica,
         };
-        start_hosts(&system, setup).map_err(|it| ErrorChain(&it).to_string())?;
-        if let Some(replica) = replica {
+        let started = self.links.start_issuer(&system).and(self.links.start_renewal(&system));
+        started.and(start_hosts(&system, setup)).map_err(|it| ErrorChain(&it).to_string())?;
+        if let Some(replica) = replica.clone() {
             self.start_rejoin(&system, (&records, replica), &pending_rejoin)
                 .map_err(|it| ErrorChain(&it).to_string())?;
         }
@@ -315,9 +344,9 @@ impl SimControlHost {
                 &api,
                 self.instruments.hooks.before_reconcile(self.id.as_str()),
             ),
-            observer: ControlPlaneObserver::default(),
+            observer: inspection.observer.clone(),
         };
-        self.start_control_plane(control_plane, ready.clone());
+        self.start_control_plane(control_plane, &inspection, ready.clone());
         Ok(RunningProcess {
             store,
             hooked_store,
@@ -325,6 +354,8 @@ impl SimControlHost {
             api_server,
             system,
             members,
+            inspection,
+            replica,
             ready,
             failed,
             pending_rejoin,
@@ -342,6 +373,7 @@ impl SimControlHost {
         let mut config = ReplicaConfig::new(identity, location.dir.clone());
         config.host = self.id.to_string();
         config.segment_bytes = location.segment_bytes;
+        config.feature_level_max = self.links.feature_level();
         config.reserve_bytes = RESERVE_BYTES;
         config.observer = Some(Arc::new(self.observer.clone()));
         config.bootstrap = match location.replica {
@@ -380,7 +412,7 @@ impl SimControlHost {
         let is_other_control_host =
             move |it: &&HostId| **it != host && it.as_str().starts_with('c');
         let hooks = RejoinCallbacks {
-            info: self.local_host(system).info,
+            info: self.links.host_info(),
             connected_hosts: Arc::new(move || {
                 live.borrow().iter().filter(&is_other_control_host).cloned().collect()
             }),
@@ -424,7 +456,11 @@ impl SimControlHost {
             endpoint: Endpoint { address: address.ip(), port: address.port() },
             activity: Arc::new(NullSink),
             audit: Arc::new(NullSink),
-            egress: Arc::new(self.instruments.egress.clone()),
+            egress: Arc::new(SimEgress {
+                env: store.env().clone(),
+                faults: self.active_faults.clone(),
+                mocks: self.instruments.egress.clone(),
+            }),
         };
         let mut admission = kactor_api::AdmissionSettings::default();
         admission.tolerations.is_fast = self.has_fast_failover;
@@ -437,21 +473,15 @@ impl SimControlHost {
             .map_err(|it| it.to_string())
     }
 
-    fn local_host(&self, system: &ActorSystem) -> LocalHost {
-        let address = address_of(self.id.as_str());
-        let started_at = system.env().wall();
-        let replica = self.location().replica;
+    fn local_host(&self) -> LocalHost {
+        let (location, links) = (self.location(), self.links.clone());
+        let cluster = location.cluster_id.clone();
         LocalHost {
             host: self.id.clone(),
             key_hash: KeyHash::of(self.id.as_str().as_bytes()),
-            bootstrap_replica: (replica == FIRST_REPLICA).then_some(FIRST_REPLICA),
-            info: Arc::new(move || HostInfo {
-                address,
-                version: env!("CARGO_PKG_VERSION").to_owned(),
-                feature_level: kactor_state::FEATURE_LEVEL_MAX,
-                started_at,
-            }),
-            on_hosts: Arc::new(|_, _| {}),
+            bootstrap_replica: (location.replica == FIRST_REPLICA).then_some(FIRST_REPLICA),
+            info: self.links.host_info(),
+            on_hosts: Arc::new(move |hosts, _| links.set_hosts(&known_hosts(hosts, &cluster))),
         }
     }
 
@@ -460,7 +490,12 @@ impl SimControlHost {
         self.is_held_down.set(true);
         self.leave_network();
         self.network.powered_off.lock().insert(self.id.clone());
+        self.lose_power().await;
+    }
+
+    async fn lose_power(&self) {
         self.host.crash().await;
+        self.node.iter().for_each(|it| it.lose_power());
     }
 
     /// Simulates SIGKILL: tasks stop at their current await, and written data is kept.
@@ -536,15 +571,22 @@ impl SimControlHost {
         if let Some(model) = &self.model_log {
             model.stop(self.location().replica);
         }
+        self.node.iter().for_each(|it| it.stop_process());
         self.process.borrow_mut().take();
     }
 
     /// Restarts the host.
     pub async fn restart(&self) {
         self.is_held_down.set(false);
-        if !self.is_up() && !self.is_starting.get() {
+        if self.can_start() {
             self.start().await;
         }
+    }
+
+    /// A start would wait for a pause or a stall to end, and with it the caller that ends them. `supervise` tries again.
+    fn can_start(&self) -> bool {
+        let is_frozen = self.host.is_paused() || self.host.disk().is_stalled();
+        !self.is_up() && !self.is_starting.get() && !is_frozen
     }
 
     /// Acts as a service manager: stops a process whose disk failed, and restarts an exited process after a delay.
@@ -553,7 +595,7 @@ impl SimControlHost {
             self.leave_network();
             match crash_kind {
                 CrashKind::Kill => self.host.kill().await,
-                CrashKind::PowerLoss => self.host.crash().await,
+                CrashKind::PowerLoss => self.lose_power().await,
             }
             self.next_start_at.set(self.host.env().monotonic() + RESTART_DELAY);
         }
@@ -577,92 +619,15 @@ impl SimControlHost {
                 state_db,
                 segment_bytes,
             });
-            self.start().await;
+            self.restart().await;
         }
         let now = self.host.env().monotonic();
-        let is_off = !self.is_up() && !self.is_starting.get();
-        if is_off && !self.is_held_down.get() && now >= self.next_start_at.get() {
+        if self.can_start() && !self.is_held_down.get() && now >= self.next_start_at.get() {
             self.next_start_at.set(now + RESTART_DELAY);
             self.start().await;
         }
     }
-
-    /// Returns whether the control plane is running and the default objects exist.
-    pub fn is_ready(&self) -> bool {
-        self.process.borrow().as_ref().is_some_and(|it| it.ready.load(Ordering::Acquire))
-    }
-
-    /// Returns whether the host is the leader and holds its lease.
-    pub fn is_leader(&self) -> bool {
-        let process = self.process.borrow();
-        process.as_ref().is_some_and(|it| it.store.leadership().current().local_epoch.is_some())
-    }
-
-    pub fn store(&self) -> Option<Store> {
-        self.process.borrow().as_ref().map(|it| it.store.clone())
-    }
-
-    /// Returns the store as clients see it, and the observer that records their results.
-    pub(crate) fn client_store_and_observer(&self) -> Option<(Store, HostObserver)> {
-        let process = self.process.borrow();
-        process.as_ref().map(|it| (it.hooked_store.clone(), self.observer.clone()))
-    }
-
-    pub fn api_handle(&self) -> Option<Api> {
-        self.process.borrow().as_ref().map(|it| it.api.clone())
-    }
-
-    pub fn api_server(&self) -> Option<Arc<ApiServer>> {
-        self.process.borrow().as_ref().map(|it| it.api_server.clone())
-    }
-
-    pub fn system(&self) -> Option<ActorSystem> {
-        self.process.borrow().as_ref().map(|it| it.system.clone())
-    }
-
-    /// Returns all voters known to this replica.
-    pub fn voters(&self) -> BTreeSet<ReplicaId> {
-        let process = self.process.borrow();
-        let voters = process.as_ref().map(|it| it.members.state().voters).unwrap_or_default();
-        voters.into_iter().flatten().collect()
-    }
-
-    /// Returns the host records in this host's store.
-    ///
-    /// # Panics
-    /// Panics if the host is down.
-    pub(super) fn records(&self) -> ClusterRecords {
-        let store = self.store().expect("the host is up");
-        ClusterRecords::new(store, self.location().cluster_id.clone())
-    }
-
-    pub fn deadline(&self, timeout: Duration) -> Deadline {
-        Deadline::after(self.host.env().monotonic(), timeout)
-    }
-
-    /// Reads an object from this host's store. Returns `None` if the host is down.
-    pub fn object(
-        &self,
-        group: &str,
-        resource: &str,
-        namespace: &str,
-        name: &str,
-    ) -> Option<Value> {
-        let stored = self.store()?.get(&Key::new(group, resource, namespace, name).ok()?)?;
-        serde_json::from_slice(&stored.value.body).ok()
-    }
-
-    /// Reads all objects of a resource from this host's store.
-    pub fn objects(&self, group: &str, resource: &str) -> Vec<Value> {
-        let prefix = Key::resource_prefix(group, resource);
-        let page = self.store().and_then(|it| it.range(&prefix, None, LIST_LIMIT, None).ok());
-        let items = page.map(|it| it.items).unwrap_or_default();
-        items.iter().filter_map(|it| serde_json::from_slice(&it.value.body).ok()).collect()
-    }
 }
-
-/// Maximum number of objects listed at once.
-const LIST_LIMIT: usize = 100_000;
 
 fn control_plane_settings(
     api: &Api,

@@ -9,9 +9,11 @@ use std::time::Duration;
 use anyhow::ensure;
 use async_trait::async_trait;
 use kactor_cluster::host::KeyHash;
+use kactor_protocol::Timestamp;
 use kactor_snapshots::age::AgeRecipient;
 use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_snapshots::last_success::LastSnapshot;
+use kactor_snapshots::schedule::SnapshotSchedule;
 use kactor_snapshots::scheduler::{SchedulerSetup, SnapshotScheduler};
 use kactor_snapshots::settings::{BackupSetting, Bucket, BucketAccess, HostBackupFlags};
 use kactor_snapshots::storage::{SnapshotBucket, SnapshotStorage};
@@ -21,9 +23,15 @@ use parking_lot::Mutex;
 
 /// Frequent, so that a run of a few minutes exercises retention.
 const SCHEDULE: &str = "@every 1m";
+pub(crate) const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(60);
 const RETENTION: u16 = 2;
 /// Gives a crash the chance to come between two requests.
 const REQUEST_TIME: Duration = Duration::from_millis(200);
+
+/// Of snapshots, and of the backups of volumes.
+pub(super) fn schedule() -> SnapshotSchedule {
+    SCHEDULE.parse().expect("the schedule is a constant")
+}
 
 /// The flags of a control host. By default, each uploads to the bucket.
 pub(super) fn backup_flags(given: Option<Vec<BackupSetting>>) -> HostBackupFlags {
@@ -60,6 +68,17 @@ pub(super) struct SimSnapshotDir {
     uploads: UploadRecord,
 }
 
+impl SimSnapshotDir {
+    /// When the last snapshot that reached the bucket was saved.
+    pub fn last_saved_at(&self) -> Option<Timestamp> {
+        self.last_success.as_ref().map(|it| it.saved_at)
+    }
+
+    pub fn n_files(&self) -> usize {
+        self.files.len()
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct SimSnapshotStorage {
     pub store: Store,
@@ -68,7 +87,11 @@ pub(super) struct SimSnapshotStorage {
 }
 
 impl SimSnapshotStorage {
-    pub fn start_scheduler(&self, node: &str, settings: &Arc<ClusterBackupSettings>) {
+    pub fn start_scheduler(
+        &self,
+        node: &str,
+        settings: &Arc<ClusterBackupSettings>,
+    ) -> Arc<SnapshotScheduler> {
         let (mut dir, cluster) = (self.dir.lock(), settings.records().cluster());
         if dir.cluster != cluster {
             (dir.cluster, dir.uploads) = (cluster.to_owned(), UploadRecord::default());
@@ -81,7 +104,7 @@ impl SimSnapshotStorage {
             created_at: self.store.env().wall(),
             last_success: dir.last_success.clone(),
             uploads: dir.uploads.clone(),
-        });
+        })
     }
 
     async fn request<T>(&self, handle: impl FnOnce(&mut SimBucket) -> T) -> anyhow::Result<T> {

@@ -26,17 +26,20 @@ pub enum FaultProfile {
     Disks,
     Clocks,
     Containers,
+    /// Faults that go on or keep returning. `All` leaves them out, so that its seeds give the same faults as ever.
+    Lasting,
     All,
 }
 
 impl FaultProfile {
-    pub const ALL: [FaultProfile; 7] = [
+    pub const ALL: [FaultProfile; 8] = [
         FaultProfile::NoFaults,
         FaultProfile::Network,
         FaultProfile::Crashes,
         FaultProfile::Disks,
         FaultProfile::Clocks,
         FaultProfile::Containers,
+        FaultProfile::Lasting,
         FaultProfile::All,
     ];
 
@@ -48,6 +51,7 @@ impl FaultProfile {
             Self::Disks => "disks",
             Self::Clocks => "clocks",
             Self::Containers => "containers",
+            Self::Lasting => "lasting",
             Self::All => "all",
         }
     }
@@ -62,7 +66,7 @@ impl fmt::Display for FaultProfile {
 /// The name is not a fault profile.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "unknown fault profile {0:?}; expected calm, lossy, crashes, disks, clocks, containers or all"
+    "unknown fault profile {0:?}; expected calm, lossy, crashes, disks, clocks, containers, lasting or all"
 )]
 pub struct UnknownProfile(String);
 
@@ -80,10 +84,17 @@ impl FromStr for FaultProfile {
 pub struct FaultTargets {
     pub control_hosts: Vec<String>,
     pub workers: Vec<String>,
+    pub has_control_nodes: bool,
 }
 
 impl FaultTargets {
-    fn all(&self) -> Vec<&String> {
+    /// The hosts that run pods.
+    pub(crate) fn nodes(&self) -> Vec<&String> {
+        let control_hosts = self.control_hosts.iter().filter(|_| self.has_control_nodes);
+        control_hosts.chain(&self.workers).collect()
+    }
+
+    pub(crate) fn all(&self) -> Vec<&String> {
         self.control_hosts.iter().chain(&self.workers).collect()
     }
 }
@@ -97,6 +108,9 @@ impl FaultPlan {
         (from, until): (Duration, Duration),
     ) -> Self {
         let generator = FaultGenerator { rng: SimRng::new(seed, "faults"), targets };
+        if profile == FaultProfile::Lasting {
+            return Self::new(generator.lasting_faults((from, until)));
+        }
         let (mut faults, mut at) = (Vec::new(), from);
         loop {
             at += generator.duration_in(INTERVAL_MS);
@@ -108,42 +122,42 @@ impl FaultPlan {
             } else {
                 LONG_MS
             });
-            let duration = Some(duration);
-            faults.extend(generator.fault(profile).map(|fault| TimedFault { at, duration, fault }));
+            let timed = |fault| TimedFault { at, duration: Some(duration), every: None, fault };
+            faults.extend(generator.fault(profile).map(timed));
         }
     }
 }
 
-struct FaultGenerator<'a> {
-    rng: SimRng,
-    targets: &'a FaultTargets,
+pub(super) struct FaultGenerator<'a> {
+    pub rng: SimRng,
+    pub targets: &'a FaultTargets,
 }
 
 impl FaultGenerator<'_> {
-    fn duration_in(&self, (min, max): (u64, u64)) -> Duration {
+    pub fn duration_in(&self, (min, max): (u64, u64)) -> Duration {
         Duration::from_millis(min + self.rng.below(max - min + 1))
     }
 
-    fn pick(&self, candidates: &[&String]) -> Option<String> {
+    pub fn pick(&self, candidates: &[&String]) -> Option<String> {
         let nth = self.rng.below(candidates.len() as u64);
         candidates.get(usize::try_from(nth).unwrap_or(0)).map(|it| (*it).clone())
     }
 
-    fn pick_host(&self) -> Option<String> {
+    pub fn pick_host(&self) -> Option<String> {
         self.pick(&self.targets.all())
     }
 
     /// Picks a control host, the only kind with a store on its disk.
-    fn pick_control_host(&self) -> Option<String> {
+    pub fn pick_control_host(&self) -> Option<String> {
         self.pick(&Vec::from_iter(&self.targets.control_hosts))
     }
 
-    fn pick_worker(&self) -> Option<String> {
-        self.pick(&Vec::from_iter(&self.targets.workers))
+    fn pick_node(&self) -> Option<String> {
+        self.pick(&self.targets.nodes())
     }
 
     /// Picks two hosts that are connected, which requires one to be a control host.
-    fn pick_connected_pair(&self) -> Option<(HostSelector, HostSelector)> {
+    pub fn pick_connected_pair(&self) -> Option<(HostSelector, HostSelector)> {
         let one = self.pick_control_host()?;
         let others: Vec<_> = self.targets.all().into_iter().filter(|it| **it != one).collect();
         let other = self.pick(&others)?;
@@ -154,7 +168,7 @@ impl FaultGenerator<'_> {
     fn fault(&self, profile: FaultProfile) -> Option<Fault> {
         let on_host = |(host, fault)| Fault::OnHost(HostSelector::Host(host), fault);
         match profile {
-            FaultProfile::NoFaults => None,
+            FaultProfile::NoFaults | FaultProfile::Lasting => None,
             FaultProfile::Network => self.network_fault(),
             FaultProfile::Crashes => self.process_fault().map(on_host),
             FaultProfile::Disks => self.disk_fault().map(on_host),
@@ -245,7 +259,7 @@ impl FaultGenerator<'_> {
                 HostFault::KillContainer { nth: self.rng.below(16), out_of_memory }
             }
         };
-        Some((self.pick_worker()?, fault))
+        Some((self.pick_node()?, fault))
     }
 }
 
@@ -257,7 +271,11 @@ mod tests {
 
     fn targets() -> FaultTargets {
         let names = |prefix: &str, n: u32| (1..=n).map(|it| format!("{prefix}{it}")).collect();
-        FaultTargets { control_hosts: names("c", 3), workers: names("w", 2) }
+        FaultTargets {
+            control_hosts: names("c", 3),
+            workers: names("w", 2),
+            has_control_nodes: false,
+        }
     }
 
     fn plan(seed: u64, profile: FaultProfile) -> FaultPlan {
@@ -310,6 +328,16 @@ mod tests {
             set_of(&["image pull", "fail probes", "kill container", "oom-kill container"]);
         assert_eq!(kinds(FaultProfile::Containers), containers);
         assert_eq!(kinds(FaultProfile::All).len(), 6 + 2 + 3 + 2 + 4);
+    }
+
+    #[test]
+    fn lasting_faults_go_on_until_the_end_and_round_trip() {
+        for seed in 0..200 {
+            for it in plan(seed, FaultProfile::Lasting).faults {
+                assert!(it.every.is_some() || it.ends_at() == Duration::from_secs(300), "{it}");
+                assert_eq!(it.to_string().parse(), Ok(it));
+            }
+        }
     }
 
     #[test]

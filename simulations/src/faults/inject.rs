@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kactor_protocol::HostId;
 
-use super::{Fault, FaultPlan, HostFault, HostSelector};
+use super::{ActiveFaults, Fault, FaultPlan, HostFault, HostSelector, WebhookFault};
 use crate::container_runtime::SimContainerRuntime;
 use crate::disk::CrashKind;
 use crate::duration_range::DurationRange;
@@ -20,6 +20,12 @@ use crate::world::{SimHost, SimWorld};
 
 /// Longer than any fault, so that failing probes last until the fault ends.
 const PROBE_FAILURE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// How long a rebooted host is without power, if the scenario does not say.
+const BOOT_TIME: Duration = Duration::from_secs(20);
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// What a bad network adds to a round trip, with its retransmissions.
+const LOSSY_DELAY: Duration = Duration::from_millis(500);
 
 /// A simulated cluster that faults can be injected into.
 #[async_trait(?Send)]
@@ -32,7 +38,8 @@ pub trait FaultInjectable {
     /// The current or most recent leader.
     fn leader(&self) -> Option<String>;
     fn host(&self, name: &str) -> Option<Rc<SimHost>>;
-    /// A worker's container runtime.
+    fn is_control_host(&self, name: &str) -> bool;
+    /// The container runtime of a host that runs a node.
     fn runtime(&self, name: &str) -> Option<SimContainerRuntime>;
     /// Kills the kactor process.
     async fn kill_process(&self, host: &str);
@@ -44,28 +51,72 @@ pub trait FaultInjectable {
     fn save_snapshot(&self);
     /// Stops kactor on this control host and restores the saved state there as a new cluster.
     async fn restore_snapshot(&self, host: &str);
+    /// Begins an orderly shutdown of the host.
+    fn begin_shutdown(&self, host: &str);
+    /// Whether the host may be powered off.
+    fn has_shut_down(&self, host: &str) -> bool;
+    /// Makes the leader hand over to another voter.
+    fn change_leader(&self);
+    fn set_active_faults(&self, faults: ActiveFaults);
     /// Restarts kactor.
     async fn restart(&self, host: &str);
     fn record_event(&self, event: SimEvent);
 }
 
-/// Injects a plan that starts now, in simulated time. Returns when the last fault has ended or, if it is permanent,
-/// started.
-pub async fn inject_faults(plan: &FaultPlan, world: &SimWorld, target: &dyn FaultInjectable) {
+/// What is due for a fault of the plan. At one instant, faults start before others end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Start,
+    /// Powers a rebooting host off once it has shut down.
+    PowerOff,
+    End,
+}
+
+/// Injects a plan that starts now, in simulated time. A repeating fault starts for the last time before `horizon`.
+/// Returns when the last fault has ended or, if it is permanent, started.
+pub async fn inject_faults(
+    plan: &FaultPlan,
+    horizon: Duration,
+    world: &SimWorld,
+    target: &dyn FaultInjectable,
+) {
     let start = world.now();
-    let starts = plan.faults.iter().enumerate().map(|(nth, it)| (it.at, false, nth));
-    let finite = plan.faults.iter().enumerate().filter(|(_, it)| it.duration.is_some());
-    let ends = finite.map(|(nth, it)| (it.ends_at(), true, nth));
-    let mut steps: Vec<(Duration, bool, usize)> = starts.chain(ends).collect();
-    steps.sort_unstable();
+    let starts = plan.faults.iter().enumerate().map(|(nth, it)| (it.at, Step::Start, nth));
+    let mut steps: BTreeSet<(Duration, Step, usize)> = starts.collect();
     let (active_faults, blocked_paths, cut_off) = Default::default();
-    let mut injector = FaultInjector { target, active_faults, blocked_paths, cut_off };
-    for (at, is_end, nth) in steps {
+    let mut injector =
+        FaultInjector { target, active_faults, blocked_paths, cut_off, suspended_until: None };
+    while let Some((at, step, nth)) = steps.pop_first() {
         world.sleep((start + at).saturating_sub(world.now())).await;
-        if is_end {
-            injector.end_fault(nth).await;
-        } else {
-            injector.start_fault(nth, &plan.faults[nth].fault).await;
+        let timed = &plan.faults[nth];
+        match step {
+            Step::Start => {
+                let next_at = timed.every.map(|it| at + it).filter(|it| *it < horizon);
+                steps.extend(next_at.map(|it| (it, Step::Start, nth)));
+                // A reboot can take longer than its period.
+                if injector.active_faults.contains_key(&nth) {
+                    continue;
+                }
+                if timed.fault == Fault::Suspend {
+                    injector.suspended_until = timed.duration.map(|it| start + at + it);
+                }
+                injector.start_fault(nth, &timed.fault).await;
+                match (&timed.fault, timed.duration) {
+                    (Fault::OnHost(_, HostFault::Reboot), _) => {
+                        steps.insert((at, Step::PowerOff, nth));
+                    }
+                    (_, Some(duration)) => drop(steps.insert((at + duration, Step::End, nth))),
+                    (fault, None) if fault.is_momentary() => injector.forget(nth),
+                    (_, None) => {}
+                }
+            }
+            Step::PowerOff => {
+                steps.insert(match injector.power_off_if_shut_down(nth).await {
+                    true => (at + timed.duration.unwrap_or(BOOT_TIME), Step::End, nth),
+                    false => (at + SHUTDOWN_POLL_INTERVAL, Step::PowerOff, nth),
+                });
+            }
+            Step::End => injector.end_fault(nth).await,
         }
     }
 }
@@ -76,11 +127,16 @@ enum ResolvedFault {
     OnHost(String, HostFault),
     Partition(Vec<Vec<String>>),
     PartitionOneWay(String, String),
+    CutLink(String, String),
     ResetConnection(String, String),
     SlowNetwork(Duration),
     LossyNetwork,
     FailPulls(u32),
     SaveSnapshot,
+    ChangeLeader,
+    Webhook(String, WebhookFault),
+    FailBucket,
+    Suspend,
 }
 
 struct FaultInjector<'a> {
@@ -89,6 +145,7 @@ struct FaultInjector<'a> {
     active_faults: BTreeMap<usize, (ResolvedFault, String)>,
     blocked_paths: BTreeSet<(HostId, HostId)>,
     cut_off: BTreeSet<String>,
+    suspended_until: Option<Duration>,
 }
 
 fn host_id(name: &str) -> Option<HostId> {
@@ -96,7 +153,7 @@ fn host_id(name: &str) -> Option<HostId> {
 }
 
 fn stops_host(fault: &HostFault) -> bool {
-    matches!(fault, HostFault::Kill | HostFault::Crash)
+    matches!(fault, HostFault::Kill | HostFault::Crash | HostFault::Reboot)
 }
 
 fn fills_disk(fault: &HostFault) -> bool {
@@ -128,6 +185,13 @@ impl FaultInjector<'_> {
             Fault::ResetConnection(one, other) => {
                 ResolvedFault::ResetConnection(self.resolve_host(one)?, self.resolve_host(other)?)
             }
+            Fault::CutLink(one, other) => {
+                ResolvedFault::CutLink(self.resolve_host(one)?, self.resolve_host(other)?)
+            }
+            Fault::ChangeLeader => ResolvedFault::ChangeLeader,
+            Fault::Webhook(resource, fault) => ResolvedFault::Webhook(resource.clone(), *fault),
+            Fault::FailBucket => ResolvedFault::FailBucket,
+            Fault::Suspend => ResolvedFault::Suspend,
             Fault::SlowNetwork(delay) => ResolvedFault::SlowNetwork(*delay),
             Fault::LossyNetwork => ResolvedFault::LossyNetwork,
             Fault::FailPulls(n) => ResolvedFault::FailPulls(*n),
@@ -157,12 +221,35 @@ impl FaultInjector<'_> {
             }
             ResolvedFault::FailPulls(n) => self.fail_pulls(*n),
             ResolvedFault::SaveSnapshot => self.target.save_snapshot(),
+            ResolvedFault::ChangeLeader => self.target.change_leader(),
             ResolvedFault::Partition(_)
             | ResolvedFault::PartitionOneWay(..)
+            | ResolvedFault::CutLink(..)
             | ResolvedFault::SlowNetwork(_)
-            | ResolvedFault::LossyNetwork => {}
+            | ResolvedFault::LossyNetwork
+            | ResolvedFault::Webhook(..)
+            | ResolvedFault::FailBucket
+            | ResolvedFault::Suspend => {}
         }
         self.recompute(&resolved);
+    }
+
+    /// Drops a fault that is over by itself.
+    fn forget(&mut self, nth: usize) {
+        self.active_faults.remove(&nth);
+        self.target.set_active_faults(self.summary());
+    }
+
+    /// Returns whether the shutdown is over.
+    async fn power_off_if_shut_down(&self, nth: usize) -> bool {
+        let Some((ResolvedFault::OnHost(host, _), _)) = self.active_faults.get(&nth) else {
+            return true;
+        };
+        let has_shut_down = self.target.has_shut_down(host);
+        if has_shut_down {
+            self.target.lose_power(host).await;
+        }
+        has_shut_down
     }
 
     async fn start_host_fault(&self, name: &str, fault: &HostFault, was_down: bool) {
@@ -192,6 +279,7 @@ impl FaultInjector<'_> {
             }
         }
         match fault {
+            HostFault::Reboot => self.target.begin_shutdown(name),
             HostFault::Kill if !was_down => self.target.kill_process(name).await,
             // Applies even if the process is already dead, since the page cache and containers still exist.
             HostFault::Crash => self.target.lose_power(name).await,
@@ -247,11 +335,8 @@ impl FaultInjector<'_> {
                 _ => {}
             }
         }
-        match fault {
-            HostFault::Kill | HostFault::Crash if !self.has_active(name, stops_host) => {
-                self.target.restart(name).await;
-            }
-            _ => {}
+        if stops_host(fault) && !self.has_active(name, stops_host) {
+            self.target.restart(name).await;
         }
     }
 
@@ -279,8 +364,25 @@ impl FaultInjector<'_> {
 
     /// Recomputes the state that a fault of this kind affects.
     fn recompute(&mut self, changed: &ResolvedFault) {
+        self.target.set_active_faults(self.summary());
         match changed {
+            ResolvedFault::Suspend => {
+                self.target.host_names().iter().for_each(|it| self.recompute_pause(it));
+            }
+            ResolvedFault::OnHost(name, HostFault::Pause) => self.recompute_pause(name),
+            ResolvedFault::OnHost(name, HostFault::Starve(_)) => {
+                let wait_max = self.latest(name, |it| match it {
+                    HostFault::Starve(wait_max) => Some(*wait_max),
+                    _ => None,
+                });
+                self.target.host(name).inspect(|it| it.starve(wait_max));
+            }
+            ResolvedFault::OnHost(name, HostFault::StallDisk) => {
+                let is_stalled = self.has_active(name, |it| *it == HostFault::StallDisk);
+                self.target.host(name).inspect(|it| it.disk().set_stalled(is_stalled));
+            }
             ResolvedFault::Partition(_)
+            | ResolvedFault::CutLink(..)
             | ResolvedFault::PartitionOneWay(..)
             | ResolvedFault::OnHost(_, HostFault::Isolate) => {
                 self.recompute_partitions();
@@ -316,6 +418,49 @@ impl FaultInjector<'_> {
         }
     }
 
+    fn recompute_pause(&self, name: &str) {
+        let is_paused = self.has_active(name, |it| *it == HostFault::Pause)
+            || self.active().any(|it| *it == ResolvedFault::Suspend);
+        if let Some((host, id)) = self.target.host(name).zip(host_id(name)) {
+            host.set_paused(is_paused);
+            self.target.net().set_silent(&id, is_paused);
+        }
+    }
+
+    fn summary(&self) -> ActiveFaults {
+        let mut summary =
+            ActiveFaults { n_faults: self.active_faults.len(), ..ActiveFaults::default() };
+        for fault in self.active() {
+            match fault {
+                ResolvedFault::OnHost(
+                    host,
+                    HostFault::AddLatency(delay)
+                    | HostFault::Starve(delay)
+                    | HostFault::SlowDisk(DurationRange { max: delay, .. }),
+                ) => *summary.host_delays.entry(host.clone()).or_default() += *delay,
+                ResolvedFault::OnHost(
+                    host,
+                    HostFault::FullDisk(_)
+                    | HostFault::StallDisk
+                    | HostFault::FailSyncs(_)
+                    | HostFault::CorruptWrites(_),
+                ) => drop(summary.blocked_disks.insert(host.clone())),
+                ResolvedFault::SlowNetwork(delay) => summary.network_delay += *delay,
+                ResolvedFault::LossyNetwork => summary.network_delay += LOSSY_DELAY,
+                ResolvedFault::Webhook(resource, fault) => {
+                    let worst = summary.webhooks.entry(resource.clone()).or_insert(*fault);
+                    if *worst != WebhookFault::Fails {
+                        *worst = *fault;
+                    }
+                }
+                ResolvedFault::FailBucket => summary.is_bucket_down = true,
+                ResolvedFault::Suspend => summary.suspended_until = self.suspended_until,
+                _ => {}
+            }
+        }
+        summary
+    }
+
     fn recompute_network_conditions(&self) {
         let is_lossy = self.active().any(|it| *it == ResolvedFault::LossyNetwork);
         let delay = self.active().rev().find_map(|it| match it {
@@ -344,6 +489,7 @@ impl FaultInjector<'_> {
                 ResolvedFault::OnHost(host, HostFault::Isolate) => {
                     names.iter().filter(|it| *it != host).for_each(|it| partition(host, it));
                 }
+                ResolvedFault::CutLink(one, other) => partition(one, other),
                 ResolvedFault::Partition(groups) => {
                     for (nth, group) in groups.iter().enumerate() {
                         let others = groups[nth + 1..].iter().flatten();
@@ -367,9 +513,9 @@ impl FaultInjector<'_> {
         self.report_cut_off_workers(&names);
     }
 
-    /// A worker is cut off if it has lost more hosts than it has left, itself included. Control hosts break a tie.
+    /// A node is cut off if it has lost more hosts than it has left, itself included. Control hosts break a tie.
     fn report_cut_off_workers(&mut self, names: &[String]) {
-        let is_worker = |name: &str| self.target.runtime(name).is_some();
+        let is_worker = |name: &str| !self.target.is_control_host(name);
         let mut lost = BTreeMap::<&str, BTreeSet<&str>>::new();
         for (from, to) in &self.blocked_paths {
             lost.entry(from.as_str()).or_default().insert(to.as_str());
@@ -378,7 +524,8 @@ impl FaultInjector<'_> {
         let n_control = names.iter().filter(|it| !is_worker(it)).count();
         lost.retain(|host, peers| {
             let n_lost_control = peers.iter().filter(|it| !is_worker(it)).count();
-            is_worker(host) && (peers.len() * 2, n_lost_control * 2) > (names.len(), n_control)
+            self.target.runtime(host).is_some()
+                && (peers.len() * 2, n_lost_control * 2) > (names.len(), n_control)
         });
         let cut_off: BTreeSet<String> = lost.into_keys().map(str::to_owned).collect();
         if cut_off != self.cut_off {

@@ -2,27 +2,36 @@
 //!
 //! `cut A -> B` is a one-way partition, `break link A - B` resets a connection, `bad network` adds packet loss and
 //! reordering, and `flip N writes` corrupts one bit in each of the next N disk writes. `kill` is SIGKILL, `crash` is a
-//! power loss, and `fill disk of HOST but N bytes` leaves N bytes free.
+//! power loss, and `fill disk of HOST but N bytes` leaves N bytes free. `every 15s` at the end repeats a
+//! fault.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use super::{Fault, FaultPlan, HostFault, HostSelector, TimedFault};
+use kactor_objects::registry::registry;
+
+use super::{Fault, FaultPlan, HostFault, HostSelector, TimedFault, WebhookFault};
 use crate::duration_range::{DisplayDuration, DurationRange, parse_duration};
+
+/// Bounds the number of steps in a run.
+const PERIOD_MIN: Duration = Duration::from_millis(100);
 
 const FAULT_USAGE: &str = "a fault is one of: kill HOST | crash HOST | kill HOST at write N | crash HOST at any write | isolate \
      HOST | partition A,B|C | cut A -> B | break link A - B | slow network by TIME | bad network | slow HOST \
      by TIME | slow disk of HOST to TIME | fill disk of HOST | fail N syncs of HOST | flip N writes of HOST | \
      roll back disk of HOST | save snapshot | restore snapshot on HOST | jump clock of HOST by ±TIME | drift \
      clock of HOST by ±N ppm | kill container N of HOST | oom-kill container N of HOST | image pull fails N \
-     times [on HOST] | fail probes of HOST; it may be preceded by `at TIME` and followed by `for TIME`. HOST \
-     is a name such as c1 or w2, or `leader`";
+     times [on HOST] | fail probes of HOST | reboot HOST | pause HOST | starve HOST by TIME | stall disk of \
+     HOST | cut A - B | change leader | slow webhook of RESOURCE by TIME | fail webhook of RESOURCE | fail \
+     bucket | suspend cluster; it may be preceded by `at TIME` and followed by `for TIME` and `every TIME`. \
+     HOST is a name such as c1 or w2, or `leader`";
 
-/// A scenario step's optional `at TIME` prefix and `for TIME` suffix, and the words between them.
+/// A scenario step's optional `at TIME` prefix, its `for TIME` and `every TIME` suffixes, and the words between them.
 pub(crate) struct TimedWords<'a> {
     pub at: Duration,
     pub duration: Option<Duration>,
+    pub every: Option<Duration>,
     pub words: Vec<&'a str>,
 }
 
@@ -36,12 +45,42 @@ impl<'a> TimedWords<'a> {
             at = parse_duration(words.get(1).copied().unwrap_or_default())?;
             words.drain(..2);
         }
-        let mut duration = None;
-        if let [.., "for", last] = *words {
-            duration = Some(parse_duration(last)?);
+        let (mut duration, mut every) = (None, None);
+        loop {
+            match *words {
+                [.., "for", time] if duration.is_none() => duration = Some(parse_duration(time)?),
+                [.., "every", time] if every.is_none() => every = Some(parse_duration(time)?),
+                _ => break,
+            }
             words.truncate(words.len() - 2);
         }
-        Ok(Self { at, duration, words })
+        if every.is_some_and(|it| it < PERIOD_MIN) {
+            return Err(format!("`every` must be at least {}", DisplayDuration(PERIOD_MIN)));
+        }
+        Ok(Self { at, duration, every, words })
+    }
+
+    /// # Errors
+    /// Fails if the times do not suit the fault.
+    pub fn with_fault(&self, fault: Fault) -> Result<TimedFault, String> {
+        let Self { at, duration, every, .. } = *self;
+        match (duration, every) {
+            (None, _) if fault == Fault::Suspend => Err("say for how long, with `for TIME`".into()),
+            (None, Some(_)) if !fault.is_momentary() => {
+                Err("a fault must end before it returns; add `for TIME` before `every`".into())
+            }
+            (Some(duration), Some(every)) if duration >= every => {
+                Err("a fault must end before it returns; `for` must be shorter than `every`".into())
+            }
+            _ => Ok(TimedFault { at, duration, every, fault }),
+        }
+    }
+}
+
+fn parse_resource(text: &str) -> Result<String, String> {
+    match registry().iter().any(|it| it.resource == text) {
+        true => Ok(text.to_owned()),
+        false => Err(format!("unknown resource {text:?}; expected a plural name such as pods")),
     }
 }
 
@@ -110,6 +149,21 @@ impl Fault {
         let (host, fault) = match *words {
             ["partition", text] => return Ok(Self::Partition(parse_groups(text)?)),
             ["cut", from, "->", to] => return Ok(Self::PartitionOneWay(from.into(), to.into())),
+            ["cut", one, "-", other] => return Ok(Self::CutLink(one.into(), other.into())),
+            ["change", "leader"] => return Ok(Self::ChangeLeader),
+            ["slow", "webhook", "of", resource, "by", delay] => {
+                let slow = WebhookFault::Slow(parse_duration(delay)?);
+                return Ok(Self::Webhook(parse_resource(resource)?, slow));
+            }
+            ["fail", "webhook", "of", resource] => {
+                return Ok(Self::Webhook(parse_resource(resource)?, WebhookFault::Fails));
+            }
+            ["fail", "bucket"] => return Ok(Self::FailBucket),
+            ["suspend", "cluster"] => return Ok(Self::Suspend),
+            ["reboot", host] => (host, HostFault::Reboot),
+            ["pause", host] => (host, HostFault::Pause),
+            ["starve", host, "by", wait] => (host, HostFault::Starve(parse_duration(wait)?)),
+            ["stall", "disk", "of", host] => (host, HostFault::StallDisk),
             ["break", "link", one, "-", other] => {
                 return Ok(Self::ResetConnection(one.into(), other.into()));
             }
@@ -173,8 +227,8 @@ impl FromStr for TimedFault {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let TimedWords { at, duration, words } = TimedWords::parse(text)?;
-        Ok(Self { at, duration, fault: Fault::parse(&words)? })
+        let timed = TimedWords::parse(text)?;
+        timed.with_fault(Fault::parse(&timed.words)?)
     }
 }
 
@@ -199,6 +253,16 @@ impl fmt::Display for Fault {
             Self::SlowNetwork(delay) => {
                 return write!(f, "slow network by {}", DisplayDuration(*delay));
             }
+            Self::CutLink(one, other) => return write!(f, "cut {one} - {other}"),
+            Self::ChangeLeader => return f.write_str("change leader"),
+            Self::Webhook(resource, WebhookFault::Slow(delay)) => {
+                return write!(f, "slow webhook of {resource} by {}", DisplayDuration(*delay));
+            }
+            Self::Webhook(resource, WebhookFault::Fails) => {
+                return write!(f, "fail webhook of {resource}");
+            }
+            Self::FailBucket => return f.write_str("fail bucket"),
+            Self::Suspend => return f.write_str("suspend cluster"),
             Self::LossyNetwork => return f.write_str("bad network"),
             Self::SaveSnapshot => return f.write_str("save snapshot"),
             Self::FailPulls(n) => return write!(f, "image pull fails {n} times"),
@@ -209,6 +273,10 @@ impl fmt::Display for Fault {
             HostFault::Crash => write!(f, "crash {host}"),
             HostFault::KillAtWrite(nth) => write!(f, "kill {host} at {}", WriteNumber(*nth)),
             HostFault::CrashAtWrite(nth) => write!(f, "crash {host} at {}", WriteNumber(*nth)),
+            HostFault::Reboot => write!(f, "reboot {host}"),
+            HostFault::Pause => write!(f, "pause {host}"),
+            HostFault::Starve(wait) => write!(f, "starve {host} by {}", DisplayDuration(*wait)),
+            HostFault::StallDisk => write!(f, "stall disk of {host}"),
             HostFault::Isolate => write!(f, "isolate {host}"),
             HostFault::AddLatency(delay) => write!(f, "slow {host} by {}", DisplayDuration(*delay)),
             HostFault::SlowDisk(sync_time) => write!(f, "slow disk of {host} to {sync_time}"),
@@ -238,7 +306,8 @@ impl fmt::Display for Fault {
 impl fmt::Display for TimedFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "at {} {}", DisplayDuration(self.at), self.fault)?;
-        self.duration.map_or(Ok(()), |it| write!(f, " for {}", DisplayDuration(it)))
+        self.duration.map_or(Ok(()), |it| write!(f, " for {}", DisplayDuration(it)))?;
+        self.every.map_or(Ok(()), |it| write!(f, " every {}", DisplayDuration(it)))
     }
 }
 
@@ -282,6 +351,16 @@ mod tests {
             "at 0s image pull fails 3 times",
             "at 0s image pull fails 3 times on w1",
             "at 1m fail probes of w1 for 20s",
+            "at 1m reboot c1",
+            "at 1m pause c2 for 1500ms every 15s",
+            "at 1m starve leader by 200ms",
+            "at 1m stall disk of c1 for 3s every 30s",
+            "at 1m cut c1 - w1 for 2s every 5s",
+            "at 1m change leader every 1m",
+            "at 1m slow webhook of pods by 2s",
+            "at 1m fail webhook of jobs for 1m",
+            "at 1m fail bucket for 1m",
+            "at 1m suspend cluster for 23h every 24h",
         ] {
             assert_eq!(text.parse::<TimedFault>().map(|it| it.to_string()), Ok(text.to_owned()));
         }
@@ -300,6 +379,11 @@ mod tests {
             ("partition c1", "invalid groups"),
             ("image pull fails often times", "invalid or out-of-range number"),
             ("slow disk of c1 to 2s..1s", "the minimum exceeds the maximum"),
+            ("pause c1 every 5s", "add `for TIME`"),
+            ("pause c1 for 5s every 5s", "must be shorter"),
+            ("change leader every 0s", "at least 100ms"),
+            ("fail webhook of pod", "a plural name"),
+            ("suspend cluster", "for how long"),
             ("at", "invalid duration"),
             ("", "a fault is one of"),
         ] {

@@ -97,6 +97,9 @@ pub(super) fn capture_final_state(cluster: &SimCluster, at: Duration) -> FinalSt
         });
         let (index, revision, checksums) = summary.unwrap_or_default();
         let is_up = host.is_up() && majority.contains(host.id());
+        if is_up && host.runtime().is_some() {
+            final_state.nodes_up.insert(host.id().as_str().into());
+        }
         let name: Arc<str> = host.id().as_str().into();
         final_state
             .hosts
@@ -124,7 +127,7 @@ fn are_connected(cluster: &SimCluster, one: &HostId, other: &HostId) -> bool {
     one == other || (cluster.net.can_reach(one, other) && cluster.net.can_reach(other, one))
 }
 
-/// Returns the majority of control hosts that are connected to each other, or an empty set if there is none.
+/// Returns the control hosts that are connected to a majority of the voters, or an empty set if there are none.
 pub(super) fn connected_majority(cluster: &SimCluster) -> BTreeSet<HostId> {
     let hosts: Vec<HostId> = cluster.control_hosts().iter().map(|it| it.id().clone()).collect();
     let is_up = |it: &HostId| cluster.net.can_reach(it, it);
@@ -133,6 +136,7 @@ pub(super) fn connected_majority(cluster: &SimCluster) -> BTreeSet<HostId> {
         connected.cloned().collect()
     };
     let groups = hosts.iter().filter(|it| is_up(it)).map(connected_to);
-    let largest = groups.max_by_key(BTreeSet::len).unwrap_or_default();
-    if largest.len() * 2 > hosts.len() { largest } else { BTreeSet::new() }
+    let voters = cluster.voter_hosts();
+    let majorities = groups.filter(|it| it.intersection(&voters).count() * 2 > voters.len());
+    majorities.max_by_key(BTreeSet::len).unwrap_or_default()
 }

@@ -79,7 +79,8 @@ impl Scenario {
         let workloads = workloads(&objects);
         let default_hosts = format!("{DEFAULT_CONTROL_HOSTS}+{}", workers_needed(&workloads));
         let hosts = hosts.unwrap_or(&default_hosts);
-        let (_, n_workers) = parse_hosts(hosts).map_err(error)?;
+        let (n_control, n_workers) = parse_hosts(hosts).map_err(error)?;
+        let n_nodes = if n_workers == 0 { n_control } else { n_workers };
         let faults = [LEADER_FAULT].into_iter().chain(WORKER_FAULTS.into_iter().take(n_workers));
         let faults: Vec<&str> = faults.filter(|_| has_default_faults).collect();
         let text = json!({"hosts": hosts, "faults": faults}).to_string();
@@ -87,9 +88,9 @@ impl Scenario {
             kinds,
             skipped,
             has_skipped_webhooks: has_webhooks,
-            workers: fitting_workers(&workloads, n_workers),
+            workers: fitting_workers(&workloads, n_nodes),
             // Random faults can stop all replicas at once, and so does the loss of the only worker.
-            expectations: expectations(&workloads, has_default_faults && n_workers > 1),
+            expectations: expectations(&workloads, has_default_faults && n_nodes > 1),
             objects,
             is_from_manifests: true,
             ..Self::parse(name, &text, &|_| Ok(String::new()))?

@@ -60,6 +60,14 @@ impl SimKubectl {
                 UserAction::Scale(target, n) => kubectl.scale(target, *n).await,
                 UserAction::Restart(target) => kubectl.restart(target).await,
                 UserAction::Drain(worker) => kubectl.drain(worker).await,
+                UserAction::Join(host) => {
+                    kubectl.cluster.join(host).await.map_err(|it| it.to_string())
+                }
+                UserAction::Remove(host) => kubectl.remove(host).await,
+                UserAction::Upgrade(host) => {
+                    kubectl.cluster.upgrade(host).await;
+                    Ok(())
+                }
                 UserAction::Write { n_objects, n_bytes } => {
                     kubectl.create_config_maps(*n_objects, *n_bytes).await
                 }
@@ -178,6 +186,35 @@ impl SimKubectl {
         };
         let pods = pods.items.iter().filter(is_on_node).map(|it| self.evict(&it.key));
         join_all(pods).await.into_iter().collect()
+    }
+
+    /// Takes the steps of `kactor leave`.
+    async fn remove(&self, host: &str) -> Result<(), String> {
+        let has_node = self.cluster.node_names().iter().any(|it| it == host);
+        if has_node && self.cluster.system_of(host).is_some() {
+            self.drain(host).await?;
+            let is_running =
+                |pod: &Value| pod["spec"]["nodeName"] == host && meta::is_terminating(pod);
+            let have_stopped = || {
+                self.cluster
+                    .leader()
+                    .is_some_and(|it| !it.objects("", "pods").iter().any(is_running))
+            };
+            let description = format!("the pods of {host} have stopped");
+            self.cluster
+                .wait_until(&description, have_stopped)
+                .await
+                .map_err(|it| it.to_string())?;
+        }
+        self.cluster.remove(host).await.map_err(|it| it.to_string())?;
+        if !has_node {
+            return Ok(());
+        }
+        let path = format!("/api/v1/nodes/{host}");
+        match self.request(Method::DELETE, &path, ("application/json", None)).await {
+            Err(error) if error.contains(": 404 ") => Ok(()), // An earlier attempt has deleted it.
+            other => other,
+        }
     }
 
     async fn evict(&self, pod: &Key) -> Result<(), String> {

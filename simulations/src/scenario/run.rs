@@ -1,14 +1,14 @@
 //! Runs a scenario with one seed: starts the cluster, applies the manifests, executes faults and user actions, and
 //! checks the results against the scenario's expectations and the oracles (invariant checkers).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::FusedFuture;
+use futures::future::{FusedFuture, LocalBoxFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
@@ -19,11 +19,15 @@ use super::kubectl::{ActionFuture, SimKubectl};
 use super::min_ready::{self, MinReadyOracle};
 use super::pending_pods::PendingPods;
 use super::syntax::Expectation;
+use super::watchdog::Watchdog;
 use super::{Scenario, manifests};
 use crate::api_workload::{namespace_manifest, run_api_workload};
 use crate::availability::Availability;
 use crate::ca::{CaFlavor, SimCa};
-use crate::cluster::{Consensus, NoHooks, SimCluster, SimClusterSpec, SimHooks, SimInstruments};
+use crate::cluster::{
+    Consensus, NoHooks, SimCluster, SimClusterSpec, SimHooks, SimInstruments, webhook_manifest,
+};
+use crate::deadlines::Deadlines;
 use crate::duration_range::DisplayDuration;
 use crate::faults::{Fault, FaultProfile, HostFault, TimedFault, inject_faults};
 use crate::oracle::{Oracle, OracleRunner, Violation};
@@ -58,13 +62,26 @@ pub struct RunConfig {
     pub convergence_timeout: Duration,
     /// Called periodically with a progress message.
     pub on_progress: Rc<dyn Fn(&str)>,
+    pub debugger: Option<Debugger>,
 }
+
+/// Runs beside a scenario from the moment at which its cluster is up. The run ends when it does, and not before.
+pub type Debugger = Rc<dyn Fn(Rc<SimCluster>) -> LocalBoxFuture<'static, ()>>;
 
 impl RunConfig {
     pub fn new(scenario: Scenario, seed: u64) -> Self {
         let (consensus, hooks) = (Consensus::default(), Rc::new(NoHooks));
         let (convergence_timeout, on_progress) = (CONVERGENCE_TIMEOUT, Rc::new(|_: &str| {}));
-        Self { scenario, seed, consensus, hooks, stop_on: None, convergence_timeout, on_progress }
+        Self {
+            scenario,
+            seed,
+            consensus,
+            hooks,
+            stop_on: None,
+            convergence_timeout,
+            on_progress,
+            debugger: None,
+        }
     }
 }
 
@@ -115,7 +132,9 @@ pub fn run_traced(config: &RunConfig, trace: &Trace) -> RunReport {
     let scenario = &config.scenario.with_generated_faults(seed);
     SimWorld::run_traced(seed, trace, |world| async move {
         let availability = Arc::new(Mutex::new(Availability::default()));
-        let oracle_runner = start_oracles(scenario, &availability);
+        let deadlines = Arc::new(Mutex::new(Deadlines::default()));
+        let oracle_runner = start_oracles(scenario, &availability, &deadlines);
+        let watchdog = Watchdog::new(deadlines, &oracle_runner);
         oracle_runner.set_trace(world.trace().clone());
         let effects = Arc::new(Mutex::new(ScriptEffects::new(&config.scenario)));
         oracle_runner.add_listener(&effects, ScriptEffects::on_event);
@@ -137,6 +156,8 @@ pub fn run_traced(config: &RunConfig, trace: &Trace) -> RunReport {
         let started = if config.consensus == Consensus::Model && scenario.faults.restores_snapshot()
         {
             Err("a restore needs a replica with a disk; run without --model-log".to_owned())
+        } else if config.consensus == Consensus::Model && !spec.outdated_hosts.is_empty() {
+            Err("an upgrade needs real replicas; run without --model-log".to_owned())
         } else {
             (config.on_progress)("starting hosts");
             let started = SimCluster::start_with(world.clone(), &spec, instruments).await;
@@ -150,9 +171,10 @@ pub fn run_traced(config: &RunConfig, trace: &Trace) -> RunReport {
                     oracle_runner: &oracle_runner,
                     effects: &effects,
                     availability: &availability,
+                    watchdog,
                     config,
                 };
-                match runner.execute().await {
+                match runner.execute_with_debugger().await {
                     Ok(found) => {
                         (unmet, without_effect) =
                             (found, effects.lock().lines_without_effect(world.now()));
@@ -182,8 +204,13 @@ pub fn run_traced(config: &RunConfig, trace: &Trace) -> RunReport {
     })
 }
 
-fn start_oracles(scenario: &Scenario, availability: &Arc<Mutex<Availability>>) -> OracleRunner {
+fn start_oracles(
+    scenario: &Scenario,
+    availability: &Arc<Mutex<Availability>>,
+    deadlines: &Arc<Mutex<Deadlines>>,
+) -> OracleRunner {
     let mut all = oracles::all();
+    all.extend(Deadlines::oracles(deadlines));
     if scenario.has_api_clients {
         all.push(Box::new(ConsistentApiOracle::default()));
     }
@@ -203,10 +230,10 @@ fn start_oracles(scenario: &Scenario, availability: &Arc<Mutex<Availability>>) -
 
 /// Returns a CA if an object asks for a certificate. In a scenario with faults, the CA has faults too.
 fn start_ca(world: &SimWorld, scenario: &Scenario) -> Option<Arc<SimCa>> {
-    const LIFETIME: Duration = Duration::from_secs(3600);
     const FAULT_PERCENT: u64 = 10;
     scenario.objects.iter().find(|it| kactor_ingress::asks_for_certificate(&it.object))?;
-    let ca = SimCa::new(world, CaFlavor::Boulder, LIFETIME);
+    let lifetime = Duration::from_secs(if scenario.is_long() { 90 * 24 * 3600 } else { 3600 });
+    let ca = SimCa::new(world, CaFlavor::Boulder, lifetime);
     if !scenario.faults.faults.is_empty() {
         ca.inject_randomly(world.rng("faults of the CA"), FAULT_PERCENT);
     }
@@ -219,6 +246,7 @@ struct ScenarioRunner<'a> {
     oracle_runner: &'a OracleRunner,
     effects: &'a Mutex<ScriptEffects>,
     availability: &'a Mutex<Availability>,
+    watchdog: Watchdog,
     config: &'a RunConfig,
 }
 
@@ -231,6 +259,20 @@ impl ScenarioRunner<'_> {
         let now = self.cluster.world.now().as_secs();
         (self.config.on_progress)(&format!("{now} s simulated"));
         self.cluster.supervise().await;
+        self.watchdog.watch(self.cluster).await;
+    }
+
+    async fn execute_with_debugger(&self) -> Result<Vec<String>, String> {
+        let Some(debugger) = &self.config.debugger else { return self.execute().await };
+        let scenario = async {
+            let _ = self.execute().await; // An earlier run has reported the result.
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            never = scenario => never,
+            () = debugger(self.cluster.clone()) => Err("the debugger ended the run".to_owned()),
+        }
     }
 
     /// Runs the scenario and returns its unmet expectations.
@@ -239,6 +281,9 @@ impl ScenarioRunner<'_> {
         let namespace = self.scenario.has_api_clients.then(namespace_manifest);
         let mut objects: Vec<_> = manifests::from_objects(Vec::from_iter(namespace)).collect();
         objects.extend(self.scenario.objects.iter().cloned());
+        let resources = self.scenario.faults.webhook_resources();
+        let webhook = (!resources.is_empty()).then(|| webhook_manifest(resources));
+        objects.extend(manifests::from_objects(Vec::from_iter(webhook)));
         let applied = kubectl.apply(&objects).await;
         applied.map_err(|reason| format!("failed to apply the manifests: {reason}"))?;
         let mut unmet = self.run_steps(&kubectl).await;
@@ -253,9 +298,11 @@ impl ScenarioRunner<'_> {
     async fn run_steps(&self, kubectl: &SimKubectl) -> Vec<String> {
         let mut unmet = Vec::new();
         let start = self.cluster.world.now();
-        let mut faults =
-            pin!(inject_faults(&self.scenario.faults, &self.cluster.world, &**self.cluster).fuse());
-        let mut actions = self.scenario.actions.iter().peekable();
+        let (scenario, horizon) = (self.scenario, self.scenario.horizon());
+        let faults = inject_faults(&scenario.faults, horizon, &self.cluster.world, &**self.cluster);
+        let mut faults = pin!(faults.fuse());
+        let mut actions: BTreeSet<(Duration, usize)> =
+            scenario.actions.iter().enumerate().map(|(nth, it)| (it.at, nth)).collect();
         let mut pending: Vec<&Expectation> =
             self.scenario.expectations.iter().filter(|it| it.within() > Duration::ZERO).collect();
         let longest = pending.iter().map(|it| it.within()).max().unwrap_or_default();
@@ -264,9 +311,25 @@ impl ScenarioRunner<'_> {
         let mut api_workload = pin!(run_api_workload(self.cluster));
         let mut finished_at = None;
         loop {
+            if let Some(until) = self.cluster.suspended_until() {
+                // Only the faults are polled, so the clients rest too.
+                let resumed =
+                    self.cluster.world.sleep(until.saturating_sub(self.cluster.world.now()));
+                tokio::select! {
+                    biased;
+                    () = &mut faults => {}
+                    () = resumed => {}
+                }
+            }
             self.supervise().await;
             let now = self.cluster.world.now() - start;
-            while let Some(due) = actions.next_if(|it| it.at <= now) {
+            while let Some(&(at, nth)) = actions.first().filter(|it| it.0 <= now) {
+                actions.pop_first();
+                let due = &scenario.actions[nth];
+                // Times that passed while the cluster was suspended are left out.
+                let next_at =
+                    due.every.map(|it| at + it * (1 + (now - at).div_duration_f64(it) as u32));
+                actions.extend(next_at.filter(|it| *it < horizon).map(|it| (it, nth)));
                 self.cluster.world.trace_event(format_args!("user: {}", due.action));
                 in_progress.push(kubectl.perform(&due.action));
             }
@@ -276,7 +339,7 @@ impl ScenarioRunner<'_> {
             pending.retain(|it| it.within() > now);
             unmet.extend(overdue.into_iter().map(|it| self.describe_unmet(it, it.within())));
             let is_finished =
-                faults.is_terminated() && actions.peek().is_none() && in_progress.is_empty();
+                faults.is_terminated() && actions.is_empty() && in_progress.is_empty();
             let has_pending = !pending.is_empty() && now < longest;
             let is_over = is_finished && now >= self.scenario.duration && !has_pending && {
                 let needed = self.effects.lock().time_needed(start + now);
@@ -356,11 +419,13 @@ impl ScenarioRunner<'_> {
     }
 
     /// Returns whether a host may stay unable to write: it has a corrupt journal, which needs manual repair, or a
-    /// permanently full disk.
+    /// disk that stays full or stalled.
     fn has_permanent_disk_fault(&self) -> bool {
         let is_permanent_damage = |it: &TimedFault| match it.fault {
             Fault::OnHost(_, HostFault::CorruptWrites(_)) => true,
-            Fault::OnHost(_, HostFault::FullDisk(_)) => it.duration.is_none(),
+            Fault::OnHost(_, HostFault::FullDisk(_) | HostFault::StallDisk) => {
+                it.duration.is_none()
+            }
             _ => false,
         };
         self.scenario.faults.faults.iter().any(is_permanent_damage)

@@ -46,7 +46,8 @@ pub fn survey(
     let (baseline, problems, mut cases) = Trial::run(&subjects, seed, None, async |trial| {
         let problems = why::find_problems(&trial.cluster).await;
         let mut cases = Vec::new();
-        for host in trial.cluster.control_hosts() {
+        // A control host that runs pods is lost for good, as a worker is.
+        for host in trial.cluster.control_hosts().iter().filter(|it| it.runtime().is_none()) {
             cases.push(trial.lose_control_host(host.id().as_str()).await?);
         }
         Ok((trial.baseline.clone(), problems, cases))
@@ -74,7 +75,7 @@ fn worker_cases(
 ) -> Result<Vec<Case>, String> {
     let mut cases = Vec::new();
     for kind in [CaseKind::Lose, CaseKind::Drain] {
-        for worker in subjects.scenario.hosts().workers.iter().take(WORKERS_MAX) {
+        for worker in subjects.scenario.hosts().nodes().into_iter().take(WORKERS_MAX) {
             on_progress(&format!("{kind} {worker}"));
             cases.push(Trial::run(subjects, seed, Some(baseline), async |trial| match kind {
                 CaseKind::Lose => trial.lose_worker(worker).await,

@@ -30,6 +30,12 @@ pub enum UserAction {
     Restart(ObjectTarget),
     /// Like `kubectl drain`: cordons the worker and evicts its pods.
     Drain(String),
+    /// Adds a control host or a worker, as the first letter of its name says.
+    Join(String),
+    /// Like `kactor leave`.
+    Remove(String),
+    /// Restarts a host with a version that supports the next feature level.
+    Upgrade(String),
     /// Creates `n_objects` ConfigMaps of `n_bytes` each, in sequence, to grow the store's log.
     Write {
         n_objects: u32,
@@ -41,6 +47,8 @@ pub enum UserAction {
 #[derive(Debug, Clone, PartialEq)]
 pub struct TimedAction {
     pub at: Duration,
+    /// The period with which it is repeated, for as long as the scenario lasts.
+    pub every: Option<Duration>,
     pub action: UserAction,
 }
 
@@ -74,7 +82,7 @@ pub enum Expectation {
     MayStayPending(ObjectTarget),
 }
 
-const ACTION_USAGE: &str = "a change is one of: apply FILE | delete KIND/NAME | scale KIND/NAME to N | restart KIND/NAME | drain WORKER | write N objects of SIZE, with `at TIME` before it";
+const ACTION_USAGE: &str = "a change is one of: apply FILE | delete KIND/NAME | scale KIND/NAME to N | restart KIND/NAME | drain HOST | join HOST | remove HOST | upgrade HOST | write N objects of SIZE, with `at TIME` before it";
 const EXPECTATION_USAGE: &str = "an expectation is one of: KIND/NAME is CONDITION within TIME | KIND/NAME is gone within TIME | never fewer than N ready of KIND/NAME | KIND/NAME stays Pending | KIND/NAME may stay Pending";
 
 impl ScenarioStep {
@@ -83,18 +91,24 @@ impl ScenarioStep {
     /// # Errors
     /// Names the invalid word, or lists the valid forms.
     pub fn parse(text: &str, read: ScenarioFileReader<'_>) -> Result<Self, String> {
-        let TimedWords { at, duration, words } = TimedWords::parse(text)?;
-        let action_verbs = ["apply", "delete", "scale", "restart", "drain", "write"];
-        if words.first().is_none_or(|it| !action_verbs.contains(it)) {
-            let fault = Fault::parse(&words).map_err(|it| format!("{it}; {ACTION_USAGE}"))?;
-            return Ok(Self::Fault(TimedFault { at, duration, fault }));
+        let timed = TimedWords::parse(text)?;
+        let action_verbs =
+            ["apply", "delete", "scale", "restart", "drain", "join", "remove", "upgrade", "write"];
+        if timed.words.first().is_none_or(|it| !action_verbs.contains(it)) {
+            let fault = Fault::parse(&timed.words).map_err(|it| format!("{it}; {ACTION_USAGE}"))?;
+            return timed.with_fault(fault).map(Self::Fault);
         }
+        let TimedWords { at, duration, every, words } = timed;
         if duration.is_some() {
             return Err(
                 "a change to the cluster's objects has no duration; remove `for`".to_owned()
             );
         }
-        Ok(Self::Action(TimedAction { at, action: UserAction::parse(&words, read)? }))
+        let action = UserAction::parse(&words, read)?;
+        if every.is_some() && matches!(action, UserAction::Join(_) | UserAction::Remove(_)) {
+            return Err("a host joins or leaves only once; remove `every`".to_owned());
+        }
+        Ok(Self::Action(TimedAction { at, every, action }))
     }
 }
 
@@ -132,6 +146,9 @@ impl UserAction {
             }
             ["restart", target] => Self::Restart(ObjectTarget::parse(target)?),
             ["drain", worker] => Self::Drain(worker.to_owned()),
+            ["join", host] => Self::Join(host.to_owned()),
+            ["remove", host] => Self::Remove(host.to_owned()),
+            ["upgrade", host] => Self::Upgrade(host.to_owned()),
             ["write", n, "objects", "of", size] => {
                 let n_objects =
                     n.parse().map_err(|_| format!("invalid number of objects {n:?}"))?;
@@ -151,7 +168,12 @@ impl UserAction {
                     "{other} cannot be restarted; only Deployments, StatefulSets and DaemonSets can"
                 )),
             },
-            Self::Apply(..) | Self::Drain(_) | Self::Write { .. } => Ok(()),
+            Self::Apply(..)
+            | Self::Drain(_)
+            | Self::Join(_)
+            | Self::Remove(_)
+            | Self::Upgrade(_)
+            | Self::Write { .. } => Ok(()),
         }
     }
 }
@@ -251,6 +273,9 @@ impl fmt::Display for UserAction {
             Self::Scale(target, n) => write!(f, "scale {target} to {n}"),
             Self::Restart(target) => write!(f, "restart {target}"),
             Self::Drain(worker) => write!(f, "drain {worker}"),
+            Self::Join(host) => write!(f, "join {host}"),
+            Self::Remove(host) => write!(f, "remove {host}"),
+            Self::Upgrade(host) => write!(f, "upgrade {host}"),
             Self::Write { n_objects, n_bytes } => {
                 let fits = |it: &&(&str, u32)| n_bytes.is_multiple_of(it.1);
                 let (unit, size) =
@@ -263,7 +288,8 @@ impl fmt::Display for UserAction {
 
 impl fmt::Display for TimedAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {} {}", DisplayDuration(self.at), self.action)
+        write!(f, "at {} {}", DisplayDuration(self.at), self.action)?;
+        self.every.map_or(Ok(()), |it| write!(f, " every {}", DisplayDuration(it)))
     }
 }
 

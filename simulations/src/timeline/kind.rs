@@ -126,7 +126,7 @@ impl EventKind {
     }
 
     /// Returns whether this is one of the few major events that summarize a run.
-    pub(super) fn is_major(self) -> bool {
+    pub fn is_major(self) -> bool {
         matches!(
             self,
             Self::Violations | Self::Faults | Self::UserActions | Self::Hosts | Self::Leaders

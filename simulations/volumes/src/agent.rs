@@ -153,14 +153,16 @@ impl PodRuntime for HostPorts {
         let truth = self.model.truth();
         let users =
             truth.writers.iter().filter(|it| it.1.host == self.host && it.1.volume == volume);
-        Ok(users.map(|it| it.0.clone()).collect())
+        // In a whole cluster, the name of the volume follows the UID.
+        Ok(users.filter_map(|it| it.0.split('/').next()).map(str::to_owned).collect())
     }
 
     async fn running_containers(&self, _: &str) -> anyhow::Result<Vec<String>> {
-        unreachable!("simulated pods have no hooks")
+        Ok(Vec::new())
     }
 
+    /// A simulated container runs no commands, so a hook has no effect.
     async fn run_hook(&self, _: &Hook) -> Result<(), HookError> {
-        unreachable!("simulated pods have no hooks")
+        Ok(())
     }
 }

@@ -129,7 +129,7 @@ impl BackupBackend for HostPorts {
     fn policy(&self) -> BackupPolicy {
         BackupPolicy {
             has_store: true,
-            schedule: None,
+            schedule: self.model.schedule.clone(),
             selection: selection(),
             own_selection: None,
             is_extended: false,
@@ -181,11 +181,12 @@ impl Repositories for HostPorts {
         _: &dyn BackupSpace,
         on_event: EventHandler<'_>,
     ) -> Result<Vec<Result<BackupReport, Error>>, Error> {
-        assert_eq!(backup.claims.len(), 1, "a simulated pod has one claim");
-        let result =
-            self.back_up_volume(&backup, &backup.claims[0], &backup.group.volumes[0]).await;
+        let mut results = Vec::new();
+        for (claim, request) in backup.claims.iter().zip(&backup.group.volumes) {
+            results.push(self.back_up_volume(&backup, claim, request).await);
+        }
         on_event(Event::Captured);
-        Ok(vec![result])
+        Ok(results)
     }
 
     async fn verify(

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use kactor_disk_budget::{FileSystem, Ladder, Space};
 use kactor_json::Value;
 use kactor_model::well_known::{COPY_ANNOTATION, HOLD_ANNOTATION, SURVEY_ANNOTATION};
 use kactor_model::{json, meta};
@@ -27,7 +26,7 @@ use crate::control::{Control, Objects, selection};
 use crate::file_tree::Directory;
 use crate::model::{HostPorts, Model, Process};
 use crate::network::Connector;
-use crate::truth::{HOSTS, HostName, KUBELET_DIR, Recovery, Truth, volumes_dir};
+use crate::truth::{HOSTS, HostName, Recovery, Truth, volumes_dir};
 
 /// The longest lag of a watch.
 const TICK_MS: u64 = 250;
@@ -95,10 +94,11 @@ impl Cluster {
                 trash_retention,
                 ..Truth::default()
             }),
-            control: Mutex::new(Arc::new(Control::new(
+            control: Mutex::new(Some(Arc::new(Control::new(
                 tasks.env(),
                 InMemoryLog::from_state(state),
-            ))),
+            )))),
+            schedule: None,
             processes: Mutex::default(),
         };
         let cluster = Self {
@@ -143,19 +143,8 @@ impl Cluster {
         let id = self.model.truth().next_id();
         let tasks = self.world.host(&format!("{host}#{id}"));
         tasks.trace_event("starts");
-        let (system, ports) =
-            (new_system(&tasks, host), Arc::new(HostPorts { model: self.model.clone(), host }));
-        let mut setup = OwnerSetup {
-            host: host.to_owned(),
-            root: KUBELET_DIR.into(),
-            volumes_dir: volumes_dir(host).into(),
-            trash_retention: self.model.truth().trash_retention,
-            ladder: Arc::new(|disk: FileSystem| Ladder { disk, eviction: Space::ZERO }),
-            disk: ports.clone(),
-            backups: ports.clone(),
-            pods: ports.clone(),
-            control_plane: ports,
-        };
+        let system = new_system(&tasks, host);
+        let mut setup = self.model.owner_setup(host, volumes_dir(host));
         self.wrappers.wrap_owner(&mut setup);
         self.model.truth().machine(host).is_running = true;
         let owner = VolumeOwner::start(&system, setup).expect("the system is new");
@@ -231,7 +220,8 @@ impl Cluster {
             .expect("the PVs can be held");
 
         self.trace_changes();
-        let former = std::mem::replace(&mut *self.model.control.lock(), control);
+        let former = self.model.control();
+        *self.model.control.lock() = Some(control);
         former.log.shared_state().set_leadership(LeadershipState::default());
         self.start_leader();
         for host in HOSTS {

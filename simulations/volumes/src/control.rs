@@ -39,7 +39,7 @@ pub fn resource(name: &str) -> Resource {
     }
 }
 
-/// It matches no claim, so all backups are made on request.
+/// No claim of the small cluster has this label, so all its backups are made on request.
 pub fn selection() -> ClaimSelection {
     ClaimSelection { selector: "kactor.dev/backup=true".to_owned(), classes: Vec::new() }
 }

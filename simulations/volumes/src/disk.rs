@@ -8,9 +8,7 @@ use kactor_volume_owner::ports::{PassKind, TransferPass, VolumeDisk};
 use kactor_volumes::transfer::Progress;
 use parking_lot::MutexGuard;
 
-use crate::file_tree::{
-    CAPACITY_BYTES, Directory, Entry, N_FILES, Row, budget_bytes, device_of, split,
-};
+use crate::file_tree::{Directory, Entry, N_FILES, Row, budget_bytes, device_of, split};
 use crate::model::HostPorts;
 use crate::truth::Truth;
 
@@ -176,7 +174,7 @@ impl VolumeDisk for HostPorts {
         machine.was_ever_short |= free < budget_bytes(dir);
         Ok(FileSystem {
             device: device as u64,
-            capacity: Space::from_bytes(CAPACITY_BYTES),
+            capacity: Space::from_bytes(machine.tree.capacity_bytes()),
             free: Space::from_bytes(free),
             holds_pods: device == 0,
             holds_store: device == 0,

@@ -83,6 +83,8 @@ pub struct FileTree {
     used_bytes: [u64; 2],
     /// What other programs use, by device.
     pub foreign_bytes: [u64; 2],
+    /// What each device has beyond `CAPACITY_BYTES`.
+    pub extra_bytes: u64,
 }
 
 impl FileTree {
@@ -111,9 +113,13 @@ impl FileTree {
         std::iter::once(path.to_owned()).chain(below.map(|it| it.0.clone())).collect()
     }
 
+    pub fn capacity_bytes(&self) -> u64 {
+        CAPACITY_BYTES + self.extra_bytes
+    }
+
     pub fn free_bytes(&self, path: &str) -> u64 {
         let device = device_of(path);
-        CAPACITY_BYTES - self.used_bytes[device] - self.foreign_bytes[device]
+        self.capacity_bytes() - self.used_bytes[device] - self.foreign_bytes[device]
     }
 
     /// A file is replaced atomically, so it needs room beside its old version.

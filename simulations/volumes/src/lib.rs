@@ -1,4 +1,5 @@
-//! Runs the real actors for local volumes against models of disks, a bucket and pods. Only its own tests use it.
+//! Runs the real actors for local volumes against models of disks, a bucket and pods: in its own small cluster, and
+//! in the whole clusters of `kactor-simulations` (`whole_cluster.rs`).
 
 #![forbid(unsafe_code)]
 
@@ -19,6 +20,7 @@ mod restores;
 pub mod run;
 pub mod step;
 pub mod truth;
+pub mod whole_cluster;
 
 #[cfg(test)]
 mod tests;

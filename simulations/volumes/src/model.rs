@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_disk_budget::{FileSystem, Ladder, Space};
 use kactor_runtime::env::Env;
 use kactor_sim_world::SimRng;
 use kactor_volume_owner::VolumeOwner;
+use kactor_volume_owner::ports::{BackupSchedule, OwnerSetup};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::control::Control;
-use crate::truth::{Fault, HostName, Truth};
+use crate::truth::{Fault, HostName, KUBELET_DIR, Truth};
 
 /// A host's running kactor. What is spawned on its `Env` dies with it.
 #[derive(Clone)]
@@ -24,7 +26,9 @@ pub struct Model {
     pub env: Env,
     pub rng: SimRng,
     pub truth: Mutex<Truth>,
-    pub control: Mutex<Arc<Control>>,
+    /// `None` in a whole cluster, which has the real control plane.
+    pub control: Mutex<Option<Arc<Control>>>,
+    pub schedule: Option<Arc<dyn BackupSchedule>>,
     pub processes: Mutex<BTreeMap<HostName, Process>>,
 }
 
@@ -36,6 +40,22 @@ pub struct HostPorts {
 }
 
 impl Model {
+    /// Gives a host's owner the models for all of its ports.
+    pub fn owner_setup(self: &Arc<Self>, host: HostName, volumes_dir: &str) -> OwnerSetup {
+        let ports = Arc::new(HostPorts { model: self.clone(), host });
+        OwnerSetup {
+            host: host.to_owned(),
+            root: KUBELET_DIR.into(),
+            volumes_dir: volumes_dir.into(),
+            trash_retention: self.truth().trash_retention,
+            ladder: Arc::new(|disk: FileSystem| Ladder { disk, eviction: Space::ZERO }),
+            disk: ports.clone(),
+            backups: ports.clone(),
+            pods: ports.clone(),
+            control_plane: ports,
+        }
+    }
+
     pub fn truth(&self) -> MutexGuard<'_, Truth> {
         let mut truth = self.truth.try_lock().expect("the only thread does not lock twice");
         truth.now = self.env.monotonic();
@@ -43,11 +63,11 @@ impl Model {
     }
 
     pub fn control(&self) -> Arc<Control> {
-        self.control.lock().clone()
+        self.control.lock().clone().expect("only the small cluster asks for its control plane")
     }
 
     pub fn is_current(&self, store_id: &str) -> bool {
-        self.control.lock().store_id == store_id
+        self.control.lock().as_ref().is_none_or(|it| it.store_id == store_id)
     }
 
     pub fn process(&self, host: &str) -> Option<Process> {

@@ -5,25 +5,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kactor_cluster::records::departed::DepartedWorkers;
 use kactor_control::api_address::ApiAddress;
-use kactor_control::{ControlPlane, HostTasks, QuorumProbe, bootstrap, ingress_polls};
+use kactor_control::{ControlPlane, HostTasks, bootstrap, ingress_polls};
+use kactor_local_session::{LocalControlPlane, with_local_session};
 use kactor_protocol::HostId;
 use kactor_runtime::env::Executor;
 use kactor_sessions::internal_calls::InternalCalls;
 use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_volume_ops::backups::SettingsPublisher;
-use kactor_volume_ops::leader::{self, KubeletConnector};
+use kactor_volume_ops::leader;
 
 use super::SimControlHost;
+use crate::cluster::inspection::SimInspection;
 use crate::cluster::snapshot_storage::{SimSnapshotStorage, backup_flags};
 
 impl SimControlHost {
     pub(super) fn start_control_plane(
         &self,
         control_plane: ControlPlane,
+        inspection: &SimInspection,
         is_ready: Arc<AtomicBool>,
     ) {
         let (system, records) = (control_plane.system.clone(), &control_plane.endpoints.records);
-        let quorum = QuorumProbe::start(records.store(), control_plane.members.clone());
+        let quorum = inspection.quorum.clone();
         let storage = SimSnapshotStorage {
             store: records.store().clone(),
             dir: self.snapshot_dir.clone(),
@@ -35,7 +38,7 @@ impl SimControlHost {
             self.location().replica,
             backup_flags(given),
         );
-        storage.start_scheduler(self.id.as_str(), &settings);
+        inspection.snapshots.get_or_init(|| storage.start_scheduler(self.id.as_str(), &settings));
         let connected = control_plane.endpoints.connected_hosts.clone();
         let is_connected = move |host: &HostId| connected.borrow().contains(host);
         DepartedWorkers::new(records.clone(), Arc::new(is_connected)).start();
@@ -50,7 +53,7 @@ impl SimControlHost {
         let publisher =
             SettingsPublisher { api: control_plane.api.clone(), settings, key_file: None };
         let tasks = HostTasks {
-            has_node: false,
+            has_node: self.node.is_some(),
             manifests: self.instruments.manifests.clone().map(|it| it as _),
             settings: Vec::new(),
             admission_fingerprint: Arc::new(|| None),
@@ -58,6 +61,7 @@ impl SimControlHost {
             disabled: Default::default(),
         };
         let failover = self.network.failover(&system, self.has_fast_failover);
+        let (node, volume_hosts) = (self.node.clone(), self.volume_hosts.clone());
         let ca = self.instruments.ca.clone();
         let start_ingress = crate::cluster::ingress::prepare(ca, &control_plane, &self.network);
         system.env().spawn(Executor::Control, async move {
@@ -67,12 +71,18 @@ impl SimControlHost {
             let sessions =
                 control_plane.start_with(failover).expect("a host's actors are started only once");
             let _ = sessions.has_quorum.set(Box::new(move || quorum.failure().is_none()));
-            let (api, nodes) = (control_plane.api.clone(), Arc::new(control_plane.streams.clone()));
-            let hosts = KubeletConnector { env: api.env().clone(), nodes };
-            leader::start(api, control_plane.endpoints.records.cluster(), Arc::new(hosts));
+            let cluster = control_plane.endpoints.records.cluster();
+            leader::start(control_plane.api.clone(), cluster, volume_hosts);
             let ingress_polls =
                 ingress_polls::handler(control_plane.api.store().clone(), start_ingress());
             let _ = sessions.internal_calls.set(InternalCalls { backups, ingress_polls });
+            if let Some(node) = node {
+                let ControlPlane { system, streams, .. } = &control_plane;
+                let control = LocalControlPlane { sessions: &sessions, streams };
+                let start = |session, routes| Ok((node.start(system, session, routes)?, ()));
+                with_local_session(system, system.host().as_str(), &control, start)
+                    .expect("a host's actors are started only once");
+            }
             is_ready.store(true, Ordering::Release);
         });
     }

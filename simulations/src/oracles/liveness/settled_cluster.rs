@@ -9,6 +9,7 @@ use kactor_objects::{json, meta};
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 
+use crate::cluster::WEBHOOK_NAME;
 use crate::events::FinalState;
 use crate::object_index::ObjectIndex;
 
@@ -80,7 +81,7 @@ impl<'a> SettledCluster<'a> {
     }
 
     pub fn has_custom_admission(&self) -> bool {
-        ADMISSION_RESOURCES.iter().any(|it| self.list(it).next().is_some())
+        ADMISSION_RESOURCES.iter().any(|it| self.list(it).any(|it| meta::name(it) != WEBHOOK_NAME))
     }
 
     pub fn is_namespace_terminating(&self, namespace: &str) -> bool {

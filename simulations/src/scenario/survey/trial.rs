@@ -55,7 +55,7 @@ pub(super) struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    /// The first trial learns the baseline. Only that one needs more than one control host.
+    /// The first trial learns the baseline. Only that one needs more than one control host, unless they run pods.
     pub fn run<T>(
         subjects: &'a Subjects<'a>,
         seed: u64,
@@ -75,7 +75,8 @@ impl<'a> Trial<'a> {
                 has_ingress.then(|| SimCa::new(&world, CaFlavor::Boulder, CERTIFICATE_LIFETIME));
             let instruments = SimInstruments { ca, ..SimInstruments::default() };
             instruments.oracles.add_listener(&availability, Availability::on_event);
-            let n_control = if baseline.is_some() { 1 } else { scenario.n_control };
+            let needs_all = baseline.is_none() || scenario.has_control_nodes();
+            let n_control = if needs_all { scenario.n_control } else { 1 };
             let spec = SimClusterSpec {
                 consensus: Consensus::Model,
                 n_control,

@@ -1,0 +1,11 @@
+# One control host and two workers, all with pods, under faults that do not end.
+name: one-host-and-workers
+hosts: 1+2
+controlNodes: true
+manifests: [shop.yaml]
+programs:
+  - {image: report, ends: {after: 2s}}
+chaos: lasting
+expect:
+  - deployment/web is Available within 15m
+lasts: 4m
