@@ -4,7 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -71,6 +71,7 @@ fn failed_expectation_prints_command_to_reproduce() {
     for expected in [
         "FAILED",
         "expected \"deployment/other is Available within 30s\", but after 30s: it does not exist",
+        "debug:  kactor sim debug scenario.yaml --seed 4",
         "replay: kactor sim run scenario.yaml --seed 4",
         "0 passed, 1 failed",
     ] {
@@ -395,4 +396,55 @@ fn pod_that_stays_pending_fails_the_run_unless_expected() {
     let both = "expect: [deployment/web may stay Pending, deploy/web stays Pending]";
     let (passed, output) = run_with_files(WEB, "", both);
     assert!(!passed && output.matches("but no such pod stayed Pending").count() == 1, "{output}");
+}
+
+/// Pipes the commands into `kactor sim debug`.
+fn debug(dir: &Path, commands: &str) -> Output {
+    let mut command = Command::new(binary::kactor());
+    command.args(["sim", "debug", "scenario.yaml", "--seed", "7"]).current_dir(dir);
+    let pipe = Stdio::piped;
+    let mut child = command.stdin(pipe()).stdout(pipe()).stderr(pipe()).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(commands.as_bytes()).unwrap();
+    child.wait_with_output().unwrap()
+}
+
+#[test]
+fn debugger_stops_before_the_violation_and_shows_every_host() {
+    let dir = scenario("never fewer than 2 ready of deployment/web");
+    let path = dir.path().join("scenario.yaml");
+    let script = std::fs::read_to_string(&path).unwrap().replace("crash leader", "crash w1");
+    std::fs::write(path, script).unwrap();
+    let commands = "get node/w1\nstep 8s\nwhy node/w1\ndecisions node/w1\nqueue scheduler\n\
+        inspect agent@w2\nhost c2\nactors\nback 20s\nwhy deployment/web\n";
+    let output = debug(dir.path(), commands);
+    assert!(output.status.success(), "{}", text(&output));
+    let text = text(&output);
+    let stops: Vec<&str> = text.split("stopped at ").collect();
+    assert_eq!(stops.len(), 4, "{text}");
+    assert!(stops[0].contains("invariant violated (never-fewer)"), "{text}");
+    assert!(stops[1].contains("name: w1") && !stops[1].contains("suspected"), "{text}");
+    for expected in ["is suspected to be down", "controller/node-lifecycle on c1", "NodeAgent"] {
+        assert!(stops[2].contains(expected), "{expected}: {text}");
+    }
+    assert!(!stops[3].contains("Problem"), "{text}");
+}
+
+#[test]
+fn looking_at_a_simulation_changes_nothing() {
+    let dir = scenario("deployment/web is Available within 1m");
+    let last_look = "until 45s\nget pods\ninspect scheduler\nraft\n";
+    let seen = |before: &str| {
+        let output = debug(dir.path(), &format!("{before}{last_look}"));
+        assert!(output.status.success(), "{}", text(&output));
+        text(&output).rsplit_once("stopped at 45").unwrap().1.to_owned()
+    };
+    let looks = "until 10s\nwhy\nactors\nuntil 25s\nstatus\nwhy\nuntil end\nback 5s\n";
+    assert_eq!(seen(looks), seen(""));
+}
+
+#[test]
+fn debugger_in_a_pipe_fails_at_the_first_wrong_command() {
+    let output = debug(scenario("deployment/web is Available within 1m").path(), "stop\nstep\n");
+    assert_eq!(output.status.code(), Some(1), "{}", text(&output));
+    assert_eq!(text(&output).matches("stopped at").count(), 1, "{}", text(&output));
 }

@@ -30,7 +30,7 @@ pub fn run(command: &InspectCommand) -> anyhow::Result<ExitCode> {
 }
 
 /// Runs one query and prints the reply. Exits with 1 if the actor or object is not found.
-async fn execute(
+pub(super) async fn execute(
     client: &ApiClient,
     command: &InspectCommand,
     output: OutputFormat,

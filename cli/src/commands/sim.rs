@@ -29,10 +29,11 @@ use self::outcome::RunOutcome;
 use self::sweep::{RunSpec, SweepOutcome, job_count, sweep};
 use crate::flags::OutputFormat;
 use crate::flags::sim::{
-    ScenarioArgs, SeedRange, SimCommand, SimRunArgs, SimShrinkArgs, SimSoakArgs,
+    ScenarioArgs, SeedRange, SimCommand, SimDebugArgs, SimRunArgs, SimShrinkArgs, SimSoakArgs,
 };
 use crate::progress::Progress;
 
+mod debug;
 mod host_loss;
 mod junit;
 mod manifests;
@@ -53,6 +54,7 @@ pub fn run(command: &SimCommand) -> anyhow::Result<ExitCode> {
             Some(file) => host_loss::run(file, args),
             None => run_scenarios(args),
         },
+        SimCommand::Debug(args) => debug_scenario(args),
         SimCommand::Shrink(args) => shrink_scenario(args),
         SimCommand::Show(args) => show::run(args),
         SimCommand::Soak(args) => soak(args),
@@ -260,6 +262,23 @@ fn run_cli_args(source: &ScenarioSource, args: &SimRunArgs) -> Vec<String> {
     scenario_cli_args(source, &args.scenario_args).into_iter().chain(gate).collect()
 }
 
+fn debug_scenario(args: &SimDebugArgs) -> anyhow::Result<ExitCode> {
+    let mut options = args.scenario_args.clone();
+    // A built-in scenario may be named like a file.
+    if let ([name], None) = (options.files.as_slice(), &options.scenario)
+        && !name.exists()
+        && let Some((name, _)) = BUILT_IN.iter().find(|it| Path::new(it.0) == name)
+    {
+        (options.files, options.scenario) = (Vec::new(), Some((*name).to_owned()));
+    }
+    if options.files.iter().any(|it| it == Path::new("-")) {
+        bail!("standard input is for the commands; save the scenario or the manifests in a file");
+    }
+    let sources = scenario_sources(&options)?;
+    let [source] = sources.as_slice() else { bail!("give exactly one scenario to debug") };
+    debug::run(&run_config(&load_scenario(source, &options)?, args.seed, &options))
+}
+
 /// Finds the smallest set of faults that still causes the same failure, and writes it to a scenario file.
 fn shrink_scenario(args: &SimShrinkArgs) -> anyhow::Result<ExitCode> {
     let sources = scenario_sources(&args.scenario_args)?;
@@ -316,8 +335,14 @@ fn run_single(
         let (scenario, failures) = (scenario.name.clone(), vec![text.to_owned()]);
         RunOutcome { scenario, seed, failures, ..RunOutcome::default() }
     });
-    outcome.replay_command = RunSpec { args: run_cli_args(source, args), seed }.replay_command();
+    outcome.replay_command = RunSpec { args: run_cli_args(source, args), seed }.command("run");
     let passed = outcome.passed();
+    // The cases of a survey are other runs, and standard input can be read only once.
+    let is_replayable = !source.arguments().contains(&"-".to_owned());
+    if !passed && is_replayable && (outcome.metrics.is_none() || outcome.has_run_failure) {
+        let args = scenario_cli_args(source, &args.scenario_args);
+        outcome.debug_command = Some(RunSpec { args, seed }.command("debug"));
+    }
     match args.output {
         OutputFormat::Json => println!("{}", outcome_to_json(&outcome)),
         OutputFormat::Text => {

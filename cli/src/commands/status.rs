@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
+use kactor_client::ApiClient;
 use kactor_client::admin_api::problems::{Problem, summarize};
 use kactor_client::admin_api::settings::Setting;
 use kactor_client::admin_api::status::{
@@ -61,6 +62,16 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     }
     let is_healthy = report.status.is_serving && (!args.strict || report.status.summary.is_none());
     Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Prints the status of one host alone.
+pub(super) async fn print_own(client: &ApiClient, output: OutputFormat) -> anyhow::Result<()> {
+    let report = StatusReport::new(client.get(STATUS_PATH).await?.json()?, None)?;
+    match output {
+        OutputFormat::Json => print::json(&report.to_json()),
+        OutputFormat::Text => print!("{}", render(&report)),
+    }
+    Ok(())
 }
 
 async fn fetch_report(connect: &ConnectArgs) -> anyhow::Result<StatusReport> {

@@ -30,7 +30,7 @@ pub fn run(command: &InspectCommand) -> anyhow::Result<ExitCode> {
     block_on(async { print_trace(&connect.client()?, command, connect.output).await })
 }
 
-async fn print_trace(
+pub(super) async fn print_trace(
     client: &ApiClient,
     command: &InspectCommand,
     output: OutputFormat,

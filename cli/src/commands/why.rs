@@ -33,6 +33,11 @@ const NO_SOURCE_POD: &str =
 /// Each call of `Env::host` starts a runtime that is never freed.
 static CLOCK: LazyLock<Env> = LazyLock::new(Env::host);
 
+/// The time by which the server's objects are judged.
+pub(super) fn now(client: &ApiClient) -> Timestamp {
+    client.simulated_time().unwrap_or_else(|| CLOCK.wall())
+}
+
 pub(super) struct ClientReader<'a>(pub &'a ApiClient);
 
 #[async_trait::async_trait]
@@ -54,7 +59,11 @@ impl ApiReader for ClientReader<'_> {
     }
 
     fn now(&self) -> Option<Timestamp> {
-        Some(CLOCK.wall())
+        Some(now(self.0))
+    }
+
+    fn is_simulated(&self) -> bool {
+        self.0.simulated_time().is_some()
     }
 }
 
@@ -62,7 +71,10 @@ pub fn run(command: &InspectCommand) -> anyhow::Result<ExitCode> {
     block_on(async { execute(&command.connect().client()?, command.clone()).await })
 }
 
-async fn execute(client: &ApiClient, mut command: InspectCommand) -> anyhow::Result<ExitCode> {
+pub(super) async fn execute(
+    client: &ApiClient,
+    mut command: InspectCommand,
+) -> anyhow::Result<ExitCode> {
     let connect = command.connect().clone();
     let InspectCommand::Why { object, name, all_namespaces, to, verbose, .. } = &mut command else {
         bail!("expected the `why` command")
@@ -241,6 +253,25 @@ pub(super) async fn resolve_key(
         false => kactor_why::discover_key(&ClientReader(client), object, namespace).await,
     };
     discovered.map_or_else(|| object_key(object, namespace), Ok)
+}
+
+/// An empty name gives the path of the list.
+pub(super) async fn object_path(client: &ApiClient, object: &ObjectRef) -> anyhow::Result<String> {
+    let ObjectRef { group, resource, namespace, name } = object;
+    let api_version = match registry().by_group_resource(group, resource) {
+        Some(it) => it.api_version(),
+        None => {
+            let discovery = client.get(&format!("/apis/{group}")).await?.json()?;
+            kactor_model::json::text(&discovery, "preferredVersion.groupVersion").to_owned()
+        }
+    };
+    if [namespace, name].iter().any(|it| it.contains(['?', '#', '%', ' '])) {
+        bail!("no object can have this name");
+    }
+    let root = if group.is_empty() { "api" } else { "apis" };
+    let scope =
+        if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
+    Ok(format!("/{root}/{api_version}{scope}/{resource}/{name}").trim_end_matches('/').to_owned())
 }
 
 pub(super) async fn is_missing(client: &ApiClient, key: &str) -> bool {

@@ -19,24 +19,29 @@ mod requests;
 mod top;
 
 pub fn run(command: &InspectCommand) -> anyhow::Result<ExitCode> {
+    named_host(command)?; // A mistake in the command line is reported before a missing server is.
+    block_on(async { execute(&command.connect().client()?, command).await })
+}
+
+pub(super) async fn execute(
+    client: &ApiClient,
+    command: &InspectCommand,
+) -> anyhow::Result<ExitCode> {
     let (host, output) = (named_host(command)?.unwrap_or(ALL_HOSTS), command.connect().output);
-    block_on(async {
-        let client = &command.connect().client()?;
-        match command {
-            InspectCommand::Top { by, watch, .. } => {
-                let refresh = if *watch { top::Refresh::Periodic } else { top::Refresh::Never };
-                top::run(client, host, *by, refresh, output).await
-            }
-            InspectCommand::Queue { actor, .. } => queue::run(client, host, actor, output).await,
-            InspectCommand::Requests { user, .. } => {
-                requests::run(client, host, user.clone(), output).await
-            }
-            InspectCommand::Decisions { object, .. } => {
-                decisions::run(client, host, object, output).await
-            }
-            _ => bail!("expected a command that shows work"),
+    match command {
+        InspectCommand::Top { by, watch, .. } => {
+            let refresh = if *watch { top::Refresh::Periodic } else { top::Refresh::Never };
+            top::run(client, host, *by, refresh, output).await
         }
-    })
+        InspectCommand::Queue { actor, .. } => queue::run(client, host, actor, output).await,
+        InspectCommand::Requests { user, .. } => {
+            requests::run(client, host, user.clone(), output).await
+        }
+        InspectCommand::Decisions { object, .. } => {
+            decisions::run(client, host, object, output).await
+        }
+        _ => bail!("expected a command that shows work"),
+    }
 }
 
 /// Like `query_work`, but reports the hosts that did not answer, and fails if no host did.

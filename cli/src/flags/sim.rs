@@ -17,6 +17,11 @@ pub enum SimCommand {
         after_help = "Examples:\n  kactor sim run scenario.yaml\n  kactor sim run manifests/\n  helm template chart/ | kactor sim run - --max-outage 30s --junit sim.xml\n  kactor sim run --scenario leader-lost --seed 7 --trace trace.txt\n  kactor sim run --scenario all --seeds 1..100\n  kactor sim run --scenario rolling-update --hosts 3+10\n  kactor sim run --from-snapshot cluster.snapshot"
     )]
     Run(SimRunArgs),
+    /// Open the REPL on a simulated cluster, just before its first violation, and move through virtual time.
+    #[command(
+        after_help = "Examples:\n  kactor sim debug scenario.yaml --seed 7\n  echo 'why deployment/web' | kactor sim debug --scenario three-hosts --seed 7"
+    )]
+    Debug(SimDebugArgs),
     /// Show a run's trace as a timeline of hosts, leaders, faults, messages and violated invariants.
     #[command(
         after_help = "Examples:\n  kactor sim run --scenario leader-lost --seed 7 --trace trace.txt\n  kactor sim show trace.txt\n  kactor sim show trace.txt --from 40s --until 41s --host c2 --only messages\n  kactor sim show trace.txt --html trace.html"
@@ -55,7 +60,8 @@ pub struct ScenarioArgs {
     /// the default is three zones and enough room.
     #[arg(long, value_name = "KEY: VALUE, …")]
     pub workers: Option<WorkerSpec>,
-    /// Inject random faults: all, lossy (an unreliable network), crashes, disks, clocks or containers.
+    /// Inject random faults: all, lossy (an unreliable network), crashes, disks, clocks, containers, or lasting (faults
+    /// that do not end).
     #[arg(long, value_name = "KIND")]
     pub chaos: Option<String>,
     /// Minimum simulated duration.
@@ -105,6 +111,15 @@ pub struct SimRunArgs {
     /// With json, prints one line per run.
     #[arg(short, long, value_enum, default_value = "text")]
     pub output: OutputFormat,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct SimDebugArgs {
+    #[command(flatten)]
+    pub scenario_args: ScenarioArgs,
+    /// The seed of the run.
+    #[arg(long, default_value = "1")]
+    pub seed: u64,
 }
 
 #[derive(Debug, Clone, Args)]

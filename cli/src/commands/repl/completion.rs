@@ -8,7 +8,7 @@ use reedline::{Completer, CompletionResult, Span, Suggestion};
 use super::grammar::Grammar;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum NameQuery {
+pub enum NameQuery {
     Actors,
     /// `kind` is as the user typed it. Without a namespace, the REPL's current namespace is used.
     Objects {
@@ -17,7 +17,7 @@ pub(super) enum NameQuery {
     },
 }
 
-pub(super) trait NameSource: Send {
+pub trait NameSource: Send {
     fn names(&mut self, query: NameQuery) -> Vec<String>;
 }
 

@@ -28,17 +28,20 @@ const READ_COMMANDS: &[&str] = &[
     "whatif",
 ];
 
-pub(super) struct Grammar {
+pub struct Grammar {
     pub root: Command,
 }
 
 impl Grammar {
-    pub fn new() -> Self {
-        let root = Command::new("")
+    pub fn empty_root() -> Command {
+        Command::new("")
             .no_binary_name(true)
             .subcommand_required(true)
             .help_template("{subcommands}\n  quit      Exit (or Ctrl-D)\n")
-            .subcommands(Cli::command().get_subcommands().cloned());
+    }
+
+    pub fn new() -> Self {
+        let root = Self::empty_root().subcommands(Cli::command().get_subcommands().cloned());
         Self { root: root.mut_subcommands(|it| hide_unless_read_only(it, "")) }
     }
 
@@ -97,7 +100,7 @@ fn hide_unless_read_only(command: Command, parent: &str) -> Command {
 }
 
 /// Splits at whitespace outside of single or double quotes. Nothing is expanded.
-fn split_words(line: &str) -> anyhow::Result<Vec<String>> {
+pub fn split_words(line: &str) -> anyhow::Result<Vec<String>> {
     let (mut words, mut word, mut open_quote) = (Vec::new(), None::<String>, None);
     for it in line.chars() {
         match open_quote {

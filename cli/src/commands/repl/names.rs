@@ -13,6 +13,7 @@ use kactor_why::ObjectRef;
 
 use super::completion::{NameQuery, NameSource};
 use crate::commands::insight::object_key;
+use crate::commands::why::object_path;
 use crate::flags::ConnectArgs;
 
 /// Names are cached because an open completion menu requests them on every keystroke.
@@ -47,22 +48,14 @@ impl ClusterNames {
             NameQuery::Objects { kind, namespace } => (kind, namespace),
         };
         let key = object_key(&format!("{kind}/"), namespace.as_ref().unwrap_or(&client.namespace))?;
-        let ObjectRef { group, resource, namespace, .. } = ObjectRef::from_key(&key);
-        let api_version = match registry().by_group_resource(&group, &resource) {
-            Some(it) if !it.allows(Verb::List) => return Ok(Vec::new()),
-            Some(it) => it.api_version(),
-            None => {
-                let discovery = client.get(&format!("/apis/{group}")).await?.json()?;
-                json::text(&discovery, "preferredVersion.groupVersion").to_owned()
-            }
-        };
-        let root = if group.is_empty() { "api" } else { "apis" };
-        let scope =
-            if namespace.is_empty() { namespace } else { format!("/namespaces/{namespace}") };
+        let kind = ObjectRef::from_key(&key);
+        let built_in = registry().by_group_resource(&kind.group, &kind.resource);
+        if built_in.is_some_and(|it| !it.allows(Verb::List)) {
+            return Ok(Vec::new());
+        }
         // resourceVersion=0 accepts stale data, so that completion also works without a quorum.
-        let path = format!(
-            "/{root}/{api_version}{scope}/{resource}?resourceVersion=0&limit={OBJECTS_MAX}"
-        );
+        let path = object_path(&client, &kind).await?;
+        let path = format!("{path}?resourceVersion=0&limit={OBJECTS_MAX}");
         let list = client.get(&path).await?.json()?;
         Ok(json::list(&list, "items")
             .iter()

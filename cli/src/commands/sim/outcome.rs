@@ -23,6 +23,12 @@ pub struct RunOutcome {
     /// The command that reproduces the run.
     #[serde(rename = "again")]
     pub replay_command: String,
+    /// The command that opens the REPL on a failed run.
+    #[serde(rename = "debug", skip_serializing_if = "Option::is_none", default)]
+    pub debug_command: Option<String>,
+    /// Whether an invariant or an expectation failed, and not only a finding.
+    #[serde(skip)]
+    pub has_run_failure: bool,
     /// `None` if the run ended with a panic before it could report.
     #[serde(rename = "figures")]
     pub metrics: Option<RunMetrics>,
@@ -70,6 +76,8 @@ impl RunOutcome {
                 other => outcome.failures.push(other.to_string()),
             }
         }
+        outcome.has_run_failure =
+            report.failures.iter().any(|it| !matches!(it, RunFailure::NoEffect(_)));
         outcome
     }
 
@@ -110,6 +118,9 @@ impl fmt::Display for RunOutcome {
         }
         if let Some(metrics) = &self.metrics {
             metrics.fmt(f)?;
+        }
+        if let Some(command) = &self.debug_command {
+            writeln!(f, "  debug:  {}", escape(command))?;
         }
         if self.passed() {
             Ok(())

@@ -32,9 +32,10 @@ pub struct RunSpec {
 
 impl RunSpec {
     /// The command that reproduces this run.
-    pub fn replay_command(&self) -> String {
+    /// The command line that passes the run to a subcommand of `kactor sim`.
+    pub fn command(&self, subcommand: &str) -> String {
         let args: Vec<String> = self.args.iter().map(|it| shell_quote(it)).collect();
-        format!("kactor sim run {} --seed {}", args.join(" "), self.seed)
+        format!("kactor sim {subcommand} {} --seed {}", args.join(" "), self.seed)
     }
 }
 
@@ -111,7 +112,7 @@ fn parse_outcome(run: &RunSpec, output: &str, status: ExitStatus) -> RunOutcome 
         scenario: run.args.join(" "),
         seed: run.seed,
         failures: vec![format!("the process exited without a report ({status})")],
-        replay_command: run.replay_command(),
+        replay_command: run.command("run"),
         ..RunOutcome::default()
     })
 }

@@ -11,7 +11,6 @@ use kactor_json::Value;
 use kactor_model::{json, labels, meta};
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply, TraceEventRow};
 use kactor_protocol::work::{RolloutStep, StepRow, WorkQuery};
-use kactor_runtime::env::Env;
 use kactor_why::ObjectRef;
 
 use super::pod_steps::PodSteps;
@@ -121,7 +120,7 @@ pub async fn read_rollout(client: &ApiClient, key: &str) -> anyhow::Result<Rollo
         pods: steps,
         n_old_pods: old_pods.len(),
         pause_max: waits.saturating_add(CONTROLLER_DELAY_MAX),
-        now: Env::host().wall(),
+        now: crate::commands::why::now(client),
     })
 }
 
