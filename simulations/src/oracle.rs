@@ -59,6 +59,8 @@ pub struct Violation {
     pub evidence: Vec<Evidence>,
     /// The number of events seen before the violation.
     pub event_number: u64,
+    /// Set if the violation is reported only when it has ended.
+    pub began_at: Option<Duration>,
 }
 
 /// An event that is part of a violation.
@@ -79,7 +81,8 @@ pub struct EventRef {
 impl Violation {
     pub fn new(oracle: &dyn Oracle, message: impl Into<String>) -> Self {
         let (invariant, oracle) = (oracle.invariant(), oracle.name());
-        Self { oracle, invariant, message: message.into(), evidence: Vec::new(), event_number: 0 }
+        let (message, evidence) = (message.into(), Vec::new());
+        Self { oracle, invariant, message, evidence, event_number: 0, began_at: None }
     }
 
     /// Adds an earlier event as evidence.

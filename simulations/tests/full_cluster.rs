@@ -35,7 +35,9 @@ pub async fn request_leader(
     let client = SimApiClient::new(cluster.world.host("client").env().clone());
     let leader = cluster.leader().unwrap();
     let target = (leader.host().env(), leader.api_server());
-    client.request(target, method, path, ("application/json", body)).await.unwrap()
+    let media_type =
+        if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+    client.request(target, method, path, (media_type, body)).await.unwrap()
 }
 
 pub const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";

@@ -71,12 +71,10 @@ fn volume_is_backed_up_and_moves_with_its_rows() {
 
         let (name, first) = mounted().unwrap();
         let target = if first.host == "c1" { "w1" } else { "c1" };
-        let mut volume =
-            cluster.leader().unwrap().object("", "persistentvolumes", "", &name).unwrap();
-        volume["metadata"]["annotations"][TRANSFER_ANNOTATION] =
-            json!(VolumeTransfer::new_move(target, false).to_annotation());
+        let transfer = VolumeTransfer::new_move(target, false).to_annotation();
+        let patch = json!({"metadata": {"annotations": {TRANSFER_ANNOTATION: transfer}}});
         let path = format!("/api/v1/persistentvolumes/{name}");
-        assert_eq!(request_leader(&cluster, Method::PUT, &path, Some(&volume)).await.code, 200);
+        assert_eq!(request_leader(&cluster, Method::PATCH, &path, Some(&patch)).await.code, 200);
         let has_moved = || mounted().is_some_and(|it| it.1.host == target);
         cluster.wait_until("the pod runs on the other host", has_moved).await.unwrap();
         assert_eq!(cluster.volumes.violation(), None);

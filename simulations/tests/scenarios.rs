@@ -181,9 +181,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0xa72e_3684_7c9d_529c),
-    ("lost-node", 0xbe49_64a1_6ce3_1be9),
-    ("leader-lost", 0x1d7d_795f_16ad_118b),
+    ("rolling-update", 0x2a1f_be7e_d852_1b80),
+    ("lost-node", 0xc4c6_4ca5_abbe_fad7),
+    ("leader-lost", 0xb166_0b34_974e_d388),
 ];
 
 #[test]

@@ -432,11 +432,11 @@ fn debugger_stops_before_the_violation_and_shows_every_host() {
 #[test]
 fn looking_at_a_simulation_changes_nothing() {
     let dir = scenario("deployment/web is Available within 1m");
-    let last_look = "until 45s\nget pods\ninspect scheduler\nraft\n";
+    let last_look = "until 33s\nget pods\ninspect scheduler\nraft\n";
     let seen = |before: &str| {
         let output = debug(dir.path(), &format!("{before}{last_look}"));
         assert!(output.status.success(), "{}", text(&output));
-        text(&output).rsplit_once("stopped at 45").unwrap().1.to_owned()
+        text(&output).rsplit_once("stopped at 33").unwrap().1.to_owned()
     };
     let looks = "until 10s\nwhy\nactors\nuntil 25s\nstatus\nwhy\nuntil end\nback 5s\n";
     assert_eq!(seen(looks), seen(""));

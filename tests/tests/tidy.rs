@@ -115,7 +115,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "node/kubelet",
         &["actors/runtime", "wire", "node/drivers", "node/pod", "node/interfaces", "node/volumes"],
     ),
-    ("simulations", &["simulations/world", "node", "actors", "raft", "wire"]),
+    (
+        "simulations",
+        &["simulations/world", "simulations/volumes", "node", "actors", "raft", "wire"],
+    ),
     ("simulations/world", &["actors/runtime", "wire/protocol"]),
     ("actors/history", &["actors/api", "actors/runtime", "raft/state", "raft/store", "wire"]),
     ("simulations/chaos", &["simulations", "actors", "raft", "wire"]),

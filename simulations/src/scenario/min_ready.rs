@@ -71,7 +71,8 @@ impl MinReadyOracle {
             dip.lowest
         );
         let start = EventRef { at: dip.since, host: "world".into() };
-        Violation::new(self, message).with_earlier(&start, "the count dropped")
+        let violation = Violation { began_at: Some(dip.since), ..Violation::new(self, message) };
+        violation.with_earlier(&start, "the count dropped")
     }
 }
 

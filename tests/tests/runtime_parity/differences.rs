@@ -94,7 +94,7 @@ const KNOWN_DIFFERENCES: &[KnownDifference] = &[
     },
     KnownDifference {
         subject: "A container that has never started",
-        reason: "It has `resources`, and keeps its cause when the pod ends; the kubelet reports exit code 137",
+        reason: "It has `resources` and keeps its cause; the kubelet ends it with 137",
         cases: &[
             fact("blocked-pod.status.*esources*", "*", ABSENT),
             fact("ended-pod.status.*Statuses.*esources*", "*", ABSENT),

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use futures::FutureExt;
-use kactor_simulations::scenario::{RunConfig, run_traced};
+use kactor_simulations::scenario::{RunConfig, RunFailure, run_traced};
 use kactor_simulations::trace::ParsedTrace;
 use kactor_simulations::{SimCluster, Trace};
 use kactor_text::format::error_chain;
@@ -87,11 +87,15 @@ fn record(config: &RunConfig) -> Recording {
     let trace = Trace::default();
     let result = without_panic_message(|| run_traced(config, &trace));
     let end = result.as_ref().ok().map(|it| it.simulated_time);
+    let began_at = result.as_ref().ok().and_then(|it| match it.failures.first()? {
+        RunFailure::Violation(violation) => violation.began_at,
+        _ => None,
+    });
     let failure = match result {
         Ok(report) => report.failures.first().map(ToString::to_string),
         Err(panic) => Some(panic.downcast_ref::<String>().map_or("a panic", |it| it).to_owned()),
     };
-    Recording::new(ParsedTrace::parse(&trace.to_string()), end, failure)
+    Recording::new(ParsedTrace::parse(&trace.to_string()), end, failure, began_at)
 }
 
 impl Session {

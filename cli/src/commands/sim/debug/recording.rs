@@ -67,8 +67,13 @@ fn render<'a>(events: impl Iterator<Item = &'a Event>) -> String {
 }
 
 impl Recording {
-    /// `end` is `None` if the run ended with a panic.
-    pub fn new(trace: ParsedTrace, end: Option<Duration>, failure: Option<String>) -> Self {
+    /// `end` is `None` if the run ended with a panic. `began_at` is for a failure that the trace reports late.
+    pub fn new(
+        trace: ParsedTrace,
+        end: Option<Duration>,
+        failure: Option<String>,
+        began_at: Option<Duration>,
+    ) -> Self {
         let (timeline, mut last_entry) = (Timeline::new(trace), 0);
         let notable = timeline.events.iter().filter(|it| is_notable(it, &mut last_entry));
         let to_event = |it: &TimelineEvent| {
@@ -80,7 +85,7 @@ impl Recording {
             events: notable.map(to_event).collect(),
             times: timeline.events.iter().map(|it| it.line.at).collect(),
             is_complete: timeline.n_omitted == 0,
-            violation_at: violation.map(|it| it.line.at),
+            violation_at: began_at.or(violation.map(|it| it.line.at)),
             // A run that was aborted never gets through its last instant.
             end: end.unwrap_or(timeline.end.saturating_sub(INSTANT)),
             failure,
@@ -179,7 +184,8 @@ mod tests {
     #[test]
     fn moves_end_at_notable_events() {
         let end = Some(Duration::from_secs(20));
-        let recording = Recording::new(ParsedTrace::parse(TRACE), end, Some("late".to_owned()));
+        let recording =
+            Recording::new(ParsedTrace::parse(TRACE), end, Some("late".to_owned()), None);
         let until = |text: &str| Move::Until { words: vec![text.to_owned()] };
         for (from_ms, step, expected) in [
             (0, Move::Step { time: None }, Some(2000)),

@@ -77,8 +77,9 @@ fn sandbox(attempts: &str) -> SandboxStatus {
             user: None,
         }
     };
+    let resources = crate::container_spec::pod_cgroup_resources(&pod());
     SandboxStatus {
-        spec: SandboxSpec::new("u", "default", "web"),
+        spec: SandboxSpec { resources, ..SandboxSpec::new("u", "default", "web") },
         state: SandboxState::Ready,
         created: Timestamp(500),
         netns: None,
