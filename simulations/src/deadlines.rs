@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use self::facts::Facts;
 use self::promises::{Debt, Margin, PROMISES, Promise};
 use self::status_check::StatusCheck;
-use crate::events::ObservedEvent;
+use crate::events::{FinalState, ObservedEvent};
 use crate::oracle::{Evidence, Oracle, Violation};
 use crate::situation::Situation;
 
@@ -39,11 +39,15 @@ const VOLUMES_ARE_SAFE: (&str, &str) = (
 );
 
 /// The time that has counted against one debt.
+#[derive(Default)]
 struct Clock {
     leader: Option<HostId>,
     counted: Duration,
     /// The worst delay of a step since the debt has existed.
     step_delay: Duration,
+    due_at: Option<Duration>,
+    /// The debt is late, and nothing excuses it any further. The run must show whether it is paid.
+    is_awaited: bool,
 }
 
 /// A broken promise.
@@ -95,7 +99,7 @@ impl Deadlines {
         elapsed: Duration,
     ) -> Clock {
         let (situation, zero) = (&self.facts.situation, Duration::ZERO);
-        let mut clock = clock.unwrap_or(Clock { leader: None, counted: zero, step_delay: zero });
+        let mut clock = clock.unwrap_or_default();
         clock.step_delay = clock.step_delay.max(situation.faults.step_delay());
         let late_at = debt.promised_at + promise.margin.time();
         if situation.at > late_at && self.overdue.as_ref().is_none_or(|it| late_at < it.0) {
@@ -108,6 +112,9 @@ impl Deadlines {
         if situation.leader.is_some() && clock.leader != situation.leader {
             (clock.leader, clock.counted) = (situation.leader.clone(), zero);
         }
+        let has_fixed_date = debt.due_at.is_some() && debt.due_at == clock.due_at;
+        clock.is_awaited = counts && has_fixed_date && situation.at > debt.promised_at;
+        clock.due_at = debt.due_at;
         let Some(due_at) = debt.due_at.filter(|it| situation.at > *it) else {
             clock.counted = zero;
             return clock;
@@ -140,6 +147,10 @@ impl Deadlines {
     /// The models of volumes check their own invariants, at the moment of each effect.
     pub(crate) fn on_volume_violation(&mut self, rule: Invariant, message: &str) {
         self.add_breach(VOLUMES_ARE_SAFE.0, format!("{rule:?}: {message}"));
+    }
+
+    fn awaits(&self, promise: &str) -> bool {
+        self.clocks.iter().any(|((name, _), clock)| *name == promise && clock.is_awaited)
     }
 
     fn add_breach(&mut self, name: &'static str, message: String) {
@@ -181,6 +192,10 @@ impl Oracle for DeadlineOracle {
 
     fn on_event(&mut self, _: &ObservedEvent) -> Result<(), Violation> {
         Ok(())
+    }
+
+    fn is_pending(&mut self, _: &FinalState) -> bool {
+        self.deadlines.lock().awaits(self.name)
     }
 
     fn on_tick(&mut self) -> Result<(), Violation> {

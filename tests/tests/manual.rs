@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
+mod debugger;
 mod machines;
 mod matching;
 mod transcript;

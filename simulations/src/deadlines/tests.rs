@@ -89,6 +89,20 @@ fn time_counts_only_while_one_leader_can_commit() {
 }
 
 #[test]
+fn run_waits_for_a_late_debt_once_its_excuse_has_ended() {
+    let mut deadlines = Deadlines::default();
+    let first_awaited = (0..400).find(|second| {
+        let mut situation = situation(*second);
+        situation.hosts.values_mut().for_each(|it| it.last_snapshot_at = None);
+        situation.faults.is_bucket_down = *second < 200;
+        deadlines.on_situation(situation);
+        deadlines.awaits("snapshots-in-time")
+    });
+    assert_eq!(first_awaited, Some(200));
+    assert!(!deadlines.breaches.contains_key("snapshots-in-time"));
+}
+
+#[test]
 fn only_a_healthy_majority_owes_a_leader() {
     let leaderless = |at: u64, it: &mut Situation| it.leader.take_if(|_| at >= 20).map_or((), drop);
     assert_eq!(violated_at("leader-in-time", None, leaderless), Some(31));

@@ -33,6 +33,8 @@ struct AckedWrite {
     revision: Revision,
     /// `None` for a deletion.
     body: Option<bytes::Bytes>,
+    /// Also by an expiry, which no client acknowledges. `changes` is too short to tell at the end of a long run.
+    is_deleted_later: bool,
     event_ref: EventRef,
 }
 
@@ -61,6 +63,10 @@ impl Oracle for AcknowledgedWritesOracle {
                 for it in &entry.changes {
                     self.applied_revisions.insert(observed.host.clone(), it.revision());
                     self.changes.entry(it.revision()).or_insert_with(|| it.change.clone());
+                    if let Some(acked) = self.last_acked.get_mut(&it.change.key) {
+                        acked.is_deleted_later |=
+                            it.change.current.is_none() && acked.revision < it.revision();
+                    }
                 }
                 trim_history(&mut self.changes);
             }
@@ -136,7 +142,11 @@ impl AcknowledgedWritesOracle {
                     Write::Delete { .. } => None,
                     Write::Touch { .. } | Write::Add { .. } => continue,
                 };
-                let acked = AckedWrite { revision, body, event_ref: EventRef::of(observed) };
+                let mut later = self.changes.range(revision.next()..).map(|it| it.1);
+                let is_deleted_later =
+                    later.any(|it| it.key == *write.key() && it.current.is_none());
+                let event_ref = EventRef::of(observed);
+                let acked = AckedWrite { revision, body, is_deleted_later, event_ref };
                 self.last_acked.insert(write.key().clone(), acked);
             }
         }
@@ -170,10 +180,6 @@ impl AcknowledgedWritesOracle {
         current: Option<&StoredObject>,
     ) -> Result<(), Violation> {
         let revision = acked.revision;
-        let later_deletion = || {
-            let mut after = self.changes.range(revision.next()..);
-            after.find(|(_, it)| it.key == *key && it.current.is_none())
-        };
         let message = match current {
             Some(object) if object.modified > revision => return Ok(()),
             Some(object) if object.modified == revision => {
@@ -188,7 +194,7 @@ impl AcknowledgedWritesOracle {
                     object.modified
                 )
             }
-            None if acked.body.is_none() || later_deletion().is_some() => return Ok(()),
+            None if acked.body.is_none() || acked.is_deleted_later => return Ok(()),
             None => format!("{key} is missing at the end, but was never deleted"),
         };
         Err(Violation::new(self, message)
@@ -239,6 +245,15 @@ mod tests {
         let final_state = harness.final_state(&["h1"]);
         harness.oracle.check_final(&final_state).unwrap();
         harness.remove("h1", "a").unwrap();
+        let final_state = harness.final_state(&["h1"]);
+        harness.oracle.check_final(&final_state).unwrap();
+    }
+
+    #[test]
+    fn deletion_is_remembered_after_the_history_has_dropped_it() {
+        let mut harness = two_writes();
+        harness.remove("h1", "a").unwrap();
+        harness.oracle.changes.clear();
         let final_state = harness.final_state(&["h1"]);
         harness.oracle.check_final(&final_state).unwrap();
     }

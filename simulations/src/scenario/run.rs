@@ -268,9 +268,12 @@ impl ScenarioRunner<'_> {
             let _ = self.execute().await; // An earlier run has reported the result.
             std::future::pending().await
         };
+        // The set polls it only when it is woken itself. An extra poll for the debugger's timer would let a watch report
+        // its progress earlier.
+        let mut scenario = FuturesUnordered::from_iter([scenario]);
         tokio::select! {
             biased;
-            never = scenario => never,
+            never = scenario.select_next_some() => never,
             () = debugger(self.cluster.clone()) => Err("the debugger ended the run".to_owned()),
         }
     }
