@@ -41,6 +41,11 @@ fn dead_host_is_not_ready_in_time_although_the_leader_keeps_changing() {
 }
 
 #[test]
+fn follower_whose_disk_stays_stalled_owes_no_write_and_no_snapshot() {
+    passes(&shop_with("at 5s stall disk of c2", "100s"));
+}
+
+#[test]
 fn paused_host_sends_nothing() {
     let trace = passes(&shop_with("at 5s pause c1 for 5s", "11s")).trace.to_string();
     let paused =

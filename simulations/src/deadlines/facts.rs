@@ -41,6 +41,8 @@ pub(super) struct HostHistory {
     /// The last time at which it had no quorum, however briefly.
     pub out_of_quorum_at: Duration,
     pub started_at: Duration,
+    /// The last time at which its disk took no write.
+    pub disk_failed_at: Duration,
     /// How long each running control host has been connected to it.
     linked_for: BTreeMap<HostId, Duration>,
 }
@@ -313,8 +315,11 @@ impl HostHistory {
         set_since(&mut self.lost_since, is_lost, now);
         set_since(&mut self.silent_since, is_lost || !is_running, now);
         let reaches_leader = leader.is_some_and(|it| !state.partitioned_from.contains(it));
-        let is_slow = situation.faults.host_delays.contains_key(host.as_str())
-            || situation.faults.blocked_disks.contains(host.as_str());
+        let has_blocked_disk = situation.faults.blocked_disks.contains(host.as_str());
+        if has_blocked_disk {
+            self.disk_failed_at = now;
+        }
+        let is_slow = has_blocked_disk || situation.faults.host_delays.contains_key(host.as_str());
         let is_healthy = is_running && !state.is_shutting_down && reaches_leader && !is_slow;
         set_since(&mut self.healthy_since, is_healthy, now);
         let has_quorum =

@@ -320,7 +320,7 @@ fn snapshots(facts: &Facts) -> Vec<Debt> {
         let missing = format!("host {host} has saved no snapshot");
         let debt = Debt::new(host, missing, cause, SNAPSHOT_INTERVAL)
             .not_before(history.out_of_quorum_at + SNAPSHOT_INTERVAL + seconds(10))
-            .not_before(facts.bucket_failed_at + SNAPSHOT_INTERVAL);
+            .not_before(history.disk_failed_at.max(facts.bucket_failed_at) + SNAPSHOT_INTERVAL);
         (debt.promised_at <= facts.now()).then_some(debt)
     });
     debts.collect()

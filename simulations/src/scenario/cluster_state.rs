@@ -100,6 +100,8 @@ pub(super) fn capture_final_state(cluster: &SimCluster, at: Duration) -> FinalSt
         if is_up && host.runtime().is_some() {
             final_state.nodes_up.insert(host.id().as_str().into());
         }
+        // Its node goes on, but its replica cannot catch up.
+        let is_up = is_up && !host.host().disk().is_stalled();
         let name: Arc<str> = host.id().as_str().into();
         final_state
             .hosts

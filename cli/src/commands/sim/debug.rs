@@ -151,13 +151,13 @@ impl Session {
             Some(DebugCommand::Move(step)) => {
                 return self.move_by(&step, now, started_at).map(Some);
             }
-            Some(DebugCommand::Events { count, text }) => {
-                print!("{}", self.recording.last_events(now, count, text.as_deref()));
+            Some(DebugCommand::Events { count, words }) => {
+                print!("{}", self.recording.last_events(now, count, &words.join(" ")));
             }
             Some(DebugCommand::Host { name }) => {
                 if name != "leader" && cluster.control_host(&name).is_none() {
                     bail!(
-                        "{name} is not a control host; to look at a worker, pass `--host {name}` to a command"
+                        "{name} is not a control host; to look at a worker, name it in a command's `--host`"
                     );
                 }
                 self.host.replace((name != "leader").then_some(name));

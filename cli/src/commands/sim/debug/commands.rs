@@ -19,8 +19,9 @@ pub enum DebugCommand {
     Move(Move),
     /// List the last events: faults, changes, leaders, writes and containers.
     Events {
-        /// List only the events that contain this text.
-        text: Option<String>,
+        /// List only the events in which a word starts with this text.
+        #[arg(value_name = "TEXT")]
+        words: Vec<String>,
         /// How many to list.
         #[arg(short = 'n', long, default_value = "20")]
         count: usize,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use kactor_simulations::timeline::{EventKind, Timeline, TimelineEvent};
 use kactor_simulations::trace::{ParsedTrace, TraceEntry, TraceLine};
 use kactor_simulations::{Trace, parse_duration};
@@ -17,6 +17,7 @@ const PASSED_MAX: usize = 20;
 /// The writes that go on in every run, whatever happens.
 const ROUTINE_KEYS: [&str; 2] = ["/kactor.internal/registers/", "/coordination.k8s.io/leases/"];
 
+#[derive(PartialEq)]
 struct Event {
     at: Duration,
     is_major: bool,
@@ -56,10 +57,20 @@ fn is_notable(event: &TimelineEvent, last_entry: &mut u64) -> bool {
 
 fn describe(line: &TraceLine) -> String {
     match &line.entry {
-        TraceEntry::Event { source, text } if source == "world" => text.clone(),
+        TraceEntry::Event { source, text } if source == "world" || text.starts_with(source) => {
+            text.clone()
+        }
         TraceEntry::Event { source, text } => format!("{source} {text}"),
         TraceEntry::Message(message) => message.name.clone(),
     }
+}
+
+/// Whether `text` stands at the start of a word, so that `fault` does not find the namespace `default`.
+fn mentions(event: &Event, text: &str) -> bool {
+    let is_inside_word = |at: usize| {
+        event.text[..at].ends_with(char::is_alphanumeric) && text.starts_with(char::is_alphanumeric)
+    };
+    event.text.match_indices(text).any(|it| !is_inside_word(it.0))
 }
 
 fn render<'a>(events: impl Iterator<Item = &'a Event>) -> String {
@@ -81,8 +92,10 @@ impl Recording {
             Event { at, is_major: it.kind.is_major(), text: describe(&it.line) }
         };
         let violation = timeline.events.iter().find(|it| it.kind == EventKind::Violations);
+        let mut events = Vec::from_iter(notable.map(to_event));
+        events.dedup();
         Self {
-            events: notable.map(to_event).collect(),
+            events,
             times: timeline.events.iter().map(|it| it.line.at).collect(),
             is_complete: timeline.n_omitted == 0,
             violation_at: began_at.or(violation.map(|it| it.line.at)),
@@ -138,8 +151,9 @@ impl Recording {
                     .context("the run has no violation")?,
                 text => match parse_duration(text) {
                     Ok(time) => time,
+                    Err(error) if text.parse::<f64>().is_ok() => bail!(error),
                     Err(_) => {
-                        let event = later.find(|it| it.text.contains(text));
+                        let event = later.find(|it| mentions(it, text));
                         event.with_context(|| format!("no later event contains {text:?}"))?.at
                     }
                 },
@@ -161,9 +175,8 @@ impl Recording {
         omitted.unwrap_or_default() + &render(shown.into_iter().skip(n_omitted))
     }
 
-    pub fn last_events(&self, now: Duration, count: usize, text: Option<&str>) -> String {
-        let is_selected =
-            |it: &&Event| it.at <= now && text.is_none_or(|text| it.text.contains(text));
+    pub fn last_events(&self, now: Duration, count: usize, text: &str) -> String {
+        let is_selected = |it: &&Event| it.at <= now && mentions(it, text);
         let last: Vec<&Event> = self.events.iter().rev().filter(is_selected).take(count).collect();
         render(last.into_iter().rev())
     }
@@ -195,6 +208,8 @@ mod tests {
             (3000, Move::Back { time: Some(Duration::from_secs(60)) }, Some(0)),
             (0, until("nodes//w1"), Some(3000)),
             (3000, until("nodes//w1"), None),
+            (0, until("odes"), None),
+            (0, until("8"), None),
             (15_000, until("violation"), Some(8999)),
             (0, until("1h"), Some(20_000)),
         ] {
