@@ -134,7 +134,9 @@ fn detect_spec_changes(
         && (container.is_sidecar()
             || pod.spec.containers.iter().any(|it| it.name == container.name));
     let has_new_image = newest.spec.image != container.image;
-    state.needed_resize = match resize_method(pod, container, &newest.spec.resources) {
+    let resize = resize_method(pod, container, &newest.spec.resources);
+    state.was_resized |= resize.is_some();
+    state.needed_resize = match resize {
         _ if !is_running => None,
         Some(ResizeMethod::ByRestart) if !is_replaceable => Some(ResizeMethod::InPlace),
         other => other,
@@ -154,6 +156,10 @@ fn detect_spec_changes(
     // The crashes of one image say nothing about the next.
     if has_new_image || state.needs_replacement {
         state.consecutive_exits = 0;
+    }
+    // As in the kubelet: a container that ran out of memory restarts at once when it gets more.
+    if state.was_resized {
+        state.consecutive_exits = state.consecutive_exits.min(1);
     }
 }
 
@@ -234,7 +240,8 @@ fn merge_container(state: &mut ObservedContainer, status: &ContainerStatus) {
         state.image_id = Interned::new(status.image_id.clone());
     }
     if state.attempt.id() != Some(short_id(status).as_str()) {
-        (state.needs_replacement, state.has_failed_probe) = (false, false);
+        (state.needs_replacement, state.has_failed_probe, state.was_resized) =
+            (false, false, false);
     }
     state.user = status.user.clone();
     match &status.state {
@@ -346,6 +353,7 @@ mod tests {
     fn attempt_status(attempt: u32, failures: u32, state: ContainerState) -> ContainerStatus {
         let id = ContainerId { sandbox: SandboxId("u".to_owned()), name: "a".to_owned(), attempt };
         let mut spec = ContainerSpec::new(id, "i", "/l");
+        spec.resources.cpu_shares = Some(2); // The value for a container without requests.
         spec.annotations.insert(FAILURES_ANNOTATION.to_owned(), failures.to_string());
         ContainerStatus {
             spec,
@@ -549,6 +557,20 @@ mod tests {
             for status in [first_report, &lost, &lost] {
                 merge(&pod(), &mut observed, Some(status));
             }
+            assert_eq!(observed.containers["a"].consecutive_exits, expected);
+        }
+    }
+
+    #[test]
+    fn new_resources_reset_the_backoff_once() {
+        let resized = r#"{"metadata":{"uid":"u"},"spec":{"containers":[
+            {"name":"a","image":"x","resources":{"limits":{"memory":"1Gi"}}}]}}"#;
+        let mut resized = crate::spec::parse(resized.as_bytes()).unwrap();
+        resized.spec.containers[0].image.clone_from(&pod().spec.containers[0].image);
+        let mut observed = ObservedPod::default();
+        for (pod, attempt, expected) in [(pod(), 4, 5), (resized, 4, 1), (pod(), 5, 5)] {
+            let crashed = attempt_status(attempt, 4, exited(137, SHORT_RUN));
+            merge(&pod, &mut observed, Some(&sandbox(vec![crashed])));
             assert_eq!(observed.containers["a"].consecutive_exits, expected);
         }
     }

@@ -106,11 +106,6 @@ const KNOWN_DIFFERENCES: &[KnownDifference] = &[
             fact("ended-pod.status.conditions.*Ready.message", ABSENT, "containers with unready*"),
         ],
     },
-    KnownDifference {
-        subject: "The Event `BackOff`",
-        reason: "Each delayed restart has it; the kubelet omits it if the delay ends before its next sync",
-        cases: &[fact("event.*.BackOff", "Warning", ABSENT)],
-    },
     // Workloads, Services, claims and owners, beside the controller manager and the scheduler.
     KnownDifference {
         subject: "Claims and suspended Jobs",

@@ -123,6 +123,8 @@ pub struct ObservedContainer {
     pub kill_request: Option<Box<KillRequest>>,
     /// The latest attempt is stopped because it has failed its liveness or startup probe.
     pub has_failed_probe: bool,
+    /// Whether the pod's spec has changed the resources of this attempt.
+    pub was_resized: bool,
     /// The restart generation of the latest attempt, if the container runtime has reported it.
     pub restart_generation: Option<u32>,
     /// Whether a restart of all containers was triggered after the latest attempt started.
