@@ -4,8 +4,8 @@
 //!
 //! A key that is added while its plan is in flight is reconciled again afterward, behind
 //! the keys that are already waiting. Backoff follows client-go's rate limiter: 5 ms, doubling up to 1000 s, and reset
-//! on success. A key is throttled after a slow reconcile, so that a Job of 10,000 pods is not recounted for each pod
-//! change.
+//! on success, but it never exceeds the time for which the key has been failing. A key is throttled after a slow
+//! reconcile, so that a Job of 10,000 pods is not recounted for each pod change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -159,6 +159,9 @@ impl WorkQueue {
                 // A change does not bypass the backoff, because the reconcile may have caused that change.
                 let backoff_max =
                     if requeued.is_some() { BACKOFF_AFTER_CHANGE_MAX } else { BACKOFF_MAX };
+                // Changes cause attempts too. Without this bound, a few of them would make a short outage a long wait.
+                let failing_for = now.saturating_sub(entry.due_since.unwrap_or(now));
+                let backoff_max = backoff_max.min(failing_for + BACKOFF_MIN);
                 Some(now + backoff_delay(entry.failures).min(backoff_max))
             }
         };
@@ -328,6 +331,17 @@ mod tests {
         queue.finish(&key, now, ReconcileResult::Done);
         assert_eq!((queue.failures(&key), queue.next_deadline()), (0, None));
         assert_eq!(backoff_delay(60), BACKOFF_MAX);
+    }
+
+    #[test]
+    fn backoff_is_no_longer_than_the_failure_so_far() {
+        let (mut queue, key) = (WorkQueue::default(), key_of("pod/a"));
+        for now in (0..=2000).step_by(100).map(ms) {
+            queue.enqueue(key.clone(), now);
+            queue.take_due(now, 1);
+            queue.finish(&key, now, ReconcileResult::Failed);
+        }
+        assert_eq!(queue.next_deadline(), Some(ms(4005)));
     }
 
     #[test]
