@@ -274,7 +274,9 @@ fn merge_container(state: &mut ObservedContainer, status: &ContainerStatus) {
             }
             let consecutive =
                 if duration >= BACKOFF_RESET_AFTER || was_host_down { 0 } else { failures_before };
-            state.consecutive_exits = consecutive + 1;
+            // The kubelet replaces a container that fails a probe before it sees the exit, so the first does not count.
+            let is_counted = !state.has_failed_probe || status.id().attempt > 0;
+            state.consecutive_exits = consecutive + u32::from(is_counted);
             state.kill_request = None;
             state.ready = false;
             state.attempt = AttemptState::Terminated(terminated);
@@ -556,6 +558,19 @@ mod tests {
             let mut observed = ObservedPod::default();
             for status in [first_report, &lost, &lost] {
                 merge(&pod(), &mut observed, Some(status));
+            }
+            assert_eq!(observed.containers["a"].consecutive_exits, expected);
+        }
+    }
+
+    #[test]
+    fn only_the_first_stop_by_a_probe_is_left_out_of_the_backoff() {
+        for (attempt, expected) in [(0, 0), (1, 1)] {
+            let mut observed = ObservedPod::default();
+            for state in [running(1000), exited(137, SHORT_RUN)] {
+                let status = sandbox(vec![attempt_status(attempt, 0, state)]);
+                merge(&pod(), &mut observed, Some(&status));
+                observed.containers.get_mut("a").unwrap().has_failed_probe = true;
             }
             assert_eq!(observed.containers["a"].consecutive_exits, expected);
         }
