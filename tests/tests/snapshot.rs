@@ -276,7 +276,10 @@ fn never_overwrites_or_deletes_existing_data() {
     let overwritten = cluster.kactor(&["snapshot", "save", path_str(&file), "--force"]);
     assert!(overwritten.is_ok(), "{}", overwritten.combined());
     let missing_dir = cluster.dir().join("no/such/dir");
-    assert_fails(&cluster.kactor(&["snapshot", "save", path_str(&missing_dir)]), &["no/such/dir"]);
+    assert_fails(
+        &cluster.kactor(&["snapshot", "save", path_str(&missing_dir)]),
+        &["no/such does not exist"],
+    );
     let restore = ["snapshot", "restore", path_str(&file), "--yes"];
     assert_fails(&cluster.kactor(&restore), &["stop it first", "kactor down"]);
 
