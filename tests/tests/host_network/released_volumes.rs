@@ -28,14 +28,12 @@ fn read_row(kubectl: &Kubectl, claim: &str) -> String {
     kubectl.ok(&["logs", &name]).trim().to_owned()
 }
 
+/// One test for all releases: a host's cgroups and its directory in `/run` are named after the path of its data
+/// directory, so two hosts with the same path cannot run at once.
 #[test]
-fn volume_backup_and_trash_of_5e4f1035_open() {
+fn volume_backup_and_trash_of_each_release_open() {
     let archive = include_bytes!("../../data/released/5e4f1035/volumes.tar.gz");
     check_archive(archive, "pvc-453017bf-e8f4-4a91-a141-a384ab1943be");
-}
-
-#[test]
-fn volume_backup_and_trash_of_dcec876d_open() {
     let archive = include_bytes!("../../data/released/dcec876d/volumes.tar.gz");
     check_archive(archive, "pvc-964fcc82-8790-4693-92ee-59658f939e37");
 }
