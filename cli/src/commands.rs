@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::CommandFactory;
+use kactor_cluster::host::HostRole;
 
 use crate::command_line::add_locations;
 use crate::flags::{Cli, CliCommand, ImageCommand, InspectCommand};
@@ -29,6 +30,7 @@ mod pod_paths;
 mod raft;
 mod recover;
 mod repl;
+mod role;
 mod rotate;
 mod sim;
 mod snapshot;
@@ -68,6 +70,8 @@ pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
         CliCommand::Token(command) => token::run(&command),
         CliCommand::Upgrade(args) => upgrade::run(&args),
         CliCommand::Leave(args) => leave::run(&args),
+        CliCommand::Promote(args) => role::run(&args, HostRole::Control),
+        CliCommand::Demote(args) => role::run(&args, HostRole::Worker),
         CliCommand::Status(args) => status::run(&args),
         CliCommand::Kubeconfig(args) => kubeconfig::run(&args),
         CliCommand::Doctor(args) => doctor::run(&args),

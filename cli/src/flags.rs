@@ -84,6 +84,16 @@ pub enum CliCommand {
     /// Manage join tokens, which let more hosts join the cluster.
     #[command(subcommand)]
     Token(TokenCommand),
+    /// Make a worker a control host, which gets the cluster's keys and can vote. Its pods keep running.
+    #[command(
+        after_help = "Examples:\n  kactor promote n4                   n4 takes the place of a voter that is down"
+    )]
+    Promote(RoleArgs),
+    /// Make a control host a worker, which deletes its store and the cluster's keys. Its pods keep running.
+    #[command(
+        after_help = "Examples:\n  kactor demote n3                    a learner, if there is one, votes in its place"
+    )]
+    Demote(RoleArgs),
     /// Permanently remove a host from the cluster: drain its pods and remove its Raft membership.
     #[command(
         after_help = "Examples:\n  kactor leave                        remove this host\n  kactor leave --host n3 --yes        remove a dead host; run this on another control host"
@@ -294,6 +304,22 @@ pub struct DownArgs {
 }
 
 #[derive(Debug, Clone, Args)]
+pub struct RoleArgs {
+    /// The host whose role changes.
+    #[arg(value_name = "NAME")]
+    pub host: String,
+    /// Data directory of the kactor process to send the request to.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// How long to wait until the host runs in its new role.
+    #[arg(long, value_name = "SECONDS", default_value = "300")]
+    pub timeout: u64,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+#[derive(Debug, Clone, Args)]
 pub struct LeaveArgs {
     /// The host to remove. Default: this host.
     #[arg(long, value_name = "NAME")]
@@ -392,7 +418,7 @@ pub enum ImageCommand {
 #[derive(Debug, Clone, Args)]
 pub struct RecoverArgs {
     /// Remove the other control hosts from the membership and start a new single-member cluster from this host's data.
-    #[arg(long, required_unless_present_any = ["reject_entry", "rebuild_store", "keep_this_cluster", "keys_from", "join_again", "keep_this_copy"])]
+    #[arg(long, required_unless_present_any = ["reject_entry", "rebuild_store", "keep_this_cluster", "keys_from", "join_again", "keep_this_copy", "keep_one_voter"])]
     pub force_new_cluster: bool,
     /// Resolve a split brain: keep this host's data and make the control hosts of both sides rejoin it.
     #[arg(long, conflicts_with_all = ["force_new_cluster", "reject_entry", "rebuild_store"])]
@@ -415,6 +441,9 @@ pub struct RecoverArgs {
     /// Let pods use the local volumes of a host that was moved, or restored from an image. kactor may keep running.
     #[arg(long, conflicts_with_all = ["force_new_cluster", "keep_this_cluster", "rebuild_store", "reject_entry", "keys_from", "join_again"])]
     pub keep_this_copy: bool,
+    /// Stop reporting that the cluster is down to one voter. Run it on a control host while kactor runs.
+    #[arg(long, conflicts_with_all = ["force_new_cluster", "keep_this_cluster", "rebuild_store", "reject_entry", "keys_from", "join_again", "keep_this_copy"])]
+    pub keep_one_voter: bool,
     /// Data directory to recover.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,

@@ -47,6 +47,7 @@ mod lookout;
 mod manifest_dir;
 mod membership;
 mod node;
+mod roles;
 mod situation;
 mod snapshot_storage;
 mod state_db;
@@ -56,7 +57,7 @@ mod worker_spec;
 
 pub use client::{SimApiClient, SimApiResponse, SimClientError, SimUser};
 pub(crate) use control::ROOT_CA;
-pub use control::{JoinMode, SimControlHost};
+pub use control::SimControlHost;
 pub use hooks::{NoHooks, SimHooks};
 pub use manifest_dir::SimManifestDir;
 pub(crate) use snapshot_storage::SNAPSHOT_INTERVAL;
@@ -287,7 +288,7 @@ impl SimCluster {
     /// The names of the hosts that run pods.
     pub fn node_names(&self) -> Vec<String> {
         let mut names = self.host_names();
-        names.retain(|it| self.spec.has_control_nodes || self.workers.borrow().contains_key(it));
+        names.retain(|name| self.control_host(name).is_none_or(|it| it.runtime().is_some()));
         names
     }
 
@@ -325,6 +326,7 @@ impl SimCluster {
         for host in self.control_hosts() {
             host.supervise().await;
         }
+        self.restart_in_new_roles().await;
     }
 
     /// Returns the most up-to-date control host: the leader, or else the running host with the highest revision.

@@ -87,6 +87,7 @@ pub const BUILT_IN: &[(&str, &str)] = &[
     ("two-hosts-and-workers", include_str!("../scenarios/two-hosts-and-workers.yaml")),
     ("three-hosts-and-workers", include_str!("../scenarios/three-hosts-and-workers.yaml")),
     ("maintenance", include_str!("../scenarios/maintenance.yaml")),
+    ("roles", include_str!("../scenarios/roles.yaml")),
     ("etcd-13766", include_str!("../scenarios/etcd-13766.yaml")),
     ("etcd-14370", include_str!("../scenarios/etcd-14370.yaml")),
     ("etcd-14685", include_str!("../scenarios/etcd-14685.yaml")),

@@ -72,6 +72,7 @@ scenarios! {
     two_hosts_and_workers = "two-hosts-and-workers",
     three_hosts_and_workers = "three-hosts-and-workers",
     maintenance = "maintenance",
+    roles = "roles",
     etcd_13766 = "etcd-13766",
     etcd_14370 = "etcd-14370",
     etcd_14685 = "etcd-14685",

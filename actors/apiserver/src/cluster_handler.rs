@@ -42,6 +42,16 @@ pub enum ClusterRequest {
     Leave {
         host: Option<String>,
     },
+    /// Makes a control host of a worker.
+    Promote {
+        host: String,
+    },
+    /// Makes a worker of a control host.
+    Demote {
+        host: String,
+    },
+    /// Stops reporting that the cluster is down to one voter.
+    KeepOneVoter,
     /// Checks whether all control hosts hold the same state.
     CompareStates,
     /// Makes this host save and upload a snapshot now. That can displace older ones.

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_json::{Value, json};
-use kactor_protocol::cluster::{AnnounceError, AnnounceHost, HostKind, KnownHosts, KnownPeer};
+use kactor_protocol::cluster::{AnnounceError, AnnounceHost, KnownHosts};
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::prelude::*;
 use kactor_runtime::{report, watch};
 
-use crate::host::{HostRole, KeyHash, KnownHost};
+use crate::host::{KnownHost, parse_peers};
 use crate::hosts_actor::{HOSTS, HostInfo};
 
 /// The actor's name in the registry.
@@ -119,7 +119,7 @@ impl AnnounceActor {
                 self.n_announced += 1;
                 (self.preferred, self.last_failure) = (Some(host), None);
                 (self.hooks.on_membership)(true);
-                let hosts = parse_hosts(&response);
+                let hosts = parse_peers(&response.peers);
                 // An empty list would disconnect this worker, so ignore it.
                 if !hosts.is_empty() {
                     (self.hooks.on_hosts)(hosts);
@@ -139,22 +139,6 @@ impl AnnounceActor {
         }
         report::attempt("failed to announce this host", self.last_failure.as_ref());
     }
-}
-
-/// Parses the hosts in a response. An address that cannot be parsed comes from a newer kactor and is skipped.
-fn parse_hosts(response: &KnownHosts) -> Vec<KnownHost> {
-    let host = |it: &KnownPeer| {
-        Some(KnownHost {
-            host: it.host.clone(),
-            address: it.address.parse().ok()?,
-            key_hash: KeyHash(it.key_hash),
-            role: match it.kind {
-                HostKind::Control => HostRole::Control,
-                HostKind::Worker => HostRole::Worker,
-            },
-        })
-    };
-    response.peers.iter().filter_map(host).collect()
 }
 
 async fn try_control_hosts(
@@ -200,25 +184,5 @@ impl Inspect for AnnounceActor {
             "answered_by": self.preferred,
             "last_failure": self.last_failure,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn skips_hosts_with_unparseable_addresses() {
-        let peer = |name: &str, address: &str| KnownPeer {
-            host: HostId::new(name).unwrap(),
-            kind: HostKind::Control,
-            address: address.to_owned(),
-            key_hash: [7; 32],
-        };
-        let peers = vec![peer("a", "192.0.2.1:6443"), peer("b", "unparsable address")];
-        let hosts = parse_hosts(&KnownHosts { peers });
-        assert_eq!(hosts.len(), 1);
-        assert_eq!((hosts[0].host.as_str(), hosts[0].role), ("a", HostRole::Control));
-        assert_eq!(hosts[0].key_hash, KeyHash([7; 32]));
     }
 }

@@ -19,6 +19,7 @@ use crate::join::{
 };
 use crate::old_cluster::RemovedHosts;
 use crate::origin::{ClusterOrigin, OriginKind};
+use crate::records::tolerance::ToleranceRecord;
 use crate::records::{MinHostLevel, NextReplica};
 use crate::token::{TokenRecord, TokenRole};
 
@@ -55,8 +56,13 @@ fn records_match_golden_files() {
         started_at: Timestamp(1_797_639_480_208),
         leaving: false,
         is_pending: false,
+        next_role: None,
     };
     check(include_str!("formats/host.1.json"), &record);
+    let demoted = HostRecord { next_role: Some(HostRole::Worker), ..record.clone() };
+    check(include_str!("formats/host-next-role.1.json"), &demoted);
+    let tolerance = ToleranceRecord { expected_of: Some(CLUSTER.to_owned()) };
+    check(include_str!("formats/tolerance.1.json"), &tolerance);
     let removed = RemovedHosts { cluster: CLUSTER.to_owned(), keys: vec![record.key_hash] };
     check(include_str!("formats/removed-hosts.1.json"), &removed);
     let token = TokenRecord {
@@ -138,6 +144,7 @@ fn join_replies_match_golden_files() {
         service_cidr: "10.62.0.0/16".to_owned(),
         control: Some(ControlCredentials { replica: ReplicaId(2), keys }),
         kubelet: None,
+        handled_by: None,
     };
     check(include_str!("formats/join-reply.1.json"), &first);
     let kubelet = KubeletCredentials {
@@ -147,6 +154,8 @@ fn join_replies_match_golden_files() {
     let (role, control, kubelet) = (HostRole::Worker, None, Some(kubelet));
     let second = JoinReply { format: 2, role, control, kubelet, ..first };
     check(include_str!("formats/join-reply.2.json"), &second);
+    let named = JoinReply { handled_by: Some(host("c1")), ..second };
+    check(include_str!("formats/join-reply-handled-by.2.json"), &named);
 }
 
 #[test]
@@ -159,8 +168,13 @@ fn dry_run_and_preview_match_golden_files() {
         service_cidr: "10.62.0.0/16".to_owned(),
         pod_encryption: false,
         behind_nat: false,
+        control_hosts: Vec::new(),
+        is_new_member: false,
     };
     check(include_str!("formats/join-preview.2.json"), &preview);
+    let control_hosts = vec!["192.0.2.1:6443".parse().unwrap()];
+    let with_hosts = JoinPreview { control_hosts, is_new_member: true, ..preview.clone() };
+    check(include_str!("formats/join-preview-hosts.2.json"), &with_hosts);
     let encrypting = JoinPreview { pod_encryption: true, behind_nat: true, ..preview };
     check(include_str!("formats/join-preview-encrypted.2.json"), &encrypting);
 }

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use kactor_protocol::cluster::{HostKind, KnownPeer};
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::store::{Key, KeyError};
 use kactor_protocol::{HostId, Timestamp};
@@ -52,6 +53,10 @@ pub struct HostRecord {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "awaited")]
     pub is_pending: bool,
+    /// The role that an administrator has asked for, until the host runs in it. `role` changes in between: at once for a
+    /// worker, and for a control host when it has left the Raft membership.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_role: Option<HostRole>,
 }
 
 /// How long a host has after its join to announce itself for the first time. A control host must replicate the log
@@ -76,6 +81,11 @@ impl HostRecord {
     /// Whether this is a control host of `cluster`, as opposed to the cluster before a restore or recovery.
     pub fn is_control_of(&self, cluster: &str) -> bool {
         self.is_control() && self.cluster == cluster
+    }
+
+    /// Whether this is a control host of `cluster` that is neither being removed nor being demoted.
+    pub fn stays_control_of(&self, cluster: &str) -> bool {
+        self.is_control_of(cluster) && !self.leaving && self.next_role != Some(HostRole::Worker)
     }
 
     /// When the reservation of the host's name, address and token use expires. `None` once the host has announced
@@ -122,13 +132,55 @@ pub fn known_hosts(hosts: &Hosts, cluster: &str) -> Vec<KnownHost> {
     hosts.iter().filter(|(_, it)| !it.is_former(cluster)).map(to_known_host).collect()
 }
 
-/// The role that a host joined with.
+/// Returns the control hosts of `cluster`, as messages name them.
+pub(crate) fn control_peers(hosts: &Hosts, cluster: &str) -> Vec<KnownPeer> {
+    let peer = |(host, it): (&HostId, &HostRecord)| KnownPeer {
+        host: host.clone(),
+        kind: HostKind::Control,
+        address: it.address.to_string(),
+        key_hash: it.key_hash.0,
+    };
+    hosts.iter().filter(|(_, it)| it.is_control_of(cluster)).map(peer).collect()
+}
+
+/// Parses the hosts in a message. An address that cannot be parsed comes from a newer kactor and is skipped.
+pub fn parse_peers(peers: &[KnownPeer]) -> Vec<KnownHost> {
+    let host = |it: &KnownPeer| {
+        Some(KnownHost {
+            host: it.host.clone(),
+            address: it.address.parse().ok()?,
+            key_hash: KeyHash(it.key_hash),
+            role: it.kind.into(),
+        })
+    };
+    peers.iter().filter_map(host).collect()
+}
+
+/// A host's role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HostRole {
     /// Holds the store and all secrets, and may be a voter.
     Control,
     Worker,
+}
+
+impl From<HostKind> for HostRole {
+    fn from(kind: HostKind) -> Self {
+        match kind {
+            HostKind::Control => Self::Control,
+            HostKind::Worker => Self::Worker,
+        }
+    }
+}
+
+impl From<HostRole> for HostKind {
+    fn from(role: HostRole) -> Self {
+        match role {
+            HostRole::Control => Self::Control,
+            HostRole::Worker => Self::Worker,
+        }
+    }
 }
 
 impl fmt::Display for HostRole {
@@ -211,6 +263,7 @@ mod tests {
             started_at: Timestamp(6),
             leaving: false,
             is_pending: false,
+            next_role: None,
         };
         let mut value = kactor_json::to_value(&record).unwrap();
         assert_eq!(value["role"], "control");
@@ -218,6 +271,21 @@ mod tests {
         value["futureField"] = 1.into();
         value.as_object_mut().unwrap().remove("leaving");
         assert_eq!(kactor_json::from_value::<HostRecord>(value).unwrap(), record);
+    }
+
+    #[test]
+    fn skips_hosts_with_unparseable_addresses() {
+        let peer = |name: &str, address: &str| KnownPeer {
+            host: HostId::new(name).unwrap(),
+            kind: HostKind::Control,
+            address: address.to_owned(),
+            key_hash: [7; 32],
+        };
+        let peers = vec![peer("a", "192.0.2.1:6443"), peer("b", "unparsable address")];
+        let hosts = parse_peers(&peers);
+        assert_eq!(hosts.len(), 1);
+        assert_eq!((hosts[0].host.as_str(), hosts[0].role), ("a", HostRole::Control));
+        assert_eq!(hosts[0].key_hash, KeyHash([7; 32]));
     }
 
     #[test]

@@ -2,14 +2,14 @@
 //! record changes.
 //!
 //! A control host writes its own record; a worker sends `AnnounceHost` to a control host, which writes it. An
-//! announcement carries the address and version, never the role or key, which were fixed at join time.
+//! announcement carries the address and version, never the role or the key.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_json::json;
-use kactor_protocol::cluster::{AnnounceError, AnnounceHost, HostKind, KnownHosts, KnownPeer};
+use kactor_protocol::cluster::{AnnounceError, AnnounceHost, KnownHosts};
 use kactor_protocol::ids::{ReplicaId, Revision};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{HostId, Timestamp};
@@ -18,7 +18,7 @@ use kactor_runtime::prelude::*;
 use kactor_runtime::report;
 use kactor_store::WatchItem;
 
-use crate::host::{HostRecord, HostRole, Hosts, KeyHash};
+use crate::host::{HostRecord, HostRole, Hosts, KeyHash, control_peers};
 use crate::records::{ClusterRecords, RecordError};
 
 /// The actor's registry name.
@@ -165,6 +165,7 @@ async fn write_own_record(
             started_at: info.started_at,
             leaving: false,
             is_pending: false,
+            next_role: None,
         });
     if records.host(&local.host).is_none() {
         // The record may not have been replicated here yet.
@@ -175,6 +176,9 @@ async fn write_own_record(
         info.write_to(record);
         if bootstrap_replica.is_some() {
             // After a restore, this host is the first member of the new log.
+            if record.cluster != cluster {
+                record.next_role = None;
+            }
             (record.replica, record.role) = (bootstrap_replica, HostRole::Control);
             record.cluster = cluster.clone();
             record.key_hash = local.key_hash;
@@ -213,17 +217,10 @@ async fn handle_announcement(
         Err(error) => return Err(unavailable(error.to_string())),
     }
     let hosts = records.hosts();
-    let peer = |(host, it): (&HostId, &HostRecord)| KnownPeer {
-        host: host.clone(),
-        kind: match it.role {
-            HostRole::Control => HostKind::Control,
-            HostRole::Worker => HostKind::Worker,
-        },
-        address: it.address.to_string(),
-        key_hash: it.key_hash.0,
-    };
-    let is_control = |it: &(&HostId, &HostRecord)| it.1.is_control_of(records.cluster());
-    Ok(KnownHosts { peers: hosts.iter().filter(is_control).map(peer).collect() })
+    let mut peers = control_peers(&hosts, records.cluster());
+    // A host that is being promoted still runs as a worker, and one that is being demoted is about to.
+    peers.retain(|it| hosts[&it.host].next_role.is_none());
+    Ok(KnownHosts { peers })
 }
 
 impl Actor for HostsActor {

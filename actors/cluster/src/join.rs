@@ -119,6 +119,12 @@ pub struct JoinPreview {
     /// Whether other hosts cannot connect to the joining one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub behind_nat: bool,
+    /// The control hosts' recorded addresses. Empty from kactor 0.3.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub control_hosts: Vec<SocketAddr>,
+    /// Whether the cluster has no record of this host and its key, so that no pod of an earlier membership belongs to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_new_member: bool,
 }
 
 /// The response to an accepted [`JoinRequest`].
@@ -139,6 +145,9 @@ pub struct JoinReply {
     /// Only for a worker that sent `kubelet_csr`. Since format 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubelet: Option<KubeletCredentials>,
+    /// The control host that handled the request. Absent from kactor 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handled_by: Option<HostId>,
 }
 
 /// The part of a [`JoinReply`] that only control hosts receive.

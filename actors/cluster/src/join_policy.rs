@@ -88,6 +88,11 @@ pub enum JoinRejection {
     )]
     WrongRole { token: String, wanted: HostRole },
     #[error(
+        "{host} is a worker, and a token does not change that; to make it a control host, run `kactor promote \
+         {host}` on a control host. To join it again as a worker, use `kactor token create --role worker`"
+    )]
+    IsWorker { host: HostId },
+    #[error(
         "the name {host} belongs to a host with a different key; if this machine replaces that host, as after a \
          snapshot restore, run `kactor leave --host {host}` on a control host and join again, which keeps the \
          volumes that wait for {host}. Otherwise choose another name with --node-name"
@@ -178,6 +183,7 @@ pub fn decide_join(
         started_at: now,
         leaving: false,
         is_pending: true,
+        next_role: None,
     };
     Ok(JoinGrant { record, token })
 }
@@ -219,8 +225,7 @@ fn choose_role(
             return Err(JoinRejection::WrongRole { token: token.to_string(), wanted });
         }
         (TokenRole::Control, Some(HostRole::Worker)) => {
-            let wanted = HostRole::Worker;
-            return Err(JoinRejection::WrongRole { token: token.to_string(), wanted });
+            return Err(JoinRejection::IsWorker { host: joining_host.host.clone() });
         }
         (TokenRole::Control, _) | (_, Some(HostRole::Control)) if joining_host.is_behind_nat() => {
             let wanted = HostRole::Worker;

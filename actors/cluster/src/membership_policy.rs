@@ -8,23 +8,30 @@
 //! - A member whose host record cannot be read is left unchanged. A newer kactor wrote the record, so only a leader
 //!   with that version may change the member.
 //! - A host that leaves, or that returned with an empty disk and a new replica ID, is removed. A leaving leader
-//!   transfers leadership first.
+//!   transfers leadership first. So does a control host that is demoted, which then stays as a worker.
+//! - A worker that is promoted while a voter is down takes that voter's place as soon as it has caught up.
+//! - A leader that is cordoned or shutting down transfers leadership to a voter that will stay up longer.
 //!
 //! There are two voters only while the leader of a single-voter cluster is leaving.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use kactor_protocol::HostId;
 use kactor_protocol::ids::ReplicaId;
-use kactor_store::{MemberProgress, MembershipState};
+use kactor_store::{LEVEL_0_4, MemberProgress, MembershipState};
 
-use crate::host::{HostRecord, Hosts};
+use crate::host::{HostRecord, HostRole, Hosts};
+use crate::maintenance::Maintenance;
 use crate::records::UnreadableHosts;
 
 /// A voter that is unreachable for this long is considered permanently failed.
 pub const VOTER_FAILED_AFTER: Duration = Duration::from_secs(600);
+/// The same, once an administrator has promoted a worker.
+const VOTER_REPLACED_AFTER: Duration = Duration::from_secs(5);
+/// Writes wait during a transfer of leadership, so a leader that could stay picks only a successor that has just replied.
+const SUCCESSOR_REPLIED_WITHIN: Duration = Duration::from_millis(500);
 /// A member is responsive if it replied this recently. Heartbeats are sent several times a second.
 const RESPONSIVE_WITHIN: Duration = Duration::from_secs(2);
 /// A member that lags by at most this many entries counts as caught up.
@@ -51,6 +58,10 @@ pub struct MembershipInput<'a> {
     pub min_host_level: u32,
     /// This cluster's ID. Hosts recorded before a restore have a different one and are not members.
     pub cluster: &'a str,
+    /// A host without an entry is in service. Empty for a while after an attempt to hand over leadership.
+    pub maintenance: &'a BTreeMap<HostId, Maintenance>,
+    /// Whether the store records that the cluster has had three voters.
+    pub is_tolerance_expected: bool,
 }
 
 /// One membership step.
@@ -70,6 +81,20 @@ pub enum MembershipChange {
     /// This leader is leaving, and transfers leadership to `to`.
     TransferLeadership {
         to: ReplicaId,
+    },
+    /// This leader's host is cordoned or shutting down.
+    HandOverLeadership {
+        to: ReplicaId,
+    },
+    /// Records that the cluster survives the loss of a voter.
+    ExpectTolerance,
+    /// Changes the role of a demoted host, which is no longer a Raft member.
+    MakeWorker {
+        host: HostId,
+    },
+    /// A promoted host has caught up.
+    FinishPromotion {
+        host: HostId,
     },
     /// Deletes the record of a host that has left.
     DeleteHost {
@@ -99,6 +124,12 @@ impl fmt::Display for MembershipChange {
             MembershipChange::TransferLeadership { to } => {
                 write!(f, "transferring leadership to replica {to}: this host is leaving")
             }
+            MembershipChange::HandOverLeadership { to } => {
+                write!(f, "transferring leadership to replica {to}: this host is about to go down")
+            }
+            MembershipChange::ExpectTolerance => write!(f, "recording that a voter may fail"),
+            MembershipChange::MakeWorker { host } => write!(f, "making {host} a worker"),
+            MembershipChange::FinishPromotion { host } => write!(f, "{host} is a control host"),
             MembershipChange::DeleteHost { host } => write!(f, "{host} left"),
             MembershipChange::SetMinHostLevel { level } => {
                 write!(f, "requiring feature level {level} of all hosts")
@@ -122,13 +153,23 @@ pub fn decide_membership_change(input: MembershipInput<'_>) -> Option<Membership
         _ => return None, // A change is in progress.
     };
     input
-        .add_learner()
+        .expect_tolerance(voters)
+        .or_else(|| input.add_learner())
         .or_else(|| input.remove_leaving_voters(voters))
         .or_else(|| input.promote_learners(voters))
         .or_else(|| input.replace_failed_voter(voters))
         .or_else(|| input.remove_learner(voters))
         .or_else(|| input.delete_departed_host())
+        .or_else(|| input.advance_role_change())
         .or_else(|| input.raise_level())
+        .or_else(|| input.hand_over_leadership(voters))
+}
+
+/// Returns the hosts whose record has a new role, and which are not known to run in it.
+pub fn hosts_to_assign(input: MembershipInput<'_>) -> Vec<HostId> {
+    let changing = input.changing_hosts().filter(|(_, it)| it.next_role == Some(it.role));
+    let silent = changing.filter(|(_, it)| it.replica.is_none_or(|id| !input.is_responsive(id)));
+    silent.map(|(host, _)| host.clone()).collect()
 }
 
 impl MembershipInput<'_> {
@@ -148,7 +189,14 @@ impl MembershipInput<'_> {
     }
 
     fn is_member(&self, record: &HostRecord) -> bool {
-        record.is_control() && !record.leaving && record.cluster == self.cluster
+        record.stays_control_of(self.cluster)
+    }
+
+    fn changing_hosts(&self) -> impl Iterator<Item = (&HostId, &HostRecord)> {
+        self.hosts.iter().filter(|(host, it)| {
+            let is_current = it.cluster == self.cluster && !self.unreadable.contains_key(*host);
+            it.next_role.is_some() && !it.leaving && is_current
+        })
     }
 
     fn progress(&self, id: ReplicaId) -> MemberProgress {
@@ -160,10 +208,9 @@ impl MembershipInput<'_> {
             || self.progress(id).since_last_ack.is_some_and(|it| it <= RESPONSIVE_WITHIN)
     }
 
-    fn has_failed(&self, id: ReplicaId) -> bool {
+    fn is_silent_for(&self, id: ReplicaId, time: Duration) -> bool {
         id != self.leader
-            && self.progress(id).since_last_ack.unwrap_or(self.leader_duration)
-                >= VOTER_FAILED_AFTER
+            && self.progress(id).since_last_ack.unwrap_or(self.leader_duration) >= time
     }
 
     fn has_caught_up(&self, id: ReplicaId) -> bool {
@@ -262,17 +309,25 @@ impl MembershipInput<'_> {
 
     /// Replaces one permanently failed voter with a learner.
     fn replace_failed_voter(&self, voters: &BTreeSet<ReplicaId>) -> Option<MembershipChange> {
-        let failed =
-            *voters.iter().find(|it| self.has_failed(**it) && !self.is_unreadable(**it))?;
+        let promotable = self.promotable_learners();
+        let was_promoted =
+            |id: &&ReplicaId| self.host_record(**id).is_some_and(|it| it.next_role.is_some());
+        let (successor, patience) = match promotable.iter().find(was_promoted) {
+            Some(id) => (*id, VOTER_REPLACED_AFTER),
+            None => (*promotable.first()?, VOTER_FAILED_AFTER),
+        };
+        let has_failed = |id: &&ReplicaId| self.is_silent_for(**id, patience);
+        let failed = *voters.iter().filter(has_failed).find(|it| !self.is_unreadable(**it))?;
         if !voters.iter().all(|it| *it == failed || self.is_responsive(*it)) {
             return None;
         }
-        let successor = *self.promotable_learners().first()?;
         let others = voters.iter().copied().filter(|it| *it != failed);
-        let reason = format!(
-            "replica {failed} has not responded for {} minutes",
-            VOTER_FAILED_AFTER.as_secs() / 60
-        );
+        let reason = match patience.as_secs() / 60 {
+            0 => {
+                format!("replica {failed} is not responding, and replica {successor} was promoted")
+            }
+            minutes => format!("replica {failed} has not responded for {minutes} minutes"),
+        };
         Some(MembershipChange::SetVoters { voters: others.chain([successor]).collect(), reason })
     }
 
@@ -292,6 +347,41 @@ impl MembershipInput<'_> {
         };
         let (host, _) = self.hosts.iter().find(|(host, it)| has_left(host, it))?;
         Some(MembershipChange::DeleteHost { host: host.clone() })
+    }
+
+    fn advance_role_change(&self) -> Option<MembershipChange> {
+        self.changing_hosts().find_map(|(host, it)| {
+            let (id, host) = (it.replica?, host.clone());
+            match it.next_role? {
+                HostRole::Worker => (!self.members.hosts.contains_key(&id))
+                    .then_some(MembershipChange::MakeWorker { host }),
+                HostRole::Control => {
+                    self.has_caught_up(id).then_some(MembershipChange::FinishPromotion { host })
+                }
+            }
+        })
+    }
+
+    fn expect_tolerance(&self, voters: &BTreeSet<ReplicaId>) -> Option<MembershipChange> {
+        let is_new = voters.len() >= 3 && !self.is_tolerance_expected;
+        (is_new && self.feature_level >= LEVEL_0_4).then_some(MembershipChange::ExpectTolerance)
+    }
+
+    /// A single voter keeps its vote: the learner may be a weaker machine, and a cordon may be meant to stay.
+    fn hand_over_leadership(&self, voters: &BTreeSet<ReplicaId>) -> Option<MembershipChange> {
+        let maintenance = |id: ReplicaId| {
+            let host = self.members.hosts.get(&id);
+            host.and_then(|it| self.maintenance.get(it)).copied().unwrap_or_default()
+        };
+        let can_lead = |id: &ReplicaId| {
+            let has_replied =
+                self.progress(*id).since_last_ack.is_some_and(|it| it <= SUCCESSOR_REPLIED_WITHIN);
+            has_replied && self.has_caught_up(*id) && self.active_record(*id).is_some()
+        };
+        let better =
+            voters.iter().copied().filter(|it| maintenance(*it) < maintenance(self.leader));
+        let to = better.filter(can_lead).min_by_key(|it| maintenance(*it))?;
+        Some(MembershipChange::HandOverLeadership { to })
     }
 
     /// Raises the feature level to the highest level that all hosts support. Workers count too, because messages depend
@@ -330,4 +420,4 @@ fn join_ids(ids: &[ReplicaId]) -> String {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

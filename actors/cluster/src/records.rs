@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::host::{FIRST_REPLICA, GROUP, HostRecord, HostRole, Hosts, KeyHash};
 use crate::hosts_actor::HostInfo;
 use crate::join_policy::{JoinGrant, JoinRejection, JoinState, JoiningHost, decide_join};
+use crate::maintenance::{Maintenance, MaintenanceCache};
 use crate::old_cluster::{PromotedWorkers, RemovedHosts};
 use crate::origin::ClusterOrigin;
 use crate::split_brain::SplitBrain;
@@ -32,6 +33,8 @@ use crate::token::{NEVER, Token, TokenRecord, TokenRole, token_limits};
 use crate::unreadable::UnreadableError;
 
 pub mod departed;
+mod roles;
+pub(crate) mod tolerance;
 
 /// Maximum number of hosts or tokens in one range read.
 const RANGE_LIMIT: usize = 10_000;
@@ -101,6 +104,7 @@ pub struct ClusterRecords {
     cache: Arc<Mutex<HostCache>>,
     split_brain: SplitBrain,
     promoted_workers: PromotedWorkers,
+    maintenance: MaintenanceCache,
 }
 
 /// Cached host records.
@@ -121,6 +125,7 @@ impl ClusterRecords {
             cache,
             split_brain: SplitBrain::default(),
             promoted_workers: PromotedWorkers::default(),
+            maintenance: MaintenanceCache::default(),
         }
     }
 
@@ -136,6 +141,13 @@ impl ClusterRecords {
 
     pub fn promoted_workers(&self) -> &PromotedWorkers {
         &self.promoted_workers
+    }
+
+    /// Says for each control host that has a Node whether it is about to go down.
+    pub fn maintenance(&self) -> BTreeMap<HostId, Maintenance> {
+        let hosts = self.hosts();
+        let control_hosts = hosts.iter().filter(|(_, it)| it.is_control()).map(|(host, _)| host);
+        self.maintenance.read(&self.store, control_hosts)
     }
 
     pub fn cluster(&self) -> &str {
@@ -394,6 +406,9 @@ impl ClusterRecords {
             }
             let mut record = existing.record.clone();
             info.write_to(&mut record);
+            if record.cluster != self.cluster {
+                record.next_role = None; // The change was asked of the cluster from before the restore.
+            }
             (record.replica, record.cluster) = (Some(replica), self.cluster.clone());
             let next_counter = NextReplica { next: replica.0 + 1 };
             let writes = vec![
@@ -453,9 +468,10 @@ impl ClusterRecords {
     pub async fn leave(&self, host: &HostId, deadline: Deadline) -> Result<(), RecordError> {
         self.store.read_index(deadline).await?;
         let hosts = self.hosts();
+        let others =
+            hosts.iter().filter(|(name, it)| *name != host && it.stays_control_of(&self.cluster));
         let is_control = |it: &HostRecord| it.is_control_of(&self.cluster) && !it.leaving;
-        let others = hosts.iter().filter(|(name, it)| *name != host && is_control(it)).count();
-        if hosts.get(host).is_some_and(is_control) && others == 0 {
+        if hosts.get(host).is_some_and(is_control) && others.count() == 0 {
             let message = format!(
                 "{host} is the only control host and cannot leave; `kactor down --purge` deletes the cluster \
                  and its volumes"

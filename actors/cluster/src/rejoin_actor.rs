@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kactor_json::{Value, json};
 use kactor_protocol::cluster::{
-    HostKind, KnownPeer, Rejoin, RejoinAssignment, RejoinError, RejoinReply, ReplaceReplica,
+    Rejoin, RejoinAssignment, RejoinError, RejoinReply, ReplaceReplica,
 };
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::time::Deadline;
@@ -19,7 +19,7 @@ use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation, Timestamp};
 use kactor_runtime::prelude::*;
 use kactor_runtime::{MessageOrigin, report};
 
-use crate::host::{HostRecord, Hosts};
+use crate::host::{HostRecord, control_peers};
 use crate::hosts_actor::HostInfo;
 use crate::join_policy::JoinRejection;
 use crate::records::{ClusterRecords, RecordError};
@@ -369,21 +369,11 @@ async fn assign_replica(
         cluster: records.cluster().to_owned(),
         epoch,
         replica,
-        peers: peers(&records.hosts(), records.cluster()),
+        peers: control_peers(&records.hosts(), records.cluster()),
         pod_cidr: hooks.pod_cidr.clone(),
         service_cidr: hooks.service_cidr.clone(),
         keys_hash: hooks.keys_hash,
     })
-}
-
-fn peers(hosts: &Hosts, cluster: &str) -> Vec<KnownPeer> {
-    let peer = |(host, it): (&HostId, &HostRecord)| KnownPeer {
-        host: host.clone(),
-        kind: HostKind::Control,
-        address: it.address.to_string(),
-        key_hash: it.key_hash.0,
-    };
-    hosts.iter().filter(|(_, it)| it.is_control_of(cluster)).map(peer).collect()
 }
 
 impl Actor for RejoinActor {

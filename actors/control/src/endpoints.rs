@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kactor_api::{Api, Endpoint, Status};
 use kactor_cluster::host::HostRecord;
+use kactor_cluster::maintenance::Maintenance;
 use kactor_cluster::records::ClusterRecords;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, HostId, LeaderEpoch};
@@ -46,10 +47,13 @@ impl ApiEndpoints {
     pub fn endpoints(&self) -> Vec<Endpoint> {
         let connected = self.connected_hosts.borrow().clone();
         let hosts = self.records.hosts();
+        let maintenance = self.records.maintenance();
         let is_serving = |(host, it): &(&HostId, &HostRecord)| {
             **host != self.host
                 && it.is_control_of(self.records.cluster())
                 && !it.leaving
+                && it.next_role.is_none()
+                && maintenance.get(*host) != Some(&Maintenance::ShuttingDown)
                 && connected.contains(*host)
         };
         let endpoint = |(_, it): (&HostId, &HostRecord)| Endpoint {

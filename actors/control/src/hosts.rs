@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kactor_api::Api;
 use kactor_cluster::failure_reports_actor;
 use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_cluster::hosts_actor::{HOSTS, HostsActor, LocalHost};
-use kactor_cluster::membership_actor::{MEMBERSHIP, MembershipActor};
+use kactor_cluster::membership_actor::{
+    ControlSecretsFn, MEMBERSHIP, MembershipActor, MembershipContext,
+};
 use kactor_cluster::records::ClusterRecords;
+use kactor_cluster::role_actor::{LocalRole, RoleActor};
 use kactor_protocol::HostId;
 use kactor_protocol::cluster::AnnounceHost;
 use kactor_protocol::ids::ReplicaId;
@@ -17,6 +21,8 @@ use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec};
 use kactor_store::MembershipControl;
 use kactor_transport::HostEntry;
 
+use crate::role_label;
+
 /// Arguments of [`start_hosts`].
 #[derive(Clone)]
 pub struct HostActorsConfig {
@@ -25,12 +31,17 @@ pub struct HostActorsConfig {
     pub members: Arc<dyn MembershipControl>,
     /// This host's replica.
     pub replica_id: ReplicaId,
+    pub api: Api,
+    pub role: LocalRole,
+    pub control_secrets: ControlSecretsFn,
 }
 
 /// Starts the hosts actor, which publishes this host's record and watches the others, and the membership actor, which
-/// chooses the voters while this host is the leader.
+/// looks after the hosts while this host is the leader.
 pub fn start_hosts(system: &ActorSystem, setup: HostActorsConfig) -> Result<(), ActorStartError> {
-    let HostActorsConfig { records, local_host, members, replica_id } = setup;
+    let HostActorsConfig { records, local_host, members, replica_id, api, role, control_secrets } =
+        setup;
+    RoleActor::start(system, role)?;
     failure_reports_actor::start_receiver(system)?;
     let peers = members.clone();
     let control_hosts = Arc::new(move || peers.state().hosts.into_values().collect());
@@ -44,8 +55,17 @@ pub fn start_hosts(system: &ActorSystem, setup: HostActorsConfig) -> Result<(), 
     };
     actor.accept_remote_asks::<AnnounceHost>();
     let child = ChildSpec::new(MEMBERSHIP, Executor::Control);
-    system
-        .start(child, move || MembershipActor::new(records.clone(), members.clone(), replica_id))?;
+    let context = MembershipContext {
+        system: system.clone(),
+        records,
+        members,
+        own_replica: replica_id,
+        control_secrets,
+        unlabel: Arc::new(move |host, epoch| {
+            Box::pin(role_label::remove(api.clone(), host, epoch))
+        }),
+    };
+    system.start(child, move || MembershipActor::new(context.clone()))?;
     Ok(())
 }
 

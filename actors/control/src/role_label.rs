@@ -1,4 +1,4 @@
-//! Gives a control host's Node the role `control-plane`.
+//! Gives a control host's Node the role `control-plane`, and takes it from a demoted host's.
 //!
 //! The control plane sets the label, because NodeRestriction forbids a node to claim a role.
 
@@ -10,6 +10,7 @@ use kactor_json::{Value, json};
 use kactor_model::well_known::CONTROL_PLANE_LABEL;
 use kactor_objects::meta;
 use kactor_protocol::store::Key;
+use kactor_protocol::{HostId, LeaderEpoch};
 use kactor_runtime::env::Executor;
 use kactor_runtime::report;
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
@@ -44,4 +45,14 @@ pub(super) fn start(api: Api, node: String) {
         interval = interval.mul_f32(1.25).min(INTERVAL_MAX);
         Ok(Next::After(interval))
     });
+}
+
+/// Other hosts accept relayed pod traffic from a Node with this label, so a worker must not keep it.
+pub(super) async fn remove(api: Api, host: HostId, epoch: LeaderEpoch) -> Result<(), String> {
+    let client = InternalClient { api, name: "kactor-up", leader_epoch: Some(epoch) };
+    let patch = json!({ "metadata": { "labels": { CONTROL_PLANE_LABEL: null } } });
+    match client.merge_patch(Resource::new("", "v1", "nodes").named(host.as_str()), patch).await {
+        Err(status) if status.code != 404 => Err(status.to_string()),
+        _ => Ok(()),
+    }
 }

@@ -25,6 +25,7 @@ pub mod actors;
 mod address_mismatch;
 mod hosts;
 pub mod links;
+mod roles;
 
 pub use hosts::{HostsSnapshot, UNRESPONSIVE_AFTER};
 
@@ -75,6 +76,10 @@ impl<'a> ClusterStatus<'a> {
     pub fn push_membership_problems(&self, problems: &mut Problems, hosts: &HostsSnapshot<'_>) {
         problems.push(ProblemKind::Store, self.records.store().status().problem);
         problems.push(ProblemKind::Hosts, hosts.problem());
+        problems.push(ProblemKind::Hosts, hosts.role_changes());
+        if self.records.is_tolerance_expected() {
+            problems.push(ProblemKind::FaultTolerance, hosts.lost_tolerance());
+        }
     }
 
     /// Adds the problems of this host's disk, and those of the Nodes.

@@ -2,7 +2,9 @@
 //! nodes' own addresses.
 //!
 //! One node at a time announces a pool address on the local network, and an annotation names that node. The node keeps
-//! that role while it is eligible. Node addresses need no announcement, but two Services cannot share a port on them.
+//! that role while it is eligible and not cordoned. Node addresses need no announcement, but two Services cannot share a
+//! port on them.
+//!
 //! All Services share one work queue key, because concurrent reconciles could assign the same address twice. The
 //! finalizer, Events and node exclusion follow Kubernetes' cloud-provider/controllers/service; using node addresses
 //! follows k3s' ServiceLB, and requesting and sharing addresses follows MetalLB.
@@ -232,11 +234,11 @@ fn is_behind_nat(node: &Node) -> bool {
     node.meta.annotation(NAT_ANNOTATION) == Some("outbound")
 }
 
-/// Whether a node's eligibility, suspicion, `--nat` or addresses changed. Heartbeats do not count.
+/// Whether a node's eligibility, suspicion, cordon, `--nat` or addresses changed. Heartbeats do not count.
 fn has_node_changed(change: &ObjectChange) -> bool {
     let addresses = |it: &Option<Object>| match it {
         Some(Object::Node(it)) if is_eligible(it) => {
-            Some((it.addresses.clone(), it.is_suspected(), is_behind_nat(it)))
+            Some((it.addresses.clone(), it.is_suspected(), it.is_unschedulable, is_behind_nat(it)))
         }
         _ => None,
     };
@@ -333,6 +335,10 @@ fn assign_announcers(
         let has_ipv6 = |node: &&Node| node.addresses.iter().any(|it| it.contains(':'));
         if needs_ipv6 && eligible.iter().any(has_ipv6) {
             eligible.retain(has_ipv6);
+        }
+        // A cordon announces maintenance. Node addresses stay in use, because no other node could take them over.
+        if eligible.iter().any(|it| !it.is_unschedulable) {
+            eligible.retain(|it| !it.is_unschedulable);
         }
         let announcer = choose_announcer(&services, &eligible, &mut n_announced, cache);
         for index in group {

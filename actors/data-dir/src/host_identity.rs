@@ -7,6 +7,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use kactor_cluster::host::{HostRole, KnownHost};
+use kactor_transport::ProvedAddress;
 use serde::{Deserialize, Serialize};
 
 use crate::copies::ProtectedFile;
@@ -49,6 +50,9 @@ pub struct HostIdentity {
     /// The address from which this host joined, and which its Node has. A host that joined with 0.3 or earlier has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joined_from: Option<Ipv4Addr>,
+    /// Where this host reached a control host when it joined, if the cluster records another address for that one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joined_through: Option<ProvedAddress>,
 }
 
 impl HostIdentity {
@@ -107,6 +111,7 @@ impl HostIdentity {
             peers: Vec::new(),
             peer_names: Vec::new(),
             joined_from: None,
+            joined_through: None,
         }
     }
 }
@@ -150,6 +155,14 @@ mod tests {
     }
 
     #[test]
+    fn reads_address_that_the_join_reached() {
+        let golden = include_str!("formats/hosts.1.joined-through.json");
+        let identity: HostIdentity = serde_json::from_str(golden).unwrap();
+        assert_eq!(identity.joined_through.as_ref().unwrap().address.to_string(), "10.0.0.1:6443");
+        kactor_test_support::stored_file::check_first_format(golden, &identity);
+    }
+
+    #[test]
     fn reads_first_released_format() {
         let released = include_str!("formats/hosts.1.json");
         let known_host = |index: u16, hash: &str| KnownHost {
@@ -179,6 +192,7 @@ mod tests {
             peers: Vec::new(),
             peer_names: Vec::new(),
             joined_from: None,
+            joined_through: None,
         };
         kactor_test_support::stored_file::check_first_format(released, &identity);
     }

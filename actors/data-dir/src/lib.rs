@@ -200,6 +200,11 @@ impl DataDir {
         self.root.join("rejoining")
     }
 
+    /// Holds the role that the cluster has assigned, until the next start has given the directory that role's files.
+    pub fn role_change_marker(&self) -> PathBuf {
+        self.root().join("next-role")
+    }
+
     /// The default directory for scheduled snapshots.
     pub fn scheduled_snapshots(&self) -> PathBuf {
         self.root.join("scheduled-snapshots")

@@ -129,6 +129,7 @@ mod tests {
             started_at: Timestamp(0),
             leaving: false,
             is_pending: false,
+            next_role: None,
         }
     }
 

@@ -1,12 +1,14 @@
 //! Where the other hosts are, and where else to look for them. This module does no I/O.
 //!
-//! A host is its key. It is dialed at its recorded address until that key answers a handshake somewhere else. All other
-//! evidence only adds a candidate, which is probed beside the dialing, so a wrong clue never delays a connection.
+//! A host is its key. It is dialed at its recorded address, or at the one that the join proved, until that key answers a
+//! handshake somewhere else. All other evidence only adds a candidate, which is probed beside the dialing, so a wrong clue
+//! never delays a connection.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use kactor_protocol::HostId;
+use serde::{Deserialize, Serialize};
 
 use crate::directory::HostEntry;
 
@@ -18,8 +20,18 @@ const PROBES_MAX: usize = 16;
 /// An address for each host.
 pub type PeerAddresses = BTreeMap<HostId, SocketAddr>;
 
+/// The address at which this host reached a control host when it joined, if that is not the recorded one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProvedAddress {
+    pub host: HostId,
+    pub address: SocketAddr,
+    /// The proof is outdated once the record has another address.
+    pub recorded: SocketAddr,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct AddressBook {
+    proved: Option<ProvedAddress>,
     dialed: BTreeMap<HostId, DialedHost>,
     /// The recorded addresses of the hosts that only dial in.
     workers: PeerAddresses,
@@ -54,6 +66,10 @@ impl Candidates {
 }
 
 impl AddressBook {
+    pub fn new(proved: Option<ProvedAddress>) -> Self {
+        Self { proved, ..Self::default() }
+    }
+
     /// Replaces the records. A changed record is newer than any handshake, and a new key is a new host.
     pub fn set_hosts<'a>(&mut self, hosts: impl Iterator<Item = (&'a HostId, &'a HostEntry)>) {
         let mut previous = std::mem::take(&mut self.dialed);
@@ -65,12 +81,11 @@ impl AddressBook {
                 continue;
             }
             let key_hash = entry.key_hash;
-            let new = DialedHost {
-                key_hash,
-                recorded,
-                confirmed: None,
-                candidates: Candidates::default(),
-            };
+            let proved =
+                self.proved.as_ref().filter(|it| it.host == *host && it.recorded == recorded);
+            let confirmed = proved.map(|it| it.address);
+            let candidates = Candidates(confirmed.into_iter().collect());
+            let new = DialedHost { key_hash, recorded, confirmed, candidates };
             let mut known =
                 previous.remove(host).filter(|it| it.key_hash == key_hash).unwrap_or(new);
             if known.recorded != recorded {
@@ -264,6 +279,17 @@ mod tests {
             assert_eq!(book.next_probes(&PeerAddresses::new()), [0, 5].map(at));
             book.set_hosts([(&host(0), &record)].into_iter());
             assert_eq!(book.addresses()[&host(0)], at(expected));
+        }
+    }
+
+    #[test]
+    fn address_of_the_join_is_dialed_first_while_the_record_is_unchanged() {
+        for (recorded, dialed, probes) in [(0, 7, vec![at(0)]), (3, 3, Vec::new())] {
+            let proved = ProvedAddress { host: host(0), address: at(7), recorded: at(0) };
+            let mut book = AddressBook::new(Some(proved));
+            book.set_hosts([(&host(0), &entry(0, recorded))].into_iter());
+            assert_eq!(book.addresses()[&host(0)], at(dialed));
+            assert_eq!(book.next_probes(&PeerAddresses::new()), probes);
         }
     }
 

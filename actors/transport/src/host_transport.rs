@@ -26,7 +26,7 @@ use kactor_runtime::{ActorSystem, Transport, report};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::address_book::{AddressBook, PeerAddresses, canonical};
+use crate::address_book::{AddressBook, PeerAddresses, ProvedAddress, canonical};
 use crate::directory::{DirectoryChanges, DirectoryHost, HostDirectory};
 use crate::quic_env::QuicEnv;
 
@@ -64,6 +64,7 @@ pub struct HostTransportConfig {
     pub pems: PemCredentials,
     /// The UDP address to listen on, which is the same as the API server's.
     pub listen: SocketAddr,
+    pub proved_address: Option<ProvedAddress>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -132,7 +133,7 @@ impl HostTransport {
             .map_err(|source| TransportStartError::Bind { address: host_config.listen, source })?;
         let dispatcher = Arc::new(FrameDispatcher {
             directory,
-            book: Mutex::default(),
+            book: Mutex::new(AddressBook::new(host_config.proved_address)),
             addresses: watch::Sender::default(),
             system: Mutex::default(),
             connected_hosts: watch::channel(Arc::default()).0,

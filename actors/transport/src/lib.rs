@@ -18,7 +18,7 @@ mod remote_inspection;
 mod renewal_actor;
 mod report;
 
-pub use address_book::PeerAddresses;
+pub use address_book::{PeerAddresses, ProvedAddress};
 pub use certificates_actor::{
     CERTIFICATES, CertificatesActor, HostCertificateIssuer, IssuedCertificate,
 };

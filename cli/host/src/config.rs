@@ -26,7 +26,7 @@ use kactor_data_dir::saved_settings::SavedSettings;
 use kactor_model::components::DisabledComponents;
 use kactor_runtime::LocalDelivery;
 use kactor_runtime::env::Env;
-use kactor_transport::PeerHints;
+use kactor_transport::{PeerHints, ProvedAddress};
 
 use crate::network::nat::Nat;
 use crate::network::node_address::NodeAddress;
@@ -116,6 +116,8 @@ pub struct HostConfig {
     pub static_pod_dir: Option<PathBuf>,
     /// The value of `--offline-start`.
     pub offline_start: bool,
+    /// Why these settings do not allow this host to be a worker.
+    pub worker_unsupported_reason: Option<String>,
     /// What this host saved about its cluster when it last ran or when it joined.
     pub identity: Option<HostIdentity>,
 }
@@ -177,6 +179,10 @@ impl HostConfig {
     pub(crate) fn peers(&self) -> PeerHints {
         let Some(it) = &self.identity else { return PeerHints::default() };
         PeerHints { addresses: it.peers.clone(), names: it.peer_names.clone() }
+    }
+
+    pub(crate) fn proved_address(&self) -> Option<ProvedAddress> {
+        self.identity.as_ref()?.joined_through.clone()
     }
 
     /// Returns the configuration of an additional node on the same host, such as `myhost-2`.

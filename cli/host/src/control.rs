@@ -23,6 +23,7 @@ use self::ipv6_listener::Ipv6Listener;
 use crate::node::kubelet::KubeletListener;
 use crate::rejoin::RejoinSignal;
 use crate::replica::RunningStore;
+use crate::role_change::RoleSignal;
 
 pub use self::serving::AdminKubeconfigIssuer;
 
@@ -39,6 +40,7 @@ mod kubelet_names;
 mod membership;
 mod old_cluster;
 mod post_bootstrap;
+mod role_requests;
 pub mod scheduler_config;
 mod serving;
 mod snapshot_requests;
@@ -58,6 +60,7 @@ pub struct ControlHost {
     pub container_runtime: Option<Arc<dyn Driver>>,
     /// Fires when this host must restart to rejoin a cluster that has since been restored from a snapshot or recovered.
     pub rejoin: RejoinSignal,
+    pub role_change: RoleSignal,
     replica: RunningStore,
     connections: Arc<HostTransport>,
     dataplane: Dataplane,

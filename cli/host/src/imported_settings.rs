@@ -93,7 +93,7 @@ fn read_files(
 impl ImportedSettings {
     /// Returns the imported flags with the values that this host runs with, or `None` if nothing was imported.
     pub fn read(dir: &DataDir, effective: &[Setting]) -> anyhow::Result<Option<Self>> {
-        let (files_dir, mut copies) = (dir.root().join(FILES_DIR), BTreeMap::new());
+        let (files_dir, mut copies) = (files_dir(dir), BTreeMap::new());
         // This host keeps enforcing a file that was deleted after its start.
         let values = effective.iter().filter_map(|it| it.value.as_deref().map(Path::new));
         for path in values.filter(|it| it.starts_with(&files_dir)) {
@@ -150,8 +150,22 @@ impl ImportedSettings {
 
     /// Stores the settings that a host with this role takes.
     pub fn save(&self, dir: &DataDir, role: HostRole) -> anyhow::Result<()> {
+        self.save_after(IMPORTED_CONFIG_HEADER.to_owned(), dir, role)
+    }
+
+    /// Adds a control host's settings to those of a promoted worker, which may have some of its own machine.
+    pub fn add_to_own(&self, dir: &DataDir) -> anyhow::Result<()> {
+        let path = dir.imported_config();
+        let own = match path.exists() {
+            true => kactor_text::text_file::read(&path).map_err(anyhow::Error::msg)?,
+            false => IMPORTED_CONFIG_HEADER.to_owned(),
+        };
+        let own = without_keys(&own, |it| self.flags.contains_key(it));
+        self.save_after(own, dir, HostRole::Control)
+    }
+
+    fn save_after(&self, mut text: String, dir: &DataDir, role: HostRole) -> anyhow::Result<()> {
         self.save_files(dir)?;
-        let mut text = IMPORTED_CONFIG_HEADER.to_owned();
         for (flag, value) in self.flags.iter().filter(|it| is_passed_on(it.0, true)) {
             let flag = flag.as_str();
             let value = match (role == HostRole::Worker, flag) {
@@ -178,6 +192,23 @@ impl ImportedSettings {
     }
 }
 
+/// Where a control host has its copies of the control plane's files.
+pub(crate) fn files_dir(dir: &DataDir) -> PathBuf {
+    dir.root().join(FILES_DIR)
+}
+
+/// Removes entries from a YAML mapping in block style, each with the lines of its value.
+fn without_keys(text: &str, is_removed: impl Fn(&str) -> bool) -> String {
+    let mut is_kept = true;
+    let lines = text.lines().filter(|line| {
+        if line.starts_with(char::is_alphabetic) {
+            is_kept = !is_removed(line.split(':').next().unwrap_or(line).trim_end());
+        }
+        is_kept
+    });
+    lines.flat_map(|it| [it, "\n"]).collect()
+}
+
 /// Leaves out what only this host's own flags disable, so that no other host stops enforcing policies because of them.
 fn still_disabled(imported: &DocumentEntry, effective: &str) -> String {
     let names = match &imported.value {
@@ -196,6 +227,12 @@ mod tests {
     use kactor_client::admin_api::settings::SettingSource;
 
     use super::*;
+
+    #[test]
+    fn replaced_entries_go_with_all_of_their_lines() {
+        let text = "# note\ndisable:\n- dns\n  # why\nnode-ip: 10.0.0.2\ncluster-dns: 10.43.0.10";
+        assert_eq!(without_keys(text, |it| it != "node-ip"), "# note\nnode-ip: 10.0.0.2\n");
+    }
 
     #[test]
     fn joining_host_gets_the_imported_settings_of_its_role() {

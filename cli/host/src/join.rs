@@ -6,6 +6,7 @@
 //! half-written data directory never becomes a separate cluster. For an older control host, the request falls back to
 //! a format that it supports.
 
+use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use kactor_cluster::token::Token;
 use kactor_data_dir::ca_file::{CA_FILE, CaFile};
 use kactor_data_dir::copies::{ProtectedFile, remove_durably};
 use kactor_data_dir::host_identity::HostIdentity;
-use kactor_data_dir::integrity::HOSTS_REMEDY;
+use kactor_data_dir::integrity::{self, HOSTS_REMEDY};
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_data_dir::saved_settings::{JOIN_RESPONSE_FIELD, SavedSettings};
 use kactor_data_dir::store_swap::create_private_dir;
@@ -40,6 +41,8 @@ use crate::network::node_address;
 use crate::network::node_ip::{self, NodeIp};
 use crate::purge_advice::advise_starting_over;
 use crate::{host_facts, release};
+
+mod reachability;
 
 /// Maximum number of join attempts while the control host responds with 503.
 const ATTEMPTS_MAX: u32 = 5;
@@ -138,7 +141,7 @@ pub fn check_can_start(
 }
 
 /// Asks what a join would result in, without changing the cluster or the directory. Returns `None` if the control host
-/// is too old to support dry runs.
+/// is too old to support dry runs. Fails if the join would be accepted, but this host could not connect afterward.
 pub async fn preview(
     env: &Env,
     dir: &DataDir,
@@ -157,7 +160,10 @@ pub async fn preview(
     }
     let response =
         response.json().with_context(|| format!("{address} rejected the join request"))?;
-    kactor_json::from_value(response).map(Some).context("failed to parse the join response")
+    let preview: JoinPreview =
+        kactor_json::from_value(response).context("failed to parse the join response")?;
+    reachability::check_udp(env, address, &preview.control_hosts).await?;
+    Ok(Some(preview))
 }
 
 async fn open_key(env: &Env, dir: &DataDir) -> anyhow::Result<HostKey> {
@@ -226,10 +232,12 @@ pub async fn join(
     let reply: JoinReply = kactor_json::from_value(response).context(
         "failed to parse the join response; the control host may be a different kactor version",
     )?;
+    let joined_through = reachability::address_to_keep(env, address, &options.node, &reply).await;
+    let sent_from = local_address(address, options).ip();
     // A host that joins again has running pods, so its Node keeps its address.
     let joined_from = match HostIdentity::read(dir).ok().flatten() {
         Some(earlier) => earlier.joined_from,
-        None => node_address::proved_by_join(local_address(address, options).ip(), &reply.hosts),
+        None => node_address::proved_by_join(sent_from, &reply.hosts, joined_through.as_ref()),
     };
     let host_identity = HostIdentity {
         node: options.node.clone(),
@@ -247,6 +255,7 @@ pub async fn join(
         peers: Vec::new(),
         peer_names: names_among(std::slice::from_ref(&target.host)),
         joined_from,
+        joined_through,
     };
     // A restored cluster may be at an earlier version of the CAs than a worker that joins it again.
     ProtectedFile::WorkerRotatedCas.remove(dir)?;
@@ -398,9 +407,24 @@ fn find_ca(bundle: &str, token: &Token) -> Option<String> {
     certificates.map(to_pem).find(|it| kactor_pki::key_hash(it) == Some(token.ca.0))
 }
 
+/// Returns what `save_control_state` takes: base64 contents by file name in `pki`.
+pub(crate) fn read_cluster_keys(
+    env: &Env,
+    dir: &DataDir,
+) -> anyhow::Result<BTreeMap<String, String>> {
+    integrity::ensure_intact(env, dir)?;
+    let read = |name: &str| {
+        let bytes = std::fs::read(dir.pki().join(name));
+        let bytes = bytes.with_context(|| format!("failed to read the cluster's {name}"))?;
+        Ok((name.to_owned(), STANDARD.encode(bytes)))
+    };
+    let rotated = Some(CA_FILE).filter(|it| dir.pki().join(it).exists());
+    CLUSTER_KEY_FILES.into_iter().chain(rotated).map(read).collect()
+}
+
 /// Saves the cluster's keys and this host's replica identity. The identity is written last, because it makes this a
 /// control host's directory.
-async fn save_control_state(
+pub(crate) async fn save_control_state(
     env: &Env,
     dir: &DataDir,
     cluster: &str,

@@ -20,6 +20,7 @@ mod purge_advice;
 pub mod rejoin;
 pub mod release;
 pub mod replica;
+pub mod role_change;
 pub mod systemd;
 #[cfg(debug_assertions)]
 mod test_hooks;

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use kactor_apiserver::ListenError;
 use nix::sys::socket::{self, Backlog};
 
+pub(crate) mod address_problems;
 pub mod attached;
 pub mod chosen_parts;
 pub(crate) mod encryption_follower;

@@ -13,7 +13,7 @@ use std::process::{Command, ExitCode};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use kactor_cluster::host::{HostRole, KeyHash, KnownHost};
+use kactor_cluster::host::{KeyHash, KnownHost, parse_peers};
 use kactor_cluster::hosts_actor::HostInfo;
 use kactor_cluster::records::ClusterRecords;
 use kactor_cluster::rejoin_actor::{REJOIN, RejoinActor, RejoinCallbacks};
@@ -21,7 +21,7 @@ use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::store_swap::{backup_dir_name, move_store_aside, sync_dir};
 use kactor_data_dir::stored_file::{self, write_private};
 use kactor_data_dir::{CLUSTER_KEY_FILES, DataDir};
-use kactor_protocol::cluster::{HostKind, Rejoin, RejoinAssignment, ReplaceReplica};
+use kactor_protocol::cluster::{Rejoin, RejoinAssignment, ReplaceReplica};
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::{ErrorChain, HostId};
 use kactor_replica::data_dir::{ReplicaIdentity, claim, read_identity};
@@ -52,20 +52,12 @@ struct RejoinRecord {
 
 impl RejoinRecord {
     fn new(env: &Env, assigned_by: &HostId, assignment: RejoinAssignment) -> Self {
-        let host = |it: &kactor_protocol::cluster::KnownPeer| {
-            let role = match it.kind {
-                HostKind::Control => HostRole::Control,
-                HostKind::Worker => HostRole::Worker,
-            };
-            let (host, key_hash) = (it.host.clone(), KeyHash(it.key_hash));
-            Some(KnownHost { host, address: it.address.parse().ok()?, key_hash, role })
-        };
         Self {
             cluster: assignment.cluster,
             replica: assignment.replica.0,
             pod_cidr: assignment.pod_cidr,
             service_cidr: assignment.service_cidr,
-            hosts: assignment.peers.iter().filter_map(host).collect(),
+            hosts: parse_peers(&assignment.peers),
             assigned_by: assigned_by.to_string(),
             backup_dir: backup_dir_name(env, "rejoin"),
         }

@@ -21,6 +21,7 @@ use kactor_cluster::announce_actor::{ANNOUNCE, AnnounceActor, WorkerCallbacks};
 use kactor_cluster::failure_reports_actor;
 use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_cluster::hosts_actor::HostInfo;
+use kactor_cluster::role_actor::{RoleActor, RunningRole};
 use kactor_control::directory_entries;
 use kactor_data_dir::copies::ProtectedFile;
 use kactor_data_dir::file_monitor::FileMonitor;
@@ -55,6 +56,7 @@ use crate::network::{bind, ingress_addresses};
 use crate::node::kubelet::{self, KubeletListener, KubeletServer};
 use crate::node::startup::{self, NodeKind, NodeStartContext};
 use crate::node::{create_node_dependencies, offline};
+use crate::role_change::RoleSignal;
 use crate::{host_facts, release};
 
 mod admin;
@@ -67,6 +69,7 @@ pub struct WorkerHost {
     pub system: ActorSystem,
     pub api_proxy: Arc<ApiProxy>,
     pub kubelet: KubeletListener,
+    pub role_change: RoleSignal,
     connections: Arc<HostTransport>,
     session: Arc<RemoteSessionClient>,
     membership: Arc<WorkerMembership>,
@@ -184,6 +187,8 @@ impl WorkerHost {
         let kubelet = kubelet_server.endpoint.clone();
         let membership = local_host.create_membership(config, identity, kubelet.address());
         local_host.start_actors(config, &membership)?;
+        let role_change = RoleSignal::default();
+        RoleActor::start(&system, role_change.local_role(config, RunningRole::Worker))?;
         let cas = WorkerCas::open(
             &membership,
             &local_host.renewal,
@@ -264,6 +269,7 @@ impl WorkerHost {
             system,
             api_proxy: proxy,
             kubelet,
+            role_change,
             connections: local_host.connections,
             session,
             membership,
@@ -382,8 +388,13 @@ impl LocalWorkerHost {
         let directory = HostDirectory::new();
         directory.set(directory_entries(identity.hosts.iter(), &host));
         let incarnation = Incarnation(env.wall().0);
-        let connections_config =
-            HostTransportConfig { host: host.clone(), boot_id: incarnation, pems, listen };
+        let connections_config = HostTransportConfig {
+            host: host.clone(),
+            boot_id: incarnation,
+            pems,
+            listen,
+            proved_address: config.proved_address(),
+        };
         let connections = HostTransport::start(env, connections_config, directory).await?;
         let system = ActorSystem::with_transport(
             env.clone(),

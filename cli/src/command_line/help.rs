@@ -13,7 +13,10 @@ use crate::flags::Cli;
 /// Clap has no headings for subcommands.
 const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
     ("Run a cluster", &["up", "down", "cluster", "status", "kubeconfig", "ui", "config", "image"]),
-    ("Manage hosts and keys", &["token", "leave", "upgrade", "certs", "rotate"]),
+    (
+        "Manage hosts and keys",
+        &["token", "promote", "demote", "leave", "upgrade", "certs", "rotate"],
+    ),
     ("Find a problem", &["why", "top", "doctor", "trace", "links", "support-bundle"]),
     (
         "Preview, review and undo changes",

@@ -144,6 +144,7 @@ const OWNED_FILES: &[&str] = &[
     "left",
     "joining",
     "rejoining",
+    "next-role",
     "imported.yaml",
     kactor_migration::setting_files::DIR_NAME,
     "import.new",

@@ -24,7 +24,7 @@ use kactor_objects::{json, meta};
 use kactor_runtime::env::Env;
 
 use self::drain::Drain;
-use super::down;
+use super::{down, role};
 use crate::flags::LeaveArgs;
 use crate::progress::Progress;
 use crate::prompt;
@@ -51,12 +51,14 @@ pub fn run(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
         );
     }
     let env = Env::host();
+    let mut voters_line = None;
     let was_removed = block_on(async {
         let client = ApiClient::for_data_dir(&dir)?;
+        let loses_tolerance = role::loses_tolerance(client.status().await?.hosts(), &name);
         let other_control_hosts = other_control_host_addresses(&client, &name).await?;
         let target = args.move_volumes_to.as_deref();
         let moved = volumes::announce(&env, &client, &name, target).await?;
-        if !args.yes && !confirm_leave(&name, is_local)? {
+        if !args.yes && !confirm_leave(&name, is_local, loses_tolerance)? {
             println!("nothing was changed");
             return Ok(false);
         }
@@ -76,12 +78,17 @@ pub fn run(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
         }
         removal.wait_until_removed(&client, &other_control_hosts).await?;
         removal.delete_node(&client, &other_control_hosts).await?;
+        if loses_tolerance {
+            let hosts = remaining_hosts(&client, &other_control_hosts).await;
+            voters_line = hosts.map(|it| role::describe_voters(&it));
+        }
         Ok(true)
     })?;
     if !was_removed {
         return Ok(ExitCode::FAILURE);
     }
     println!("{name} has been removed from the cluster");
+    voters_line.iter().for_each(|it| println!("{it}"));
     if is_local {
         write_private(&dir.left_marker(), b"")?;
         down::stop(&dir, &running_kactor)?;
@@ -103,7 +110,7 @@ pub fn run(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn confirm_leave(name: &str, is_local: bool) -> anyhow::Result<bool> {
+fn confirm_leave(name: &str, is_local: bool, loses_tolerance: bool) -> anyhow::Result<bool> {
     let suffix = if is_local { " (this host)" } else { "" };
     println!("{name}{suffix} will leave the cluster:");
     println!(
@@ -113,6 +120,9 @@ fn confirm_leave(name: &str, is_local: bool) -> anyhow::Result<bool> {
     println!(
         "  - it will no longer be a Raft member; another control host becomes a voter in its place, if there is one"
     );
+    if loses_tolerance {
+        println!("  - the cluster will have one voter, and the API will stop if that host fails");
+    }
     println!("  - it can return only by joining again");
     prompt::confirm("`kactor leave`")
 }
@@ -149,6 +159,19 @@ async fn other_control_host_addresses(
     }
     other_control_hosts.sort_by_key(|it| !it.is_leader);
     Ok(other_control_hosts.iter().filter_map(|it| it.address.parse().ok()).collect())
+}
+
+/// Returns the hosts as the first remaining control host that responds lists them.
+async fn remaining_hosts(
+    client: &ApiClient,
+    other_control_hosts: &[SocketAddr],
+) -> Option<Vec<MemberStatus>> {
+    for address in other_control_hosts {
+        if let Ok(status) = client.with_address(*address).status().await {
+            return Some(status.hosts().to_vec());
+        }
+    }
+    None
 }
 
 /// The removal of one host.
@@ -281,13 +304,8 @@ impl HostRemoval<'_> {
 
     /// Whether the first remaining control host that responds no longer lists the host.
     async fn is_removed(&self, client: &ApiClient, other_control_hosts: &[SocketAddr]) -> bool {
-        for address in other_control_hosts {
-            if let Ok(status) = client.with_address(*address).status().await {
-                let hosts = status.hosts();
-                return !hosts.is_empty() && !hosts.iter().any(|it| it.name == self.name);
-            }
-        }
-        false
+        let hosts = remaining_hosts(client, other_control_hosts).await.unwrap_or_default();
+        !hosts.is_empty() && !hosts.iter().any(|it| it.name == self.name)
     }
 
     async fn wait_until_removed(

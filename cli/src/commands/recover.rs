@@ -47,6 +47,9 @@ pub fn run(args: &RecoverArgs) -> anyhow::Result<ExitCode> {
     if args.keep_this_copy {
         return keep_copy::run(&dir, args.yes);
     }
+    if args.keep_one_voter {
+        return super::role::keep_one_voter(&dir);
+    }
     ensure_stopped(&dir)?;
     if let Some(index) = args.reject_entry {
         return reject_entry::run(&dir, index, args.yes);

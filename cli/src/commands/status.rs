@@ -14,6 +14,7 @@ use kactor_client::admin_api::status::{
 };
 use kactor_client::admin_api::{STATUS_PATH, parse};
 use kactor_client::blocking::block_on;
+use kactor_cluster::host::HostRole;
 use kactor_data_dir::DataDir;
 use kactor_json::{Value, json};
 use kactor_model::components::{BuiltInComponent, DisabledComponents};
@@ -343,10 +344,12 @@ fn hosts_table(hosts: &[MemberStatus], transfers: &BTreeMap<String, TransferRepo
     // The lag and the last response are unknown for the leader itself, and for all hosts while there is no leader.
     let or_dash = |it: Option<String>| it.unwrap_or_else(|| "-".to_owned());
     let row = |it: &MemberStatus| {
-        let role = match (it.is_leader, it.leaving) {
-            (_, true) => format!("{}, leaving", it.role),
-            (true, _) => format!("{}, leader", it.role),
-            _ => it.role.to_string(),
+        let role = match it.next_role {
+            _ if it.leaving => format!("{}, leaving", it.role),
+            Some(HostRole::Control) => format!("{}, being promoted", it.role),
+            Some(HostRole::Worker) => format!("{}, being demoted", it.role),
+            None if it.is_leader => format!("{}, leader", it.role),
+            None => it.role.to_string(),
         };
         let progress = transfers.get(&it.name).map(snapshot_progress);
         vec![

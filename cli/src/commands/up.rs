@@ -17,7 +17,7 @@ use kactor_host::network::pod_encryption::{self, PodEncryption};
 use kactor_host::network::pod_network::{self, needs_network};
 use kactor_host::network::{free_port, nat};
 use kactor_host::upgrade::installer::UpgradeRestart;
-use kactor_host::{data_disk, rejoin, replica};
+use kactor_host::{data_disk, rejoin, replica, role_change};
 use kactor_logging::otlp;
 use kactor_runtime::env::{Env, HostRuntime};
 use nix::errno::Errno;
@@ -38,6 +38,7 @@ pub(super) mod checks;
 mod cluster_checks;
 mod control;
 mod demo_choice;
+mod earlier_membership;
 mod effective_settings;
 mod kubeconfig_access;
 mod report;
@@ -67,6 +68,9 @@ fn run_this_host(args: &UpArgs, dir: DataDir) -> anyhow::Result<ExitCode> {
     data_disk::check_mounted(&dir)?;
     wait_for_inherited_lock(&dir);
     dir.check_not_interrupted()?;
+    if role_change::complete_pending(&dir)? {
+        return rejoin::restart_process();
+    }
     let check_env = Env::host();
     integrity::repair_stopped(&check_env, &dir, args.join.is_some() && args.token.is_some())?;
     rejoin::complete_pending(&dir)?;
@@ -130,6 +134,9 @@ fn run_this_host(args: &UpArgs, dir: DataDir) -> anyhow::Result<ExitCode> {
     let lock = dir.lock(&holder)?;
     dir.check_not_interrupted()?;
     data_disk::remember(&dir);
+    if preview.as_ref().is_some_and(|it| it.is_new_member) {
+        earlier_membership::remove_leftovers(&dir)?;
+    }
     if dir.has_given_keys() {
         for finding in given_keys::install(&check_env, &dir)? {
             let line = format!("{}: {}", finding.subject, finding.message);
@@ -228,8 +235,8 @@ fn wait_for_inherited_lock(dir: &DataDir) {
 /// What the process does after the host has stopped.
 enum ExitAction {
     Exit(ExitCode),
-    /// Restart to rejoin the cluster, to read the settings of an imported cluster, or to skip a Raft log entry that
-    /// failed to apply and that an administrator has rejected.
+    /// Restart to rejoin the cluster, to take another role, to read the settings of an imported cluster, or to skip a
+    /// Raft log entry that failed to apply and that an administrator has rejected.
     Restart,
     Upgrade(UpgradeRestart),
 }

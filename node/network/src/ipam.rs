@@ -36,11 +36,6 @@ pub enum IpamError {
         "all {n_pods} addresses of the pod network {cidr} are in use: delete pods, or give the node a larger pod CIDR"
     )]
     Exhausted { cidr: Cidr, n_pods: usize },
-    #[error(
-        "the node's pod CIDR changed from {old_cidr} to {new_cidr}, but pods still have addresses in the old \
-             one; delete those pods first"
-    )]
-    CidrChanged { old_cidr: String, new_cidr: Cidr },
     #[error("host port {port}/{protocol} is in use by pod {owner}")]
     PortInUse { port: u16, protocol: Protocol, owner: String },
     #[error(
@@ -166,14 +161,13 @@ impl PodIpam {
         Ok(self)
     }
 
-    /// Parses the output of `to_json` for a node whose pod CIDR is `cidr`.
+    /// Parses the output of `to_json` for a node whose pod CIDR is `cidr`. Leases in an earlier pod CIDR are dropped,
+    /// because another node may have it now. Their pods get new addresses if they still exist.
     pub fn from_json(cidr: Cidr, text: &[u8]) -> Result<Self, IpamError> {
         let mut out = Self::new(cidr)?;
-        let stored: IpamFile = serde_json::from_slice(text)
+        let mut stored: IpamFile = serde_json::from_slice(text)
             .map_err(|it| IpamError::Corrupt { reason: it.to_string() })?;
-        if stored.leases.values().any(|it| out.pod_index(it.address).is_none()) {
-            return Err(IpamError::CidrChanged { old_cidr: stored.pod_cidr, new_cidr: cidr });
-        }
+        stored.leases.retain(|_, it| out.pod_index(it.address).is_some());
         let addresses: BTreeSet<_> = stored.leases.values().map(|it| it.address).collect();
         if addresses.len() != stored.leases.len() {
             return Err(IpamError::Corrupt { reason: "two pods have the same address".to_owned() });
@@ -426,14 +420,13 @@ mod tests {
     }
 
     #[test]
-    fn rejects_changed_cidr_and_corrupt_file() {
+    fn drops_leases_of_another_cidr_and_rejects_corrupt_file() {
         let mut allocator = ipam("10.244.0.0/24");
         allocator.allocate("a", vec![]).unwrap();
         let other: Cidr = "10.9.0.0/24".parse().unwrap();
-        let error = PodIpam::from_json(other, &allocator.to_json()).unwrap_err();
-        assert!(matches!(error, IpamError::CidrChanged { .. }), "{error}");
-        allocator.release("a");
-        assert!(PodIpam::from_json(other, &allocator.to_json()).is_ok());
+        let mut moved = PodIpam::from_json(other, &allocator.to_json()).unwrap();
+        assert!(moved.addresses("a").is_empty());
+        assert_eq!(moved.allocate("a", vec![]).unwrap().octets()[..3], [10, 9, 0]);
         let text = br#"{"pod_cidr":"10.9.0.0/24","next":2,"leases":{"a":{"address":"10.9.0.2"},"b":{"address":"10.9.0.2"}}}"#;
         assert!(matches!(PodIpam::from_json(other, text), Err(IpamError::Corrupt { .. })));
         assert!(matches!(PodIpam::from_json(other, b"{"), Err(IpamError::Corrupt { .. })));

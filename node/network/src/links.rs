@@ -80,6 +80,16 @@ pub fn set_up_bridge(names: &NetworkNames, bridge: &BridgeConfig) -> Result<(), 
     let mut netlink = RouteSocket::open()?;
     netlink.check_overlaps(names, &[bridge.pod_cidr, bridge.service_cidr])?;
     let index = ensure_bridge(&mut netlink, names, bridge.gateway)?;
+    // The gateway of an earlier pod CIDR would attract the traffic for the node that has that CIDR now.
+    for (link, address, prefix_len) in netlink.addresses_of(IpFamily::V4)? {
+        if let IpAddr::V4(address) = address
+            && link == index
+            && address != bridge.gateway
+            && prefix_len < 32
+        {
+            netlink.remove_address(index, address, prefix_len)?;
+        }
+    }
     netlink.add_address(index, bridge.gateway, bridge.pod_cidr.prefix_len())?;
     if bridge.serves_dns {
         netlink.add_address(index, bridge.dns_address, 32)?;

@@ -26,7 +26,10 @@ use crate::object::StoredObject;
 /// 4. A replica may write format 3 of its state machine database, which older versions cannot read. `apply` is
 ///    unchanged.
 /// 5. Hosts may send and store everything that kactor 0.3 adds. `apply` is unchanged.
-pub const FEATURE_LEVEL_MAX: u32 = 5;
+/// 6. Hosts may send and store everything that kactor 0.4 adds. `apply` is unchanged.
+pub const FEATURE_LEVEL_MAX: u32 = 6;
+/// The first feature level at which every host runs kactor 0.4 or later.
+pub const LEVEL_0_4: u32 = 6;
 /// The first feature level at which every host runs kactor 0.3 or later.
 pub const LEVEL_0_3: u32 = 5;
 /// The first feature level at which the state machine database may keep object versions in a file of their own.

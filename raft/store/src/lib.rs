@@ -26,7 +26,7 @@ pub use hub::WATCH_BUFFER_LEN_MAX;
 pub use in_memory_log::InMemoryLog;
 pub use kactor_state::{
     Change, ClusterState, Command, CommandOutcome, CompactedError, CompactionPolicy, DerivedData,
-    LEVEL_0_3, Page, ScanPage, StoredObject, parse_counter,
+    LEVEL_0_3, LEVEL_0_4, Page, ScanPage, StoredObject, parse_counter,
 };
 pub use key_index::IndexFn;
 pub use leadership::{Leadership, LeadershipState};

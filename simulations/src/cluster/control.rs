@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use kactor_api::{Api, ApiConfig, ApiOptions, EncryptionKey, Endpoint, NullSink, ServiceRange};
 use kactor_apiserver::{ApiServer, ApiServerConfig, ApiServerLimits, KubeletScraper};
-use kactor_cluster::host::{FIRST_REPLICA, HostRecord, KeyHash, known_hosts};
+use kactor_cluster::host::{FIRST_REPLICA, KeyHash, known_hosts};
 use kactor_cluster::hosts_actor::LocalHost;
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
 use kactor_cluster::records::ClusterRecords;
 use kactor_cluster::rejoin_actor::{REJOIN, RejoinActor, RejoinCallbacks};
+use kactor_cluster::role_actor::RunningRole;
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{
     ApiEndpoints, ControlPlane, ControlPlaneSettings, HostActorsConfig, QuorumProbe, start_hosts,
@@ -45,6 +46,7 @@ use super::inspection::{NoJoinHandler, SimInspection};
 use super::leadership::report_leadership;
 use super::links::SimLinks;
 use super::node::SimNode;
+use super::roles::{SimMachine, no_secrets};
 use super::snapshot_storage::SimSnapshotDir;
 use super::state_db::SimStateDb;
 use super::webhook::SimEgress;
@@ -76,13 +78,6 @@ const SIGNED_CERT: &str = include_str!("signed.pem");
 
 /// The delay before the simulated service manager restarts a process that exited.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
-
-/// How a host became a member.
-pub enum JoinMode {
-    /// The host creates the cluster.
-    Bootstrap,
-    Joined(HostRecord),
-}
 
 /// A host's replica identity and storage. It changes after a disk rollback or a restore.
 #[derive(Clone)]
@@ -171,16 +166,17 @@ fn replica_dir(cluster: &str, replica: ReplicaId) -> PathBuf {
 }
 
 impl SimControlHost {
-    pub(super) fn new(cluster: &SimCluster, name: &str, join_mode: JoinMode) -> Self {
-        let replica = match join_mode {
-            JoinMode::Bootstrap => FIRST_REPLICA,
-            JoinMode::Joined(record) => record.replica.expect("a control host has a replica ID"),
-        };
+    pub(super) fn new(
+        cluster: &SimCluster,
+        name: &str,
+        replica: ReplicaId,
+        machine: SimMachine,
+    ) -> Self {
         let host = cluster.world.host(name);
         let id = HostId::new(name).expect("simulated host names are valid");
         Self {
-            node: cluster.spec.has_control_nodes.then(|| Arc::new(SimNode::new(cluster, &host))),
-            links: SimLinks::new(cluster, &id, host.env()),
+            node: machine.node,
+            links: machine.links,
             volume_hosts: cluster.volumes.connector(),
             active_faults: cluster.active_faults.clone(),
             id,
@@ -199,7 +195,7 @@ impl SimControlHost {
             current_cluster_id: cluster.current_cluster_id.clone(),
             model_log: cluster.model_log.clone(),
             snapshot_dir: Arc::default(),
-            n_starts: Cell::new(0),
+            n_starts: Cell::new(machine.n_starts),
             process: RefCell::default(),
             is_held_down: Cell::default(),
             is_starting: Cell::default(),
@@ -207,6 +203,21 @@ impl SimControlHost {
             next_start_at: Cell::default(),
             start_error: RefCell::default(),
         }
+    }
+
+    pub(super) fn machine(&self) -> SimMachine {
+        SimMachine {
+            node: self.node.clone(),
+            links: self.links.clone(),
+            n_starts: self.n_starts.get(),
+        }
+    }
+
+    /// Keeps a promoted host away from the files of an earlier replica on its machine.
+    pub(super) fn use_own_directory(&self, cluster_id: String) {
+        let location = self.location();
+        let dir = replica_dir(&cluster_id, location.replica);
+        self.move_to(ReplicaLocation { cluster_id, dir, ..ReplicaLocation::clone(&location) });
     }
 
     pub fn id(&self) -> &HostId {
@@ -322,6 +333,12 @@ impl SimControlHost {
             local_host: self.local_host(),
             members: members.clone(),
             replica_id: location.replica,
+            api: api.clone(),
+            role: self.links.local_role(RunningRole::Control {
+                cluster: location.cluster_id.clone(),
+                replica: location.replica,
+            }),
+            control_secrets: no_secrets(),
         };
         let started = self.links.start_issuer(&system).and(self.links.start_renewal(&system));
         started.and(start_hosts(&system, setup)).map_err(|it| ErrorChain(&it).to_string())?;
@@ -409,8 +426,12 @@ impl SimControlHost {
     ) -> Result<(), ActorStartError> {
         let (live, host, pending_rejoin) =
             (self.network.live_hosts.clone(), self.id.clone(), pending_rejoin.clone());
-        let is_other_control_host =
-            move |it: &&HostId| **it != host && it.as_str().starts_with('c');
+        let links = self.links.clone();
+        // A host whose disk was rolled back has no list, and a restored one an old list.
+        let is_other_control_host = move |it: &&HostId| {
+            **it != host
+                && (it.as_str().starts_with('c') || links.other_control_hosts().contains(it))
+        };
         let hooks = RejoinCallbacks {
             info: self.links.host_info(),
             connected_hosts: Arc::new(move || {

@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use kactor_cluster::host::{KeyHash, KnownHost};
 use kactor_cluster::hosts_actor::HostInfo;
+use kactor_cluster::role_actor::{LocalRole, RunningRole};
 use kactor_control::directory_entries;
 use kactor_protocol::certificates::RenewError;
+use kactor_protocol::roles::AssignRole;
 use kactor_protocol::{HostId, Timestamp};
 use kactor_runtime::env::Env;
 use kactor_runtime::{ActorStartError, ActorSystem};
@@ -19,6 +21,7 @@ use kactor_transport::{
     PeerConnectionStatus, PemCredentials, Priority, RenewalActor, RenewalConfig,
     TransportStartError, Validity,
 };
+use parking_lot::Mutex;
 
 use super::control::address_of;
 use super::{SharedNetwork, SimCluster};
@@ -32,6 +35,8 @@ pub(super) struct SimLinks {
     pub certificate_lifetime: Duration,
     /// The highest feature level that the host's version of kactor supports.
     feature_level: AtomicU32,
+    /// The role that the host has saved, until it restarts in it.
+    assignment: Mutex<Option<AssignRole>>,
 }
 
 impl SimLinks {
@@ -43,6 +48,7 @@ impl SimLinks {
             directory: HostDirectory::new(),
             certificate_lifetime: cluster.spec.certificate_lifetime,
             feature_level: AtomicU32::new(cluster.spec.feature_level_of(host.as_str())),
+            assignment: Mutex::default(),
         });
         links.install(links.new_validity());
         links
@@ -50,6 +56,25 @@ impl SimLinks {
 
     pub fn set_hosts(&self, hosts: &[KnownHost]) {
         self.directory.set(directory_entries(hosts.iter(), &self.host));
+    }
+
+    /// The control hosts in the saved list, other than this one.
+    pub fn other_control_hosts(&self) -> Vec<HostId> {
+        let entries = self.directory.snapshot().into_iter();
+        entries.filter(|(_, it)| it.dial).map(|(host, _)| host).collect()
+    }
+
+    pub fn local_role(self: &Arc<Self>, running: RunningRole) -> LocalRole {
+        let links = self.clone();
+        let save = Arc::new(move |assignment| {
+            *links.assignment.lock() = Some(assignment);
+            Ok(())
+        });
+        LocalRole { running, worker_unsupported: None, save }
+    }
+
+    pub fn take_assignment(&self) -> Option<AssignRole> {
+        self.assignment.lock().take()
     }
 
     pub fn feature_level(&self) -> u32 {

@@ -3,15 +3,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use kactor_cluster::host::{HostRecord, KeyHash};
+use kactor_cluster::host::{FIRST_REPLICA, HostRecord, HostRole, KeyHash};
 use kactor_cluster::join_policy::JoiningHost;
 use kactor_cluster::records::RecordError;
 use kactor_cluster::token::{Token, TokenRole, USES_MAX};
 use kactor_protocol::{Deadline, HostId};
 
+use super::roles::SimMachine;
 use super::{
-    JoinMode, POLL_INTERVAL, SimCluster, SimControlHost, SimWorkerHost, WAIT_TIMEOUT, WaitTimeout,
-    control,
+    POLL_INTERVAL, SimCluster, SimControlHost, SimWorkerHost, WAIT_TIMEOUT, WaitTimeout, control,
 };
 use crate::faults::FaultInjectable;
 
@@ -65,14 +65,18 @@ impl SimCluster {
 
     pub(super) async fn add_control_host(&self, name: &str) -> Result<(), WaitTimeout> {
         let is_first = self.control_hosts.borrow().is_empty();
-        let join_mode = match is_first {
-            true => JoinMode::Bootstrap,
+        let replica = match is_first {
+            true => FIRST_REPLICA,
             false => {
                 let token = self.create_token(TokenRole::Control, 1).await?;
-                JoinMode::Joined(self.join_host(name, &token).await?)
+                self.join_host(name, &token)
+                    .await?
+                    .replica
+                    .expect("a control host has a replica ID")
             }
         };
-        let host = Rc::new(SimControlHost::new(self, name, join_mode));
+        let machine = SimMachine::new(self, name, HostRole::Control);
+        let host = Rc::new(SimControlHost::new(self, name, replica, machine));
         self.control_hosts.borrow_mut().insert(name.to_owned(), host.clone());
         host.start().await;
         self.wait_until("the host is ready", || host.is_ready()).await
@@ -83,7 +87,8 @@ impl SimCluster {
             let token = self.create_token(TokenRole::Worker, names.len() as u32).await?;
             for name in names {
                 self.join_host(name, &token).await?;
-                let host = Rc::new(SimWorkerHost::new(self, name));
+                let machine = SimMachine::new(self, name, HostRole::Worker);
+                let host = Rc::new(SimWorkerHost::new(self, name, machine));
                 self.workers.borrow_mut().insert(name.clone(), host.clone());
                 host.start();
             }
@@ -128,7 +133,7 @@ impl SimCluster {
     }
 
     /// Runs `operation` on the current leader, retrying until it succeeds.
-    async fn on_leader<T>(
+    pub(super) async fn on_leader<T>(
         &self,
         description: &str,
         mut operation: impl AsyncFnMut(&SimControlHost, Deadline) -> Result<T, RecordError>,

@@ -1,13 +1,15 @@
 //! Samples what is really the case in a simulated cluster, for the oracles of deadlines.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Duration;
 
+use kactor_client::admin_api::problems::{ProblemKind, summarize};
 use kactor_protocol::HostId;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply, ROWS_MAX};
 use kactor_transport::HostLinks;
 
-use super::SimCluster;
+use super::{SimCluster, SimControlHost};
 use crate::faults::FaultInjectable;
 use crate::situation::{HostSituation, Process, Situation};
 
@@ -95,7 +97,14 @@ impl SimCluster {
     /// What `kactor status` reports on each control host that can answer.
     pub(crate) fn reported_problems(&self) -> BTreeMap<HostId, Option<String>> {
         let hosts = self.control_hosts().into_iter().filter(|it| !it.host().is_paused());
-        hosts.filter_map(|it| Some((it.id().clone(), it.problems()?.summary()))).collect()
+        // That report is true without any fault, and would hide the silence of all others.
+        let has_one_voter = self.voter_hosts().len() == 1;
+        let report = |host: Rc<SimControlHost>| {
+            let mut problems = host.problems()?.into_vec();
+            problems.retain(|it| !(has_one_voter && it.kind == ProblemKind::FaultTolerance));
+            Some((host.id().clone(), summarize(problems.iter().map(|it| it.message.as_str()))))
+        };
+        hosts.filter_map(report).collect()
     }
 
     /// The sizes of what could grow, by a description of each.

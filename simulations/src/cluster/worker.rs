@@ -9,6 +9,7 @@ use kactor_agent::start::start_session_client;
 use kactor_agent::streams_actor::StreamRoutes;
 use kactor_cluster::announce_actor::{ANNOUNCE, AnnounceActor, WorkerCallbacks};
 use kactor_cluster::failure_reports_actor;
+use kactor_cluster::role_actor::{RoleActor, RunningRole};
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::{HostId, Incarnation};
 use kactor_runtime::env::Executor;
@@ -17,6 +18,7 @@ use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec, LocalDelivery};
 
 use super::links::SimLinks;
 use super::node::SimNode;
+use super::roles::SimMachine;
 use super::{SharedNetwork, SimCluster, SimInstruments};
 use crate::container_runtime::SimContainerRuntime;
 use crate::events::SimEvent;
@@ -31,7 +33,7 @@ pub struct SimWorkerHost {
     observer: HostObserver,
     instruments: SimInstruments,
     control_hosts: Vec<HostId>,
-    node: SimNode,
+    node: Arc<SimNode>,
     links: Arc<SimLinks>,
     n_starts: Cell<u64>,
     /// The control hosts, as the running process knows them.
@@ -40,23 +42,28 @@ pub struct SimWorkerHost {
 }
 
 impl SimWorkerHost {
-    pub(super) fn new(cluster: &SimCluster, name: &str) -> Self {
+    pub(super) fn new(cluster: &SimCluster, name: &str, machine: SimMachine) -> Self {
         let host = cluster.world.host(name);
         let observer = cluster.observer(&host);
         let id = HostId::new(name).expect("simulated host names are valid");
         Self {
-            node: SimNode::new(cluster, &host),
-            links: SimLinks::new(cluster, &id, host.env()),
+            node: machine.node.expect("a worker has a node"),
+            links: machine.links,
             id,
             host,
             network: cluster.network(),
             observer,
             instruments: cluster.instruments.clone(),
             control_hosts: cluster.control_names(),
-            n_starts: Cell::new(0),
+            n_starts: Cell::new(machine.n_starts),
             known_hosts: RefCell::default(),
             system: RefCell::default(),
         }
+    }
+
+    pub(super) fn machine(&self) -> SimMachine {
+        let node = Some(self.node.clone());
+        SimMachine { node, links: self.links.clone(), n_starts: self.n_starts.get() }
     }
 
     pub fn id(&self) -> &HostId {
@@ -133,6 +140,7 @@ impl SimWorkerHost {
         self.known_hosts.replace(Some(control_hosts.clone()));
         let links = self.links.clone();
         links.start_renewal(system)?;
+        RoleActor::start(system, links.local_role(RunningRole::Worker))?;
         let hooks = WorkerCallbacks {
             info: links.host_info(),
             control_hosts: Arc::new(move || control_hosts.borrow().clone()),

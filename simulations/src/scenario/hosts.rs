@@ -92,7 +92,15 @@ impl Scenario {
                     };
                     return Err(format!("\"{it}\": unknown worker {host}{hint}"));
                 }
-                UserAction::Remove(host) | UserAction::Upgrade(host)
+                UserAction::Demote(host)
+                    if hosts.all().contains(&host) && !hosts.nodes().contains(&host) =>
+                {
+                    return Err(format!("\"{it}\": a worker runs pods; set `controlNodes: true`"));
+                }
+                UserAction::Remove(host)
+                | UserAction::Upgrade(host)
+                | UserAction::Promote(host)
+                | UserAction::Demote(host)
                     if !hosts.all().contains(&host) =>
                 {
                     return Err(format!("\"{it}\": unknown host {host}"));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::{LocalBoxFuture, join_all};
 use http::Method;
+use kactor_cluster::host::HostRole;
 use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
@@ -64,6 +65,16 @@ impl SimKubectl {
                     kubectl.cluster.join(host).await.map_err(|it| it.to_string())
                 }
                 UserAction::Remove(host) => kubectl.remove(host).await,
+                UserAction::Promote(host) => kubectl
+                    .cluster
+                    .change_role(host, HostRole::Control)
+                    .await
+                    .map_err(|it| it.to_string()),
+                UserAction::Demote(host) => kubectl
+                    .cluster
+                    .change_role(host, HostRole::Worker)
+                    .await
+                    .map_err(|it| it.to_string()),
                 UserAction::Upgrade(host) => {
                     kubectl.cluster.upgrade(host).await;
                     Ok(())

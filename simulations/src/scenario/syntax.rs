@@ -34,6 +34,10 @@ pub enum UserAction {
     Join(String),
     /// Like `kactor leave`.
     Remove(String),
+    /// Like `kactor promote`.
+    Promote(String),
+    /// Like `kactor demote`.
+    Demote(String),
     /// Restarts a host with a version that supports the next feature level.
     Upgrade(String),
     /// Creates `n_objects` ConfigMaps of `n_bytes` each, in sequence, to grow the store's log.
@@ -82,7 +86,7 @@ pub enum Expectation {
     MayStayPending(ObjectTarget),
 }
 
-const ACTION_USAGE: &str = "a change is one of: apply FILE | delete KIND/NAME | scale KIND/NAME to N | restart KIND/NAME | drain HOST | join HOST | remove HOST | upgrade HOST | write N objects of SIZE, with `at TIME` before it";
+const ACTION_USAGE: &str = "a change is one of: apply FILE | delete KIND/NAME | scale KIND/NAME to N | restart KIND/NAME | drain HOST | join HOST | remove HOST | promote HOST | demote HOST | upgrade HOST | write N objects of SIZE, with `at TIME` before it";
 const EXPECTATION_USAGE: &str = "an expectation is one of: KIND/NAME is CONDITION within TIME | KIND/NAME is gone within TIME | never fewer than N ready of KIND/NAME | KIND/NAME stays Pending | KIND/NAME may stay Pending";
 
 impl ScenarioStep {
@@ -92,8 +96,10 @@ impl ScenarioStep {
     /// Names the invalid word, or lists the valid forms.
     pub fn parse(text: &str, read: ScenarioFileReader<'_>) -> Result<Self, String> {
         let timed = TimedWords::parse(text)?;
-        let action_verbs =
-            ["apply", "delete", "scale", "restart", "drain", "join", "remove", "upgrade", "write"];
+        let action_verbs = [
+            "apply", "delete", "scale", "restart", "drain", "join", "remove", "promote", "demote",
+            "upgrade", "write",
+        ];
         if timed.words.first().is_none_or(|it| !action_verbs.contains(it)) {
             let fault = Fault::parse(&timed.words).map_err(|it| format!("{it}; {ACTION_USAGE}"))?;
             return timed.with_fault(fault).map(Self::Fault);
@@ -148,6 +154,8 @@ impl UserAction {
             ["drain", worker] => Self::Drain(worker.to_owned()),
             ["join", host] => Self::Join(host.to_owned()),
             ["remove", host] => Self::Remove(host.to_owned()),
+            ["promote", host] => Self::Promote(host.to_owned()),
+            ["demote", host] => Self::Demote(host.to_owned()),
             ["upgrade", host] => Self::Upgrade(host.to_owned()),
             ["write", n, "objects", "of", size] => {
                 let n_objects =
@@ -172,6 +180,8 @@ impl UserAction {
             | Self::Drain(_)
             | Self::Join(_)
             | Self::Remove(_)
+            | Self::Promote(_)
+            | Self::Demote(_)
             | Self::Upgrade(_)
             | Self::Write { .. } => Ok(()),
         }
@@ -275,6 +285,8 @@ impl fmt::Display for UserAction {
             Self::Drain(worker) => write!(f, "drain {worker}"),
             Self::Join(host) => write!(f, "join {host}"),
             Self::Remove(host) => write!(f, "remove {host}"),
+            Self::Promote(host) => write!(f, "promote {host}"),
+            Self::Demote(host) => write!(f, "demote {host}"),
             Self::Upgrade(host) => write!(f, "upgrade {host}"),
             Self::Write { n_objects, n_bytes } => {
                 let fits = |it: &&(&str, u32)| n_bytes.is_multiple_of(it.1);

@@ -173,7 +173,8 @@ async fn start_member(
     let (env, host, boot_id) =
         (runtime.env(), HostId::new(format!("m{id}")).unwrap(), Incarnation(1));
     let (pems, listen) = (issue_credentials(&host, ca), "127.0.0.1:0".parse().unwrap());
-    let config = HostTransportConfig { host: host.clone(), boot_id, pems, listen };
+    let config =
+        HostTransportConfig { host: host.clone(), boot_id, pems, listen, proved_address: None };
     let transport = HostTransport::start(env, config, HostDirectory::new()).await.unwrap();
     let identity = ReplicaIdentity { cluster: "bench".into(), replica: id };
     let config = ReplicaConfig::new(identity, dir.path().to_owned());

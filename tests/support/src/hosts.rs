@@ -24,5 +24,6 @@ pub fn member_identity(node: &str) -> HostIdentity {
         peers: Vec::new(),
         peer_names: Vec::new(),
         joined_from: None,
+        joined_through: None,
     }
 }

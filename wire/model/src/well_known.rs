@@ -154,3 +154,7 @@ pub const TRIAL_ANNOTATION: &str = "kactor.dev/trial";
 pub const CRON_TIME_ZONE_ANNOTATION: &str = "kactor.dev/cron-time-zone";
 /// The value of `CRON_TIME_ZONE_ANNOTATION` for the zone of the host that runs the controllers.
 pub const HOST_TIME_ZONE: &str = "Local";
+
+// Nodes.
+/// The message of a Node's Ready condition during a graceful shutdown, as the kubelet words it.
+pub const SHUTDOWN_NOT_READY_MESSAGE: &str = "node is shutting down";

@@ -42,7 +42,7 @@ pub struct KnownPeer {
     pub key_hash: [u8; 32],
 }
 
-/// The role with which a host joined.
+/// A host's role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostKind {
     Control,

@@ -22,6 +22,7 @@ pub mod node;
 pub mod node_calls;
 pub mod policies;
 pub mod raft;
+pub mod roles;
 pub mod store;
 pub mod table;
 pub mod text_encoding;

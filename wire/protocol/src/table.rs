@@ -16,7 +16,8 @@ use crate::message::{
     Message, MessageDescriptor, OverloadPolicy, PermittedSender, Priority, reencode,
 };
 use crate::{
-    certificates, cluster, health, inspection, node, node_calls, raft, store, upgrade, v0_2, work,
+    certificates, cluster, health, inspection, node, node_calls, raft, roles, store, upgrade, v0_2,
+    work,
 };
 
 /// Does something for each type in the table, such as deriving its golden files.
@@ -102,6 +103,8 @@ messages! {
     304 cluster::Rejoin => Result<cluster::RejoinReply, cluster::RejoinError>, from [WorkerSelf, Control], Shed;
     305 cluster::ReplaceReplica as "Replace" => Result<cluster::RejoinAssignment, cluster::RejoinError>, from [Control], Shed;
     306 cluster::FindHosts => cluster::FindHostsReply, from [WorkerSelf, Control], Shed;
+    307 roles::CheckRole => Result<(), roles::RoleRefusal>, from [Control], Shed;
+    308 roles::AssignRole => Result<roles::RoleProgress, roles::RoleRefusal>, from [Control], Shed;
     310 certificates::SyncCa => certificates::CaSyncStatus, from [Control], Shed;
     321 upgrade::UpgradeRequest => Result<upgrade::UpgradeReply, upgrade::UpgradeError>, from [Control], Shed, Bulk;
     901 inspection::InspectionQuery as "Insight" => inspection::InspectionReply, from [Admin], Shed;

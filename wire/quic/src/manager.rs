@@ -666,7 +666,7 @@ pub(crate) enum DialError {
     Connect(#[from] quinn::ConnectError),
     #[error("{0}")]
     Connection(#[from] quinn::ConnectionError),
-    #[error("{address} is not responding")]
+    #[error("{address} is not responding over UDP")]
     Timeout { address: SocketAddr },
     #[error(transparent)]
     Identity(#[from] IdentityError),

@@ -37,6 +37,8 @@ pub enum ProblemKind {
     Store,
     /// A problem with the membership or the certificates of hosts.
     Hosts,
+    /// The cluster had three voters, and now its API depends on one host.
+    FaultTolerance,
     /// Two machines have the name and key of one host.
     DuplicateHost,
     /// A host's clock is known to be wrong, or far from this host's.

@@ -190,6 +190,9 @@ pub struct MemberStatus {
     pub joined_at: String,
     pub started_at: String,
     pub leaving: bool,
+    /// The role to which the host is being promoted or demoted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_role: Option<kactor_cluster::host::HostRole>,
     #[serde(rename = "certificateUntil")]
     pub certificate_not_after: Option<String>,
     pub certificate_seconds_left: Option<u64>,

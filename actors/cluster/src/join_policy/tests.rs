@@ -23,6 +23,7 @@ fn record(role: HostRole, replica: u64, port: u16) -> HostRecord {
         started_at: Timestamp(1),
         leaving: false,
         is_pending: false,
+        next_role: None,
     }
 }
 

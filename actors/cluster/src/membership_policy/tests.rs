@@ -4,22 +4,21 @@
 //! response; `silent=ever` means that it never responded), or `- c control replica=3` (a registered host that is not a
 //! Raft member). The first line is the leader. Attributes: `leaving`; `no-record` (no host record for this replica);
 //! `level=N` (its feature level); `cluster=ID`; `min-level=N` (the minimum feature level for joining); `unreadable` (a
-//! newer kactor wrote the record).
-
-use std::collections::BTreeMap;
+//! newer kactor wrote the record); `next=ROLE` (its role is changing); `cordoned`; `shutting-down`; `nat`; `pending`.
 
 use kactor_protocol::Timestamp;
 
 use super::*;
-use crate::host::{HostRole, KeyHash};
+use crate::host::{KeyHash, NO_PORT};
 use crate::unreadable::UnreadableError;
 
 const LAST_INDEX: u64 = 10_000;
 
-struct MembershipFixture {
-    hosts: Hosts,
+pub(crate) struct MembershipFixture {
+    pub hosts: Hosts,
     unreadable: UnreadableHosts,
-    members: MembershipState,
+    maintenance: BTreeMap<HostId, Maintenance>,
+    pub members: MembershipState,
     leader: ReplicaId,
     min_host_level: u32,
 }
@@ -37,10 +36,12 @@ fn record(role: HostRole, replica: Option<u64>) -> HostRecord {
         started_at: Timestamp(0),
         leaving: false,
         is_pending: false,
+        next_role: None,
     }
 }
 
-fn parse_cluster(text: &str) -> MembershipFixture {
+pub(crate) fn parse_cluster(text: &str) -> MembershipFixture {
+    let mut maintenance = BTreeMap::new();
     let (mut hosts, mut unreadable) = (Hosts::new(), UnreadableHosts::new());
     let mut members =
         MembershipState { is_committed: true, last_index: LAST_INDEX, ..Default::default() };
@@ -57,6 +58,16 @@ fn parse_cluster(text: &str) -> MembershipFixture {
         host_record.leaving = attributes.contains(&"leaving");
         host_record.cluster = value("cluster=").unwrap_or("current").to_owned();
         host_record.feature_level = number("level=").unwrap_or(1) as u32;
+        host_record.is_pending = attributes.contains(&"pending");
+        host_record.next_role = value("next=").map(|it| serde_json::from_value(it.into()).unwrap());
+        if attributes.contains(&"nat") {
+            host_record.address.set_port(NO_PORT);
+        }
+        for (name, state) in
+            [("cordoned", Maintenance::Cordoned), ("shutting-down", Maintenance::ShuttingDown)]
+        {
+            maintenance.extend(attributes.contains(&name).then(|| (host.clone(), state)));
+        }
         if attributes.contains(&"unreadable") {
             unreadable.insert(
                 host.clone(),
@@ -80,12 +91,17 @@ fn parse_cluster(text: &str) -> MembershipFixture {
         members.progress.insert(id, MemberProgress { matched_index, since_last_ack });
     }
     members.voters = vec![voters];
-    MembershipFixture { hosts, unreadable, members, leader: leader.unwrap(), min_host_level }
+    let leader = leader.unwrap();
+    MembershipFixture { hosts, unreadable, maintenance, members, leader, min_host_level }
 }
 
 impl MembershipFixture {
     fn decide(&self, leader_seconds: u64) -> Option<MembershipChange> {
-        decide_membership_change(MembershipInput {
+        decide_membership_change(self.input(leader_seconds))
+    }
+
+    fn input(&self, leader_seconds: u64) -> MembershipInput<'_> {
+        MembershipInput {
             hosts: &self.hosts,
             unreadable: &self.unreadable,
             members: &self.members,
@@ -94,7 +110,9 @@ impl MembershipFixture {
             feature_level: 1,
             min_host_level: self.min_host_level,
             cluster: "current",
-        })
+            maintenance: &self.maintenance,
+            is_tolerance_expected: false,
+        }
     }
 }
 
@@ -319,4 +337,72 @@ fn every_step_keeps_odd_responsive_quorum() {
         }
     }
     assert!(n_steps > 200, "{n_steps}");
+}
+
+#[test]
+fn promoted_worker_takes_the_place_of_a_silent_voter_at_once() {
+    let three = "1 a voter\n2 b voter\n3 c voter silent=9s\n";
+    check(&format!("{three}4 d learner"), "nothing");
+    check(
+        &format!("{three}- d control replica=4 next=control"),
+        "adding replica 4 on d as a learner",
+    );
+    check(&format!("{three}4 d learner next=control lag=900"), "nothing");
+    check(
+        &format!("{three}4 d learner next=control"),
+        "changing voters to 1, 2, 4: replica 3 is not responding, and replica 4 was promoted",
+    );
+    check("1 a voter\n2 b voter\n3 c voter\n4 d learner next=control", "d is a control host");
+}
+
+#[test]
+fn demoted_host_leaves_the_membership_before_its_role_changes() {
+    check(
+        "1 a voter next=worker\n2 b voter\n3 c voter lag=1",
+        "transferring leadership to replica 2: this host is leaving",
+    );
+    check(
+        "1 a voter\n2 b voter\n3 c voter next=worker\n4 d learner",
+        "changing voters to 1, 2, 4: replica 3 is leaving",
+    );
+    check("1 a voter\n2 b learner next=worker", "removing replica 2");
+    check("1 a voter\n- b control replica=2 next=worker", "making b a worker");
+    check("1 a voter\n- b worker next=worker", "nothing");
+}
+
+#[test]
+fn keys_go_only_to_a_host_that_was_promoted_in_this_cluster() {
+    for (line, is_assigned) in [
+        ("- b worker", false),
+        ("2 b learner silent=ever", false),
+        ("2 b learner silent=ever next=control", true),
+        ("2 b learner silent=ever next=control leaving", false),
+        ("- b control replica=2 next=control cluster=old", false),
+        ("2 b learner next=control lag=900", false),
+        ("2 b learner silent=ever next=worker", false),
+        ("- b worker next=worker", true),
+    ] {
+        let hosts = hosts_to_assign(parse_cluster(&format!("1 a voter\n{line}")).input(60));
+        assert_eq!(!hosts.is_empty(), is_assigned, "{line}");
+    }
+}
+
+#[test]
+fn leader_hands_over_to_a_voter_that_stays_up_longer() {
+    let to = |id| format!("transferring leadership to replica {id}: this host is about to go down");
+    check("1 a voter cordoned\n2 b voter cordoned\n3 c voter", &to(3));
+    check("1 a voter cordoned\n2 b voter silent=1s\n3 c voter", &to(3));
+    check("1 a voter shutting-down\n2 b voter shutting-down\n3 c voter cordoned", &to(3));
+    check("1 a voter cordoned\n2 b voter cordoned\n3 c voter cordoned", "nothing");
+    check("1 a voter cordoned\n2 b learner", "nothing");
+    check("1 a voter\n2 b voter cordoned\n3 c voter", "nothing");
+}
+
+#[test]
+fn tolerance_is_recorded_before_a_voter_is_removed() {
+    let fixture = parse_cluster("1 a voter\n2 b voter\n3 c voter leaving");
+    let input = MembershipInput { feature_level: LEVEL_0_4, ..fixture.input(60) };
+    assert_eq!(decide_membership_change(input), Some(MembershipChange::ExpectTolerance));
+    let recorded = MembershipInput { is_tolerance_expected: true, ..input };
+    assert!(matches!(decide_membership_change(recorded), Some(MembershipChange::SetVoters { .. })));
 }

@@ -39,6 +39,7 @@ fn record(role: HostRole) -> HostRecord {
         joined_at: Timestamp(0),
         started_at: Timestamp(0),
         is_pending: false,
+        next_role: None,
         leaving: false,
     }
 }

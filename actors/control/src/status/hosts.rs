@@ -85,6 +85,7 @@ impl HostsSnapshot<'_> {
             joined_at: record.joined_at.rfc3339(),
             started_at: record.started_at.rfc3339(),
             leaving: record.leaving,
+            next_role: record.next_role.filter(|_| record.cluster == self.cluster),
             certificate_not_after: self.certificates.not_after.get(host).map(|it| it.rfc3339()),
             certificate_seconds_left: self.certificates.time_left(host).map(|it| it.as_secs()),
             lag: progress.map(|it| self.members.last_index.saturating_sub(it.matched_index)),
@@ -225,6 +226,7 @@ mod tests {
             started_at: Timestamp(0),
             leaving: false,
             is_pending: false,
+            next_role: None,
         };
         let ids = 1..=last_ack_age.len() as u64;
         let mut hosts: Hosts = ids.clone().map(|id| (name(id), record(Some(id)))).collect();
@@ -290,6 +292,18 @@ mod tests {
             certificates: certificates(&[]),
             disconnected: BTreeSet::new(),
         }
+    }
+
+    #[test]
+    fn one_voter_is_reported_with_the_way_back_to_three() {
+        let problem = |n_voters, n_control| {
+            snapshot(&cluster(n_voters, &vec![Some(0); n_control])).lost_tolerance()
+        };
+        assert_eq!(problem(3, 3), None);
+        let text = problem(1, 2).unwrap();
+        assert!(text.contains("if a fails. For three voters, run `kactor promote w`"), "{text}");
+        assert!(problem(1, 1).unwrap().contains("two more control hosts"));
+        assert!(problem(1, 3).unwrap().contains("have caught up"));
     }
 
     #[test]

@@ -109,6 +109,16 @@ fn announcer_fails_over_and_does_not_fail_back() {
 }
 
 #[test]
+fn cordoned_node_hands_over_its_address_unless_no_other_can_take_it() {
+    let mut fake = settled_cluster("192.0.2.64/30", "svc/a .spec.type=LoadBalancer");
+    for (node, expected) in [("node/n1", "n2"), ("node/n2", "n2")] {
+        fake.set_field(&key_of(node), "/spec/unschedulable", json!(true));
+        fake.settle(&LoadBalancerController);
+        assert_eq!(assignments(&fake), format!("a 192.0.2.65 by {expected}"));
+    }
+}
+
+#[test]
 fn node_behind_nat_serves_only_if_no_other_can() {
     for (pool, expected) in [
         ("192.0.2.65", ["a 192.0.2.65 by n2", "a 192.0.2.65 by n1"]),

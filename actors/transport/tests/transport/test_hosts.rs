@@ -140,8 +140,13 @@ impl TestHost {
         pems: PemCredentials,
     ) -> Result<Arc<HostTransport>, TransportStartError> {
         let listen = "127.0.0.1:0".parse().unwrap();
-        let config =
-            HostTransportConfig { host: host(name), boot_id: Incarnation(1), pems, listen };
+        let config = HostTransportConfig {
+            host: host(name),
+            boot_id: Incarnation(1),
+            pems,
+            listen,
+            proved_address: None,
+        };
         HostTransport::start(env, config, HostDirectory::new()).await
     }
 

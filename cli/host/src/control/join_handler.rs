@@ -4,13 +4,11 @@
 //! The rules for which hosts may join are in `kactor-cluster`; this module holds the keys. Any control host can handle
 //! a join, because the decision goes through the Raft log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kactor_api::{Api, ServiceRange, Status, StatusReason};
 use kactor_apiserver::{ClusterHandler, ClusterRequest, HostMembership};
@@ -25,10 +23,9 @@ use kactor_cluster::join_policy::JoiningHost;
 use kactor_cluster::records::departed::DepartedWorkers;
 use kactor_cluster::records::{ClusterRecords, RecordError};
 use kactor_cluster::token::{TokenRecord, TokenRole, split_credential, token_limits};
-use kactor_data_dir::ca_file::CA_FILE;
+use kactor_data_dir::DataDir;
 use kactor_data_dir::saved_settings::{JOIN_RESPONSE_FIELD, SavedSettings};
 use kactor_data_dir::shared_pki::SharedPki;
-use kactor_data_dir::{CLUSTER_KEY_FILES, DataDir, integrity};
 use kactor_json::{Value, json};
 use kactor_keys::ca_rotation::CaRotation;
 use kactor_keys::certificates::{CertificateIssuer, host_membership};
@@ -38,6 +35,7 @@ use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ErrorChain, HostId, Timestamp};
 use kactor_replica::Replica;
+use kactor_runtime::ActorSystem;
 use kactor_runtime::env::{Env, Executor};
 use kactor_store::MembershipControl;
 use kactor_streams::BoxFuture;
@@ -45,6 +43,7 @@ use kactor_streams::BoxFuture;
 use super::snapshot_requests::SnapshotRequests;
 use super::{encryption_setting, join_network, kubelet_names};
 use crate::imported_settings::{IMPORTED_FIELD, ImportedSettings};
+use crate::join::read_cluster_keys;
 
 /// Maximum length of a host's explanation of why it cannot be a worker.
 const REASON_LEN_MAX: usize = 1000;
@@ -52,6 +51,7 @@ const REASON_LEN_MAX: usize = 1000;
 pub(super) struct JoinHandler {
     pub api: Api,
     pub env: Env,
+    pub system: ActorSystem,
     pub records: ClusterRecords,
     pub departed_workers: DepartedWorkers,
     pub members: Arc<dyn MembershipControl>,
@@ -162,12 +162,21 @@ impl ClusterHandler for JoinHandler {
                 }
                 ClusterRequest::Leave { host } => {
                     let host = match host {
-                        Some(name) => HostId::new(&name)
-                            .map_err(|it| Status::bad_request(format!("{name:?}: {it}")))?,
+                        Some(name) => parse_host(&name)?,
                         None => self.host.clone(),
                     };
                     self.records.leave(&host, deadline).await.map_err(to_status)?;
                     Ok(json!({ "leaving": host }))
+                }
+                ClusterRequest::Promote { host } => {
+                    self.change_role(parse_host(&host)?, HostRole::Control, deadline).await
+                }
+                ClusterRequest::Demote { host } => {
+                    self.change_role(parse_host(&host)?, HostRole::Worker, deadline).await
+                }
+                ClusterRequest::KeepOneVoter => {
+                    self.records.accept_one_voter(deadline).await.map_err(to_status)?;
+                    Ok(json!({}))
                 }
                 ClusterRequest::RotateKey { step } => {
                     Ok(json!(rotate_key(&self.api, &self.records, step, deadline).await?))
@@ -235,10 +244,16 @@ impl JoinHandler {
             validate_request(request, KeyHash(key_hash)).map_err(Status::bad_request)?;
         self.check_no_kubelet(&joining_host, id)?;
         let role = self.records.preview_join(&joining_host, id, &self.voters(), deadline).await;
+        let hosts = self.records.hosts();
+        let control_hosts = hosts.iter().filter(|(host, it)| {
+            **host != request.node && it.is_control_of(self.records.cluster())
+        });
         Ok(JoinPreview {
             role: role.map_err(to_status)?,
             pod_encryption: encryption_setting::is_on(&self.records),
             behind_nat: request.listen.port() == NO_PORT,
+            control_hosts: control_hosts.map(|(_, it)| it.address).collect(),
+            is_new_member: hosts.get(&request.node).is_none_or(|it| it.key_hash.0 != key_hash),
             pod_cidr: self.pod_cidr.clone(),
             service_cidr: self.service_cidr.clone(),
         })
@@ -260,7 +275,11 @@ impl JoinHandler {
         let departed = self.departed_workers.clone();
         self.env.spawn(Executor::Control, async move { departed.remove_abandoned().await });
         let control = match record.replica {
-            Some(replica) => Some(ControlCredentials { replica, keys: self.read_cluster_keys()? }),
+            Some(replica) => {
+                let keys = read_cluster_keys(&self.env, &self.dir);
+                let keys = keys.map_err(|it| unavailable(format_args!("{it:#}")))?;
+                Some(ControlCredentials { replica, keys })
+            }
             None => None,
         };
         let kubelet = kubelet.filter(|_| record.role == HostRole::Worker);
@@ -277,6 +296,7 @@ impl JoinHandler {
             service_cidr: self.service_cidr.clone(),
             control,
             kubelet: kubelet.map(|it| KubeletCredentials { certificate: it.pem, ca: it.ca }),
+            handled_by: Some(self.host.clone()),
         })
     }
 
@@ -295,18 +315,6 @@ impl JoinHandler {
             CertificateIssuer { env: &self.env, pki: &pki, hosts: &hosts, services, api_names };
         let issued = issuer.issue(host, (record.role, record.address.ip()), request);
         issued.map_err(|it| Status::internal(&ErrorChain(&it).to_string()))
-    }
-
-    fn read_cluster_keys(&self) -> Result<BTreeMap<String, String>, Status> {
-        integrity::ensure_intact(&self.env, &self.dir).map_err(unavailable)?;
-        let read = |name: &str| {
-            let bytes = std::fs::read(self.dir.pki().join(name)).map_err(|it| {
-                Status::internal(&format!("failed to read the cluster's {name}: {it}"))
-            })?;
-            Ok((name.to_owned(), STANDARD.encode(bytes)))
-        };
-        let rotated = Some(CA_FILE).filter(|it| self.dir.pki().join(it).exists());
-        CLUSTER_KEY_FILES.into_iter().chain(rotated).map(read).collect()
     }
 
     async fn create_token(
@@ -344,6 +352,10 @@ impl JoinHandler {
         };
         Ok(json!(created))
     }
+}
+
+fn parse_host(name: &str) -> Result<HostId, Status> {
+    HostId::new(name).map_err(|it| Status::bad_request(format!("{name:?}: {it}")))
 }
 
 /// Validates a join request, and returns the host and the ID of its token.
@@ -404,11 +416,11 @@ fn summarize_token(id: &str, token: &TokenRecord, now: Timestamp) -> TokenSummar
     }
 }
 
-fn unavailable(error: impl std::fmt::Display) -> Status {
+pub(super) fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::service_unavailable(error.to_string()).retry_after(1)
 }
 
-fn to_status(error: RecordError) -> Status {
+pub(super) fn to_status(error: RecordError) -> Status {
     match error {
         RecordError::Rejected(error) => Status::new(StatusReason::Forbidden, error.to_string()),
         RecordError::Invalid { message } => Status::bad_request(message),

@@ -10,10 +10,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
-use kactor_api::ServiceRange;
+use kactor_api::{Api, ServiceRange};
 use kactor_cluster::host::{HostRecord, HostRole, Hosts, KeyHash, KnownHost, known_hosts};
 use kactor_cluster::hosts_actor::{HostInfo, LocalHost, OnHosts};
 use kactor_cluster::records::ClusterRecords;
+use kactor_cluster::role_actor::RunningRole;
 use kactor_control::{HostActorsConfig, directory_entries};
 use kactor_data_dir::copies::ProtectedFile;
 use kactor_data_dir::host_identity::HostIdentity;
@@ -42,6 +43,7 @@ use crate::config::{HostConfig, LOCAL_DELIVERY};
 use crate::network::nat::recorded_address;
 use crate::rejoin::{RejoinFailure, RejoinSetup, RejoinSignal};
 use crate::replica::RunningStore;
+use crate::role_change::{self, RoleSignal};
 use crate::{host_facts, release};
 
 /// This host's actor system and its connections to other hosts.
@@ -50,6 +52,7 @@ pub(super) struct LocalControlHost {
     pub connections: Arc<HostTransport>,
     /// Why this host cannot rejoin its cluster, if that is the case.
     pub rejoin_failure: RejoinFailure,
+    pub role_change: RoleSignal,
     key_hash: KeyHash,
     started_at: Timestamp,
     renewal: RenewalConfig,
@@ -154,6 +157,7 @@ impl LocalControlHost {
                 ca: pki.ca_pem().to_owned(),
             },
             listen,
+            proved_address: config.proved_address(),
         };
         let incarnation = connections_config.boot_id;
         let connections = HostTransport::start(env, connections_config, directory).await?;
@@ -199,8 +203,8 @@ impl LocalControlHost {
             (renewal_config.save)(&pems).map_err(anyhow::Error::msg)
         });
         let key_hash = KeyHash(certificate.key_hash);
-        let rejoin_failure = RejoinFailure::default();
-        Ok(Self { system, connections, rejoin_failure, key_hash, started_at, renewal })
+        let (rejoin_failure, role_change) = (RejoinFailure::default(), RoleSignal::default());
+        Ok(Self { system, connections, rejoin_failure, role_change, key_hash, started_at, renewal })
     }
 
     /// Returns the issuer of other hosts' certificates.
@@ -224,7 +228,7 @@ impl LocalControlHost {
     pub fn start_actors(
         &self,
         config: &HostConfig,
-        records: &ClusterRecords,
+        (api, records): (&Api, &ClusterRecords),
         replica: &RunningStore,
         (pki, issuer, serving_cert): (&SharedPki, &Arc<dyn HostCertificateIssuer>, ApiServingCert),
     ) -> anyhow::Result<RejoinSignal> {
@@ -245,11 +249,16 @@ impl LocalControlHost {
         #[cfg(debug_assertions)]
         crate::test_hooks::start_actor_panics(&self.system);
         PeerDiscoveryActor::start(&self.system, &self.connections, config.peers())?;
+        let running =
+            RunningRole::Control { cluster: records.cluster().to_owned(), replica: own_replica };
         let setup = HostActorsConfig {
             records: records.clone(),
             local_host: own_host,
             members,
             replica_id: own_replica,
+            api: api.clone(),
+            role: self.role_change.local_role(config, running),
+            control_secrets: role_change::secrets_reader(self.system.env(), config),
         };
         kactor_control::start_hosts(&self.system, setup)?;
         let rejoin_setup = RejoinSetup {
@@ -325,6 +334,7 @@ impl LocalControlHost {
                 peers: config.peers().addresses,
                 peer_names: config.peers().names,
                 joined_from: config.node_address().joined_from,
+                joined_through: config.proved_address(),
             }),
         };
         let sync = Arc::new(sync);

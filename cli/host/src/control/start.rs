@@ -97,7 +97,7 @@ impl ControlHost {
         let container_runtime = services.container_runtime();
         services.ca_rotation.start()?;
         let kubelet = kubelet_server.as_ref().map(|it| it.endpoint.clone());
-        let LocalControlHost { system, connections, .. } = local_host;
+        let LocalControlHost { system, connections, role_change, .. } = local_host;
         let mut startup = PostBootstrap {
             dataplane: dataplane.clone(),
             system: system.clone(),
@@ -138,6 +138,7 @@ impl ControlHost {
             kubeconfig_issuer,
             container_runtime,
             rejoin,
+            role_change,
             replica,
             connections,
             dataplane,
@@ -389,6 +390,7 @@ impl<'a> OpenHost<'a> {
             cluster_handler: Arc::new(JoinHandler {
                 api: services.api.clone(),
                 env: env.clone(),
+                system: self.local_host.system.clone(),
                 records: records.clone(),
                 departed_workers: self.departed_workers(),
                 members: replica.members(),
@@ -499,8 +501,12 @@ impl<'a> OpenHost<'a> {
         };
         api_address.start();
         self.departed_workers().start();
-        let rejoin =
-            local_host.start_actors(config, records, replica, (pki, &issuer, serving_cert))?;
+        let rejoin = local_host.start_actors(
+            config,
+            (api, records),
+            replica,
+            (pki, &issuer, serving_cert),
+        )?;
         Ok((listener, ipv6_listener, rejoin))
     }
 }

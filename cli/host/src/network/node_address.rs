@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::Ipv4Net;
 use kactor_cluster::host::{HostRole, KnownHost};
+use kactor_transport::ProvedAddress;
 
 use crate::host_facts;
 
@@ -42,14 +43,17 @@ impl NodeAddress {
 }
 
 /// Returns the address from which a join was sent, unless the host reaches the cluster from another one from now on.
-/// That happens if `--join` names another network than the control hosts' records do.
-pub(crate) fn proved_by_join(sent_from: IpAddr, hosts: &[KnownHost]) -> Option<Ipv4Addr> {
+/// That happens if `--join` names a proxy on another network than the control hosts' records do.
+pub(crate) fn proved_by_join(
+    sent_from: IpAddr,
+    hosts: &[KnownHost],
+    kept: Option<&ProvedAddress>,
+) -> Option<Ipv4Addr> {
     let IpAddr::V4(address) = sent_from else { return None };
-    let mut control_hosts = hosts.iter().filter(|it| it.role == HostRole::Control);
-    let is_in_use = control_hosts.any(|it| {
-        it.address.ip() != sent_from
-            && host_facts::source_address_for(it.address) == Some(sent_from)
-    });
+    let recorded = hosts.iter().filter(|it| it.role == HostRole::Control).map(|it| it.address);
+    let is_in_use = recorded
+        .chain(kept.map(|it| it.address))
+        .any(|it| it.ip() != sent_from && host_facts::source_address_for(it) == Some(sent_from));
     (is_in_use && !address.is_loopback() && !address.is_link_local()).then_some(address)
 }
 

@@ -16,9 +16,10 @@ use kactor_runtime::env::Env;
 use crate::prompt::confirm;
 
 /// The entries of the data directory about its membership. The copies go first, or they would restore the rest.
-const MEMBERSHIP_ENTRIES: [&str; 8] = [
+const MEMBERSHIP_ENTRIES: [&str; 9] = [
     copies::DIR_NAME,
     "rejoining",
+    "next-role",
     "store",
     "pki",
     "host",

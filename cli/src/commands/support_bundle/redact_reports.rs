@@ -139,6 +139,7 @@ pub(super) fn reduce_status(status: &mut Value) {
         ProblemKind::Store,
         ProblemKind::Hosts,
         ProblemKind::DuplicateHost,
+        ProblemKind::FaultTolerance,
         ProblemKind::Clock,
         ProblemKind::Settings,
         ProblemKind::Starting,

@@ -89,6 +89,10 @@ pub(super) async fn serve(
             ExitAction::Exit(ExitCode::SUCCESS)
         }
         reason = upgrade.wait() => ExitAction::Upgrade(reason),
+        reason = host.role_change.wait() => {
+            print_line(&reason);
+            ExitAction::Restart
+        }
         reason = host.rejoin.wait() => {
             kactor_logging::print_error(&reason.to_string());
             ExitAction::Restart

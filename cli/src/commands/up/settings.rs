@@ -229,6 +229,7 @@ pub(super) fn host_config(
         ),
         images: args.images.to_options(),
         offline_start: args.offline_start,
+        worker_unsupported_reason: options.worker_unsupported_reason,
         static_pod_dir: args.pod_manifest_path.clone(),
         identity,
     }

@@ -99,6 +99,10 @@ pub(super) async fn serve(
             ExitAction::Exit(ExitCode::SUCCESS)
         }
         reason = upgrade.wait() => ExitAction::Upgrade(reason),
+        reason = worker.role_change.wait() => {
+            print_line(&reason);
+            ExitAction::Restart
+        }
         reason = worker.wait_for_failure() => {
             kactor_logging::print_error(&format!("fatal error: {}", escape(&reason)));
             ExitAction::Exit(ExitCode::FAILURE)

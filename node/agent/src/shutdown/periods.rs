@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kactor_model::quantity::duration;
+pub use kactor_model::well_known::SHUTDOWN_NOT_READY_MESSAGE;
 use kactor_pod::termination::CRITICAL_PRIORITY;
-
-/// The message of the node's `Ready` condition.
-pub const SHUTDOWN_NOT_READY_MESSAGE: &str = "node is shutting down";
 
 /// Extra time after the pods' periods, to kill the remaining containers and report the final statuses.
 pub(super) const FINALIZE_PERIOD: Duration = Duration::from_secs(5);

@@ -31,7 +31,7 @@ pub(super) enum NodeNetworkError {
     #[error("the pod CIDR {pod_cidr} overlaps the Service CIDR {service_cidr}")]
     PodCidrOverlap { pod_cidr: Cidr, service_cidr: Cidr },
     #[error(
-        "the node's pod CIDR changed from {old_cidr} to {new_cidr}; delete its pods and restart the node"
+        "the node's pod CIDR changed from {old_cidr} to {new_cidr}; restart kactor there, and its pods get new addresses"
     )]
     PodCidrChanged { old_cidr: String, new_cidr: String },
     #[error("the cluster is dual-stack, but this kernel's nftables does not support IPv6")]
