@@ -98,7 +98,9 @@ fn failing_bucket_is_reported_to_other_hosts_and_loses_no_snapshot() {
             world.sleep(Duration::from_secs(140)).await;
             let reports = remote_failures(&system).await;
             assert_eq!(reports.len(), fault.map_or(0, |_| 2), "{reports:?}");
-            assert!(reports.iter().all(|it| it.contains("actor snapshots has been failing")));
+            assert!(
+                reports.iter().all(|it| it.message.contains("actor snapshots has been failing"))
+            );
             let n_intact = bucket.lock().objects.values().flatten().count();
             assert_eq!(n_intact, 3 * 2, "{fault:?}");
         }

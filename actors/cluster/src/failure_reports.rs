@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kactor_protocol::HostId;
 use kactor_protocol::health::FailingActor;
+use kactor_protocol::{ActorName, HostId};
 
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const ACTORS_PER_HOST_MAX: usize = 8;
@@ -12,21 +12,32 @@ pub(crate) const ACTORS_PER_HOST_MAX: usize = 8;
 const REPORT_LIFETIME: Duration = REPORT_INTERVAL.saturating_mul(4);
 const MESSAGE_CHARS_MAX: usize = 1500;
 
-/// The time and the messages of each host's last report.
+/// An actor that keeps failing on some host.
+#[derive(Debug, Clone)]
+pub struct ReportedFailure {
+    pub host: HostId,
+    pub actor: ActorName,
+    pub message: String,
+}
+
+/// The time and the failures of each host's last report.
 #[derive(Default)]
-pub(crate) struct FailureReports(BTreeMap<HostId, (Duration, Vec<String>)>);
+pub(crate) struct FailureReports(BTreeMap<HostId, (Duration, Vec<ReportedFailure>)>);
 
 impl FailureReports {
     pub fn record(&mut self, host: HostId, actors: &[FailingActor], now: Duration) {
-        let describe =
-            |it| format!("on host {host}, {it}").chars().take(MESSAGE_CHARS_MAX).collect();
-        let messages = actors.iter().take(ACTORS_PER_HOST_MAX).map(describe).collect();
-        if self.0.insert(host, (now, messages)).is_none() {
+        let describe = |it: &FailingActor| ReportedFailure {
+            host: host.clone(),
+            actor: it.actor.clone(),
+            message: format!("on host {host}, {it}").chars().take(MESSAGE_CHARS_MAX).collect(),
+        };
+        let failures = actors.iter().take(ACTORS_PER_HOST_MAX).map(describe).collect();
+        if self.0.insert(host, (now, failures)).is_none() {
             self.expire(now);
         }
     }
 
-    pub fn messages(&mut self, now: Duration) -> Vec<String> {
+    pub fn failures(&mut self, now: Duration) -> Vec<ReportedFailure> {
         self.expire(now);
         self.0.values().flat_map(|it| it.1.clone()).collect()
     }
@@ -36,14 +47,14 @@ impl FailureReports {
     }
 
     fn expire(&mut self, now: Duration) {
-        self.0.retain(|_, (at, messages)| now < *at + REPORT_LIFETIME && !messages.is_empty());
+        self.0.retain(|_, (at, failures)| now < *at + REPORT_LIFETIME && !failures.is_empty());
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use kactor_protocol::Timestamp;
     use kactor_protocol::health::Failure;
-    use kactor_protocol::{ActorName, Timestamp};
 
     use super::*;
 
@@ -66,9 +77,9 @@ mod tests {
                     Duration::ZERO,
                 );
             }
-            let messages = reports.messages(Duration::from_secs(second));
-            assert_eq!(messages.len(), expected, "{reported:?}");
-            assert!(messages.iter().all(|it| it.len() == MESSAGE_CHARS_MAX));
+            let failures = reports.failures(Duration::from_secs(second));
+            assert_eq!(failures.len(), expected, "{reported:?}");
+            assert!(failures.iter().all(|it| it.message.len() == MESSAGE_CHARS_MAX));
         }
     }
 }

@@ -12,6 +12,7 @@ use kactor_runtime::prelude::*;
 use kactor_runtime::task::{Next, TaskSpec};
 use kactor_runtime::{ActorStartError, MessageOrigin, report};
 
+pub use crate::failure_reports::ReportedFailure;
 use crate::failure_reports::{ACTORS_PER_HOST_MAX, FailureReports, REPORT_INTERVAL};
 
 const REPORTER: TaskSpec = TaskSpec::new(
@@ -63,16 +64,22 @@ pub fn start_receiver(system: &ActorSystem) -> Result<(), ActorStartError> {
 }
 
 /// Describes the failing actors of other hosts. Empty on a worker.
-pub async fn remote_failures(system: &ActorSystem) -> Vec<String> {
+pub async fn remote_failures(system: &ActorSystem) -> Vec<ReportedFailure> {
     let Some(actor) = system.find::<FailureReportsActor>(NAME) else { return Vec::new() };
     let reply = actor.ask(ListFailures, system.deadline(REQUEST_TIMEOUT)).await;
-    reply.unwrap_or_else(|it| vec![format!("actor {NAME} does not respond: {it}")])
+    reply.unwrap_or_else(|error| {
+        vec![ReportedFailure {
+            host: system.host().clone(),
+            actor: ActorName::new(NAME).expect("a valid actor name"),
+            message: format!("actor {NAME} does not respond: {error}"),
+        }]
+    })
 }
 
 struct ListFailures;
 
 impl ActorMessage for ListFailures {
-    type Reply = Vec<String>;
+    type Reply = Vec<ReportedFailure>;
     const NAME: &'static str = "ListFailures";
 }
 
@@ -100,7 +107,7 @@ impl Handler<Ask<ListFailures>> for FailureReportsActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<ListFailures>, _: &mut Context<Self>) {
-        ask.reply.reply(self.reports.messages(self.env.monotonic()));
+        ask.reply.reply(self.reports.failures(self.env.monotonic()));
     }
 }
 

@@ -25,6 +25,7 @@ pub mod actors;
 mod address_mismatch;
 mod hosts;
 pub mod links;
+pub mod registry;
 
 pub use hosts::{HostsSnapshot, UNRESPONSIVE_AFTER};
 
@@ -120,7 +121,7 @@ impl<'a> ClusterStatus<'a> {
                     .problem(node.meta.name())
             })
         });
-        problems.push(ProblemKind::NodeCondition, condition_problems);
+        problems.push_findings(ProblemKind::NodeCondition, condition_problems);
 
         let comparable = nodes().filter(|node| {
             !not_reporting.contains(node.meta.name())

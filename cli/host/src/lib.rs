@@ -4,7 +4,6 @@
 
 #![forbid(unsafe_code)]
 
-mod actor_problems;
 pub mod config;
 pub mod control;
 pub mod data_disk;
@@ -16,6 +15,7 @@ pub mod machine_record;
 pub mod network;
 pub mod node;
 mod peers;
+mod problem_sources;
 mod purge_advice;
 pub mod rejoin;
 pub mod release;

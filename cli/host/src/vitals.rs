@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kactor_client::admin_api::problems::{ProblemKind, Problems};
+use kactor_client::admin_api::problems::{Cause, ProblemKind, Problems};
 use kactor_protocol::certificates::check_clock;
 use kactor_protocol::health::HostVitals;
 use kactor_protocol::{HostId, Timestamp};
@@ -25,7 +25,7 @@ pub(crate) fn push_problems(
             FROZEN_AFTER_MS / 1000
         )
     });
-    problems.push(ProblemKind::Store, frozen);
+    problems.push_caused_by(ProblemKind::Store, &Cause::new("frozen-disk"), frozen);
     let clocks = hosts.iter().filter_map(|(host, it)| {
         if let Err(error) = check_clock(it.clock) {
             return Some(format!("on host {host}, {error}"));

@@ -23,7 +23,6 @@ use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_cluster::hosts_actor::HostInfo;
 use kactor_control::directory_entries;
 use kactor_data_dir::copies::ProtectedFile;
-use kactor_data_dir::file_monitor::FileMonitor;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_data_dir::{DataDir, HOST_KEY, KUBELET_CERTIFICATE};
@@ -60,6 +59,7 @@ use crate::{host_facts, release};
 mod admin;
 mod api_backends;
 mod ca_files;
+mod problem_sources;
 mod refusals;
 
 /// The running components of a worker.
@@ -249,10 +249,14 @@ impl WorkerHost {
             session: session.clone(),
             api_proxy: proxy.clone(),
             dataplane: dataplane.clone(),
-            ingress_problems,
             runtime,
-            files: FileMonitor::start(env, &config.dir),
-            backups: started.backups,
+            problems: local_host.problem_registry(
+                &config.dir,
+                &dataplane,
+                &session,
+                ingress_problems,
+                started.backups,
+            ),
         };
         kubelet_server.serve_with_admin(
             env,

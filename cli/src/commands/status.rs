@@ -158,10 +158,12 @@ impl StatusReport {
         }
         let mut problems = self.status.listed_problems();
         let mut leader_problems = leader_status.listed_problems();
-        leader_problems.retain(|it| problems.iter().all(|local| local.kind != it.kind));
-        for Problem { kind, message } in leader_problems {
-            problems.push(Problem { kind, message: format!("leader {leader} reports: {message}") });
+        leader_problems.retain(|it| !problems.iter().any(|local| local.is_same_as(it)));
+        for problem in leader_problems {
+            let message = format!("leader {leader} reports: {}", problem.message);
+            problems.push(Problem { message, ..problem });
         }
+        problems.sort_by(|a, b| a.kind.cmp(&b.kind));
         self.status.summary = summarize(problems.iter().map(|it| it.message.as_str()));
         self.status.problems = Some(problems);
     }
@@ -446,7 +448,7 @@ mod tests {
         );
         let problems = json!([{ "kind": "Store", "message": "c is behind" }]);
         status.merge_leader_status("a", &status_report(json!({ "problems": problems })).status);
-        assert_eq!(status.to_json()["problems"][1]["message"], "leader a reports: c is behind");
+        assert_eq!(status.to_json()["problems"][0]["message"], "leader a reports: c is behind");
     }
 
     #[test]

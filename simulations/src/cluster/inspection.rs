@@ -11,7 +11,7 @@ use kactor_apiserver::{
     ALL_HOSTS, AdminBackend, ByteStream, ClusterHandler, ClusterRequest, HostMembership,
     ImageRequest,
 };
-use kactor_client::admin_api::problems::{ProblemKind, Problems};
+use kactor_client::admin_api::problems::{Cause, ProblemKind, Problems};
 use kactor_client::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::QuorumProbe;
@@ -67,7 +67,7 @@ impl SimInspection {
             status.push_membership_problems(&mut problems, &status.hosts(&hosts, &members));
             status.push_node_problems(&mut problems, &hosts);
             let snapshots = self.snapshots.get().into_iter().flat_map(|it| it.problems());
-            problems.push(ProblemKind::Snapshot, snapshots);
+            problems.push_caused_by(ProblemKind::Snapshot, &Cause::new(SNAPSHOTS), snapshots);
         }
         problems
     }
@@ -75,8 +75,8 @@ impl SimInspection {
     /// What `kactor status` reports on this host, without the failing actors of other hosts. It sends no message.
     pub fn problems(&self) -> Problems {
         let mut problems = self.cluster_problems();
-        let failures = actors::local_failures(&self.system, &[SNAPSHOTS], &problems);
-        problems.push(ProblemKind::Actor, failures);
+        let failures = actors::local_failures(&self.system, &problems);
+        problems.push_findings(ProblemKind::Actor, failures);
         problems
     }
 
@@ -158,7 +158,7 @@ impl AdminBackend for SimInspection {
         Box::pin(async move {
             let mut problems = self.cluster_problems();
             let is_serving = !problems.contains(&ProblemKind::NoQuorum);
-            actors::report(&self.system, &[SNAPSHOTS], &mut problems).await;
+            actors::report(&self.system, &mut problems).await;
             let (hosts, members) = (self.records.hosts(), self.members.state());
             let snapshot = self.cluster_status().hosts(&hosts, &members);
             let leader = snapshot.leader.and_then(|it| members.hosts.get(&it));

@@ -1,8 +1,8 @@
 //! The problems that `kactor status` reports.
 //!
 //! Background work needs no code here: it returns its errors, and they become problems of the kind `Actor`.
-//! To report anything else, add a [`ProblemKind`] and push it in kactor-control's `status.rs` (the cluster),
-//! `control/diagnosis.rs` (a control host) or `worker/admin.rs` (a worker).
+//! To report anything else, add a [`ProblemKind`] and register a source with the host's `ProblemRegistry`
+//! (kactor-control's `status/registry.rs`).
 //!
 //! The overall health status, the JSON fields `problems` (the list) and `wrong` (its
 //! one-line summary), and the exit code of `--strict` are all derived from the list.
@@ -27,18 +27,18 @@ const PROBLEM_CONDITIONS: [&str; 9] = [
     "ReadonlyFilesystem",
 ];
 
-/// The `kind` field of an entry of `problems`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The `kind` field of an entry of `problems`. The most severe kind is declared first.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ProblemKind {
     /// Two Raft clusters run with the same cluster identity (private keys).
     SplitBrain,
+    /// Two machines have the name and key of one host.
+    DuplicateHost,
     NoQuorum,
     /// A problem with this host's store or disk, or with a replica that the leader knows to be unhealthy.
     Store,
     /// A problem with the membership or the certificates of hosts.
     Hosts,
-    /// Two machines have the name and key of one host.
-    DuplicateHost,
     /// A host's clock is known to be wrong, or far from this host's.
     Clock,
     /// The control hosts differ in a setting that must be equal, or a backup setting is not in force.
@@ -54,24 +54,24 @@ pub enum ProblemKind {
     NodeAddress,
     /// An object that this host ignores because handling it caused crashes.
     Quarantined,
+    /// The process that serves cluster DNS and Ingresses on this host is not running.
+    Dataplane,
+    /// An ingress proxy may serve outdated rules, or cannot serve something that it should.
+    Ingress,
+    /// A key rotation is unfinished, or the rotated keys cannot be read.
+    Keys,
+    /// A stored object cannot be decrypted.
+    UnreadableObject,
+    /// A file of the data directory is damaged or missing.
+    DamagedFile,
+    /// A volume has diverged or waits for its newest copy, or a host has orphans or lacks a disk for volumes.
+    Volume,
     /// A scheduled snapshot failed or is overdue.
     Snapshot,
     /// A volume's backup failed or is overdue, or its restore is unfinished.
     VolumeBackup,
-    /// A volume has diverged or waits for its newest copy, or a host has orphans or lacks a disk for volumes.
-    Volume,
-    /// A key rotation is unfinished, or the rotated keys cannot be read.
-    Keys,
-    /// The process that serves cluster DNS and Ingresses on this host is not running.
-    Dataplane,
     /// The Ingress proxy or cluster DNS on this host crashed or hung recently, and runs again.
     DataplaneRestart,
-    /// An ingress proxy may serve outdated rules, or cannot serve something that it should.
-    Ingress,
-    /// A file of the data directory is damaged or missing.
-    DamagedFile,
-    /// A stored object cannot be decrypted.
-    UnreadableObject,
     /// An actor on any host keeps failing, keeps panicking or is stuck.
     Actor,
     /// A kind that only a newer kactor knows.
@@ -79,35 +79,114 @@ pub enum ProblemKind {
     Other(String),
 }
 
+/// Identifies what is wrong, for programs: a component, an actor or a condition, as `NAME` or `NAME@HOST`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Cause(String);
+
+impl Cause {
+    /// A component that reports the errors of an actor takes that actor's name, so that they are listed once.
+    pub fn new(name: &str) -> Self {
+        Self(name.to_owned())
+    }
+
+    pub fn on_host(name: &str, host: &str) -> Self {
+        Self(format!("{name}@{host}"))
+    }
+
+    /// For a kind that has a single cause. `NoQuorum` becomes `no-quorum`.
+    fn of_kind(kind: &ProblemKind) -> Self {
+        let mut name = String::new();
+        for letter in format!("{kind:?}").chars() {
+            if letter.is_ascii_uppercase() && !name.is_empty() {
+                name.push('-');
+            }
+            name.push(letter.to_ascii_lowercase());
+        }
+        Self(name)
+    }
+}
+
+/// A problem whose kind the caller knows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    pub cause: Cause,
+    pub message: String,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     pub kind: ProblemKind,
+    /// Hosts of 0.3 and earlier send none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Cause>,
     /// What is wrong and, where known, what to do.
     pub message: String,
 }
 
-/// Problems in order of severity.
+impl Problem {
+    /// Whether two hosts report the same problem. Without a cause, only the kind can tell.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        let causes = self.cause.as_ref().zip(other.cause.as_ref());
+        self.kind == other.kind && causes.is_none_or(|(own, other)| own == other)
+    }
+}
+
+/// Problems in order of severity, and within a kind in the order in which they were added.
 #[derive(Debug, Default)]
 pub struct Problems(Vec<Problem>);
 
 impl Problems {
-    /// Adds the first few messages and counts the rest. An `Option` adds one message or none.
+    /// Adds the first few messages and counts the rest. An `Option` adds one message or none. The cause is named after
+    /// the kind.
     pub fn push(&mut self, kind: ProblemKind, messages: impl IntoIterator<Item = String>) {
-        let mut messages = messages.into_iter();
-        let listed = messages.by_ref().take(PROBLEMS_PER_KIND_MAX);
-        self.0.extend(listed.map(|message| Problem { kind: kind.clone(), message }));
-        let n_more = messages.count();
-        if n_more > 0 {
-            self.0.push(Problem { kind, message: format!("{n_more} more of this kind") });
+        let cause = Cause::of_kind(&kind);
+        self.push_caused_by(kind, &cause, messages);
+    }
+
+    pub fn push_caused_by(
+        &mut self,
+        kind: ProblemKind,
+        cause: &Cause,
+        messages: impl IntoIterator<Item = String>,
+    ) {
+        let findings =
+            messages.into_iter().map(|message| Finding { cause: cause.clone(), message });
+        self.push_findings(kind, findings);
+    }
+
+    /// The entry that counts the unlisted findings has the cause of the first of them.
+    pub fn push_findings(
+        &mut self,
+        kind: ProblemKind,
+        findings: impl IntoIterator<Item = Finding>,
+    ) {
+        let mut findings = findings.into_iter();
+        let mut listed: Vec<Finding> = findings.by_ref().take(PROBLEMS_PER_KIND_MAX).collect();
+        if let Some(Finding { cause, .. }) = findings.next() {
+            let message = format!("{} more of this kind", findings.count() + 1);
+            listed.push(Finding { cause, message });
         }
+        let end = self.0.partition_point(|it| it.kind <= kind);
+        let to_problem = |it: Finding| Problem {
+            kind: kind.clone(),
+            cause: Some(it.cause),
+            message: it.message,
+        };
+        self.0.splice(end..end, listed.into_iter().map(to_problem));
+    }
+
+    pub fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+        self.0.sort_by(|a, b| a.kind.cmp(&b.kind));
     }
 
     pub fn contains(&self, kind: &ProblemKind) -> bool {
         self.0.iter().any(|it| it.kind == *kind)
     }
 
-    pub fn mentions(&self, text: &str) -> bool {
-        self.0.iter().any(|it| it.message.contains(text))
+    pub fn has_cause(&self, cause: &Cause) -> bool {
+        self.0.iter().any(|it| it.cause.as_ref() == Some(cause))
     }
 
     pub fn into_vec(self) -> Vec<Problem> {
@@ -136,7 +215,7 @@ pub struct NodeCondition<'a> {
 
 impl NodeCondition<'_> {
     /// Describes the condition if it indicates a problem.
-    pub fn problem(&self, node: &str) -> Option<String> {
+    pub fn problem(&self, node: &str) -> Option<Finding> {
         let state = match (self.kind, self.status) {
             ("Ready", "True") => return None,
             ("Ready", _) => "is NotReady".to_owned(),
@@ -146,7 +225,8 @@ impl NodeCondition<'_> {
         let since = self.since.map(|it| format!(" since {}", it.rfc3339())).unwrap_or_default();
         let message: String = self.message.chars().take(CONDITION_MESSAGE_CHARS_MAX).collect();
         let colon = if message.is_empty() { "" } else { ": " };
-        Some(format!("node {node} {state}{since}{colon}{message}"))
+        let message = format!("node {node} {state}{since}{colon}{message}");
+        Some(Finding { cause: Cause::on_host(self.kind, node), message })
     }
 }
 
@@ -172,18 +252,41 @@ mod tests {
             let problem = NodeCondition { kind, status, message: "why", since }.problem("n1");
             let expected =
                 expected.map(|it| format!("node n1 {it} since 1970-01-01T00:00:00Z: why"));
-            assert_eq!(problem, expected, "{kind}={status}");
+            assert_eq!(problem.map(|it| it.message), expected, "{kind}={status}");
         }
     }
 
     #[test]
-    fn list_is_bounded_per_kind() {
+    fn list_is_bounded_per_kind_and_ordered_by_severity() {
         let mut problems = Problems::default();
         problems.push(ProblemKind::Store, None);
         assert_eq!(problems.summary(), None);
         problems.push(ProblemKind::NodeCondition, (0..5000).map(|it| it.to_string()));
-        problems.push(ProblemKind::Hosts, Some("last".to_owned()));
+        problems.push(ProblemKind::Actor, Some("last".to_owned()));
+        problems.push(ProblemKind::NoQuorum, Some("first".to_owned()));
+        problems.push(ProblemKind::NoQuorum, Some("second".to_owned()));
         let summary = problems.summary().unwrap();
+        assert!(summary.starts_with("first. Also: second. Also: 0"), "{summary}");
         assert!(summary.ends_with("4. Also: 4995 more of this kind. Also: last"), "{summary}");
+        let json = serde_json::to_string(&problems.into_vec()[0]).unwrap();
+        assert_eq!(json, r#"{"kind":"NoQuorum","cause":"no-quorum","message":"first"}"#);
+    }
+
+    #[test]
+    fn problems_are_compared_by_cause_unless_a_host_sends_none() {
+        let problem = |kind, cause: Option<&str>, message: &str| Problem {
+            kind,
+            cause: cause.map(Cause::new),
+            message: message.to_owned(),
+        };
+        let own = problem(ProblemKind::DamagedFile, Some("history"), "a");
+        for (other, expected) in [
+            (problem(ProblemKind::DamagedFile, Some("history"), "b"), true),
+            (problem(ProblemKind::DamagedFile, Some("file-monitor"), "a"), false),
+            (problem(ProblemKind::DamagedFile, None, "b"), true),
+            (problem(ProblemKind::Store, None, "a"), false),
+        ] {
+            assert_eq!(own.is_same_as(&other), expected, "{other:?}");
+        }
     }
 }

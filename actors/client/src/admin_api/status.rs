@@ -44,7 +44,8 @@ pub struct HostStatus {
 impl HostStatus {
     /// The problems in order of severity. An older kactor sends only the summary.
     pub fn listed_problems(&self) -> Vec<Problem> {
-        let from_summary = |it: &String| Problem { kind: ProblemKind::Hosts, message: it.clone() };
+        let from_summary =
+            |it: &String| Problem { kind: ProblemKind::Hosts, cause: None, message: it.clone() };
         self.problems.clone().unwrap_or_else(|| self.summary.iter().map(from_summary).collect())
     }
 
@@ -289,7 +290,7 @@ mod tests {
         ] {
             let problems = reason.map(|it| {
                 let message = format!("node n1 is NotReady: {it}");
-                vec![Problem { kind: ProblemKind::NodeCondition, message }]
+                vec![Problem { kind: ProblemKind::NodeCondition, cause: None, message }]
             });
             let mut status =
                 HostStatus { uptime_seconds, is_node_starting, problems, ..Default::default() };

@@ -1,27 +1,34 @@
 //! The actors that keep failing, as problems of `kactor status`.
 
-use kactor_client::admin_api::problems::{ProblemKind, Problems};
+use kactor_client::admin_api::problems::{Cause, Finding, ProblemKind, Problems};
 use kactor_cluster::announce_actor::ANNOUNCE;
 use kactor_cluster::failure_reports_actor::remote_failures;
 use kactor_runtime::{ActorSystem, FailingActor, Failure};
 
 /// These fail whenever the store takes no writes.
-const STORE_WRITERS: [&str; 8] = [
+const STORE_WRITERS: [&str; 9] = [
     "controller",
     "hosts",
     "ingress-controller",
     "key-proof",
     "membership",
     "node-leases",
+    "raft",
     "scheduler",
     "store",
 ];
+/// The node agent copies the errors of these into the Node's condition `HostNetworkProblem`.
+const NETWORK_WRITERS: [&str; 2] = ["network/routes", "network/services"];
 
-/// Adds the failing actors of all hosts. The caller has reported the errors of those in `with_own_kind`.
-pub async fn report(system: &ActorSystem, with_own_kind: &[&str], problems: &mut Problems) {
+/// Adds the failing actors of all hosts. Call it last, because it leaves out what `problems` explains.
+pub async fn report(system: &ActorSystem, problems: &mut Problems) {
     let remote = if is_cut_off(problems) { Vec::new() } else { remote_failures(system).await };
-    let local = local_failures(system, with_own_kind, problems);
-    problems.push(ProblemKind::Actor, local.into_iter().chain(remote));
+    let remote = remote.into_iter().map(|it| Finding {
+        cause: Cause::on_host(it.actor.as_str(), it.host.as_str()),
+        message: it.message,
+    });
+    let local = local_failures(system, problems);
+    problems.push_findings(ProblemKind::Actor, local.into_iter().chain(remote));
 }
 
 /// Without the API, most actors fail for that one reason.
@@ -30,29 +37,28 @@ fn is_cut_off(problems: &Problems) -> bool {
 }
 
 /// Describes this host's failing actors, except those that `problems` explains.
-pub fn local_failures(
-    system: &ActorSystem,
-    with_own_kind: &[&str],
-    problems: &Problems,
-) -> Vec<String> {
+pub fn local_failures(system: &ActorSystem, problems: &Problems) -> Vec<Finding> {
+    let host = system.host().as_str();
     let is_explained = |it: &FailingActor| match &it.failure {
-        Failure::Errors { last } => {
-            let actor = it.actor.as_str();
-            is_cut_off(problems)
-                || with_own_kind.contains(&actor)
-                || has_own_line(problems, actor, last)
-        }
+        Failure::Errors { .. } => explains_errors(problems, host, it.actor.as_str()),
         Failure::Panics { .. } | Failure::Stuck => false,
     };
-    let local = system.failing_actors().into_iter().filter(|it| !is_explained(it));
-    local.map(|it| format!("on host {}, {it}", system.host())).collect()
+    let describe = |it: FailingActor| Finding {
+        cause: Cause::on_host(it.actor.as_str(), host),
+        message: format!("on host {host}, {it}"),
+    };
+    system.failing_actors().into_iter().filter(|it| !is_explained(it)).map(describe).collect()
 }
 
-fn has_own_line(problems: &Problems, actor: &str, error: &str) -> bool {
+/// Whether a listed problem has the actor as its cause, or is about something that the actor depends on.
+fn explains_errors(problems: &Problems, host: &str, actor: &str) -> bool {
     let group = actor.split_once('/').map_or(actor, |it| it.0);
-    problems.mentions(error)
+    is_cut_off(problems)
+        || problems.has_cause(&Cause::new(actor))
         || (STORE_WRITERS.contains(&group) && problems.contains(&ProblemKind::Store))
         || ([ANNOUNCE, "uplink"].contains(&actor) && problems.contains(&ProblemKind::Hosts))
+        || (NETWORK_WRITERS.contains(&actor)
+            && problems.has_cause(&Cause::on_host("HostNetworkProblem", host)))
 }
 
 #[cfg(test)]
@@ -61,16 +67,21 @@ mod tests {
 
     #[test]
     fn cause_is_reported_once() {
-        for (kind, actor, error, expected) in [
-            (ProblemKind::Store, "controller/job", "timeout", true),
-            (ProblemKind::Clock, "controller/job", "timeout", false),
-            (ProblemKind::Store, "network/services", "timeout", false),
-            (ProblemKind::NodeCondition, "network/services", "no rules", true),
-            (ProblemKind::Hosts, ANNOUNCE, "timeout", true),
+        for (kind, cause, actor, expected) in [
+            (ProblemKind::Store, "store", "controller/job", true),
+            (ProblemKind::Clock, "clock", "controller/job", false),
+            (ProblemKind::Store, "store", "network/services", false),
+            (ProblemKind::NodeCondition, "HostNetworkProblem@a", "network/services", true),
+            (ProblemKind::NodeCondition, "HostNetworkProblem@b", "network/services", false),
+            (ProblemKind::NodeCondition, "DiskPressure@a", "network/services", false),
+            (ProblemKind::Snapshot, "snapshots", "snapshots", true),
+            (ProblemKind::Snapshot, "snapshots", "manifests", false),
+            (ProblemKind::Hosts, "hosts", ANNOUNCE, true),
+            (ProblemKind::NoQuorum, "no-quorum", "manifests", true),
         ] {
             let mut problems = Problems::default();
-            problems.push(kind, Some("node a has no rules".to_owned()));
-            assert_eq!(has_own_line(&problems, actor, error), expected, "{actor}: {error}");
+            problems.push_caused_by(kind, &Cause::new(cause), Some(String::new()));
+            assert_eq!(explains_errors(&problems, "a", actor), expected, "{cause}: {actor}");
         }
     }
 }

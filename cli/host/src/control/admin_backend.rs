@@ -4,24 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kactor_api::{Api, Status, UndecryptableSecrets};
+use kactor_api::{Api, Status};
 use kactor_apiserver::work_inspection::HostReports;
 use kactor_apiserver::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
-use kactor_client::admin_api::problems::ProblemKind;
 use kactor_client::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
-use kactor_cluster::records::ClusterRecords;
-use kactor_control::QuorumProbe;
-use kactor_control::what_if::ControlPlaneObserver;
-use kactor_data_dir::file_monitor::FileMonitor;
-use kactor_data_dir::shared_pki::SharedPki;
+use kactor_control::status::registry::{Diagnosis, ProblemRegistry};
 use kactor_data_dir::{DataDir, integrity};
 use kactor_dataplane::Dataplane;
 use kactor_drivers::driver::Driver;
 use kactor_history::History;
 use kactor_json::{Value, json};
-use kactor_keys::key_proof::KeyProof;
 use kactor_protocol::HostId;
-use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::store::Key;
@@ -35,15 +28,14 @@ use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_snapshots::encode::{encode_snapshot, host_flags};
 use kactor_snapshots::listing::SnapshotListing;
 use kactor_snapshots::scheduler::SnapshotScheduler;
-use kactor_store::{MembershipControl, Store};
+use kactor_store::Store;
 use kactor_streams::BoxFuture;
 use kactor_text::format::error_chain;
 use kactor_transport::{HostTransport, InspectTarget};
-use parking_lot::Mutex;
 
+use super::diagnosis::ClusterView;
 use super::host_metrics;
 use super::serving::store_unready_reason;
-use crate::rejoin::RejoinFailure;
 use crate::replica::rebuild::PLACEHOLDER_REPLICA;
 use crate::upgrade::upgrade_actor::UpgradeActor;
 
@@ -54,32 +46,23 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(6);
 /// The data sources behind the admin endpoints.
 pub(super) struct ControlAdminBackend {
     pub system: ActorSystem,
+    pub problems: ProblemRegistry,
+    pub cluster: Arc<ClusterView>,
     pub store: Store,
     pub dir: DataDir,
     /// `None` if scheduled snapshots are disabled.
     pub snapshots: Option<Arc<SnapshotScheduler>>,
     pub backup_settings: Arc<ClusterBackupSettings>,
     pub config: HostSummary,
-    pub ingress_problems: kactor_ingress::IngressProblems,
-    pub pki: SharedPki,
     pub ready: Arc<AtomicBool>,
     /// The container runtime, if this host has a node.
     pub container_runtime: Option<Arc<dyn Driver>>,
-    pub records: ClusterRecords,
-    pub members: Arc<dyn MembershipControl>,
-    pub replica_id: ReplicaId,
     pub store_bytes_max: Option<u64>,
     pub connections: Arc<HostTransport>,
-    pub rejoin_failure: RejoinFailure,
-    pub quorum: QuorumProbe,
-    pub observer: ControlPlaneObserver,
     pub dataplane: Dataplane,
     pub api: Api,
     /// `None` if history is disabled.
     pub history: Option<Arc<History>>,
-    pub files: FileMonitor,
-    pub key_proof: Arc<KeyProof>,
-    pub undecryptable: Mutex<UndecryptableSecrets>,
 }
 
 impl ControlAdminBackend {
@@ -114,7 +97,7 @@ impl AdminBackend for ControlAdminBackend {
 
     fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, Status>> {
         Box::pin(async move {
-            if self.replica_id == PLACEHOLDER_REPLICA {
+            if self.cluster.replica_id == PLACEHOLDER_REPLICA {
                 return Err(Status::internal(
                     "this host's store is being rebuilt; save the snapshot on another control host",
                 ));
@@ -128,7 +111,7 @@ impl AdminBackend for ControlAdminBackend {
                                `kactor status` says what to do";
                 return Err(Status::internal(message));
             }
-            let (cluster, flags) = (self.records.cluster(), host_flags(&self.config));
+            let (cluster, flags) = (self.cluster.records.cluster(), host_flags(&self.config));
             let chunks = encode_snapshot(&self.store, cluster, &self.dir, flags, is_current);
             let chunks = chunks.map_err(|it| Status::internal(&error_chain(&it)))?;
             Ok(Box::pin(futures::stream::iter(chunks)) as ByteStream)
@@ -146,12 +129,22 @@ impl AdminBackend for ControlAdminBackend {
 
     fn write_host_metrics(&self, page: &mut kactor_metrics::MetricsPage) {
         let env = self.system.env();
-        let has_quorum = store_unready_reason(&self.records, &self.quorum).is_none();
-        host_metrics::write_raft(page, &self.store, &self.members.state(), has_quorum);
+        let has_quorum =
+            store_unready_reason(&self.cluster.records, &self.cluster.quorum).is_none();
+        host_metrics::write_raft(page, &self.store, &self.cluster.members.state(), has_quorum);
         let free_bytes = env.disk.free_bytes(&self.dir.store()).ok();
         host_metrics::write_store(page, &self.store, self.store_bytes_max, free_bytes);
-        host_metrics::write_hosts(page, &self.records.hosts(), &self.connections, env.wall());
-        kactor_volume_ops::backups::write_metrics(page, env, self.observer.cache().as_ref());
+        host_metrics::write_hosts(
+            page,
+            &self.cluster.records.hosts(),
+            &self.connections,
+            env.wall(),
+        );
+        kactor_volume_ops::backups::write_metrics(
+            page,
+            env,
+            self.cluster.observer.cache().as_ref(),
+        );
     }
 
     fn inspect(&self, query: InspectionQuery) -> BoxFuture<'_, InspectionReply> {
@@ -215,7 +208,7 @@ impl AdminBackend for ControlAdminBackend {
         caller: kactor_api::Caller,
         query: Value,
     ) -> BoxFuture<'_, Result<Value, Status>> {
-        Box::pin(self.observer.serve(&self.api, caller, query))
+        Box::pin(self.cluster.observer.serve(&self.api, caller, query))
     }
 
     fn history(
@@ -232,7 +225,7 @@ impl AdminBackend for ControlAdminBackend {
     /// all hosts would count them several times.
     fn metrics(&self) -> String {
         let is_leader = self.store.leadership().current().local_epoch.is_some();
-        let controllers = if is_leader { self.observer.metrics() } else { String::new() };
+        let controllers = if is_leader { self.cluster.observer.metrics() } else { String::new() };
         controllers + &self.snapshots.as_ref().map(|it| it.metrics()).unwrap_or_default()
     }
 
@@ -244,18 +237,14 @@ impl AdminBackend for ControlAdminBackend {
         Box::pin(async move {
             let leadership = self.store.leadership().current();
             let is_bootstrapped = self.ready.load(Ordering::Acquire);
-            let is_serving =
-                is_bootstrapped && store_unready_reason(&self.records, &self.quorum).is_none();
-            let (hosts, members) = (self.records.hosts(), self.members.state());
-            let snapshot = self.cluster_status().hosts(&hosts, &members);
+            let is_serving = is_bootstrapped
+                && store_unready_reason(&self.cluster.records, &self.cluster.quorum).is_none();
+            let (hosts, members) = (self.cluster.records.hosts(), self.cluster.members.state());
+            let snapshot = self.cluster.cluster_status().hosts(&hosts, &members);
             let leader = leadership.leader.and_then(|it| members.hosts.get(&it));
-            let mut problems = self.problems(&snapshot, is_bootstrapped);
-            crate::vitals_actor::report(&self.system, &self.connections, &mut problems).await;
-            problems.push(ProblemKind::DamagedFile, self.files.problems());
-            self.dataplane.report_problems(&mut problems);
-            crate::actor_problems::report(&self.system, &mut problems).await;
+            let problems = self.problems.collect(Diagnosis::default()).await;
             let control = ControlStatus {
-                cluster: self.records.cluster().to_owned(),
+                cluster: self.cluster.records.cluster().to_owned(),
                 leader: leader.map(ToString::to_string),
                 feature_level: snapshot.feature_level(),
                 hosts: snapshot.member_statuses(),

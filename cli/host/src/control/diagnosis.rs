@@ -1,23 +1,37 @@
-//! Collects the problems that `kactor status` reports on a control host, the most severe first.
+//! The problems that a control host finds in its store: a split brain, a lost quorum, and those of hosts and Nodes.
 
-use kactor_access::admission_files::ADMISSION_FILES;
-use kactor_client::admin_api::problems::{ProblemKind, Problems};
+use std::sync::Arc;
+
+use kactor_client::admin_api::problems::{Cause, ProblemKind};
 use kactor_cluster::host::FIRST_REPLICA;
-use kactor_control::manifest_sync::MANIFESTS;
-use kactor_control::shared_settings;
+use kactor_cluster::records::ClusterRecords;
+use kactor_control::QuorumProbe;
+use kactor_control::status::ClusterStatus;
 use kactor_control::status::links::describe_disconnected;
-use kactor_control::status::{ClusterStatus, HostsSnapshot};
-use kactor_data_dir::quarantine;
+use kactor_control::status::registry::{Diagnosis, Needs, ProblemRegistry};
+use kactor_control::what_if::ControlPlaneObserver;
+use kactor_data_dir::DataDir;
+use kactor_protocol::ids::ReplicaId;
 use kactor_replica::VoterRollbackRecord;
+use kactor_store::MembershipControl;
+use kactor_transport::HostTransport;
 
-use super::admin_backend::ControlAdminBackend;
 use super::old_cluster;
-use crate::network::ingress_addresses::listener_problems;
-use crate::peers::describe_duplicates;
 use crate::replica::rebuild;
 
-impl ControlAdminBackend {
-    pub(super) fn cluster_status(&self) -> ClusterStatus<'_> {
+/// What a control host knows about its cluster.
+pub(super) struct ClusterView {
+    pub dir: DataDir,
+    pub records: ClusterRecords,
+    pub members: Arc<dyn MembershipControl>,
+    pub replica_id: ReplicaId,
+    pub connections: Arc<HostTransport>,
+    pub quorum: QuorumProbe,
+    pub observer: ControlPlaneObserver,
+}
+
+impl ClusterView {
+    pub fn cluster_status(&self) -> ClusterStatus<'_> {
         ClusterStatus {
             records: &self.records,
             links: &*self.connections,
@@ -28,75 +42,54 @@ impl ControlAdminBackend {
         }
     }
 
-    pub(super) fn problems(&self, cluster: &HostsSnapshot<'_>, is_bootstrapped: bool) -> Problems {
-        let mut problems = Problems::default();
-        let now = self.system.env().monotonic();
-        if let Some(advice) = self.records.split_brain().advice(self.system.host(), now) {
-            // Any other advice would apply to only one side of the split brain and contradict this advice.
-            problems.push(ProblemKind::SplitBrain, Some(advice));
-            return problems;
+    pub fn register_problems(self: &Arc<Self>, registry: &mut ProblemRegistry) {
+        let mut register = |needs, check: fn(&Self, &mut Diagnosis)| {
+            let view = self.clone();
+            registry.register_check(needs, move |it| check(&view, it));
+        };
+        register(Needs::Nothing, Self::check_split_brain);
+        register(Needs::OneCluster, Self::check_store);
+        register(Needs::Store, Self::check_quorum);
+        register(Needs::Quorum, Self::check_hosts);
+    }
+
+    fn check_split_brain(&self, diagnosis: &mut Diagnosis) {
+        let now = self.records.store().env().monotonic();
+        if let Some(advice) = self.records.split_brain().advice(self.connections.host(), now) {
+            diagnosis.push_loss(Needs::OneCluster, ProblemKind::SplitBrain, advice);
         }
-        problems.push(ProblemKind::DuplicateHost, describe_duplicates(&self.connections));
-        let rejoin_failure = self.rejoin_failure.reason();
-        let rejoin_failure =
-            rejoin_failure.map(|it| format!("this host cannot rejoin its cluster: {it}"));
-        problems.push(ProblemKind::Hosts, rejoin_failure);
-        // While its store is being rebuilt, a host runs on a placeholder store until it has rejoined the cluster.
+    }
+
+    fn check_store(&self, diagnosis: &mut Diagnosis) {
         if self.replica_id == rebuild::PLACEHOLDER_REPLICA {
-            let message = format!(
-                "{}{}",
-                rebuild::WAITING_MESSAGE,
-                describe_disconnected(&*self.connections)
-            );
-            problems.push(ProblemKind::Store, Some(message));
-            return problems;
-        }
-        let damage = VoterRollbackRecord::describe_damage(
-            self.system.env().disk.as_ref(),
-            &self.dir.store(),
-        );
-        problems.push(ProblemKind::DamagedFile, damage);
-        let status = self.cluster_status();
-        let no_quorum = status.no_quorum();
-        if no_quorum.is_some() {
-            problems.push(ProblemKind::DamagedFile, self.describe_missing_hosts_file());
-            // Without a quorum, this host's information about other hosts and nodes is out of date.
-            problems.push(ProblemKind::NoQuorum, no_quorum);
-            return problems;
-        }
-        status.push_membership_problems(&mut problems, cluster);
-        problems
-            .push(ProblemKind::Hosts, old_cluster::problems(&self.records, &self.connections, now));
-        problems.push(ProblemKind::Settings, shared_settings::problems(&self.records));
-        problems.push(ProblemKind::Manifests, self.system.current_errors(MANIFESTS));
-        problems.push(ProblemKind::Admission, self.system.current_errors(ADMISSION_FILES));
-        if !is_bootstrapped {
             let disconnected = describe_disconnected(&*self.connections);
-            let message = format!("the default objects are still being written{disconnected}");
-            problems.push(ProblemKind::Starting, Some(message));
+            let message = format!("{}{disconnected}", rebuild::WAITING_MESSAGE);
+            diagnosis.push_loss(Needs::Store, ProblemKind::Store, message);
+            return;
         }
-        status.push_node_problems(&mut problems, cluster.hosts);
-        let quarantined = quarantine::describe_stored(&self.system.env().quarantine, &self.store);
-        problems.push(ProblemKind::Quarantined, quarantined);
-        problems.push(ProblemKind::Ingress, self.ingress_problems.list());
-        problems.push(ProblemKind::Ingress, listener_problems(&self.dataplane));
-        problems.push(ProblemKind::Keys, self.key_proof.problem());
-        let undecryptable =
-            kactor_keys::key_rotation::undecryptable_secrets(&self.api, &self.undecryptable);
-        problems.push(ProblemKind::UnreadableObject, undecryptable);
-        problems.push(ProblemKind::Keys, kactor_keys::key_rotation::problems(&self.api));
-        problems.push(ProblemKind::Keys, kactor_keys::ca_rotation::problem(&self.store, &self.pki));
-        problems.push(ProblemKind::DamagedFile, self.history.as_ref().and_then(|it| it.problem()));
-        problems.push(ProblemKind::Snapshot, self.snapshots.iter().flat_map(|it| it.problems()));
-        problems.push(ProblemKind::Settings, self.backup_settings.problems());
-        let backups =
-            kactor_volume_ops::backups::problems(self.system.env(), self.observer.cache().as_ref());
-        let copies = kactor_volume_ops::backups::copy_problems(self.observer.cache().as_ref());
-        problems.push(ProblemKind::Volume, copies);
-        problems.push(ProblemKind::VolumeBackup, backups);
-        let deselected = kactor_volume_ops::selection::problems(&self.records);
-        problems.push(ProblemKind::VolumeBackup, deselected);
-        problems
+        let disk = self.records.store().env().disk.as_ref();
+        let damage = VoterRollbackRecord::describe_damage(disk, &self.dir.store());
+        let cause = Cause::new("rollback-record");
+        diagnosis.problems.push_caused_by(ProblemKind::DamagedFile, &cause, damage);
+    }
+
+    fn check_quorum(&self, diagnosis: &mut Diagnosis) {
+        if let Some(reason) = self.cluster_status().no_quorum() {
+            diagnosis.push_loss(Needs::Quorum, ProblemKind::NoQuorum, reason);
+            let missing = self.describe_missing_hosts_file();
+            let cause = Cause::new("hosts-file");
+            diagnosis.problems.push_caused_by(ProblemKind::DamagedFile, &cause, missing);
+        }
+    }
+
+    fn check_hosts(&self, diagnosis: &mut Diagnosis) {
+        let (status, problems) = (self.cluster_status(), &mut diagnosis.problems);
+        let (hosts, members) = (self.records.hosts(), self.members.state());
+        status.push_membership_problems(problems, &status.hosts(&hosts, &members));
+        let now = self.records.store().env().monotonic();
+        let old_hosts = old_cluster::problems(&self.records, &self.connections, now);
+        problems.push_caused_by(ProblemKind::Hosts, &Cause::new("old-cluster"), old_hosts);
+        status.push_node_problems(problems, &hosts);
     }
 
     /// The file is written again as soon as the store names the hosts. A new cluster's first host has none yet.

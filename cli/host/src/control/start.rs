@@ -22,7 +22,6 @@ use kactor_control::api_address;
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{ApiEndpoints, QuorumProbe, bootstrap, cidrs};
 use kactor_controllers::root_ca::RootCaBundle;
-use kactor_data_dir::file_monitor::FileMonitor;
 use kactor_data_dir::runtime_kind::RuntimeKind;
 use kactor_data_dir::shared_pki::SharedPki;
 use kactor_dataplane::Dataplane;
@@ -58,6 +57,8 @@ use crate::node::kubelet::{self, KubeletServer};
 use crate::rejoin::RejoinSignal;
 use crate::replica::RunningStore;
 use crate::{host_facts, release};
+
+mod problem_sources;
 
 impl ControlHost {
     /// Starts all components. The startup steps that fsync files run on the calling thread, before any request is
@@ -417,8 +418,8 @@ impl<'a> OpenHost<'a> {
     }
 
     fn admin_backend(&self, services: &Services) -> ControlAdminBackend {
-        let (env, config) = (self.env, self.config);
-        let Self { pki, local_host, replica, records, .. } = self;
+        let config = self.config;
+        let Self { local_host, replica, .. } = self;
         let store = replica.store();
         let snapshots = (!config.disable_snapshots).then(|| {
             let (host, dir) = (config_summary(config), config.snapshot_dir.as_deref());
@@ -432,31 +433,23 @@ impl<'a> OpenHost<'a> {
                 check_keys,
             )
         });
+        let cluster = self.cluster_view(services);
         ControlAdminBackend {
+            problems: self.problem_registry(services, &cluster, snapshots.clone()),
+            cluster,
             system: local_host.system.clone(),
             store: store.clone(),
             dir: config.dir.clone(),
             snapshots,
             backup_settings: services.backups.settings.clone(),
             config: config_summary(config),
-            ingress_problems: services.ingress_problems.clone(),
-            pki: pki.clone(),
             ready: services.ready.clone(),
             container_runtime: services.container_runtime(),
-            records: records.clone(),
-            members: replica.members(),
-            replica_id: replica.id(),
             store_bytes_max: services.store_bytes_max,
             connections: local_host.connections.clone(),
-            rejoin_failure: local_host.rejoin_failure.clone(),
-            quorum: self.quorum.clone(),
-            observer: services.observer.clone(),
             dataplane: services.dataplane.clone(),
             api: services.api.clone(),
             history: services.history.clone(),
-            files: FileMonitor::start(env, &config.dir),
-            key_proof: services.key_proof.clone(),
-            undecryptable: Default::default(),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::config::HostConfig;
 use crate::host_facts;
 
 /// For `kactor status`. Hosts with simulated pods report none, because many of them share a machine's ports in tests.
-pub(crate) fn listener_problems(dataplane: &Dataplane) -> impl Iterator<Item = String> {
+pub(crate) fn listener_problems(dataplane: &Dataplane) -> impl Iterator<Item = String> + use<> {
     let errors = dataplane.pid().map(|_| dataplane.proxy().last_status().errors);
     errors.into_iter().flatten().map(|it| format!("the Ingress proxy of this host {it}"))
 }

@@ -18,27 +18,23 @@ use kactor_api_proxy::ApiProxy;
 use kactor_apiserver::tls::ClientIdentity;
 use kactor_apiserver::work_inspection::{InspectionBody, WorkResponse};
 use kactor_apiserver::{ALL_HOSTS, ImageRequest, ReplyBody};
-use kactor_backups::service::VolumeBackups;
 use kactor_client::admin_api::STATUS_PATH;
-use kactor_client::admin_api::problems::{NodeCondition, ProblemKind, Problems};
+use kactor_client::admin_api::problems::{Finding, NodeCondition, ProblemKind};
 use kactor_client::admin_api::status::{
     ApiProxyStatus, HostStatus, HostSummary, RoleStatus, WorkerStatus, WorkerTag,
 };
 use kactor_control::status::links::{certificate_expiry, describe_disconnected};
+use kactor_control::status::registry::{Diagnosis, Needs, ProblemRegistry};
 use kactor_data_dir::DataDir;
-use kactor_data_dir::file_monitor::FileMonitor;
-use kactor_data_dir::quarantine;
 use kactor_dataplane::Dataplane;
 use kactor_drivers::driver::Driver;
 use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
-use kactor_protocol::store::Key;
 use kactor_registries::requests::run_image_command;
 use kactor_runtime::ActorSystem;
 use kactor_transport::HostTransport;
 
 use super::{WorkerMembership, get_node_request};
-use crate::network::ingress_addresses::listener_problems;
 use crate::node::kubelet::AdminHandler;
 use crate::node::startup;
 use crate::release::certificate_lifetime;
@@ -46,7 +42,7 @@ use crate::release::certificate_lifetime;
 /// Far larger than any valid request.
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// Longer than an election, so that a change of leader does not make a worker unready.
-const READ_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub struct WorkerAdminHandler {
     pub system: ActorSystem,
@@ -57,10 +53,8 @@ pub struct WorkerAdminHandler {
     pub session: Arc<RemoteSessionClient>,
     pub api_proxy: Arc<ApiProxy>,
     pub dataplane: Dataplane,
-    pub ingress_problems: kactor_ingress::IngressProblems,
     pub runtime: Arc<dyn Driver>,
-    pub files: FileMonitor,
-    pub backups: Option<Arc<VolumeBackups>>,
+    pub problems: ProblemRegistry,
 }
 
 /// An error's HTTP status code and message.
@@ -151,27 +145,17 @@ impl WorkerAdminHandler {
     }
 
     async fn status(&self) -> HostStatus {
-        let mut problems = Problems::default();
-        let duplicates = crate::peers::describe_duplicates(&self.connections);
-        problems.push(ProblemKind::DuplicateHost, duplicates);
         let node = self.read_own_node().await;
+        let mut diagnosis = Diagnosis::default();
         match &node {
             Ok(node) => {
+                let problems = &mut diagnosis.problems;
                 problems.push(ProblemKind::Hosts, self.membership.unconfirmed_reason());
-                problems.push(ProblemKind::NodeCondition, condition_problems(node));
-                problems.push(ProblemKind::Quarantined, self.quarantined_pods().await);
-                if let Some(backups) = &self.backups {
-                    problems.push(ProblemKind::VolumeBackup, backups.problems().await);
-                }
+                problems.push_findings(ProblemKind::NodeCondition, condition_problems(node));
             }
-            Err((kind, reason)) => problems.push(kind.clone(), Some(reason.clone())),
+            Err((kind, reason)) => diagnosis.push_loss(Needs::Quorum, kind.clone(), reason.clone()),
         }
-        crate::vitals_actor::report(&self.system, &self.connections, &mut problems).await;
-        problems.push(ProblemKind::DamagedFile, self.files.problems());
-        self.dataplane.report_problems(&mut problems);
-        crate::actor_problems::report(&self.system, &mut problems).await;
-        problems.push(ProblemKind::Ingress, self.ingress_problems.list());
-        problems.push(ProblemKind::Ingress, listener_problems(&self.dataplane));
+        let problems = self.problems.collect(diagnosis).await;
         let counts = self.api_proxy.stats();
         let worker = WorkerStatus {
             role: WorkerTag::Worker,
@@ -233,34 +217,6 @@ impl WorkerAdminHandler {
         Err((ProblemKind::NoQuorum, reason))
     }
 
-    /// Returns a message for each quarantined pod (one that kactor skips because handling it caused crashes), unless
-    /// the pod has since been changed or deleted.
-    async fn quarantined_pods(&self) -> Vec<String> {
-        let (env, mut messages) = (self.system.env(), Vec::new());
-        for object in env.quarantine.objects() {
-            let Ok(key) = Key::parse(&object.key) else { continue };
-            let mut get_pod = get_node_request(self.system.host());
-            get_pod.target.resource = key.resource().to_owned();
-            get_pod.target.namespace = Some(key.namespace().to_owned());
-            get_pod.target.name = Some(key.name().to_owned());
-            let reply = tokio::select! {
-                biased;
-                reply = self.session.call(get_pod) => reply,
-                () = env.sleep(READ_TIMEOUT) => break,
-            };
-            let pod: Option<Value> =
-                reply.ok().and_then(|it| serde_json::from_slice(&it.body).ok());
-            let is_unchanged = |pod: Value| {
-                pod["metadata"]["uid"] == object.uid.as_str()
-                    && quarantine::generation_of(&pod) == object.generation
-            };
-            if pod.is_some_and(is_unchanged) {
-                messages.push(quarantine::describe(&env.quarantine, &key));
-            }
-        }
-        messages
-    }
-
     fn membership_problem(&self) -> Option<String> {
         if !self.membership.is_member() {
             return Some(
@@ -297,7 +253,7 @@ impl WorkerAdminHandler {
     }
 }
 
-fn condition_problems(node: &Value) -> impl Iterator<Item = String> {
+fn condition_problems(node: &Value) -> impl Iterator<Item = Finding> {
     json::list(node, "status.conditions").iter().filter_map(move |it| {
         let condition = NodeCondition {
             kind: json::text(it, "type"),

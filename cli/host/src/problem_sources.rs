@@ -1,0 +1,50 @@
+//! Registers the sources of problems that both a control host and a worker have.
+
+use std::sync::Arc;
+
+use kactor_backups::service::STORE_CHECK;
+use kactor_client::admin_api::problems::{ProblemKind, Problems};
+use kactor_control::status::registry::{Needs, ProblemRegistry};
+use kactor_data_dir::DataDir;
+use kactor_data_dir::file_monitor::{FILE_MONITOR, FileMonitor};
+use kactor_dataplane::Dataplane;
+use kactor_runtime::ActorSystem;
+use kactor_transport::HostTransport;
+
+use crate::network::ingress_addresses::listener_problems;
+use crate::peers::describe_duplicates;
+use crate::vitals_actor;
+
+/// Also starts the monitor of the data directory's files.
+pub(crate) fn common_registry(
+    system: &ActorSystem,
+    dir: &DataDir,
+    connections: &Arc<HostTransport>,
+    dataplane: &Dataplane,
+) -> ProblemRegistry {
+    let mut registry = ProblemRegistry::new(system);
+    let links = connections.clone();
+    registry.register(Needs::OneCluster, ProblemKind::DuplicateHost, "duplicate-host", move || {
+        describe_duplicates(&links)
+    });
+    let files = FileMonitor::start(system.env(), dir);
+    registry
+        .register(Needs::Nothing, ProblemKind::DamagedFile, FILE_MONITOR, move || files.problems());
+    let processes = dataplane.clone();
+    registry.register_check(Needs::Nothing, move |it| processes.report_problems(&mut it.problems));
+    let proxy = dataplane.clone();
+    registry.register(Needs::Nothing, ProblemKind::Ingress, "ingress-listeners", move || {
+        listener_problems(&proxy)
+    });
+    registry.register_actor(Needs::Nothing, ProblemKind::VolumeBackup, STORE_CHECK);
+    let (system, connections) = (system.clone(), connections.clone());
+    registry.register_query(Needs::Nothing, move || {
+        let (system, connections) = (system.clone(), connections.clone());
+        async move {
+            let mut problems = Problems::default();
+            vitals_actor::report(&system, &connections, &mut problems).await;
+            problems
+        }
+    });
+    registry
+}
