@@ -6,17 +6,20 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
-use kactor_client::admin_api::settings::Setting;
+use kactor_client::admin_api::settings::{Setting, SettingSource};
 use kactor_data_dir::DataDir;
 use kactor_migration::settings::ClusterSettings;
 use kactor_text::config_file::{self, ConfigFile, DocumentEntry, EntryValue};
 use kactor_text::text_file;
 
+use self::address_flags::{AddressFlags, ImpliedFlag};
+use crate::flags::settings_table::Unset;
 use crate::flags::{Cli, CliCommand, UpArgs};
 
+pub mod address_flags;
 mod file_flags;
 mod help;
 mod k3s_flags;
@@ -43,9 +46,11 @@ pub fn parse(argv: Vec<OsString>) -> anyhow::Result<Cli> {
         let explicit = up.get_one::<PathBuf>("config").map(PathBuf::as_path);
         let mut files = config_file::read_all(explicit)?;
         files.push(k3s_flags);
-        let imported = imported_config(up, &files)?;
+        let dir = find_data_dir(up, &files);
+        let imported = dir.as_ref().map(imported_config).transpose()?.unwrap_or_default();
+        let saved = dir.as_ref().map(AddressFlags::read).transpose()?.unwrap_or_default();
         let files: Vec<ConfigFile> = imported.into_iter().chain(files).collect();
-        return parse_up(argv, up, &files);
+        return parse_up(argv, up, &files, &saved);
     }
     // Under `kactor try`, $KUBECONFIG has the copy, and a command that accepts a context uses it.
     if std::env::var_os(TRY_VARIABLE).is_some() && needs_data_dir(&argv_matches) {
@@ -65,15 +70,17 @@ fn command_name(argv: &[OsString]) -> Option<&str> {
     argv.iter().skip(1).find(|it| !it.as_encoded_bytes().starts_with(b"-"))?.to_str()
 }
 
-/// Reads the settings that `kactor import` has left in the data directory.
-fn imported_config(up: &ArgMatches, files: &[ConfigFile]) -> anyhow::Result<Vec<ConfigFile>> {
-    // `up` itself reports a problem with the data directory.
+/// `up` itself reports a problem with the data directory.
+fn find_data_dir(up: &ArgMatches, files: &[ConfigFile]) -> Option<DataDir> {
     let configured = || data_dir_in(files).ok().flatten().map(PathBuf::from);
     let root = up.get_one::<PathBuf>("data_dir").cloned().or_else(configured);
-    match DataDir::find(root.as_deref()).map(|it| it.imported_config()) {
-        Ok(path) if path.is_file() => config_file::read_optional(&path),
-        _ => Ok(Vec::new()),
-    }
+    DataDir::find(root.as_deref()).ok()
+}
+
+/// Reads the settings that `kactor import` has left in the data directory.
+fn imported_config(dir: &DataDir) -> anyhow::Result<Vec<ConfigFile>> {
+    let path = dir.imported_config();
+    if path.is_file() { config_file::read_optional(&path) } else { Ok(Vec::new()) }
 }
 
 /// Parses an imported cluster's settings as the only flags of `kactor up`.
@@ -90,7 +97,7 @@ pub fn parse_settings(settings: &ClusterSettings) -> anyhow::Result<UpArgs> {
     let matches = Cli::command().try_get_matches_from(&argv)?;
     let up = matches.subcommand_matches("up").expect("`up` is the command");
     let location = format!("{}: ", file.location(0));
-    match parse_up(argv, up, &[file]).map(|it| it.command) {
+    match parse_up(argv, up, &[file], &AddressFlags::default()).map(|it| it.command) {
         Ok(CliCommand::Up(args)) => Ok(args),
         Ok(_) => unreachable!("`up` is the command"),
         Err(error) => Err(anyhow!(format!("{error:#}").replace(&location, ""))),
@@ -103,7 +110,49 @@ fn up_command() -> Command {
     root.find_subcommand("up").expect("`up` is a command").clone()
 }
 
+/// Adds the flags that `--unset` stands for and the saved ones, which depend on what was given.
 fn parse_up(
+    argv: Vec<OsString>,
+    argv_matches: &ArgMatches,
+    files: &[ConfigFile],
+    saved: &AddressFlags,
+) -> anyhow::Result<Cli> {
+    let cli = parse_with_files(argv.clone(), argv_matches, files)?;
+    let CliCommand::Up(given) = &cli.command else { return Ok(cli) };
+    let mut implied = reset_flags(given)?;
+    implied.extend(saved.still_valid(given));
+    if implied.is_empty() {
+        return Ok(cli);
+    }
+    let flags = implied.iter().map(|it| format!("--{}={}", it.name, it.value));
+    let mut cli = parse_with_files(with_flags(argv, flags), argv_matches, files)?;
+    if let CliCommand::Up(args) = &mut cli.command {
+        for setting in &mut args.settings {
+            if let Some(flag) = implied.iter().find(|it| it.name == setting.name) {
+                (setting.source, setting.location) = (flag.source.clone(), None);
+            }
+        }
+    }
+    Ok(cli)
+}
+
+fn reset_flags(given: &UpArgs) -> anyhow::Result<Vec<ImpliedFlag>> {
+    let mut flags = Vec::new();
+    for setting in &given.settings {
+        let Some(row) = given.unset.iter().find(|it| it.name == setting.name) else { continue };
+        if setting.source != SettingSource::Default {
+            let place = setting.location.as_deref().unwrap_or("the command line");
+            bail!("cannot unset {} while it is set in {place}; remove it there", row.name);
+        }
+        if let Unset::Reset(value) = row.unset {
+            let value = value.to_owned();
+            flags.push(ImpliedFlag { name: row.name, value, source: SettingSource::Flag });
+        }
+    }
+    Ok(flags)
+}
+
+fn parse_with_files(
     argv: Vec<OsString>,
     argv_matches: &ArgMatches,
     files: &[ConfigFile],
@@ -180,24 +229,31 @@ fn data_dir_in(files: &[ConfigFile]) -> anyhow::Result<Option<String>> {
     }
 }
 
-/// Adds the file and line of each flag that the error mentions and that a file has set.
+/// Says where each flag that the error mentions comes from, unless that is the command line.
 pub fn add_locations(error: anyhow::Error, settings: &[Setting]) -> anyhow::Error {
     let message = format!("{error:#}");
     let locations =
         settings.iter().filter_map(|it| Some((it.name.as_str(), it.location.as_deref()?)));
-    match describe_locations(&message, locations) {
-        Some(hint) => anyhow!("{message} ({hint})"),
-        None => error,
-    }
+    let saved = settings.iter().filter(|it| it.source == SettingSource::Saved);
+    let saved =
+        saved.filter(|it| mentions_flag(&message, &it.name)).map(|Setting { name, .. }| {
+            format!("an earlier start saved {name}; give another value, or `--unset {name}`")
+        });
+    let hints: Vec<String> =
+        describe_locations(&message, locations).into_iter().chain(saved).collect();
+    if hints.is_empty() { error } else { anyhow!("{message} ({})", hints.join("; ")) }
+}
+
+fn mentions_flag(message: &str, name: &str) -> bool {
+    let mut words = message.split(|it: char| !it.is_ascii_alphanumeric() && it != '-');
+    words.any(|it| it.strip_prefix("--") == Some(name))
 }
 
 fn describe_locations<'a>(
     message: &str,
     locations: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Option<String> {
-    let words = message.split(|it: char| !it.is_ascii_alphanumeric() && it != '-');
-    let mentioned: Vec<&str> = words.filter_map(|it| it.strip_prefix("--")).collect();
-    let hints = locations.filter(|(name, _)| mentioned.contains(name));
+    let hints = locations.filter(|(name, _)| mentions_flag(message, name));
     let hints: Vec<String> =
         hints.map(|(name, location)| format!("{name} is set in {location}")).collect();
     (!hints.is_empty()).then(|| hints.join("; "))

@@ -31,6 +31,7 @@ mod output;
 mod reference;
 pub mod remote;
 pub mod rotate;
+pub mod settings_table;
 mod shutdown;
 pub mod sim;
 mod snapshot;
@@ -69,6 +70,7 @@ pub struct Cli {
 #[expect(clippy::large_enum_variant, reason = "there is only one value per process")]
 pub enum CliCommand {
     /// Run the control plane and node on this host, in the foreground.
+    #[command(mut_args = settings_table::add_to_help)]
     #[command(
         after_help = "Examples:\n  kactor up --demo\n  kactor up --runtime hollow --listen 127.0.0.1:7443 --data-dir /tmp/k --kubeconfig /tmp/k.yaml\n  kactor up --pod-cidr 10.42.0.0/16 --service-cidr 10.43.0.0/16\n  kactor up --join 192.0.2.1:6443 --token …    add this host to an existing cluster\n  kactor up --peer 192.0.2.9:6443              reconnect after the addresses of all hosts changed"
     )]
@@ -78,7 +80,7 @@ pub enum CliCommand {
     Cluster(cluster::ClusterCommand),
     /// Print the effective settings and where each came from, or check a configuration file.
     #[command(
-        after_help = "Examples:\n  kactor config                       the running host's settings\n  kactor config --config new.yaml     check a file before you install it"
+        after_help = "Examples:\n  kactor config                       the running host's settings\n  kactor config node-ip               one setting, how long it lasts and how to unset it\n  kactor config --config new.yaml     check a file before you install it"
     )]
     Config(ConfigArgs),
     /// Manage join tokens, which let more hosts join the cluster.
@@ -254,6 +256,8 @@ pub enum WhatIfChange {
 
 #[derive(Debug, Clone, Args)]
 pub struct ConfigArgs {
+    /// Explain this setting: a flag of `kactor up`, without its dashes.
+    pub setting: Option<String>,
     /// Check this file and print its settings, instead of those of the running host.
     #[arg(short, long, value_name = "FILE", conflicts_with_all = ["kubeconfig", "context"])]
     pub config: Option<PathBuf>,
@@ -504,7 +508,7 @@ mod tests {
         let first = up.get_arguments().filter(|it| it.get_help_heading().is_none());
         let first: Vec<&str> = first.map(|it| it.get_id().as_str()).collect();
         let common =
-            "demo join token token_file runtime data_dir listen kubeconfig node_name config";
+            "demo join token token_file runtime data_dir listen kubeconfig node_name config unset";
         assert_eq!(first.join(" "), common, "all other flags need a `help_heading`");
     }
 

@@ -6,6 +6,7 @@ mod addresses;
 mod file;
 mod manifests;
 mod remote;
+mod scopes;
 
 use kactor_tests::harness::process::ProcessOutput;
 use serde_json::Value;

@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use kactor_api::{Api, Body, Caller, Operation, Options, PatchType, Request, Resource, User};
+use kactor_client::admin_api::settings::{Setting, SettingSource};
 use kactor_controllers::load_balancer::pool::{AddressFamily, AddressPool};
 use kactor_controllers::load_balancer::{EXTERNAL_CONTROLLER, POOL_ANNOTATION};
 use kactor_controllers::node_ipam::CidrRange;
-use kactor_json::json;
+use kactor_json::{Value, json};
+use kactor_objects::meta;
+use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, TraceId};
 use kactor_runtime::env::Executor;
 use kactor_runtime::task::{Next, TaskError, TaskSpec};
+use kactor_store::Store;
 
 use crate::cidrs;
 
@@ -70,6 +74,19 @@ pub fn store_in_cluster(api: Api, pool: String) {
             .map_err(TaskError::context("failed to store the load balancer pool"))?;
         Ok(Next::Stop)
     });
+}
+
+/// Fills in the cluster's pool for `kactor config`, unless this host was started with one.
+pub fn report_stored(store: &Store, settings: &mut [Setting]) {
+    let stored = Key::new("", "namespaces", "", "kube-system").ok().and_then(|it| store.get(&it));
+    let namespace: Option<Value> =
+        stored.and_then(|it| serde_json::from_slice(&it.value.body).ok());
+    let pool = namespace.as_ref().and_then(|it| meta::annotation(it, POOL_ANNOTATION));
+    let setting =
+        settings.iter_mut().find(|it| it.name == "load-balancer-pool" && it.value.is_none());
+    if let Some((setting, pool)) = setting.zip(pool) {
+        (setting.value, setting.source) = (Some(pool.to_owned()), SettingSource::Cluster);
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Describes every flag of `kactor up` with its value and source.
 //!
-//! Two properties are derived from a flag's definition. It is a credential if its name ends with a word such as `token`
-//! or `key`. It must be equal on all control hosts if its help or its heading says so.
+//! A flag is a credential if its name ends with a word such as `token` or `key`.
 
 use std::path::Path;
 
@@ -14,12 +13,11 @@ use kactor_text::config_file::COMMAND_LINE;
 use kactor_text::text_file;
 
 use super::file_flags::{FileSettings, setting_flags, value_name};
+use crate::flags::settings_table::{self, Agreement};
 
 const CREDENTIAL_SUFFIXES: [&str; 7] =
     ["token", "secret", "key", "password", "passphrase", "header", "headers"];
 const REDACTED: &str = "<redacted>";
-const SHARED_SETTING_MARKERS: [&str; 2] =
-    ["the same on each control host", "the same on all hosts"];
 
 pub fn describe(
     command: &Command,
@@ -41,7 +39,8 @@ pub fn describe(
             Some(ValueSource::DefaultValue) | None => SettingSource::Default,
             Some(_) => SettingSource::Flag,
         };
-        let shared_value = is_shared(flag).then(|| comparable_value(flag, value.as_deref()));
+        let agreement = settings_table::find(name).and_then(|it| it.agreement);
+        let shared_value = agreement.map(|it| comparable_value(flag, it, value.as_deref()));
         Setting { name: name.to_owned(), value, source, location, shared_value }
     };
     let mut settings: Vec<Setting> = setting_flags(command).map(describe_flag).collect();
@@ -59,18 +58,8 @@ fn redact(name: &str, value: &str) -> String {
     url.map_or_else(|| value.to_owned(), |(scheme, host)| format!("{scheme}://{REDACTED}@{host}"))
 }
 
-fn help_text(flag: &Arg) -> String {
-    flag.get_long_help().or(flag.get_help()).map(ToString::to_string).unwrap_or_default()
-}
-
-fn is_shared(flag: &Arg) -> bool {
-    let (heading, help) = (flag.get_help_heading().unwrap_or_default(), help_text(flag));
-    SHARED_SETTING_MARKERS.iter().any(|it| heading.contains(it) || help.contains(it))
-}
-
 /// Returns the value to compare between control hosts. Paths may differ, so an input file is compared by its hash.
-/// A kubeconfig is not hashed, because it may hold host-specific credentials.
-fn comparable_value(flag: &Arg, value: Option<&str>) -> String {
+fn comparable_value(flag: &Arg, agreement: Agreement, value: Option<&str>) -> String {
     if flag.get_id() == "disable" {
         // Hosts may differ in the components of their own node.
         let all = DisabledComponents::from_annotation(value).iter();
@@ -83,8 +72,7 @@ fn comparable_value(flag: &Arg, value: Option<&str>) -> String {
         return value.to_owned();
     }
     // Only read regular files: reading a pipe would consume its content before the code that uses the flag runs.
-    let is_input =
-        kind == "FILE" && !help_text(flag).starts_with("Kubeconfig") && Path::new(value).is_file();
+    let is_input = kind == "FILE" && agreement == Agreement::Value && Path::new(value).is_file();
     let text = is_input.then(|| text_file::read(Path::new(value)).ok()).flatten();
     text.map_or("set".to_owned(), |it| {
         let digest = KeyHash::of(it.as_bytes()).to_string();

@@ -97,6 +97,10 @@ fn errors_have_line_and_suggestion() {
         ("node-ip: 127.0.0.1", "loopback"),
         ("node-ip: 'fd00::1'", "expected an IPv4 address"),
         ("node-external-ip: 0.0.0.0", "no client can connect"),
+        ("unset: nod-ip", "expected a setting that `kactor config` lists"),
+        ("unset: node-name", "cannot be unset, because the name is bound"),
+        ("unset: node-label", "run `kubectl label node NODE KEY-`"),
+        ("nat: off\nunset: [peer, nat]", "cannot unset nat while it is set in c.yaml:1"),
         ("cluster-domain: a_b", "expected a lowercase DNS name"),
     ] {
         let error = up("", &[text]).unwrap_err();

@@ -1,4 +1,5 @@
-//! `kactor config`: prints the settings of a running host and where each came from, or checks a configuration file.
+//! `kactor config`: prints the settings of a running host and where each came from, explains one, or checks a
+//! configuration file.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -9,15 +10,16 @@ use kactor_client::blocking::block_on;
 use kactor_control::cidrs;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::runtime_kind::RuntimeKind;
-use kactor_json::json;
+use kactor_json::{Value, json};
+use kactor_text::terminal::escape;
 
 use super::up::checks::check_values;
-use crate::flags::{CliCommand, ConfigArgs, OutputFormat};
+use crate::flags::{CliCommand, ConfigArgs, OutputFormat, settings_table};
 use crate::{command_line, print};
 
 pub fn run(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
     let connect = &args.connect;
-    let settings = if args.config.is_some() {
+    let mut settings = if args.config.is_some() {
         settings_from_files(args)?
     } else if connect.remote.is_remote()
         || DataDir::find(connect.data_dir.as_deref())?.lock_holder()?.is_some()
@@ -32,8 +34,15 @@ pub fn run(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
         eprintln!("kactor is not running; showing the configuration file and the defaults");
         settings_from_files(args)?
     };
+    if let Some(name) = &args.setting {
+        settings.retain(|it| it.name == *name);
+        ensure!(!settings.is_empty(), "unknown setting {name:?}; plain `kactor config` lists them");
+    }
     match connect.output {
-        OutputFormat::Json => print::json(&json!({ "settings": settings })),
+        OutputFormat::Json => {
+            print::json(&json!({ "settings": settings.iter().map(to_json).collect::<Vec<_>>() }));
+        }
+        OutputFormat::Text if args.setting.is_some() => settings.iter().for_each(explain),
         OutputFormat::Text => {
             let rows: Vec<_> = settings.iter().map(to_row).collect();
             // The value is last because some are long.
@@ -60,18 +69,40 @@ fn settings_from_files(args: &ConfigArgs) -> anyhow::Result<Vec<Setting>> {
     Ok(up.settings)
 }
 
-fn to_row(setting: &Setting) -> Vec<String> {
-    let source = match &setting.source {
+fn to_json(setting: &Setting) -> Value {
+    let mut entry = json!(setting);
+    if let Some(row) = settings_table::find(&setting.name) {
+        entry["scope"] = json!(row.scope.name());
+        entry["mustBeEqual"] = json!(row.agreement.is_some());
+        entry["unset"] = json!(row.how_to_unset());
+    }
+    entry
+}
+
+fn explain(setting: &Setting) {
+    println!("value   {}", escape(setting.value.as_deref().unwrap_or("-")));
+    println!("source  {}", escape(describe_source(setting)));
+    if let Some(row) = settings_table::find(&setting.name) {
+        println!("scope   {}", row.describe_scope());
+        println!("unset   {}", row.how_to_unset());
+    }
+}
+
+fn describe_source(setting: &Setting) -> &str {
+    match &setting.source {
         SettingSource::Default => "default",
         SettingSource::Flag => "flag",
         SettingSource::File => setting.location.as_deref().unwrap_or("file"),
         SettingSource::Saved => "saved",
         SettingSource::Cluster => "cluster",
         SettingSource::Other(name) => name,
-    };
+    }
+}
+
+fn to_row(setting: &Setting) -> Vec<String> {
     vec![
         setting.name.clone(),
-        source.to_owned(),
+        describe_source(setting).to_owned(),
         setting.value.clone().unwrap_or_else(|| "-".to_owned()),
     ]
 }

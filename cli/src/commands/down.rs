@@ -139,6 +139,7 @@ const OWNED_FILES: &[&str] = &[
     "kubelet.port",
     "kubelet-dir.json",
     "settings.json",
+    crate::command_line::address_flags::FILE_NAME,
     "hosts.json",
     "host",
     "left",

@@ -29,6 +29,7 @@ use self::cluster_checks::{check_against_cluster, check_before_join};
 use self::demo_choice::DemoChoice;
 use self::report::{POLL_INTERVAL, print_line};
 use self::settings::{host_config, join_options, with_peers};
+use crate::command_line::address_flags::AddressFlags;
 use crate::flags::UpArgs;
 use crate::signals::StopSignals;
 use crate::{heap, upgrade_trial};
@@ -130,6 +131,7 @@ fn run_this_host(args: &UpArgs, dir: DataDir) -> anyhow::Result<ExitCode> {
     let lock = dir.lock(&holder)?;
     dir.check_not_interrupted()?;
     data_disk::remember(&dir);
+    AddressFlags::save(&dir, args)?;
     if dir.has_given_keys() {
         for finding in given_keys::install(&check_env, &dir)? {
             let line = format!("{}: {}", finding.subject, finding.message);
@@ -139,7 +141,9 @@ fn run_this_host(args: &UpArgs, dir: DataDir) -> anyhow::Result<ExitCode> {
     if identity.as_ref().is_some_and(|it| it.joined) {
         join::remove_marker(&dir)?;
     }
-    if let Some(identity) = identity.as_ref().filter(|_| !args.peer.is_empty()) {
+    if let Some(identity) =
+        identity.as_ref().filter(|_| !args.peer.is_empty() || args.unsets("peer"))
+    {
         identity.write(&dir)?; // Save the peers, so that later starts do not need --peer again.
     }
     let runtime = HostRuntime::start();

@@ -76,7 +76,7 @@ pub struct AccessFlags {
     /// Maximum total size of stored objects, such as 2Gi. Above it, only deletions and writes that keep the cluster
     /// running are accepted. Default: a quarter of this host's memory (or of kactor's cgroup limit), at most 4Gi.
     #[arg(long, alias = "quota-backend-bytes", value_name = "SIZE", value_parser = store_limit::parse)]
-    #[arg(help_heading = "Control plane (the same on each control host)")]
+    #[arg(help_heading = "Control plane")]
     store_size_limit: Option<u64>,
 }
 

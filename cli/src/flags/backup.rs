@@ -16,8 +16,7 @@ use kactor_snapshots::settings::{
 use super::OutputFormat;
 use super::remote::RemoteArgs;
 
-const SNAPSHOT_HEADING: &str =
-    "Scheduled snapshots (other hosts inherit schedule, retention, recipients and bucket)";
+const SNAPSHOT_HEADING: &str = "Scheduled snapshots";
 const S3_HEADING: &str = "Snapshots in S3";
 const RETENTION_MAX: i64 = 10_000;
 

@@ -131,7 +131,7 @@ fn sentence(text: &clap::builder::StyledStr) -> String {
 }
 
 /// Fills lines with the words of `text`. The first line starts with `marker`, the others with `indent`.
-fn wrap(marker: &str, indent: &str, text: &str) -> String {
+pub(super) fn wrap(marker: &str, indent: &str, text: &str) -> String {
     let (mut lines, mut line, mut separator) = (String::new(), marker.to_owned(), "");
     for word in text.split_whitespace() {
         if format!("{line}{separator}{word}").chars().count() > COLUMNS_MAX {

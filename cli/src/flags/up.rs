@@ -20,12 +20,13 @@ use super::access::AccessFlags;
 use super::backup::SnapshotScheduleArgs;
 use super::components::{component_parser, parse_port_range};
 use super::kubelet::KubeletArgs;
+use super::settings_table::{self, SettingRow, Unset};
 
 /// Headings in `up --help`. The most common flags have no heading and come first.
 const NODE_HEADING: &str = "This node";
 const CONTROL_HOST_HEADING: &str = "This control host";
 const NETWORK_HEADING: &str = "Network";
-const CONTROL_PLANE_HEADING: &str = "Control plane (the same on each control host)";
+const CONTROL_PLANE_HEADING: &str = "Control plane";
 
 #[derive(Debug, Clone, Args)]
 pub struct UpArgs {
@@ -63,6 +64,10 @@ pub struct UpArgs {
     /// /etc/kactor/config.yaml if it exists.
     #[arg(short, long, value_name = "FILE")]
     pub config: Option<PathBuf>,
+    /// Forget a setting that an earlier start saved. A flag applies to one start, unless its help says that it is saved
+    /// or stored. Can be repeated.
+    #[arg(long, value_name = "SETTING,...", value_delimiter = ',', value_parser = parse_unset)]
+    pub unset: Vec<&'static SettingRow>,
     /// Every flag with its value and source. `command_line` fills in this field and the next.
     #[arg(skip)]
     pub settings: Vec<Setting>,
@@ -72,8 +77,7 @@ pub struct UpArgs {
     #[arg(skip)]
     pub config_notes: Vec<String>,
 
-    /// Additional DNS names and IP addresses for the API's certificate. Saved for later starts, and inherited by hosts
-    /// that join; `none` removes them. Can be repeated.
+    /// Additional DNS names and IP addresses for the API's certificate. `none` removes them. Can be repeated.
     #[arg(long, value_name = "NAME|IP,...", value_delimiter = ',', help_heading = CONTROL_HOST_HEADING)]
     pub tls_san: Vec<TlsSan>,
     /// Octal mode of the --kubeconfig file, such as 0640. Whoever can read it is a cluster administrator. Without
@@ -89,8 +93,7 @@ pub struct UpArgs {
     #[arg(long, value_name = "DIR", help_heading = CONTROL_HOST_HEADING)]
     pub manifests: Option<PathBuf>,
 
-    /// With --runtime cri: the runtime's socket. Saved for later starts. Default:
-    /// unix:///run/containerd/containerd.sock.
+    /// With --runtime cri: the runtime's socket. Default: unix:///run/containerd/containerd.sock.
     #[arg(long, value_name = "unix://PATH", help_heading = NODE_HEADING)]
     pub cri_endpoint: Option<String>,
     /// With --runtime embedded: the OCI runtime for the RuntimeClass handler NAME. crun, runsc and NVIDIA's runtimes
@@ -127,19 +130,18 @@ pub struct UpArgs {
     #[arg(long, help_heading = NODE_HEADING)]
     pub no_remote_upgrade: bool,
 
-    /// Pod address range, the same on all hosts.
+    /// Pod address range.
     ///
     /// To create a dual-stack cluster, add an IPv6 range after the IPv4 one, here and in --service-cidr:
-    /// 10.244.0.0/16,fd00:10:244::/56. Later starts need neither flag.
+    /// 10.244.0.0/16,fd00:10:244::/56.
     #[arg(long, alias = "cluster-cidr", value_name = "CIDR[,CIDR]", default_value = Self::DEFAULT_POD_CIDR, help_heading = NETWORK_HEADING)]
     pub pod_cidr: String,
-    /// Service address range, the same on all hosts.
+    /// Service address range.
     ///
     /// For a dual-stack cluster: 10.96.0.0/16,fd00:10:96::/112.
     #[arg(long, value_name = "CIDR[,CIDR]", default_value = Self::DEFAULT_SERVICE_CIDR, help_heading = NETWORK_HEADING)]
     pub service_cidr: String,
-    /// The cluster's DNS domain. Must be the same on all hosts. Saved for later starts, and inherited by hosts that
-    /// join. Default: cluster.local.
+    /// The cluster's DNS domain. Default: cluster.local.
     #[arg(long, value_name = "DOMAIN", value_parser = parse_cluster_domain, help_heading = NETWORK_HEADING)]
     pub cluster_domain: Option<String>,
     /// The nameserver of this node's pods, such as a node-local cache. Default: the tenth address of --service-cidr.
@@ -150,21 +152,19 @@ pub struct UpArgs {
     pub resolv_conf: Option<PathBuf>,
     /// Addresses for Services of type LoadBalancer: unused addresses in the nodes' network.
     ///
-    /// A comma-separated list of IPv4 or IPv6 CIDRs or ranges. The pool is stored in the cluster; `none` removes it.
+    /// A comma-separated list of IPv4 or IPv6 CIDRs or ranges. `none` removes the pool.
     /// Without a pool, these Services use the nodes' addresses. `elsewhere` leaves them to another controller, such as
     /// MetalLB.
     #[arg(long, value_name = "CIDR|RANGE,...", help_heading = NETWORK_HEADING)]
     pub load_balancer_pool: Option<String>,
-    /// The pod network implementation: kactor's built-in one (`own`) or CNI plugins. Must be the same on all hosts.
-    /// Saved for later starts. Default: own.
+    /// The pod network implementation: kactor's built-in one (`own`) or CNI plugins. Default: own.
     #[arg(long, value_enum, help_heading = NETWORK_HEADING)]
     pub network: Option<PodNetwork>,
-    /// Encrypt pod traffic between hosts (8473/udp). On a control host, it is saved for the whole cluster. Default: the
-    /// cluster's setting, at first off.
+    /// Encrypt pod traffic between hosts (8473/udp). Default: the cluster's setting, at first off.
     #[arg(long, value_enum, value_name = "on|off", help_heading = NETWORK_HEADING)]
     pub pod_encryption: Option<PodEncryption>,
     /// How other hosts reach this host through a NAT: `outbound` for a worker with no open port, or the public IPv4
-    /// address that is forwarded to this host. Requires --pod-encryption on. Saved for later starts. Default: off.
+    /// address that is forwarded to this host. Requires --pod-encryption on. Default: off.
     #[arg(long, value_name = "outbound|IP|off", help_heading = NETWORK_HEADING)]
     pub nat: Option<Nat>,
     /// Also serve the API on this port of 127.0.0.1, as k3s does on 6444. 0 turns that off.
@@ -180,13 +180,12 @@ pub struct UpArgs {
     #[arg(long, value_name = "SIZE", default_value = "2Gi", help_heading = NETWORK_HEADING)]
     #[arg(value_parser = parse_memory_limit)]
     pub ingress_memory_limit: u64,
-    /// Also serve the Ingresses of these classes, such as `nginx`. Must be the same on each control host.
+    /// Also serve the Ingresses of these classes, such as `nginx`.
     #[arg(long, value_name = "CLASS,...", value_delimiter = ',', help_heading = NETWORK_HEADING)]
     pub ingress_class: Vec<String>,
     /// Current address of another host in this cluster. Use it after the addresses of all hosts have changed.
     ///
-    /// Needs no token and is saved for later starts. A name is resolved again while a control host is missing.
-    /// Can be repeated.
+    /// Needs no token. A name is resolved again while a control host is missing. Can be repeated.
     #[arg(long, value_name = "HOST:PORT", help_heading = NETWORK_HEADING)]
     pub peer: Vec<String>,
 
@@ -218,19 +217,16 @@ pub struct UpArgs {
     #[command(flatten)]
     pub volume_backups: super::volume_backup::VolumeBackupFlags,
 
-    #[command(
-        flatten,
-        next_help_heading = "Authentication, authorization and audit (the same on each control host)"
-    )]
+    #[command(flatten, next_help_heading = "Authentication, authorization and audit")]
     pub access: AccessFlags,
 
-    #[command(flatten, next_help_heading = "HTTPS certificates (the same on each control host)")]
+    #[command(flatten, next_help_heading = "HTTPS certificates")]
     pub acme: super::acme::AcmeFlags,
 
-    #[command(flatten, next_help_heading = "Failover (the same on each control host)")]
+    #[command(flatten, next_help_heading = "Failover")]
     pub failover: super::failover::FailoverFlags,
 
-    #[command(flatten, next_help_heading = "History (the same on each control host)")]
+    #[command(flatten, next_help_heading = "History")]
     pub history: super::history::HistoryFlags,
 
     #[command(flatten, next_help_heading = "Image registries")]
@@ -266,6 +262,10 @@ impl UpArgs {
     pub const DEFAULT_POD_CIDR: &str = "10.244.0.0/16";
     pub const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";
 
+    pub fn unsets(&self, setting: &str) -> bool {
+        self.unset.iter().any(|it| it.name == setting)
+    }
+
     pub fn disabled(&self) -> DisabledComponents {
         self.disable.iter().copied().collect()
     }
@@ -278,6 +278,16 @@ impl UpArgs {
             ControllerSelection::parse(&self.controllers).expect("clap has checked each item");
         selection.omits_scheduler = self.api_only;
         selection
+    }
+}
+
+fn parse_unset(name: &str) -> Result<&'static SettingRow, String> {
+    let row = settings_table::find(name)
+        .ok_or("expected a setting that `kactor config` lists, such as node-ip")?;
+    match row.unset {
+        Unset::Omit | Unset::Reset(_) | Unset::Forget => Ok(row),
+        Unset::Command(command) => Err(format!("omit the setting, and run `{command}`")),
+        Unset::Never(reason) => Err(format!("it cannot be unset, because {reason}")),
     }
 }
 

@@ -17,8 +17,7 @@ use kactor_volume_ops::settings::read_key;
 use super::ConnectArgs;
 use super::backup::SnapshotScheduleArgs;
 
-const HEADING: &str =
-    "Backups of volumes (other hosts inherit a control host's flags, except the directory)";
+const HEADING: &str = "Backups of volumes";
 
 #[derive(Debug, Clone, Args)]
 pub struct VolumeBackupFlags {
@@ -29,7 +28,7 @@ pub struct VolumeBackupFlags {
     /// Keep backups in this directory instead of the bucket of --s3.
     #[arg(long, value_name = "DIR", help_heading = HEADING)]
     pub volume_backup_dir: Option<PathBuf>,
-    /// The file with the password that encrypts backups. One control host needs it once; the cluster then keeps a copy.
+    /// The file with the password that encrypts backups. One control host needs it once.
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     pub volume_backup_key_file: Option<PathBuf>,
     /// Back up the PVCs that match this label selector.

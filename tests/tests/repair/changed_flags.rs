@@ -22,7 +22,12 @@ fn host_with_changed_runtime_or_network_starts_by_following_the_advice() {
     assert!(error.contains("use --runtime cri"), "{error}");
     let purge = suggested_command(&error, "kactor down");
     assert_eq!(suggested_command(&endpoint_error, "kactor down"), purge);
+    let explanation = host.kactor(&["config", "cri-endpoint"]).stdout;
+    assert!(explanation.contains(&format!("unset   `{purge}`")), "{explanation}");
+    let saved_endpoint = host.data_dir().join("cri/socket");
+    assert!(saved_endpoint.exists());
     follow_advice(&mut host, purge);
+    assert!(!saved_endpoint.exists());
     host.restart();
     assert!(is_stored(&host, "marker"));
 

@@ -253,6 +253,7 @@ impl AdminBackend for ControlAdminBackend {
             };
             let mut host = self.config.clone();
             self.backup_settings.report_inherited(&mut host.settings);
+            kactor_control::load_balancer_pool::report_stored(&self.store, &mut host.settings);
             json!(HostStatus {
                 host,
                 is_serving,

@@ -74,6 +74,11 @@ fn report(env: &Env, config: &HostConfig, args: &UpArgs) -> anyhow::Result<Vec<S
         ),
         ("tls-san", tls_sans.join(","), args.tls_san.is_empty() && !tls_sans.is_empty()),
     ];
+    if let Some(identity) = config.identity.as_ref().filter(|_| args.peer.is_empty()) {
+        let addresses = identity.peers.iter().map(ToString::to_string);
+        let peers: Vec<String> = identity.peer_names.iter().cloned().chain(addresses).collect();
+        derived.push(("peer", peers.join(","), !peers.is_empty()));
+    }
     if pod_network::needs_network(config.runtime) {
         let network = args.network.unwrap_or_else(|| network_choice::saved_choice(dir));
         derived.push((

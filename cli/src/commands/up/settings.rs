@@ -26,6 +26,13 @@ pub(super) fn with_peers(
     identity: Option<HostIdentity>,
     args: &UpArgs,
 ) -> anyhow::Result<Option<HostIdentity>> {
+    if args.unsets("peer") {
+        return Ok(identity.map(|it| HostIdentity {
+            peers: Vec::new(),
+            peer_names: Vec::new(),
+            ..it
+        }));
+    }
     if args.peer.is_empty() {
         return Ok(identity);
     }

@@ -39,6 +39,7 @@ pub struct TestHost {
     /// Replaces the binary under test.
     program: Option<PathBuf>,
     listens_on_all_addresses: bool,
+    omits_saved_flags: bool,
     child: Option<Child>,
     /// The output of the latest run.
     startup_log: Option<StartupLog>,
@@ -68,6 +69,7 @@ impl TestHost {
             runtime: "hollow",
             program: None,
             listens_on_all_addresses: false,
+            omits_saved_flags: false,
             child: None,
             startup_log: None,
             is_frozen: false,
@@ -124,6 +126,11 @@ impl TestHost {
     /// Makes kactor listen on all addresses (its default), including those added later. Call before the first start.
     pub fn listen_on_all_addresses(&mut self) {
         self.listens_on_all_addresses = true;
+    }
+
+    /// Leaves `--runtime`, `--listen` and `--node-name` to the test.
+    pub fn omit_saved_flags(&mut self) {
+        self.omits_saved_flags = true;
     }
 
     /// Runs an nftables script in the host's network namespace.
@@ -226,12 +233,21 @@ impl TestHost {
 
     /// Builds `kactor up` with this host's flags.
     pub fn up_command(&self, args: &[&str]) -> Command {
-        let mut command = self.command(&["up", "--runtime", self.runtime]);
+        let mut command = self.command(&["up"]);
         let listen = match self.listens_on_all_addresses {
             true => format!("0.0.0.0:{PORT}"),
             false => self.server(),
         };
-        command.args(["--listen", &listen, "--node-name", &self.name]);
+        if !self.omits_saved_flags {
+            command.args([
+                "--runtime",
+                self.runtime,
+                "--listen",
+                &listen,
+                "--node-name",
+                &self.name,
+            ]);
+        }
         command.arg("--data-dir").arg(self.data_dir());
         command.arg("--kubeconfig").arg(self.kubeconfig());
         // Do not use the CSI drivers and device plugins of the machine that runs the tests.
