@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use kactor_client::blocking::block_on;
 use kactor_control::cidrs;
@@ -15,23 +14,25 @@ use kactor_host::node::components;
 use kactor_host::node::kubelet::{self, KUBELET_PORT};
 use kactor_network::firewall::{PodTraffic, is_restrictive, legacy_problems, nftables_problems};
 use kactor_network::nft::foreign;
-use kactor_runtime::env::{Env, OpenMode};
+use kactor_runtime::env::Env;
 use serde::Serialize;
 
+use self::disk::{check_disk_space, check_disk_sync};
+use self::kernel::{
+    KERNEL_MIN, check_cgroups, check_device_bpf_programs, check_kernel, check_kernel_features,
+    kernel_release,
+};
 use crate::container_check;
 use crate::flags::{DoctorArgs, OutputFormat, UpArgs};
 use crate::print::table;
 
+mod disk;
+mod kernel;
 pub mod leftovers;
 mod logs;
 
 pub const NO_LIMITS: &str =
     "no cgroups are delegated, so CPU, memory and process limits are not enforced";
-
-/// Number of syncs to measure.
-const SYNC_SAMPLES: usize = 20;
-/// A disk whose syncs take longer makes every write slow.
-const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -171,178 +172,6 @@ fn check_root() -> CheckResult {
     }
 }
 
-/// The minimum kernel version for every container runtime; the embedded runtime needs a newer one and checks that at
-/// startup. This version is required for overlayfs in other mount namespaces, `pidfd_open` and the nftables set
-/// features that kactor's rules use.
-const KERNEL_MIN: (u32, u32) = (5, 4);
-
-fn check_kernel(release: &str, required: (u32, u32)) -> CheckResult {
-    match parse_version(release) {
-        Some(it) if it >= required => check_result("kernel", CheckVerdict::Pass, release),
-        Some(_) => {
-            let (major, minor) = required;
-            let message =
-                format!("{release}, but {major}.{minor} or later is required: upgrade the kernel");
-            check_result("kernel", CheckVerdict::Fail, message)
-        }
-        None => check_result(
-            "kernel",
-            CheckVerdict::Warn,
-            format!("cannot parse the kernel version {release:?}"),
-        ),
-    }
-}
-
-fn kernel_release() -> String {
-    let release =
-        nix::sys::utsname::uname().map(|release| release.release().to_string_lossy().into_owned());
-    release.unwrap_or_default()
-}
-
-fn parse_version(release: &str) -> Option<(u32, u32)> {
-    let mut numbers = release.split(|it: char| !it.is_ascii_digit());
-    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
-}
-
-/// Detects cgroups as the container runtime does: a unified hierarchy with the controllers (v2), or one hierarchy per
-/// controller (v1).
-fn check_cgroups() -> CheckResult {
-    const REQUIRED: [&str; 3] = ["cpu", "memory", "pids"];
-    if lacks_cgroups() {
-        return check_result("cgroups", CheckVerdict::Warn, NO_LIMITS);
-    }
-    let root = Path::new("/sys/fs/cgroup");
-    let unified = std::fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
-    let has = |name: &str| unified.split_whitespace().any(|it| it == name);
-    let (version, missing): (&str, Vec<&str>) = match unified.is_empty() {
-        false => ("v2", REQUIRED.into_iter().filter(|it| !has(it)).collect()),
-        true => (
-            "v1",
-            REQUIRED.into_iter().filter(|it| !root.join(it).join("tasks").exists()).collect(),
-        ),
-    };
-    if !missing.is_empty() {
-        let list = missing.join(", ");
-        let message = format!(
-            "{version} without {list} under /sys/fs/cgroup: mount cgroup2 there, or enable the \
-                 controllers on the kernel command line (cgroup_enable=memory)"
-        );
-        return check_result("cgroups", CheckVerdict::Fail, message);
-    }
-    let cgroup_dir = if version == "v2" { root.to_owned() } else { root.join("memory") };
-    let is_writable = nix::unistd::access(&cgroup_dir, nix::unistd::AccessFlags::W_OK).is_ok();
-    match is_writable || !nix::unistd::geteuid().is_root() {
-        true => check_result(
-            "cgroups",
-            CheckVerdict::Pass,
-            format!("{version} ({})", REQUIRED.join(", ")),
-        ),
-        false => check_result(
-            "cgroups",
-            CheckVerdict::Fail,
-            format!(
-                "{} is read-only: if kactor runs in a container, start the container with --privileged",
-                cgroup_dir.display()
-            ),
-        ),
-    }
-}
-
-/// With cgroup v2, device access is restricted by BPF programs, so no container starts if the kernel cannot load them.
-fn check_device_bpf_programs(
-    is_v2: bool,
-    is_root: bool,
-    load: impl FnOnce() -> std::io::Result<()>,
-) -> CheckResult {
-    let check = "device programs";
-    if !is_v2 {
-        return check_result(
-            check,
-            CheckVerdict::Pass,
-            "not needed with cgroup v1 or in a user namespace",
-        );
-    }
-    if !is_root {
-        return check_result(check, CheckVerdict::Warn, "this check requires root: run it as root");
-    }
-    match load() {
-        Ok(()) => check_result(
-            check,
-            CheckVerdict::Pass,
-            "the kernel supports cgroup device BPF programs",
-        ),
-        Err(error) => {
-            let message = format!(
-                "{error}, so containers cannot start: boot a kernel built with CONFIG_CGROUP_BPF; if \
-                     kactor runs in a container, start the container with --privileged"
-            );
-            check_result(check, CheckVerdict::Fail, message)
-        }
-    }
-}
-
-/// The kernel features that pods need, each as a module name and one of its symbols.
-const REQUIRED_KERNEL_FEATURES: [(&str, &str); 5] = [
-    ("overlay", "ovl_fill_super"),
-    ("bridge", "br_add_if"),
-    ("veth", "veth_newlink"),
-    ("nf_tables", "nft_register_chain_type"),
-    ("nft_nat", "nft_nat_init"),
-];
-
-/// The sources that show which features the kernel has: modules that are loaded, built in or loadable on demand, and
-/// kernel symbols.
-struct KernelModules {
-    loaded: String,
-    /// Module paths, such as `kernel/drivers/net/veth.ko`.
-    on_disk: String,
-    symbols: String,
-}
-
-impl KernelModules {
-    fn read() -> Self {
-        let file = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        let modules = format!("/lib/modules/{}", kernel_release());
-        Self {
-            loaded: file("/proc/modules"),
-            on_disk: file(&format!("{modules}/modules.builtin"))
-                + &file(&format!("{modules}/modules.dep")),
-            symbols: file("/proc/kallsyms"),
-        }
-    }
-
-    fn has(&self, module: &str, symbol: &str) -> bool {
-        let is_loaded = self.loaded.lines().any(|it| it.split(' ').next() == Some(module));
-        let file = format!("/{module}.ko");
-        // The kernel has over 100,000 symbols, so splitting each line is slow. A tab precedes a module's name.
-        let pattern = regex::Regex::new(&format!(" {}[\t\n]", regex::escape(symbol)));
-        is_loaded
-            || self.on_disk.contains(&file)
-            || pattern.is_ok_and(|it| it.is_match(&self.symbols))
-    }
-}
-
-fn check_kernel_features() -> CheckResult {
-    let kernel = KernelModules::read();
-    let missing: Vec<&str> = REQUIRED_KERNEL_FEATURES
-        .iter()
-        .filter(|(module, symbol)| !kernel.has(module, symbol))
-        .map(|(module, _)| *module)
-        .collect();
-    if missing.is_empty() {
-        let list = REQUIRED_KERNEL_FEATURES.map(|(module, _)| module).join(", ");
-        return check_result("kernel features", CheckVerdict::Pass, list);
-    }
-    let list = missing.join(", ");
-    // Only a warning: a kernel that hides its symbols may still have the features.
-    let message = format!(
-        "not found: {list}; pods cannot start without them: run `modprobe -a {}` or boot a kernel that \
-             includes them",
-        missing.join(" ")
-    );
-    check_result("kernel features", CheckVerdict::Warn, message)
-}
-
 /// Only `--runtime docker` needs Docker, so its absence is not a failure.
 async fn check_docker() -> CheckResult {
     let hint = "only --runtime docker needs it";
@@ -382,78 +211,6 @@ async fn check_cri(env: &Env, dir: &DataDir) -> CheckResult {
             )
         }
         Err(error) => check_result("cri", CheckVerdict::Pass, format!("{error} ({hint})")),
-    }
-}
-
-/// Measures fdatasync latency with a small file where the Raft log would be.
-async fn check_disk_sync(env: &Env, dir: &Path) -> CheckResult {
-    match measure_syncs(env, dir).await {
-        Ok(worst) if worst > SLOW_SYNC_THRESHOLD => {
-            let message = format!(
-                "the slowest of {SYNC_SAMPLES} syncs took {} ms: every write waits for one; use a faster disk for --data-dir",
-                worst.as_millis()
-            );
-            check_result("disk sync", CheckVerdict::Warn, message)
-        }
-        Ok(worst) => check_result(
-            "disk sync",
-            CheckVerdict::Pass,
-            format!(
-                "the slowest of {SYNC_SAMPLES} syncs took {:.1} ms",
-                worst.as_secs_f64() * 1000.0
-            ),
-        ),
-        Err(error) => check_result(
-            "disk sync",
-            CheckVerdict::Fail,
-            format!("cannot write to {}: {error}; use another --data-dir", dir.display()),
-        ),
-    }
-}
-
-/// Measures in the directory or its nearest existing ancestor, so that nothing is left behind.
-async fn measure_syncs(env: &Env, dir: &Path) -> std::io::Result<Duration> {
-    let existing_dir = dir.ancestors().find(|it| it.is_dir()).unwrap_or(Path::new("/"));
-    let path = existing_dir.join(format!(".kactor-doctor-{}", std::process::id()));
-    let file = env.disk.open(&path, OpenMode::ReadWriteCreate)?;
-    let result = async {
-        file.allocate(4096)?;
-        let mut slowest = Duration::ZERO;
-        for n in 0..SYNC_SAMPLES {
-            file.write_all_at(0, &[n as u8; 512])?;
-            let start = env.monotonic();
-            file.sync_data().await?;
-            slowest = slowest.max(env.monotonic() - start);
-        }
-        Ok(slowest)
-    };
-    let result = result.await;
-    env.disk.remove_file(&path)?;
-    result
-}
-
-fn check_disk_space(env: &Env, dir: &Path) -> CheckResult {
-    let existing_dir = dir.ancestors().find(|it| it.exists()).unwrap_or(Path::new("/"));
-    match env.disk.free_bytes(existing_dir) {
-        Ok(bytes) if bytes < kactor_disk_budget::WARNING_BYTES => check_result(
-            "disk space",
-            CheckVerdict::Warn,
-            format!(
-                "{} MiB free at {}: images and logs need more",
-                bytes >> 20,
-                existing_dir.display()
-            ),
-        ),
-        Ok(bytes) => check_result(
-            "disk space",
-            CheckVerdict::Pass,
-            format!("{} GiB free at {}", bytes >> 30, existing_dir.display()),
-        ),
-        Err(error) => check_result(
-            "disk space",
-            CheckVerdict::Fail,
-            format!("{}: {error}", existing_dir.display()),
-        ),
     }
 }
 
@@ -594,71 +351,5 @@ fn check_clock(env: &Env) -> CheckResult {
     match kactor_protocol::certificates::check_clock(now) {
         Ok(()) => check_result("clock", CheckVerdict::Pass, now.to_string()),
         Err(error) => check_result("clock", CheckVerdict::Fail, error.to_string()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn compares_kernel_versions_numerically() {
-        for (release, expected) in [
-            ("6.1.0-18-amd64", Some((6, 1))),
-            ("5.10.0", Some((5, 10))),
-            ("4.19-x", Some((4, 19))),
-            ("5.4+", Some((5, 4))),
-            ("linux", None),
-        ] {
-            assert_eq!(parse_version(release), expected, "{release}");
-        }
-        let passes =
-            |release, required| check_kernel(release, required).verdict == CheckVerdict::Pass;
-        assert!(passes("5.10.0", KERNEL_MIN) && !passes("4.19.0", KERNEL_MIN));
-        let embedded = kactor_embedded::LINUX_MIN;
-        assert!(passes("5.12.0", embedded) && !passes("5.10.0", embedded));
-    }
-
-    #[test]
-    fn detects_loaded_builtin_and_loadable_modules() {
-        let kernel = KernelModules {
-            loaded: "bridge 311296 1 br_netfilter, Live 0x0\n".to_owned(),
-            on_disk: "kernel/drivers/net/veth.ko.xz: kernel/x.ko\n".to_owned(),
-            symbols: "0000000000000000 t ovl_fill_super\n0 T nft_nat_init_x\n".to_owned(),
-        };
-        let has: Vec<bool> = REQUIRED_KERNEL_FEATURES
-            .iter()
-            .map(|(module, symbol)| kernel.has(module, symbol))
-            .collect();
-        assert_eq!(has, [true, true, true, false, false]);
-    }
-
-    #[test]
-    fn device_program_check_depends_on_cgroup_version_and_root() {
-        let rejected = || Err(std::io::ErrorKind::InvalidInput.into());
-        for (is_v2, is_root, is_accepted, expected) in [
-            (false, true, false, CheckVerdict::Pass),
-            (true, false, false, CheckVerdict::Warn),
-            (true, true, false, CheckVerdict::Fail),
-            (true, true, true, CheckVerdict::Pass),
-        ] {
-            let result = check_device_bpf_programs(is_v2, is_root, || {
-                if is_accepted { Ok(()) } else { rejected() }
-            });
-            assert_eq!(
-                result.verdict, expected,
-                "{is_v2} {is_root} {is_accepted}: {}",
-                result.message
-            );
-        }
-    }
-
-    #[test]
-    fn measuring_syncs_leaves_no_files() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = temp.path().join("not/there/yet");
-        let result = block_on(async { Ok(measure_syncs(&Env::host(), &dir).await?) });
-        assert!(result.is_ok(), "{result:?}");
-        assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0);
     }
 }
