@@ -12,7 +12,7 @@ mod checksum;
 mod cluster;
 mod config;
 mod demo;
-mod doctor;
+pub mod doctor;
 mod down;
 mod envtest;
 mod export;

@@ -12,6 +12,7 @@ mod dns;
 mod firewalls;
 mod full_disk;
 mod host_settings;
+mod kernels;
 mod leftovers;
 mod local_volume_dir;
 mod released_volumes;

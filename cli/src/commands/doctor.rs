@@ -19,17 +19,18 @@ use serde::Serialize;
 
 use self::disk::{check_disk_space, check_disk_sync};
 use self::kernel::{
-    KERNEL_MIN, check_cgroups, check_device_bpf_programs, check_kernel, check_kernel_features,
-    kernel_release,
+    KERNEL_MIN, check_cgroups, check_device_bpf_programs, check_kernel, kernel_release,
 };
 use crate::container_check;
 use crate::flags::{DoctorArgs, OutputFormat, UpArgs};
 use crate::print::table;
 
 mod disk;
+pub mod features;
 mod kernel;
 pub mod leftovers;
 mod logs;
+mod security_modules;
 
 pub const NO_LIMITS: &str =
     "no cgroups are delegated, so CPU, memory and process limits are not enforced";
@@ -68,10 +69,11 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
             nix::unistd::geteuid().is_root(),
             kactor_embedded::check_device_filter_support,
         ),
-        check_kernel_features(),
     ];
     let has_failed = results.iter().any(|it| it.verdict == CheckVerdict::Fail);
+    results.push(features::check(&dir));
     results.extend((!has_failed).then(check_container));
+    results.push(block_on(async { Ok(security_modules::check(&env).await) })?);
     results.extend([
         block_on(async { Ok(check_disk_sync(&env, dir.root()).await) })?,
         match kactor_host::data_disk::check_mounted(&dir) {
@@ -215,7 +217,9 @@ async fn check_cri(env: &Env, dir: &DataDir) -> CheckResult {
 }
 
 fn check_port(check: &'static str, port: u16, holder: Option<&LockHolder>) -> CheckResult {
-    match std::net::TcpListener::bind(("0.0.0.0", port)) {
+    // Hosts talk to each other over QUIC, on the API's port number.
+    let address = ("0.0.0.0", port);
+    match std::net::TcpListener::bind(address).and_then(|_| std::net::UdpSocket::bind(address)) {
         Ok(_) => check_result(check, CheckVerdict::Pass, "free"),
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => check_result(
             check,
@@ -232,7 +236,7 @@ fn check_port(check: &'static str, port: u16, holder: Option<&LockHolder>) -> Ch
                 check,
                 CheckVerdict::Warn,
                 format!(
-                    "{error}: `ss -ltnp sport = :{port}` shows which process uses it; stop that process, \
+                    "{error}: `ss -ltunp sport = :{port}` shows which process uses it; stop that process, \
                          or choose another port with `up --listen`"
                 ),
             ),

@@ -64,6 +64,11 @@ pub trait Driver: Send + Sync {
         Vec::new()
     }
 
+    /// Whether SELinux was enforcing when the driver started, although this driver labels no container.
+    fn bypasses_selinux(&self) -> bool {
+        false
+    }
+
     /// Why no container can start on this host, if that is known.
     fn not_ready_reason(&self) -> Option<String> {
         None

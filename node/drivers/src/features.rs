@@ -48,6 +48,10 @@ pub fn has_apparmor() -> bool {
         && enabled.is_ok_and(|it| it.starts_with(b"Y"))
 }
 
+pub fn is_selinux_enforcing() -> bool {
+    std::fs::read("/sys/fs/selinux/enforce").is_ok_and(|it| it.starts_with(b"1"))
+}
+
 /// Whether this process is root of a user namespace at most, as in a system container or without root.
 pub fn is_in_user_namespace() -> bool {
     static RESULT: OnceLock<bool> = OnceLock::new();

@@ -11,9 +11,14 @@ use kactor_drivers::features::has_apparmor;
 use kactor_drivers::{AppArmorProfile, ContainerSpec, DriverError};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, ProcessSpec};
+use tokio::sync::OnceCell;
 
 const DEFAULT_PROFILE_NAME: &str = "kactor-default";
 const DEFAULT_PROFILE: &str = include_str!("apparmor/kactor-default");
+/// The rules mean what they did in AppArmor 3.0, as containerd's do. Otherwise the host's parser decides, and Debian
+/// 13's denies what the profile does not name, such as creating a user namespace. AppArmor 2 cannot parse the line.
+const ABI_LINE: &str = "abi <abi/3.0>,\n";
+const ABI_FILE: &str = "/etc/apparmor.d/abi/3.0";
 /// One line for each loaded profile: `NAME (MODE)`.
 const LOADED_PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
 const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
@@ -30,7 +35,7 @@ pub(crate) struct AppArmorConfinement {
 
 /// Why a profile is not loaded.
 #[derive(Debug, thiserror::Error)]
-enum AppArmorError {
+pub enum AppArmorError {
     #[error("AppArmor is not enabled on the host")]
     Disabled,
     #[error("failed to read {LOADED_PROFILES}")]
@@ -45,14 +50,19 @@ enum AppArmorError {
     ParserFailed { stderr: String },
 }
 
+/// `update` is set once this process has replaced the default profile that another version may have loaded.
 pub(crate) async fn prepare(
     spec: &ContainerSpec,
+    update: &OnceCell<()>,
     env: &Env,
 ) -> Result<AppArmorConfinement, DriverError> {
     let Some(name) = profile_name(spec) else { return Ok(AppArmorConfinement::default()) };
     let is_required = spec.apparmor_profile.is_some();
     if !is_required && (!has_apparmor() || find_parser().is_none()) {
         return Ok(AppArmorConfinement::default());
+    }
+    if name == DEFAULT_PROFILE_NAME {
+        update.get_or_init(|| update_default(env)).await;
     }
     match ensure_loaded(name, env).await.map_err(|it| ErrorChain(&it).to_string()) {
         Ok(()) => Ok(AppArmorConfinement { profile: Some(name.to_owned()), warning: None }),
@@ -91,8 +101,8 @@ async fn ensure_loaded(name: &str, env: &Env) -> Result<(), AppArmorError> {
     load_default(env).await
 }
 
-/// Replaces the default profile, because the one that kactor 0.2 loaded keeps crun from reaching its containers.
-pub(crate) async fn update_default(env: &Env) {
+/// A loaded profile outlives an upgrade of kactor. Replacing it also changes the containers that are running.
+async fn update_default(env: &Env) {
     if has_apparmor()
         && find_parser().is_some()
         && let Err(error) = load_default(env).await
@@ -101,11 +111,22 @@ pub(crate) async fn update_default(env: &Env) {
     }
 }
 
+/// Compiles the default profile for this kernel, and does not load it.
+pub async fn check_default_profile(env: &Env) -> Result<(), AppArmorError> {
+    run_parser(env, "--skip-kernel-load").await
+}
+
 async fn load_default(env: &Env) -> Result<(), AppArmorError> {
+    run_parser(env, "--replace").await
+}
+
+async fn run_parser(env: &Env, action: &str) -> Result<(), AppArmorError> {
     let program = find_parser().ok_or(AppArmorError::ParserMissing)?;
-    let args = vec!["--replace".to_owned(), "--skip-cache".to_owned()];
+    let args = vec![action.to_owned(), "--skip-cache".to_owned()];
     let command = ProcessSpec { program, args, env: Vec::new(), dir: None };
-    let run = env.processes.run(&command, DEFAULT_PROFILE.into(), PARSER_OUTPUT_BYTES_MAX);
+    let abi = if Path::new(ABI_FILE).exists() { ABI_LINE } else { "" };
+    let profile = [abi, DEFAULT_PROFILE].concat();
+    let run = env.processes.run(&command, profile.into(), PARSER_OUTPUT_BYTES_MAX);
     let output = run.await.map_err(AppArmorError::RunParser)?;
     match output.code {
         Some(0) => Ok(()),

@@ -144,6 +144,7 @@ struct EmbeddedDriverInner {
     /// The names of the pods that had the shim of an earlier revision when the driver started.
     unsafe_pods: Mutex<BTreeMap<SandboxId, String>>,
     apparmor_update: tokio::sync::OnceCell<()>,
+    is_selinux_enforcing: bool,
     freeze_gate: FreezeGate,
     /// Why the last `start_check` failed.
     start_problem: Mutex<Option<String>>,
@@ -363,6 +364,10 @@ impl Driver for EmbeddedDriver {
         self.inner.unsafe_pods.lock().values().cloned().collect()
     }
 
+    fn bypasses_selinux(&self) -> bool {
+        self.inner.is_selinux_enforcing
+    }
+
     fn not_ready_reason(&self) -> Option<String> {
         self.inner.start_problem.lock().clone()
     }
@@ -513,7 +518,8 @@ impl Driver for EmbeddedDriver {
         validation::validate_ids(&spec.id.sandbox, Some(&spec.id))?;
         let create = || async {
             let spec = spec.clone();
-            let apparmor = apparmor::prepare(&spec, &self.inner.env).await?;
+            let apparmor =
+                apparmor::prepare(&spec, &self.inner.apparmor_update, &self.inner.env).await?;
             self.blocking(move |inner| inner.prepare_container(&spec, apparmor)).await
         };
         self.with_image_space(create).await

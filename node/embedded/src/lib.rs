@@ -24,6 +24,7 @@ pub mod user;
 
 pub(crate) use kactor_drivers::cgroups;
 
+pub use apparmor::{AppArmorError, check_default_profile};
 pub use device_filter::check_device_filter_support;
 pub use driver::{EmbeddedConfig, EmbeddedDriver, LINUX_MIN, ShimProgram, purge_node};
 pub use runtime_handlers::{RuntimeHandler, RuntimeHandlers};

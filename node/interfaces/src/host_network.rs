@@ -24,6 +24,8 @@ pub enum ProtectionGapKind {
     NetworkPolicyDisabled,
     /// A CNI plugin enforces NetworkPolicies, which is not a problem.
     NetworkPolicyDelegated,
+    /// The runtime labels no container. Nothing has failed, so this is not a problem.
+    SelinuxNotApplied,
 }
 
 impl ProtectionGapKind {
@@ -36,6 +38,7 @@ impl ProtectionGapKind {
             Self::UnsafeShim => "UnsafeShim",
             Self::NetworkPolicyDisabled => "NetworkPolicyDisabled",
             Self::NetworkPolicyDelegated => "NetworkPolicyDelegated",
+            Self::SelinuxNotApplied => "SELinuxNotApplied",
         }
     }
 }

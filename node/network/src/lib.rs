@@ -21,6 +21,7 @@ pub mod firewall;
 pub mod fuzz;
 pub mod host_resolver;
 pub mod ipam;
+pub mod kernel_features;
 pub mod leftovers;
 pub mod links;
 pub mod load_balancers;

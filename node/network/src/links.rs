@@ -31,6 +31,7 @@ pub mod kernel_events;
 mod netlink;
 pub mod remote;
 mod route_socket;
+pub(crate) mod trials;
 mod vxlan_neighbor;
 
 const BRIDGE_NETFILTER_SYSCTL: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use nix::sched::{CloneFlags, setns};
+use nix::sched::{CloneFlags, setns, unshare};
 
 #[derive(Debug, thiserror::Error)]
 pub enum NetnsError {
@@ -17,6 +17,8 @@ pub enum NetnsError {
     Open { path: PathBuf, source: io::Error },
     #[error("failed to enter network namespace {} (requires root)", path.display())]
     Enter { path: PathBuf, source: io::Error },
+    #[error("failed to create a network namespace (requires root)")]
+    Create { source: io::Error },
     #[error("failed to spawn a thread")]
     Thread { source: io::Error },
 }
@@ -37,15 +39,28 @@ pub fn exists(path: &Path) -> bool {
 /// Runs `work` on a thread inside the namespace, and waits for it. `work` must not block for long.
 pub fn run_in<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T, NetnsError> {
     let namespace = open(path)?;
-    let enter = || {
+    run_on_thread(|| {
         setns(&namespace, CloneFlags::CLONE_NEWNET)
             .map_err(|it| NetnsError::Enter { path: path.to_owned(), source: it.into() })?;
         Ok(work())
-    };
+    })
+}
+
+/// Like `run_in`, in a new namespace. The kernel removes it afterward, with all that `work` has created in it.
+pub(crate) fn run_in_new<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, NetnsError> {
+    run_on_thread(|| {
+        unshare(CloneFlags::CLONE_NEWNET).map_err(|it| NetnsError::Create { source: it.into() })?;
+        Ok(work())
+    })
+}
+
+fn run_on_thread<T: Send>(
+    work: impl FnOnce() -> Result<T, NetnsError> + Send,
+) -> Result<T, NetnsError> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("netns".to_owned());
         let thread =
-            thread.spawn_scoped(scope, enter).map_err(|source| NetnsError::Thread { source })?;
+            thread.spawn_scoped(scope, work).map_err(|source| NetnsError::Thread { source })?;
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }

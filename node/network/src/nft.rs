@@ -13,6 +13,7 @@ use self::message::NftFamily;
 use self::table::source_filter::AllowedSources;
 use self::table::tunnel::VxlanPortFilter;
 use crate::cidr::IpFamily;
+use crate::kernel_features::{self, KernelFeature};
 use crate::policies::PolicyRules;
 use crate::policies::dns::DnsFilter;
 use crate::policies::ingress_proxy::ProxyNat;
@@ -60,8 +61,23 @@ pub enum NftError {
     TooLarge { bytes: usize },
     #[error("failed to send the nftables batch ({bytes} bytes)")]
     Send { bytes: usize, source: io::Error },
-    #[error("the kernel rejected message {sequence} ({action}) for nftables table {table}")]
-    Rejected { table: String, sequence: u32, action: String, source: io::Error },
+    #[error("{}the kernel rejected message {sequence} ({action}) for nftables table {table}", lack(.missing))]
+    Rejected {
+        table: String,
+        sequence: u32,
+        action: String,
+        /// What the message uses and the kernel lacks, according to a trial.
+        missing: Vec<KernelFeature>,
+        source: io::Error,
+    },
+}
+
+fn lack(missing: &[KernelFeature]) -> String {
+    if missing.is_empty() {
+        return String::new();
+    }
+    let names: Vec<String> = missing.iter().map(ToString::to_string).collect();
+    format!("this kernel lacks {}; `kactor doctor` lists all that it lacks: ", names.join(" and "))
 }
 
 /// Replaces the contents of this node's table, in the calling thread's network namespace.
@@ -246,6 +262,7 @@ fn table_handle(family: NftFamily, table: &str) -> Result<Option<Vec<u8>>, NftEr
             table: table.to_owned(),
             sequence: error.sequence,
             action: "get table".to_owned(),
+            missing: Vec::new(),
             source: io::Error::from_raw_os_error(error.code),
         }),
         _ => {
@@ -269,6 +286,7 @@ fn dump(request: &[u8], table: &str) -> Result<Option<Vec<message::NftObject>>, 
                     table: table.to_owned(),
                     sequence: error.sequence,
                     action: "list rules".to_owned(),
+                    missing: Vec::new(),
                     source: io::Error::from_raw_os_error(error.code),
                 });
             }
@@ -300,7 +318,18 @@ fn send(socket: &Socket, bytes: &[u8]) -> Result<(), NftError> {
 pub fn commit(batch: message::NftBatch, table: &str) -> Result<(), NftError> {
     let table =
         if batch.family() == IpFamily::V4 { table.to_owned() } else { format!("ip6 {table}") };
-    let encoded = batch.finish();
+    let (family, encoded) = (batch.nft_family(), batch.finish());
+    let mut result = send_batch(&encoded, table);
+    // A missing module has the same error code as a missing chain or set, so only a trial can tell them apart.
+    if let Err(NftError::Rejected { sequence, missing, source, .. }) = &mut result
+        && let Some(libc::ENOENT | libc::EOPNOTSUPP | libc::EAFNOSUPPORT) = source.raw_os_error()
+    {
+        *missing = kernel_features::missing_for_message(family, encoded.attributes_of(*sequence));
+    }
+    result
+}
+
+fn send_batch(encoded: &message::EncodedBatch, table: String) -> Result<(), NftError> {
     if encoded.bytes.len() > BATCH_BYTES_MAX {
         return Err(NftError::TooLarge { bytes: encoded.bytes.len() });
     }
@@ -319,6 +348,7 @@ pub fn commit(batch: message::NftBatch, table: &str) -> Result<(), NftError> {
                 table,
                 sequence: error.sequence,
                 action: encoded.describe(error.sequence),
+                missing: Vec::new(),
                 source: io::Error::from_raw_os_error(error.code),
             });
         }

@@ -41,6 +41,30 @@ __attribute__((constructor)) static void crash(void) {{
     run_compiler(path, &["-shared", "-fPIC"], &source);
 }
 
+/// Compiles a library for `LD_PRELOAD` that misspells the nftables expression in the variable `LACKS`, so that the kernel
+/// answers as one without its module.
+pub fn compile_missing_expression(path: &Path) {
+    let source = r#"#define _GNU_SOURCE
+#include <linux/netlink.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+ssize_t send(int fd, const void *bytes, size_t len, int flags) {
+    int protocol = 0;
+    socklen_t size = sizeof protocol;
+    getsockopt(fd, SOL_SOCKET, SO_PROTOCOL, &protocol, &size);
+    const char *name = getenv("LACKS");
+    if (!name || protocol != NETLINK_NETFILTER) return sendto(fd, bytes, len, flags, NULL, 0);
+    char attribute[32] = {strlen(name) + 5, 0, 1, 0}, *copy = memcpy(malloc(len), bytes, len), *found;
+    strcpy(attribute + 4, name);
+    while ((found = memmem(copy, len, attribute, attribute[0]))) found[4] = '?';
+    ssize_t result = sendto(fd, copy, len, flags, NULL, 0);
+    free(copy);
+    return result;
+}"#;
+    run_compiler(path, &["-shared", "-fPIC"], source);
+}
+
 fn run_compiler(path: &Path, flags: &[&str], source: &str) {
     let result =
         process::run(Command::new("cc").args(flags).args(["-xc", "-", "-o"]).arg(path), source);

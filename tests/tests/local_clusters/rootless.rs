@@ -39,6 +39,7 @@ fn an_ordinary_user_runs_real_pods() {
         &layers,
     );
     user.prints("kactor doctor || true", "a test container ran");
+    user.prints("kactor doctor || true", "trials of links, nftables and mounts worked");
     user.prints("kactor cluster create --nodes 2", "limits are not enforced");
     user.deploy_web("hello");
     user.ok(&format!("kactor image import ../layers.tar; {POD}"));

@@ -90,7 +90,16 @@ fn check_profiles_are_applied(runtime: NodeRuntime, default_profile: &str) {
             "{longRunning: true, securityContext: {allowPrivilegeEscalation: false}}",
         ),
     ]);
+    node.create(&[pod(
+        "nested",
+        "unshare -U echo unshared",
+        "{securityContext: {seccompProfile: {type: Unconfined}}}",
+    )]);
     let pods = node.wait_until_settled();
+    // Debian 13's containerd and Docker are older than their own fix for this.
+    if runtime == NodeRuntime::Embedded {
+        assert_eq!(node.logs("nested"), "unshared\n");
+    }
     let confined = format!("{default_profile} (enforce)\n");
     assert_eq!(node.logs("unnamed"), format!("{confined}wrote\n"));
     assert_eq!(node.logs("default"), format!("{confined}wrote\n"));

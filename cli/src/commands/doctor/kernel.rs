@@ -1,4 +1,4 @@
-//! Checks the kernel: its version, its cgroups and its features.
+//! Checks the kernel: its version and its cgroups.
 
 use std::path::Path;
 
@@ -114,68 +114,6 @@ pub(super) fn check_device_bpf_programs(
     }
 }
 
-/// The kernel features that pods need, each as a module name and one of its symbols.
-const REQUIRED_KERNEL_FEATURES: [(&str, &str); 5] = [
-    ("overlay", "ovl_fill_super"),
-    ("bridge", "br_add_if"),
-    ("veth", "veth_newlink"),
-    ("nf_tables", "nft_register_chain_type"),
-    ("nft_nat", "nft_nat_init"),
-];
-
-/// The sources that show which features the kernel has: modules that are loaded, built in or loadable on demand, and
-/// kernel symbols.
-struct KernelModules {
-    loaded: String,
-    /// Module paths, such as `kernel/drivers/net/veth.ko`.
-    on_disk: String,
-    symbols: String,
-}
-
-impl KernelModules {
-    fn read() -> Self {
-        let file = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        let modules = format!("/lib/modules/{}", kernel_release());
-        Self {
-            loaded: file("/proc/modules"),
-            on_disk: file(&format!("{modules}/modules.builtin"))
-                + &file(&format!("{modules}/modules.dep")),
-            symbols: file("/proc/kallsyms"),
-        }
-    }
-
-    fn has(&self, module: &str, symbol: &str) -> bool {
-        let is_loaded = self.loaded.lines().any(|it| it.split(' ').next() == Some(module));
-        let file = format!("/{module}.ko");
-        // The kernel has over 100,000 symbols, so splitting each line is slow. A tab precedes a module's name.
-        let pattern = regex::Regex::new(&format!(" {}[\t\n]", regex::escape(symbol)));
-        is_loaded
-            || self.on_disk.contains(&file)
-            || pattern.is_ok_and(|it| it.is_match(&self.symbols))
-    }
-}
-
-pub(super) fn check_kernel_features() -> CheckResult {
-    let kernel = KernelModules::read();
-    let missing: Vec<&str> = REQUIRED_KERNEL_FEATURES
-        .iter()
-        .filter(|(module, symbol)| !kernel.has(module, symbol))
-        .map(|(module, _)| *module)
-        .collect();
-    if missing.is_empty() {
-        let list = REQUIRED_KERNEL_FEATURES.map(|(module, _)| module).join(", ");
-        return check_result("kernel features", CheckVerdict::Pass, list);
-    }
-    let list = missing.join(", ");
-    // Only a warning: a kernel that hides its symbols may still have the features.
-    let message = format!(
-        "not found: {list}; pods cannot start without them: run `modprobe -a {}` or boot a kernel that \
-             includes them",
-        missing.join(" ")
-    );
-    check_result("kernel features", CheckVerdict::Warn, message)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -196,20 +134,6 @@ mod tests {
         assert!(passes("5.10.0", KERNEL_MIN) && !passes("4.19.0", KERNEL_MIN));
         let embedded = kactor_embedded::LINUX_MIN;
         assert!(passes("5.12.0", embedded) && !passes("5.10.0", embedded));
-    }
-
-    #[test]
-    fn detects_loaded_builtin_and_loadable_modules() {
-        let kernel = KernelModules {
-            loaded: "bridge 311296 1 br_netfilter, Live 0x0\n".to_owned(),
-            on_disk: "kernel/drivers/net/veth.ko.xz: kernel/x.ko\n".to_owned(),
-            symbols: "0000000000000000 t ovl_fill_super\n0 T nft_nat_init_x\n".to_owned(),
-        };
-        let has: Vec<bool> = REQUIRED_KERNEL_FEATURES
-            .iter()
-            .map(|(module, symbol)| kernel.has(module, symbol))
-            .collect();
-        assert_eq!(has, [true, true, true, false, false]);
     }
 
     #[test]

@@ -32,6 +32,15 @@ impl AgentActor {
         })
     }
 
+    fn selinux_gap(&self) -> Option<ProtectionGap> {
+        self.deps.driver.bypasses_selinux().then(|| ProtectionGap {
+            kind: ProtectionGapKind::SelinuxNotApplied,
+            message: "SELinux is enforcing, but does not confine the pods of this runtime; `--runtime cri` can \
+                label them"
+                .to_owned(),
+        })
+    }
+
     pub(super) fn check_problems(&mut self, ctx: &mut Context<Self>) {
         let (problems, now) = (&self.deps.pod_problems, self.deps.env.monotonic());
         problems.retain_pods(|uid| self.pods.contains_key(uid));
@@ -53,6 +62,7 @@ impl AgentActor {
             gaps.clear();
         }
         gaps.extend(self.unsafe_shim_gap());
+        gaps.extend(self.selinux_gap());
         gaps.sort();
         let state = &mut self.node_state;
         if (&pod_failures, &gaps) == (&state.pod_failures, &state.protection_gaps) {

@@ -513,10 +513,11 @@ mod tests {
 
     #[test]
     fn policies_that_a_plugin_enforces_are_no_problem() {
-        use ProtectionGapKind::{AppArmorNotApplied, NetworkPolicyDelegated};
+        use ProtectionGapKind::{AppArmorNotApplied, NetworkPolicyDelegated, SelinuxNotApplied};
         for (kinds, expected) in [
             (vec![], (false, "NoProtectionDisabled")),
             (vec![NetworkPolicyDelegated], (false, "NetworkPolicyDelegated")),
+            (vec![SelinuxNotApplied], (false, "SELinuxNotApplied")),
             (vec![AppArmorNotApplied, NetworkPolicyDelegated], (true, "AppArmorNotApplied")),
         ] {
             let gaps = kinds.into_iter().map(|kind| ProtectionGap { kind, message: String::new() });

@@ -29,10 +29,6 @@ impl EmbeddedDriver {
         let Some(program) = found else { return Ok(None) };
         // The name says nothing if the program is a script that adds flags.
         if !self.query(&program, &["--version"]).await?.starts_with(b"runsc ") {
-            self.inner
-                .apparmor_update
-                .get_or_init(|| crate::apparmor::update_default(&self.inner.env))
-                .await;
             return Ok(Some(InstalledRuntime { program, flavor: RuntimeFlavor::Runc }));
         }
         reject_under_gvisor(&[

@@ -74,6 +74,7 @@ impl EmbeddedDriver {
                 image_uses: ImageUses::default(),
                 unsafe_pods: Mutex::default(),
                 apparmor_update: Default::default(),
+                is_selinux_enforcing: kactor_drivers::features::is_selinux_enforcing(),
                 start_problem: Mutex::default(),
             }),
         };

@@ -229,8 +229,9 @@ fn set_up_tun(
 ) -> Result<u32, LinkError> {
     let name = &names.encrypted_tunnel;
     if netlink.link_index(name)?.is_none() {
-        let action =
-            format!("open TUN device {name} for the encrypted pod tunnel (requires /dev/net/tun)");
+        let action = format!(
+            "open TUN device {name} for the encrypted pod tunnel (requires CONFIG_TUN and /dev/net/tun)"
+        );
         kactor_tunnel::create_device(name)
             .map_err(|source| LinkError::Failed { action, source })?;
     }

@@ -223,8 +223,15 @@ impl RouteSocket {
         link: LinkMessage,
         action: String,
     ) -> Result<(), LinkError> {
+        let feature = super::trials::feature_of(&link);
         let request = self.handle.link().add(link);
-        self.execute(request.execute(), action)
+        self.connection.execute(request.execute()).map_err(|source| {
+            let action = match feature.filter(|_| source.raw_os_error() == Some(libc::EOPNOTSUPP)) {
+                Some(feature) => format!("{action}: this kernel lacks {feature}"),
+                None => action,
+            };
+            LinkError::Failed { action, source }
+        })
     }
 
     /// Changes an existing link.

@@ -62,7 +62,7 @@ pub(super) struct EncryptedTunnelConfig {
 /// Why the tunnel stopped.
 #[derive(Debug, thiserror::Error)]
 enum TunnelError {
-    #[error("failed to open TUN device {device} (requires /dev/net/tun)")]
+    #[error("failed to open TUN device {device} (requires CONFIG_TUN and /dev/net/tun)")]
     OpenDevice { device: String, source: io::Error },
     #[error("TUN device {device}")]
     Device { device: String, source: io::Error },

@@ -4,8 +4,11 @@
 //! concatenated keys and address/port pairs are assembled. An address takes one unit (IPv4) or four (IPv6). The
 //! constants are from linux/netfilter/nf_tables.h.
 
+use self::kind::ExpressionKind;
 use super::message::{AttributeWriter, family_number};
 use crate::cidr::{Cidr, IpFamily, octets};
+
+pub(crate) mod kind;
 
 /// NFT_REG_1.
 pub const REG1: u32 = 1;
@@ -105,23 +108,27 @@ impl RuleBuilder<'_, '_> {
         reg32(u32::from(self.1.bits()) / 32 + n)
     }
 
-    fn add(&mut self, name: &str, body: impl FnOnce(&mut AttributeWriter<'_>)) -> &mut Self {
+    fn add(
+        &mut self,
+        kind: ExpressionKind,
+        body: impl FnOnce(&mut AttributeWriter<'_>),
+    ) -> &mut Self {
         self.0.nested(ELEMENT, |it| {
-            it.text(1, name);
+            it.text(1, kind.name());
             it.nested(2, body);
         });
         self
     }
 
     pub fn meta(&mut self, key: MetaKey, register: u32) -> &mut Self {
-        self.add("meta", |it| {
+        self.add(ExpressionKind::Meta, |it| {
             it.number(1, register);
             it.number(2, key as u32);
         })
     }
 
     pub fn set_meta(&mut self, key: MetaKey, source_register: u32) -> &mut Self {
-        self.add("meta", |it| {
+        self.add(ExpressionKind::Meta, |it| {
             it.number(2, key as u32);
             it.number(3, source_register);
         })
@@ -129,14 +136,14 @@ impl RuleBuilder<'_, '_> {
 
     /// Loads the conntrack mark, which all packets of a connection share.
     pub fn connection_mark(&mut self, register: u32) -> &mut Self {
-        self.add("ct", |it| {
+        self.add(ExpressionKind::ConntrackMark, |it| {
             it.number(1, register);
             it.number(2, CONNECTION_MARK);
         })
     }
 
     pub fn set_connection_mark(&mut self, source_register: u32) -> &mut Self {
-        self.add("ct", |it| {
+        self.add(ExpressionKind::ConntrackMark, |it| {
             it.number(2, CONNECTION_MARK);
             it.number(4, source_register);
         })
@@ -146,7 +153,7 @@ impl RuleBuilder<'_, '_> {
     pub fn xt_connmark(&mut self, bits: u32) -> &mut Self {
         // struct xt_connmark_mtinfo1: mark, mask and the invert flag, padded to XT_ALIGN.
         let info = [&bits.to_ne_bytes()[..], &bits.to_ne_bytes(), &[0; 8]].concat();
-        self.add("match", |it| {
+        self.add(ExpressionKind::XtConnmark, |it| {
             it.text(1, "connmark");
             it.number(2, 1); // The revision.
             it.bytes(3, &info);
@@ -154,7 +161,7 @@ impl RuleBuilder<'_, '_> {
     }
 
     pub fn counter(&mut self) -> &mut Self {
-        self.add("counter", |_| {})
+        self.add(ExpressionKind::Counter, |_| {})
     }
 
     /// Clamps the MSS option of a TCP SYN to the route MTU in both directions: `tcp option maxseg size set rt mtu`.
@@ -167,18 +174,18 @@ impl RuleBuilder<'_, '_> {
         );
         self.payload(PacketField::TcpFlags, REG1).bitwise(REG1, [SYN], [0]);
         self.compare(REG1, CompareOp::Equal, &[SYN]);
-        self.add("rt", |it| {
+        self.add(ExpressionKind::Route, |it| {
             it.number(1, REG1);
             it.number(2, 3); // NFT_RT_TCPMSS
         });
-        self.add("byteorder", |it| {
+        self.add(ExpressionKind::ByteOrder, |it| {
             it.number(1, REG1);
             it.number(2, REG1);
             it.number(3, 1); // NFT_BYTEORDER_HTON
             it.number(4, 2);
             it.number(5, 2);
         });
-        self.add("exthdr", |it| {
+        self.add(ExpressionKind::ExtensionHeader, |it| {
             it.bytes(2, &[2]); // TCPOPT_MSS
             it.number(3, 2);
             it.number(4, 2);
@@ -201,7 +208,7 @@ impl RuleBuilder<'_, '_> {
             ConntrackKey::Server => (source, Some(1)),
             ConntrackKey::ServerPort => (11, Some(1)),
         };
-        self.add("ct", |it| {
+        self.add(ExpressionKind::Conntrack, |it| {
             it.number(1, register);
             it.number(2, key);
             if let Some(direction) = direction {
@@ -226,7 +233,7 @@ impl RuleBuilder<'_, '_> {
             (PacketField::VxlanFrame { offset, len }, _) => (2, 16 + offset, len),
             (PacketField::FirstMacByte, _) => (0, 0, 1),
         };
-        self.add("payload", |it| {
+        self.add(ExpressionKind::Payload, |it| {
             it.number(1, register);
             it.number(2, base);
             it.number(3, offset);
@@ -244,7 +251,7 @@ impl RuleBuilder<'_, '_> {
 
     /// Overwrites an address in the header and corrects the checksums. Conntrack does not learn of it.
     fn set_ipv4_address(&mut self, offset: u32, register: u32) -> &mut Self {
-        self.add("payload", |it| {
+        self.add(ExpressionKind::Payload, |it| {
             it.number(2, 1); // The network header.
             it.number(3, offset);
             it.number(4, 4);
@@ -263,7 +270,7 @@ impl RuleBuilder<'_, '_> {
     }
 
     pub fn compare(&mut self, register: u32, op: CompareOp, value: &[u8]) -> &mut Self {
-        self.add("cmp", |it| {
+        self.add(ExpressionKind::Compare, |it| {
             it.number(1, register);
             it.number(2, op as u32);
             write_data(it, 3, value);
@@ -278,7 +285,7 @@ impl RuleBuilder<'_, '_> {
         xor: impl AsRef<[u8]>,
     ) -> &mut Self {
         let (mask, xor) = (mask.as_ref(), xor.as_ref());
-        self.add("bitwise", |it| {
+        self.add(ExpressionKind::Bitwise, |it| {
             it.number(1, register);
             it.number(2, register);
             it.number(3, u32::try_from(mask.len()).expect("a register has 16 bytes"));
@@ -299,7 +306,7 @@ impl RuleBuilder<'_, '_> {
 
     /// Matches if the key in `register` is in the set.
     pub fn in_set(&mut self, set: &str, register: u32) -> &mut Self {
-        self.add("lookup", |it| {
+        self.add(ExpressionKind::Lookup, |it| {
             it.text(1, set);
             it.number(2, register);
         })
@@ -312,7 +319,7 @@ impl RuleBuilder<'_, '_> {
 
     /// Looks up the key in `register` in a map and loads the value into `value_register`.
     pub fn map_lookup(&mut self, map: &str, register: u32, value_register: u32) -> &mut Self {
-        self.add("lookup", |it| {
+        self.add(ExpressionKind::Lookup, |it| {
             it.text(1, map);
             it.number(2, register);
             it.number(3, value_register);
@@ -320,7 +327,7 @@ impl RuleBuilder<'_, '_> {
     }
 
     pub fn verdict(&mut self, verdict: NftVerdict<'_>) -> &mut Self {
-        self.add("immediate", |it| {
+        self.add(ExpressionKind::Immediate, |it| {
             it.number(1, VERDICT);
             it.nested(2, |it| write_verdict(it, verdict));
         })
@@ -328,7 +335,7 @@ impl RuleBuilder<'_, '_> {
 
     /// Loads a uniformly distributed random number below `modulus`.
     pub fn random(&mut self, modulus: u32, register: u32) -> &mut Self {
-        self.add("numgen", |it| {
+        self.add(ExpressionKind::NumberGenerator, |it| {
             it.number(1, register);
             it.number(2, modulus);
             it.number(3, 1); // NFT_NG_RANDOM
@@ -336,7 +343,7 @@ impl RuleBuilder<'_, '_> {
     }
 
     pub fn constant(&mut self, value: &[u8], register: u32) -> &mut Self {
-        self.add("immediate", |it| {
+        self.add(ExpressionKind::Immediate, |it| {
             it.number(1, register);
             write_data(it, 2, value);
         })
@@ -345,7 +352,7 @@ impl RuleBuilder<'_, '_> {
     /// Adds or refreshes the key in `register` in a dynamic set, with a timeout. The rule does not match if the set is
     /// full.
     pub fn update_set(&mut self, set: &str, register: u32, seconds: u32) -> &mut Self {
-        self.add("dynset", |it| {
+        self.add(ExpressionKind::SetUpdate, |it| {
             it.text(1, set);
             it.number(3, 1); // NFT_DYNSET_OP_UPDATE
             it.number(4, register);
@@ -355,7 +362,7 @@ impl RuleBuilder<'_, '_> {
 
     /// Like `update_set` with the set's own timeout, and counts the packet in the element.
     pub fn count_in_set(&mut self, set: &str, register: u32) -> &mut Self {
-        self.add("dynset", |it| {
+        self.add(ExpressionKind::SetCounter, |it| {
             it.text(1, set);
             it.number(3, 1); // NFT_DYNSET_OP_UPDATE
             it.number(4, register);
@@ -363,23 +370,11 @@ impl RuleBuilder<'_, '_> {
         })
     }
 
-    /// Loads the hash of the four bytes in `source_register`, modulo `modulus`.
-    pub fn hash(&mut self, source_register: u32, modulus: u32, register: u32) -> &mut Self {
-        self.add("hash", |it| {
-            it.number(1, source_register);
-            it.number(2, register);
-            it.number(3, 4);
-            it.number(4, modulus);
-            it.number(5, 1); // The seed, which is the same on all nodes.
-            it.number(7, 0); // NFT_HASH_JENKINS
-        })
-    }
-
     /// Matches if the address is local to this host. `address` must be `Source` or `Destination`.
     pub fn match_local_address(&mut self, address: PacketField, scratch: u32) -> &mut Self {
         const LOCAL: u32 = 2; // RTN_LOCAL
         let flag = if matches!(address, PacketField::Source) { 1 } else { 2 }; // NFTA_FIB_F_SADDR, _DADDR
-        self.add("fib", |it| {
+        self.add(ExpressionKind::Fib, |it| {
             it.number(1, scratch);
             it.number(2, 3); // NFT_FIB_RESULT_ADDRTYPE
             it.number(3, flag);
@@ -389,7 +384,7 @@ impl RuleBuilder<'_, '_> {
 
     pub fn destination_nat(&mut self, address: u32, port: u32) -> &mut Self {
         let family = family_number(self.1);
-        self.add("nat", |it| {
+        self.add(ExpressionKind::Nat, |it| {
             it.number(1, 1); // NFT_NAT_DNAT
             it.number(2, u32::from(family));
             it.number(3, address);
@@ -399,7 +394,7 @@ impl RuleBuilder<'_, '_> {
 
     pub fn source_nat(&mut self, address: u32) -> &mut Self {
         let family = family_number(self.1);
-        self.add("nat", |it| {
+        self.add(ExpressionKind::Nat, |it| {
             it.number(1, 0); // NFT_NAT_SNAT
             it.number(2, u32::from(family));
             it.number(3, address);
@@ -407,13 +402,13 @@ impl RuleBuilder<'_, '_> {
     }
 
     pub fn masquerade(&mut self) -> &mut Self {
-        self.add("masq", |it| it.number(1, FULLY_RANDOM))
+        self.add(ExpressionKind::Masquerade, |it| it.number(1, FULLY_RANDOM))
     }
 
     /// Rejects the packet with ICMP "port unreachable".
     pub fn reject(&mut self) -> &mut Self {
         let code = if self.1 == IpFamily::V4 { 3 } else { 4 }; // ICMP_PORT_UNREACH, ICMPV6_PORT_UNREACH
-        self.add("reject", |it| {
+        self.add(ExpressionKind::Reject, |it| {
             it.number(1, 0); // NFT_REJECT_ICMP_UNREACH
             it.bytes(2, &[code]);
         })
@@ -421,7 +416,7 @@ impl RuleBuilder<'_, '_> {
 
     /// Rejects the packet with a TCP reset.
     pub fn reset(&mut self) -> &mut Self {
-        self.add("reject", |it| {
+        self.add(ExpressionKind::Reject, |it| {
             it.number(1, 1); // NFT_REJECT_TCP_RST
             it.bytes(2, &[0]);
         })

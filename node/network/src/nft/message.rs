@@ -61,6 +61,12 @@ pub struct EncodedBatch {
 }
 
 impl EncodedBatch {
+    /// Returns the attributes of the message with this sequence number, or nothing for the batch's markers.
+    pub fn attributes_of(&self, sequence: u32) -> &[u8] {
+        let index = usize::try_from(sequence).ok().and_then(|it| it.checked_sub(1));
+        index.and_then(|it| bodies(&self.bytes, SUBSYSTEM).nth(it)).unwrap_or_default()
+    }
+
     /// Describes the message with this sequence number, for error messages.
     pub fn describe(&self, sequence: u32) -> String {
         let description = usize::try_from(sequence).ok().and_then(|it| self.descriptions.get(it));
@@ -89,6 +95,10 @@ impl NftBatch {
     /// that matches IPv6 sets the family on its own `RuleBuilder`.
     pub fn family(&self) -> IpFamily {
         if self.nft_family == IpFamily::V6.into() { IpFamily::V6 } else { IpFamily::V4 }
+    }
+
+    pub fn nft_family(&self) -> NftFamily {
+        self.nft_family
     }
 
     /// Appends an nftables message. `description` is used in errors.

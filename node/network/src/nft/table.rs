@@ -44,6 +44,7 @@ mod proxy_nat;
 mod service_chain;
 mod set_metadata;
 pub mod source_filter;
+pub(crate) mod trials;
 pub(crate) mod tunnel;
 
 const NEW_TABLE: u16 = 0;

@@ -139,7 +139,7 @@ fn write_rules(
 }
 
 impl TableWriter<'_> {
-    fn add_failure_set(&mut self, set: &str) {
+    pub(super) fn add_failure_set(&mut self, set: &str) {
         let (table, id, (kind, len)) = (self.table_name, self.n_sets, self.address_tuple_type());
         self.n_sets += 1;
         self.batch.message(NEW_SET, CREATE, format!("set {set}"), |it| {
