@@ -23,6 +23,7 @@ mod anonymous;
 mod encryption;
 mod etcd;
 mod kine;
+mod node_address;
 mod node_records;
 mod server_dir;
 mod server_settings;
@@ -245,7 +246,13 @@ struct ImportedServer<'a> {
 
 impl ImportedServer<'_> {
     fn adapt(self, inventory: &mut Inventory, settings: &mut ClusterSettings) {
-        let translation = Translation::of_k3s_files(&self.files);
+        let translation = match &self.node {
+            Some(node) if self.is_same_host => {
+                node_address::translate(self.files, node, node_address::is_local, inventory)
+            }
+            Some(node) => node_address::translate(self.files, node, |_| true, inventory),
+            None => Translation::of_k3s_files(&self.files),
+        };
         server_settings::apply(&translation, self.is_same_host, inventory, settings);
         // Volumes and pods are tied to this name, which need not be the hostname or, with `with-node-id`, the setting.
         if let Some(node) = self.node.as_ref().filter(|_| self.is_same_host) {

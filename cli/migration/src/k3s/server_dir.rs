@@ -9,7 +9,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use super::kine::side_file;
 
 const LIVE_ADVICE: &str = "start k3s and import with `--from-kubeconfig /etc/rancher/k3s/k3s.yaml`";
-const STOP_ADVICE: &str = "stop k3s with `systemctl stop k3s` and `k3s-killall.sh`";
+const STOP_ADVICE: &str = "stop k3s with `systemctl stop k3s` and `k3s-killall.sh` (set K3S_DATA_DIR if k3s has a data-dir)";
 
 pub(super) enum StorePath {
     Sqlite(PathBuf),

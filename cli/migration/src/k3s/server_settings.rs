@@ -5,7 +5,7 @@ use kactor_json::Value;
 use kactor_model::{json, meta};
 use kactor_text::config_file::{ConfigFile, EntryValue};
 
-use super::node_records;
+use super::{node_address, node_records};
 use crate::inventory::{Inventory, ObjectId};
 use crate::k3s_config::{Answer, Translation, Verdict};
 use crate::plan::{Machine, Outcome};
@@ -120,7 +120,9 @@ pub(super) fn add_other_machines(
         if own.is_some_and(|it| meta::name(it) == id.name) {
             continue;
         }
-        let translation = Translation::of_k3s_files(&[node_records::recorded_config(&node)]);
+        let files = vec![node_records::recorded_config(&node)];
+        // That machine checks the address before it joins.
+        let translation = node_address::translate(files, &node, |_| true, inventory);
         report_answers(&translation, Some(&id.name), inventory);
         let mut own_settings = ClusterSettings::default();
         for (flag, value) in translation.settings() {
@@ -134,13 +136,11 @@ pub(super) fn add_other_machines(
             }
         }
         own_settings.set(NODE_NAME, &id.name);
-        let addresses = json::list(&node, "status.addresses").iter();
-        let mut addresses = addresses.filter(|it| it["type"] == "InternalIP");
         let reason = "k3s cannot connect to kactor; stop it on that machine, and run the machine's join command";
         inventory.report(Outcome::WillNotWork, &id.to_string(), reason);
         inventory.machines.push(Machine {
             is_server: node_records::is_server(&node) && node_records::has_server_label(&node),
-            address: addresses.find_map(|it| json::text(it, "address").parse().ok()),
+            address: node_address::internal_ips(&node).next(),
             node: id.name,
             settings: own_settings,
         });
