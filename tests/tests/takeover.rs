@@ -59,7 +59,7 @@ fn write_files(dir: &Path, keys: &Path, kubectl: &Path) {
         ("machine.sh", &sources.join("takeover/machine.sh")),
         ("postinst", &root().join("cli/packaging/postinst")),
         ("bin/k3s", &sources.join("takeover/k3s.sh")),
-        ("bin/k3s-killall.sh", &sources.join("takeover/killall.sh")),
+        ("bystanders.sh", &sources.join("takeover/bystanders.sh")),
         ("bin/systemctl", &sources.join("takeover/systemctl.sh")),
         ("bin/kactor", binary::kactor()),
         ("bin/kubectl", kubectl),
@@ -176,12 +176,8 @@ fn start_k3s(hosts: &[TestHost], [keys, kubectl]: [&Path; 2], with_proxy: bool) 
         .collect();
     machines.iter().for_each(|it| drop(it.run("systemctl enable k3s; systemctl start k3s")));
     for (index, host) in hosts.iter().enumerate() {
-        let mut args = format!(
-            "{} --node-ip {} --kubelet-arg max-pods={}",
-            role(index),
-            host.address(),
-            50 + index
-        );
+        let mut args =
+            format!("{} --flannel-iface eth0 --kubelet-arg max-pods={}", role(index), 50 + index);
         // The disk of the machine that runs the tests may be nearly full.
         args += " --kubelet-arg eviction-hard= --kubelet-arg image-gc-high-threshold=100";
         args += if index == 0 { " --selinux" } else { "" };
@@ -273,13 +269,18 @@ fn move_and_go_back(n_servers: u8) {
     first.run("ls /var/lib/kactor/images/layers/*/bin/busybox");
 
     // The first run fails after the import, and the second continues.
-    first.fails(&format!("mkdir broken; ln -s /bin/false broken/k3s-killall.sh; PATH=$PWD/broken:$PATH {take_over}"), "is running");
+    first.run("cp /bin/sleep kubelet; ./kubelet 1000 & echo $! >kubelet.pid");
+    first.fails(take_over, "kubelet is running");
+    first.run("kill $(cat kubelet.pid)");
     let store = "/var/lib/rancher/k3s/server/db/etcd/member/snap/db";
     first.fails(&format!("touch -r {store} time; touch {store}; {take_over}"), "started again");
     first.run(&format!("touch -r time {store}"));
     let printed = first.run(take_over);
     assert!(printed.contains("kubectl keeps working"), "{printed}");
+    assert!(printed.contains("--node-ip="), "{printed}");
+    agent.run("bash bystanders.sh create");
     move_others(machines, &printed);
+    agent.run("bash bystanders.sh check");
     let compared = first.run("kactor takeover");
     assert!(
         compared.contains("2 of the 2 workloads that were ready in k3s are ready"),

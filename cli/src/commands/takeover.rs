@@ -40,9 +40,11 @@ use crate::prompt;
 use crate::shell::shell_quote;
 
 mod comparison;
+mod containers;
 mod drop_in;
 mod handover;
 mod images;
+mod processes;
 mod services;
 
 const K3S_KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
@@ -61,6 +63,7 @@ pub fn run(args: &TakeoverArgs) -> anyhow::Result<ExitCode> {
         args.k3s_dir = k3s_config::configured_data_dir()?.unwrap_or(args.k3s_dir);
     }
     let args = &args;
+    containers::ensure_is_outside(&args.k3s_dir)?;
     if has_cluster(&dir) {
         ensure!(
             drop_in::exists(),
@@ -79,7 +82,7 @@ pub fn run(args: &TakeoverArgs) -> anyhow::Result<ExitCode> {
     // Whatever can be done while k3s' containers still run does not lengthen the outage.
     k3s.disable()?;
     systemctl(&["enable", KACTOR_UNIT])?;
-    // k3s' script would also unmount kactor's volumes.
+    // Once kactor has run, the mounts in the kubelet's directory are its own.
     if !dir.pods().exists() && dir.lock_holder()?.is_none() {
         let up = check_service(&dir).context(
             "k3s is stopped, and its containers were not touched; correct this and repeat the command, or run \
@@ -87,7 +90,7 @@ pub fn run(args: &TakeoverArgs) -> anyhow::Result<ExitCode> {
         )?;
         let chosen = chosen_parts::new(up.disabled(), network_choice::saved_choice(&dir));
         println!("stopping k3s' containers");
-        k3s.kill_containers(&args.k3s_dir)?;
+        block_on(containers::remove(&env, &args.k3s_dir))?;
         leftovers::remove(&leftovers::find(chosen)?, true)?;
     }
     block_on(start_kactor(&env, &dir, args.timeout))?;

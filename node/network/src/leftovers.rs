@@ -143,6 +143,19 @@ impl Leftovers {
         Ok(found)
     }
 
+    /// Finds the rules that were written for single pods, which `find` leaves if CNI plugins were chosen: those of the
+    /// plugins for these containers, and kube-router's. They would apply to the next pods with the same addresses.
+    pub async fn find_rules_of_pods(
+        env: &Env,
+        container_ids: &[String],
+    ) -> Result<Self, LeftoverError> {
+        let is_wanted =
+            |chain: &str| matches!(Owner::of_chain(chain), Some(Owner::Cni | Owner::KubeRouter));
+        let chains = select_chains_of(foreign_chains::read(&is_wanted)?, container_ids);
+        let legacy_chains = select_chains_of(legacy::read(env, &is_wanted).await, container_ids);
+        Ok(Self { chains, legacy_chains, ..Self::default() })
+    }
+
     /// Finds what takes only a few system calls: all but processes and the rules of iptables-legacy.
     pub fn find_in_kernel(chosen: ChosenParts) -> Result<Self, LeftoverError> {
         let (tables, others) = foreign_chains::read(&|it| is_leftover_chain(it, chosen))?
@@ -270,11 +283,16 @@ fn is_leftover_chain(chain: &str, chosen: ChosenParts) -> bool {
 }
 
 /// Drops the CNI chains that do not belong to a pod of flannel's network, and then the tables without chains.
-fn select_chains(mut tables: Vec<TableChains>) -> Vec<TableChains> {
+fn select_chains(tables: Vec<TableChains>) -> Vec<TableChains> {
     let quoted_names = [format!("\"{FLANNEL_NETWORK}\""), format!("\"{FLANNEL_NETWORK}\\\"")];
+    select_chains_of(tables, &quoted_names)
+}
+
+/// Like `select_chains`, for the pods whose rules have one of these texts in their comments.
+fn select_chains_of(mut tables: Vec<TableChains>, texts: &[String]) -> Vec<TableChains> {
     for TableChains { chains, jumps, .. } in &mut tables {
         let pod_jumps =
-            jumps.iter().filter(|jump| quoted_names.iter().any(|it| jump.comment.contains(it)));
+            jumps.iter().filter(|jump| texts.iter().any(|it| jump.comment.contains(it)));
         let pod_chains: BTreeSet<&String> = pod_jumps.map(|it| &it.target).collect();
         // All networks share the HOSTPORT chains.
         chains.retain(|it| {

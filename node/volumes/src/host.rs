@@ -406,16 +406,25 @@ pub fn unmount_except_volumes(dir: &Path) -> io::Result<()> {
     })
 }
 
+/// Returns the mount points at or under `dir`, as canonical paths, parents first.
+pub fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let dir = match dir.canonicalize() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        other => other?,
+    };
+    let mut paths = mount_points(&fs::read("/proc/self/mountinfo")?);
+    paths.retain(|it| it.starts_with(&dir));
+    paths.sort();
+    Ok(paths)
+}
+
 fn unmount(dir: &Path, should_unmount: fn(&Path, &Path) -> bool) -> io::Result<()> {
     // mountinfo has canonical paths.
     let dir = match dir.canonicalize() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?,
     };
-    let mut paths = mount_points(&fs::read("/proc/self/mountinfo")?);
-    paths.retain(|it| it.starts_with(&dir) && should_unmount(it, &dir));
-    paths.sort(); // Parents before children.
-    for path in paths.iter().rev() {
+    for path in mounts_below(&dir)?.iter().rev().filter(|it| should_unmount(it, &dir)) {
         umount2(path, DETACH_FLAGS)?;
     }
     Ok(())

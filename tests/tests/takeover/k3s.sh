@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Stands in for k3s' service: runs the real etcd, containerd and kubelet with k3s' paths. To save processor time, only
-# the server at API_IP runs Kubernetes' control plane. Environment: API_IP, ETCD_MEMBERS, PAUSE_IMAGE and
-# WITH_PROXY.
+# the server at API_IP runs Kubernetes' control plane. Environment: API_IP, ETCD_MEMBERS, K3S_DIR, PAUSE_IMAGE
+# and WITH_PROXY.
 set -euo pipefail
 cd "$MACHINE_DIR"
-k3s=/var/lib/rancher/k3s socket=/run/k3s/containerd/containerd.sock
+k3s=$K3S_DIR socket=/run/k3s/containerd/containerd.sock
+PATH=$k3s/data/0a1b/bin:$PATH
 
 start_control_plane() {
   kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address "$NODE_IP" \

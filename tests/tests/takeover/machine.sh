@@ -8,8 +8,10 @@ set -euo pipefail
 source node.sh
 
 install_k3s() {
-  local k3s=/var/lib/rancher/k3s
-  mkdir -p "$k3s/agent" /etc/rancher/k3s /run/units
+  local k3s=$K3S_DIR
+  mkdir -p "$k3s/agent" "$k3s/data/0a1b/bin" /etc/rancher/k3s /run/units
+  cp "$(command -v containerd-shim-runc-v2)" "$k3s/data/0a1b/bin"
+  [ "$ROLE" = server ] || echo "data-dir: $k3s" >/etc/rancher/k3s/config.yaml
   cp -r images "$k3s/agent/"
   cp "keys/$NODE_NAME.crt" "$k3s/agent/client-kubelet.crt"
   if [ "$ROLE" = server ]; then
@@ -21,7 +23,8 @@ install_k3s() {
 }
 
 run_machine() {
-  export PATH=$PWD/bin:$PATH MACHINE_DIR=$PWD
+  export PATH=$PWD/bin:$PATH MACHINE_DIR=$PWD K3S_DIR=/var/lib/rancher/k3s
+  [ "$ROLE" = server ] || K3S_DIR=/var/lib/ssd/cluster
   install_k3s
   while read -r script; do
     {

@@ -70,7 +70,7 @@ fn policy(args: &TakeoverArgs) -> LossPolicy<'_> {
 fn ensure_own_containerd(settings: &ClusterSettings) -> anyhow::Result<()> {
     ensure!(
         settings.get("runtime").is_none(),
-        "k3s does not use its own containerd here, so its script would not stop the containers; move this machine \
+        "k3s does not use its own containerd here, so a takeover cannot stop its containers; move this machine \
          with `kactor import` or `kactor up --join`"
     );
     Ok(())

@@ -32,7 +32,7 @@ impl Program {
     pub(super) fn stop_advice(self) -> &'static str {
         match self {
             Self::K3s => "`systemctl disable --now k3s` (or k3s-agent) and `k3s-killall.sh`",
-            Self::K3sContainer => "`k3s-killall.sh`",
+            Self::K3sContainer => "`k3s-killall.sh` (set K3S_DATA_DIR if k3s has a data-dir)",
             Self::Kubelet => "`systemctl disable --now kubelet`",
             Self::MicroK8s => "`microk8s stop`",
             Self::KubeProxy | Self::Flannel | Self::KubeRouter => {
