@@ -213,6 +213,8 @@ main() {
   choose_paths
   [ -n "$root" ] || [ "$(id -u)" = 0 ] || fail "changing $prefix and the systemd unit needs root"
   [ ! -e "$root/var/lib/dpkg/info/kactor.md5sums" ] || fail "the Debian package is installed; upgrade or remove it with apt"
+  # Of all ways to install, only the RPM has this file.
+  [ ! -e "$root/usr/share/licenses/kactor/LICENSE" ] || fail "the RPM is installed; upgrade or remove it with dnf"
   "$action"
 }
 

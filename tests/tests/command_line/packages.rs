@@ -1,7 +1,7 @@
-//! The Debian package and the tarball: what they install, what they start, and what remains after removal.
+//! The Debian package, the RPM and the tarball: what they install, what they start, and what remains after removal.
 //!
-//! dpkg runs in a chroot directory. There, `kactor` and `systemctl` are scripts that record their calls. While the file
-//! `/start-error` exists, the fake kactor exits immediately after starting.
+//! dpkg and rpm run in a chroot directory. There, `kactor` and `systemctl` are scripts that record their calls. While
+//! the file `/start-error` exists, the fake kactor exits immediately after starting.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -94,7 +94,7 @@ impl FakeRoot {
         fs::write(root.path("dev/null"), "").unwrap();
         fs::write(root.path("var/lib/dpkg/status"), "").unwrap();
         install_executable(Path::new(busybox::BINARY), &root.path("bin/busybox"));
-        for name in ["sh", "rm", "rmdir", "cat", "find", "sed", "tail"] {
+        for name in ["sh", "rm", "rmdir", "cat", "mv", "find", "sed", "tail"] {
             symlink("busybox", root.path("bin").join(name)).unwrap();
         }
         write_script(&root.path("bin/systemctl"), SYSTEMCTL);
@@ -110,8 +110,20 @@ impl FakeRoot {
     /// Runs dpkg and returns the recorded calls.
     #[track_caller]
     fn dpkg(&self, args: &[&str]) -> Vec<String> {
+        self.record_calls(|| self.dpkg_stderr(args))
+    }
+
+    /// Like `dpkg`.
+    #[track_caller]
+    fn rpm(&self, args: &[&str]) -> Vec<String> {
+        let mut rpm = Command::new("rpm");
+        rpm.arg("--root").arg(&self.0).args(["--dbpath", "/var/lib/rpm", "--nodeps"]).args(args);
+        self.record_calls(|| run(&mut rpm))
+    }
+
+    fn record_calls(&self, run: impl FnOnce() -> String) -> Vec<String> {
         let _ = fs::remove_file(self.path("calls"));
-        self.dpkg_stderr(args);
+        run();
         let calls = fs::read_to_string(self.path("calls")).unwrap_or_default();
         calls.lines().filter(|it| *it != "systemctl daemon-reload").map(str::to_owned).collect()
     }
@@ -156,6 +168,55 @@ fn package_installs_upgrades_and_removes_but_keeps_data() {
     for path in ["var/lib/kactor", "etc/default/kactor", "usr/bin/kactor", "usr/share/doc/kactor"] {
         assert!(!root.path(path).exists(), "{path} was not removed");
     }
+}
+
+#[test]
+fn rpm_is_reproducible_and_behaves_like_the_debian_package() {
+    if !is_root() || !busybox::is_available() {
+        return skip::skip("rpm needs root and the package busybox-static");
+    }
+    let temp = tempfile::tempdir().unwrap();
+    let build = |name: &str, version: &str| {
+        let (dir, binary) = (temp.path().join(name), temp.path().join("program"));
+        write_script(&binary, &FAKE_KACTOR.replace("0.1.0", version));
+        artifact(&build_release(&binary, &dir), ".rpm").to_str().unwrap().to_owned()
+    };
+    let (old, new, again) = (build("a", "0.2.0-rc1"), build("b", "0.2.0"), build("c", "0.2.0"));
+    assert!(fs::read(&new).unwrap() == fs::read(again).unwrap(), "two builds differ");
+    let sums = fs::read_to_string(temp.path().join("b/package/SHA256SUMS")).unwrap();
+    assert!(sums.contains(".rpm\n"), "{sums}");
+    let requires = Command::new("rpm").args(["-qp", "--requires", &new]).output().unwrap().stdout;
+    let requires = String::from_utf8(requires).unwrap();
+    let mut requires: Vec<&str> =
+        requires.lines().filter(|it| !it.starts_with("rpmlib(")).collect();
+    requires.dedup();
+    let on_rhel_9 =
+        ["/bin/sh", "coreutils", "glibc >= 2.34", "grep", "libgcc_s.so.1()(64bit)", "sed"];
+    assert_eq!(requires, on_rhel_9);
+
+    let root = FakeRoot::new(temp.path().join("root"));
+    let start_calls = ["systemctl enable --quiet kactor.service", "systemctl start kactor.service"];
+    assert_eq!(root.rpm(&["-U", &old]), start_calls);
+    let flags = "KACTOR_UP_FLAGS=\"--data-dir /srv/k\"\n";
+    fs::write(root.path("etc/default/kactor"), flags).unwrap();
+    fs::create_dir_all(root.path("srv/k")).unwrap();
+    fs::write(root.path("srv/k/kactor.lock"), "").unwrap();
+    assert_eq!(root.rpm(&["-U", &new]), ["systemctl try-restart kactor.service"]);
+    let mut script = Command::new("sh");
+    script.arg(temp.path().join("b/package/install.sh")).arg("--root").arg(&root.0);
+    assert!(
+        String::from_utf8_lossy(&script.output().unwrap().stderr).contains("the RPM is installed")
+    );
+
+    let removal_calls = [
+        "systemctl disable --quiet --now kactor.service",
+        "kactor down --purge --keep-data --data-dir /srv/k",
+    ];
+    assert_eq!(root.rpm(&["-e", "kactor"]), removal_calls);
+    assert!(!root.path("usr/bin/kactor").exists() && root.path("srv/k/kactor.lock").exists());
+    fs::create_dir_all(root.path("var/lib/rancher/k3s/agent")).unwrap();
+    assert_eq!(root.rpm(&["-U", &new]), [""; 0], "the service stays off beside k3s");
+    assert_eq!(fs::read_to_string(root.path("etc/default/kactor")).unwrap(), flags);
 }
 
 /// Returns a fake root with the package installed, or `None` if the test must be skipped.
