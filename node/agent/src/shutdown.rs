@@ -1,5 +1,5 @@
 //! Graceful node shutdown: the node stops admitting pods, then terminates them in groups from the lowest priority to
-//! the highest, each group within its period.
+//! the highest, each group within its period. A group leaves its Services before its period starts (`withdrawal`).
 //!
 //! By default only the containers stop, and the pods run again after the boot ([`ShutdownEffect`]).
 //!
@@ -23,6 +23,7 @@ use crate::shutdown::periods::{FINALIZE_PERIOD, REPLY_TIMEOUT};
 
 pub(crate) mod periods;
 pub(crate) mod untracked;
+mod withdrawal;
 
 pub use self::periods::{ShutdownEffect, ShutdownPeriodError, ShutdownPeriods};
 
@@ -82,6 +83,9 @@ pub async fn terminate_pods(
 ) -> UnfinishedShutdown {
     let mut unfinished = UnfinishedShutdown::default();
     for (stage, period) in stages(&periods) {
+        if stage != ShutdownStage::Finalize {
+            withdrawal::withdraw_pods(system, agent, periods.effect(), &stage).await;
+        }
         let deadline = system.env().monotonic() + period;
         let (effect, untracked) = (periods.effect(), watch::Sender::new(None));
         let stage_run = StageRun { system, agent, effect, stage, deadline, untracked };
@@ -96,6 +100,16 @@ pub async fn terminate_pods(
         }
     }
     unfinished
+}
+
+/// Returns `None` if the agent does not reply.
+async fn notify_agent(
+    system: &ActorSystem,
+    agent: &str,
+    effect: ShutdownEffect,
+) -> Option<ShutdownProgress> {
+    let agent = system.find::<AgentActor>(agent)?;
+    agent.ask(BeginShutdown(effect), system.deadline(REPLY_TIMEOUT)).await.ok()
 }
 
 /// A stage in progress.
@@ -115,10 +129,8 @@ impl StageRun<'_> {
         self.deadline.saturating_sub(self.system.env().monotonic())
     }
 
-    /// Returns `None` if the agent does not reply.
     async fn notify_agent(&self) -> Option<ShutdownProgress> {
-        let agent = self.system.find::<AgentActor>(self.agent)?;
-        agent.ask(BeginShutdown(self.effect), self.system.deadline(REPLY_TIMEOUT)).await.ok()
+        notify_agent(self.system, self.agent, self.effect).await
     }
 
     /// Returns when the stage is over. Keeps polling while untracked pods stop, because they may get actors meanwhile.

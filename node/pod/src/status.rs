@@ -57,7 +57,7 @@ pub fn generate_pod_status(
 ) -> Value {
     let mut visible = hide_pending_post_start(pod, observed);
     // Services must stop sending requests while the preStop hooks run, as they do for a deleted pod.
-    if is_stopping_until_boot(pod, observed) {
+    if observed.is_withdrawn || is_stopping_until_boot(pod, observed) {
         visible.to_mut().containers.values_mut().for_each(|it| it.ready = false);
     }
     let observed: &ObservedPod = &visible;

@@ -1,4 +1,4 @@
-//! The message that terminates a pod for node shutdown, and the reply that reports its progress.
+//! The messages that take a pod out of its Services and then terminate it for node shutdown, and their replies.
 
 use std::time::Duration;
 
@@ -11,6 +11,35 @@ use kactor_runtime::prelude::*;
 
 use super::{PodActor, SyncState};
 use crate::shutdown::periods::ShutdownEffect;
+
+/// Makes the pod report that it is not ready, while its containers keep running. Idempotent.
+#[derive(Debug, Clone, Copy)]
+pub struct WithdrawFromServices;
+
+impl ActorMessage for WithdrawFromServices {
+    type Reply = WithdrawalProgress;
+    const NAME: &'static str = "WithdrawFromServices";
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WithdrawalProgress {
+    /// No container is ready, so the pod gets no traffic.
+    NotServing,
+    Unreported,
+    /// The API server shows the pod as not ready.
+    Reported,
+}
+
+impl Handler<Ask<WithdrawFromServices>> for PodActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<WithdrawFromServices>, ctx: &mut Context<Self>) {
+        if !std::mem::replace(&mut self.observed.is_withdrawn, true) {
+            self.sync(ctx);
+        }
+        ask.reply.reply(self.withdrawal_progress());
+    }
+}
 
 /// Terminates the pod within `time_limit`, or its own grace period if that is shorter. Only the first such message has an
 /// effect.
@@ -64,6 +93,19 @@ impl Handler<Ask<TerminateWithin>> for PodActor {
 }
 
 impl PodActor {
+    fn withdrawal_progress(&self) -> WithdrawalProgress {
+        if !self.observed.containers.values().any(|it| it.ready) {
+            return WithdrawalProgress::NotServing;
+        }
+        let status = self.published_status.to_value();
+        let mut conditions = status["conditions"].as_array().into_iter().flatten();
+        let is_shown_ready = conditions.any(|it| it["type"] == "Ready" && it["status"] == "True");
+        match is_shown_ready || self.is_status_write_in_flight {
+            true => WithdrawalProgress::Unreported,
+            false => WithdrawalProgress::Reported,
+        }
+    }
+
     fn termination_progress(&self) -> TerminationProgress {
         let observed = &self.observed;
         let is_cleaned_up = self.sync_state == SyncState::Idle

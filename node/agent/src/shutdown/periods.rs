@@ -12,6 +12,12 @@ pub const SHUTDOWN_NOT_READY_MESSAGE: &str = "node is shutting down";
 /// Extra time after the pods' periods, to kill the remaining containers and report the final statuses.
 pub(super) const FINALIZE_PERIOD: Duration = Duration::from_secs(5);
 
+/// How long the API server may take to accept that a group's pods are not ready. It may be unreachable.
+pub(super) const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long those pods then keep serving, while all nodes and proxies drop their endpoints and open requests finish.
+pub(super) const ENDPOINT_PROPAGATION_DELAY: Duration = Duration::from_secs(2);
+
 /// How long to wait for an actor's reply. An actor that takes longer is asked again at the next poll.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -144,7 +150,8 @@ impl ShutdownPeriods {
     /// The maximum time that `terminate_pods` takes.
     pub fn max_duration(&self) -> Duration {
         // Each stage can overrun by two reply timeouts: one for the node agent and one for the pod actors.
-        let periods = self.groups().into_iter().map(|it| it.1).chain([FINALIZE_PERIOD]);
-        periods.map(|it| it + REPLY_TIMEOUT * 2).sum()
+        let withdrawal = WITHDRAWAL_TIMEOUT + ENDPOINT_PROPAGATION_DELAY;
+        let periods = self.groups().into_iter().flat_map(|it| [withdrawal, it.1]);
+        periods.chain([FINALIZE_PERIOD]).map(|it| it + REPLY_TIMEOUT * 2).sum()
     }
 }

@@ -38,6 +38,8 @@ pub struct ObservedPod {
     /// During node shutdown, the time at which remaining containers are killed regardless of the pod's grace period.
     /// Once it is set, no container starts.
     pub shutdown_deadline: Option<Timestamp>,
+    /// The node is about to stop the pod, so it is reported as not ready although it still serves.
+    pub is_withdrawn: bool,
     /// When the node admitted the pod. `activeDeadlineSeconds` counts from here.
     pub started: Option<Timestamp>,
     /// The restart generation that newly started containers belong to. Each `RestartAllContainers` restart increments

@@ -111,6 +111,28 @@ fn default_shutdown_stops_containers_within_their_grace_period_and_fails_no_pod(
 }
 
 #[test]
+fn a_pod_is_not_ready_before_it_starts_to_terminate() {
+    with_hollow_runtime(async |env, runtime| {
+        let pods = [pod("web", json!({}), json!({}))];
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
+        let is_ready = |it: &Value| condition(it, "Ready")["status"] == "True";
+        node.wait_until("a ready pod", async || node.find_status("web", is_ready)).await;
+        let periods = ShutdownPeriods::Split { regular: HOUR, critical: HOUR };
+        terminate_pods(&node.system, AGENT, periods).await;
+        node.wait_for_phase("web", "Failed").await;
+
+        let is_withdrawn = |it: &Value| {
+            let container = &it["containerStatuses"][0];
+            let is_running = container["state"]["running"].is_object();
+            is_running && container["ready"] == false && !is_disrupted(it)
+        };
+        let withdrawn = node.find_status("web", is_withdrawn).map(|it| it.0);
+        assert!(withdrawn > node.find_status("web", is_ready).map(|it| it.0));
+        assert!(withdrawn < node.find_status("web", is_disrupted).map(|it| it.0));
+    });
+}
+
+#[test]
 fn shutdown_period_caps_deletion_grace_period() {
     with_hollow_runtime(async |env, runtime| {
         let mut deleted = slow_stopping_pod("deleted", 80_000, 0);

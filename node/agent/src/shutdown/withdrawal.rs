@@ -1,0 +1,54 @@
+//! Takes a group of pods out of their Services before a shutdown stops them.
+//!
+//! Most servers close their port as soon as they get their stop signal. Other nodes would send them connections until
+//! the EndpointSlices have changed, and clients would be refused.
+
+use futures::future::join_all;
+use kactor_runtime::ActorSystem;
+
+use super::periods::{
+    ENDPOINT_PROPAGATION_DELAY, REPLY_TIMEOUT, ShutdownEffect, WITHDRAWAL_TIMEOUT,
+};
+use super::{POLL_INTERVAL, ShutdownStage, notify_agent};
+use crate::pod_actor::node_shutdown::{WithdrawFromServices, WithdrawalProgress};
+
+/// Returns at once if none of the stage's pods is serving.
+pub(super) async fn withdraw_pods(
+    system: &ActorSystem,
+    agent: &str,
+    effect: ShutdownEffect,
+    stage: &ShutdownStage,
+) {
+    let env = system.env();
+    let deadline = env.monotonic() + WITHDRAWAL_TIMEOUT;
+    let progress = loop {
+        let progress = poll_pods(system, agent, effect, stage).await;
+        if !progress.contains(&WithdrawalProgress::Unreported) {
+            break progress;
+        }
+        if env.monotonic() >= deadline {
+            tracing::warn!("failed to report pods as not ready; stopping them anyway");
+            break progress;
+        }
+        env.sleep(POLL_INTERVAL).await;
+    };
+    if progress.contains(&WithdrawalProgress::Reported) {
+        env.sleep(ENDPOINT_PROPAGATION_DELAY).await;
+    }
+}
+
+/// An actor that does not reply counts as unreported.
+async fn poll_pods(
+    system: &ActorSystem,
+    agent: &str,
+    effect: ShutdownEffect,
+    stage: &ShutdownStage,
+) -> Vec<WithdrawalProgress> {
+    let Some(shutdown) = notify_agent(system, agent, effect).await else {
+        return vec![WithdrawalProgress::Unreported];
+    };
+    let pods = shutdown.pods.iter().filter(|it| stage.waits_for(it.priority));
+    let replies = pods.map(|it| it.actor.ask(WithdrawFromServices, system.deadline(REPLY_TIMEOUT)));
+    let replies = join_all(replies).await.into_iter();
+    replies.map(|it| it.unwrap_or(WithdrawalProgress::Unreported)).collect()
+}
