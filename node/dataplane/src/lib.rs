@@ -33,6 +33,7 @@ mod child;
 mod dns_service;
 mod handover;
 pub mod ingress_poller;
+mod inherited_state;
 mod log_file;
 mod paths;
 mod pid_files;
@@ -171,9 +172,9 @@ impl Dataplane {
 /// No other thread may have been started.
 pub fn run_command(dir: &DataDir, args: &[String], trim_heap: fn()) -> anyhow::Result<()> {
     match args.split_first().map(|(flag, rest)| (flag.as_str(), rest)) {
-        None => process::run(dir, PROXY_MEMORY_DEFAULT, trim_heap),
-        Some(("--proxy-memory", [bytes])) => {
-            process::run(dir, bytes.parse().context("invalid --proxy-memory")?, trim_heap)
+        None => process::run(dir, PROXY_MEMORY_DEFAULT, "", trim_heap),
+        Some(("--proxy-memory", [bytes, flag, starter])) if flag == "--starter" => {
+            process::run(dir, bytes.parse().context("invalid --proxy-memory")?, starter, trim_heap)
         }
         Some(("--child", rest)) => {
             child::program::run(&parse_sandbox(rest).context("invalid --child")?, trim_heap)

@@ -60,7 +60,12 @@ const SAVE_BYTES_PER_SECOND: f64 = 200_000.0;
 
 /// Runs `kactor dataplane --data-dir DIR`. `trim_heap` returns the calling thread's free memory to the kernel. No other
 /// thread may have been started, because this forks.
-pub fn run(dir: &DataDir, proxy_memory_bytes: u64, trim_heap: fn()) -> anyhow::Result<()> {
+pub fn run(
+    dir: &DataDir,
+    proxy_memory_bytes: u64,
+    starter: &str,
+    trim_heap: fn(),
+) -> anyhow::Result<()> {
     let paths = DataplanePaths::new(dir);
     log_file::redirect_stderr(&paths.log_file());
     open_files::connections_max(); // Raises RLIMIT_NOFILE as a side effect.
@@ -68,7 +73,7 @@ pub fn run(dir: &DataDir, proxy_memory_bytes: u64, trim_heap: fn()) -> anyhow::R
         .data_dir_inode()
         .with_context(|| format!("{} is not a kactor data directory", paths.data_dir.display()))?;
     let executable =
-        executable_id(proxy_memory_bytes).context("failed to identify the executable")?;
+        executable_id(proxy_memory_bytes, starter).context("failed to identify the executable")?;
     // The standby is a sleeping fork that replaces this process if it dies while `kactor up` is stopped.
     let Some(standby) = standby::start(dir, &paths)? else { return Ok(()) };
     // Without this, `ps` would show the name of /proc/self/exe, or that of the standby.

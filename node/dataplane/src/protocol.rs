@@ -76,11 +76,12 @@ pub struct ChildProblems {
 }
 
 /// Identifies the running executable. The version number would not distinguish two builds of one version.
-/// The ID includes the proxy's memory limit, so that a new limit takes effect through a handover.
-pub fn executable_id(proxy_memory_bytes: u64) -> io::Result<String> {
+/// The ID includes the proxy's memory limit, and the `inherited_state::fingerprint` of the `kactor up` that started the
+/// process, so that a change of either takes effect through a handover.
+pub fn executable_id(proxy_memory_bytes: u64, starter: &str) -> io::Result<String> {
     let file = std::fs::metadata(OWN_EXECUTABLE)?;
     Ok(format!(
-        "{}:{}:{}:{}:{proxy_memory_bytes}",
+        "{}:{}:{}:{}:{proxy_memory_bytes}:{starter}",
         file.dev(),
         file.ino(),
         file.size(),

@@ -20,11 +20,11 @@ use nix::unistd::Pid;
 use serde::de::DeserializeOwned;
 
 use crate::paths::DataplanePaths;
-use crate::pid_files;
 use crate::protocol::{
     COMMAND, ChildProblems, ControlConnection, DataplaneRequest, OWN_EXECUTABLE, ProcessIdentity,
     ProcessStatus, executable_id,
 };
+use crate::{inherited_state, pid_files};
 
 const PUMP: TaskSpec =
     TaskSpec::new("dataplane", Executor::Node, "runs the dataplane process and sends it changes");
@@ -171,11 +171,12 @@ impl Supervisor {
         }
     }
 
-    /// Connects to the dataplane process if it runs the same executable as this process. Otherwise starts a new one,
-    /// which replaces any existing dataplane process.
+    /// Connects to the dataplane process if it runs the same executable as this process, and was started in the same
+    /// cgroups and with the same limits. Otherwise starts a new one, which replaces any existing dataplane process.
     async fn connect_or_start(&self) -> anyhow::Result<ControlConnection> {
-        let executable =
-            executable_id(self.proxy_memory_bytes).context("failed to identify the executable")?;
+        let starter = inherited_state::fingerprint();
+        let executable = executable_id(self.proxy_memory_bytes, &starter)
+            .context("failed to identify the executable")?;
         if let Some((connection, identity)) = self.connect().await
             && identity.executable == executable
         {
@@ -187,9 +188,17 @@ impl Supervisor {
         let memory = self.proxy_memory_bytes.to_string();
         let pid = self.env.processes.spawn_detached(&ProcessSpec {
             program: OWN_EXECUTABLE.into(),
-            args: [COMMAND, "--data-dir", data_dir, "--proxy-memory", memory.as_str()]
-                .map(str::to_owned)
-                .into(),
+            args: [
+                COMMAND,
+                "--data-dir",
+                data_dir,
+                "--proxy-memory",
+                &memory,
+                "--starter",
+                &starter,
+            ]
+            .map(str::to_owned)
+            .into(),
             env: Vec::new(),
             dir: Some("/".into()),
         });

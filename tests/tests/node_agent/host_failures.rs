@@ -155,6 +155,35 @@ fn shutdown_does_not_wait_for_container_that_ignores_its_stop_signal() {
 }
 
 #[test]
+fn processes_that_outlive_kactor_do_not_stay_with_whoever_started_it() {
+    let Some(mut cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    kubectl.set_up(&pod_manifest("app", SLEEP, "", "restartPolicy: Never"));
+    wait_pod_ready(&kubectl, "app");
+    let read = |pid: Pid, file: &str| fs::read_to_string(format!("/proc/{pid}/{file}"));
+    // Under cgroup v1, systemd finds a session's processes in this hierarchy.
+    let session_of = |pid: Pid| {
+        let cgroups = read(pid, "cgroup").unwrap();
+        let line = cgroups.lines().find(|it| it.contains("name=systemd") || it.starts_with("0::"));
+        line.map(str::to_owned)
+    };
+    if let Some(own) = session_of(Pid::this()) {
+        let shims = processes(&cluster, "shim --");
+        assert!(!shims.is_empty() && shims.iter().all(|it| session_of(*it).unwrap() != own));
+    }
+
+    cluster.stop_with(Signal::SIGTERM);
+    cluster.spawn_with_open_files(3456);
+    cluster.wait_ready();
+    wait_until("the dataplane has the limits of the new kactor", || {
+        let pids = processes(&cluster, "dataplane").into_iter();
+        let limits: Vec<String> = pids.filter_map(|it| read(it, "limits").ok()).collect();
+        let is_replaced = !limits.is_empty() && limits.iter().all(|it| it.contains(" 3456 "));
+        if is_replaced { Ok(()) } else { Err(limits.concat()) }
+    });
+}
+
+#[test]
 fn default_shutdown_stops_pods_gracefully_and_they_return_after_the_boot() {
     let Some(mut cluster) = container_cluster_with(&[], fake_systemd) else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };

@@ -140,11 +140,6 @@ impl ShimContainer {
         if launch.has_cpuset {
             reset_cpu_affinity().map_err(with_context("failed to reset the CPU affinity"))?;
         }
-        // When the host runs out of memory, the kernel must kill a container before the shim that all of them need. If
-        // the host rejects this, it rejects the container's score as well.
-        if launch.oom_score_adj.is_some_and(|it| it < 0) {
-            let _ = process::set_oom_score(-999);
-        }
         let stdio = self.open_stdio(bundle.host_uid())?;
         // Save first: after a power cut, a container without a record counts as never started, and would run again
         // regardless of its restart policy.

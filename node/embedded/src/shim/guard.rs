@@ -17,7 +17,7 @@ use rustix::process::{WaitOptions, setsid, wait};
 use super::error_context::with_context;
 use super::launcher::{LAUNCHER_FLAG, report_error};
 use super::process;
-use crate::cgroups::Hierarchy;
+use crate::cgroups::{Hierarchy, tracking_dirs};
 use crate::sealed_executable::path_of;
 
 /// `kactor shim --guard PODS_DIR CGROUP` runs the guard. Its stdin is the socket for the launcher, and its stdout is
@@ -26,6 +26,9 @@ pub const GUARD_FLAG: &str = "--guard";
 
 /// The space that the launcher's command line reserves for a shim's arguments: the maximum length of a file name.
 const POD_NAME_BYTES_MAX: usize = 255;
+
+/// That of kactor's systemd unit. When the host runs out of memory, the kernel must kill a container before its shim.
+const OOM_SCORE: i32 = -999;
 
 pub fn main(pods_dir: &str, cgroup: &str) -> ExitCode {
     let (Ok(socket), Ok(sealed)) = (process::take_stdin(), process::take_stdout()) else {
@@ -50,6 +53,7 @@ fn start(socket: &UnixStream, sealed: File, pods_dir: &str, cgroup: &str) -> io:
     let hierarchy =
         Hierarchy::detect()?.ok_or_else(|| io::Error::other("no cgroups are mounted"))?;
     process::join_cgroups(&hierarchy.managed_dirs(cgroup))?;
+    leave_starter(&hierarchy, cgroup);
     let mut command = process::command_prefix().into_iter();
     Command::new(path_of(&sealed))
         .arg0(command.next().unwrap_or_default())
@@ -59,4 +63,16 @@ fn start(socket: &UnixStream, sealed: File, pods_dir: &str, cgroup: &str) -> io:
         .spawn()
         .map(drop)
         .map_err(with_context("executing the launcher"))
+}
+
+/// The guard, the launcher and the shims outlive kactor, so they must not depend on whether a login session or a service
+/// started it. Not every host allows these changes, and pods work without them.
+fn leave_starter(hierarchy: &Hierarchy, cgroup: &str) {
+    let _ = process::set_oom_score(OOM_SCORE);
+    // Under cgroup v1, systemd finds a session's processes in a hierarchy without controllers.
+    if matches!(hierarchy, Hierarchy::V1(_)) {
+        for dir in tracking_dirs(cgroup) {
+            let _ = std::fs::create_dir_all(&dir).and_then(|()| process::join_cgroups(&[dir]));
+        }
+    }
 }
