@@ -20,6 +20,7 @@ use crate::flags::{Cli, CliCommand, UpArgs};
 mod file_flags;
 mod help;
 mod k3s_flags;
+pub mod service_settings;
 mod settings;
 
 /// Set for the command that `kactor try` runs.

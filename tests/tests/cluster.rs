@@ -19,6 +19,7 @@ mod random_faults;
 mod recovery;
 mod released_version;
 mod scenarios;
+mod service;
 mod slow_network;
 mod two_hosts;
 mod upgrade_command;

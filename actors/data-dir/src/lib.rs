@@ -463,7 +463,8 @@ pub fn is_backup_dir_name(name: &str) -> bool {
         return false;
     };
     let shape: String = time.chars().map(|it| if it.is_ascii_digit() { '0' } else { it }).collect();
-    ["rebuild", "recover", "rejoin", "restore"].contains(&operation) && shape == "00000000T000000Z"
+    ["join", "rebuild", "recover", "rejoin", "restore"].contains(&operation)
+        && shape == "00000000T000000Z"
 }
 
 /// Returns a short, stable hash of the data directory's path. It distinguishes the host resources (such as network

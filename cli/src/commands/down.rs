@@ -112,7 +112,7 @@ pub fn stop(dir: &DataDir, holder: &LockHolder) -> anyhow::Result<()> {
 
 /// The entries that kactor creates in its data directory. The lock file is removed last: it marks the directory as
 /// kactor's, so an interrupted purge can be repeated.
-const OWNED_FILES: &[&str] = &[
+pub(super) const OWNED_FILES: &[&str] = &[
     copies::DIR_NAME, // First, so that a start after an interrupted purge restores nothing.
     "pki",
     "store",
@@ -170,6 +170,13 @@ fn entry_names(dir: &Path) -> anyhow::Result<Vec<String>> {
     Ok(entries.flatten().filter_map(|it| it.file_name().into_string().ok()).collect())
 }
 
+/// Removes the dataplane, pods, networks, firewall rules and mounts of a stopped kactor.
+pub(super) fn remove_from_host(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
+    kactor_host::node::offline::remove(dir, None)?;
+    kactor_dataplane::purge(dir)?;
+    components::purge(dir, keep_data)
+}
+
 /// Removes pods, networks, firewall rules, mounts, the kubeconfig contexts and kactor's own files. Other files are left
 /// alone.
 fn purge(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
@@ -185,9 +192,7 @@ fn purge(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
             root.display()
         );
     }
-    kactor_host::node::offline::remove(dir, None)?;
-    kactor_dataplane::purge(dir)?;
-    components::purge(dir, keep_data)?;
+    remove_from_host(dir, keep_data)?;
     if nix::unistd::geteuid().is_root() {
         println!("removed pods, their networks, rules and mounts");
     }

@@ -61,7 +61,7 @@ fn read(args: &ExportArgs) -> anyhow::Result<(SnapshotFileInfo, ClusterState)> {
     } else {
         let dir = DataDir::find(args.data_dir.as_deref())?;
         if dir.lock_holder()?.is_none() {
-            return source::read_stopped(&dir);
+            return source::read_stopped(&dir, "export");
         }
         ApiClient::for_data_dir(&dir)?
     };

@@ -40,10 +40,10 @@ use crate::prompt;
 use crate::shell::shell_quote;
 
 mod comparison;
-mod drop_in;
+pub(super) mod drop_in;
 mod handover;
 mod images;
-mod services;
+pub(super) mod services;
 
 const K3S_KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 const LOCK_PATH: &str = "/run/kactor-takeover.lock";

@@ -72,7 +72,8 @@ fn render_created(token: &CreatedToken) -> String {
     format!(
         "Run this on the new host:\n\n  {}\n\nThe token is valid until {until} and admits {hosts}, {role}. \
              Anyone who has it can join, so keep it secret.\n",
-        token.join_command,
+        // The flag comes first, because scripts take the text from `--join` on for a `kactor up` of their own.
+        token.join_command.replacen(" --join ", " --as-service --join ", 1),
     )
 }
 
@@ -115,7 +116,10 @@ mod tests {
             "uses": 1, "role": "worker", "id": "a", "token": "a.b.c", "address": "192.0.2.1:6443",
         });
         let text = render_created(&parse(&response).unwrap());
-        assert!(text.contains("\n  kactor up --join 192.0.2.1:6443 --token a.b.c\n"), "{text}");
+        assert!(
+            text.contains("\n  kactor up --as-service --join 192.0.2.1:6443 --token a.b.c\n"),
+            "{text}"
+        );
         assert!(text.contains("one host, as workers"), "{text}");
         let token = json!({
             "id": "0a1b2c3d", "role": "any", "state": "used", "expiresAt": "2026-11-21T20:00:00Z",

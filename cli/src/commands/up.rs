@@ -41,6 +41,7 @@ mod demo_choice;
 mod effective_settings;
 mod kubeconfig_access;
 mod report;
+mod service;
 pub(super) mod settings;
 mod worker;
 
@@ -51,19 +52,33 @@ const INHERITED_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
+    if service::should_take_over(args, &dir)? {
+        return service::join(args);
+    }
     match demo_choice::choose(args, &dir) {
-        DemoChoice::AsRequested => run_this_host(args, dir),
+        DemoChoice::AsRequested => run_this_host(args, dir, RunUntil::Stopped),
         DemoChoice::Local(cluster) => demo_choice::attend(&cluster, args),
         DemoChoice::Simulated { reason } => {
             let reason = kactor_text::format::error_chain(&reason);
             print_line("The demo's pods are only simulated: no container runs.");
             print_line(&format!("Real pods are not possible here: {reason}"));
-            run_this_host(&UpArgs { runtime: Some(RuntimeKind::Hollow), ..args.clone() }, dir)
+            run_this_host(
+                &UpArgs { runtime: Some(RuntimeKind::Hollow), ..args.clone() },
+                dir,
+                RunUntil::Stopped,
+            )
         }
     }
 }
 
-fn run_this_host(args: &UpArgs, dir: DataDir) -> anyhow::Result<ExitCode> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RunUntil {
+    /// The join is saved. The host does not start.
+    Joined,
+    Stopped,
+}
+
+fn run_this_host(args: &UpArgs, dir: DataDir, until: RunUntil) -> anyhow::Result<ExitCode> {
     data_disk::check_mounted(&dir)?;
     wait_for_inherited_lock(&dir);
     dir.check_not_interrupted()?;
@@ -164,6 +179,9 @@ fn run_this_host(args: &UpArgs, dir: DataDir) -> anyhow::Result<ExitCode> {
             }
             None => identity,
         };
+        if until == RunUntil::Joined {
+            return anyhow::Ok(ExitAction::Exit(ExitCode::SUCCESS));
+        }
         if is_first_join && dir.imported_config().is_file() {
             print_line("restarting with the settings of the imported cluster");
             return anyhow::Ok(ExitAction::Restart);

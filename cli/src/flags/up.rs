@@ -43,6 +43,11 @@ pub struct UpArgs {
     /// With --join: a file that holds the join token, which keeps it out of the process list.
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     pub token_file: Option<PathBuf>,
+    /// With --join: join, leave the host to the systemd service, and exit once it is ready. An unused cluster of the
+    /// service is replaced, and the other flags are saved for it. Without that service, kactor stays in the foreground.
+    // Not `SetTrue`, which would make it a key of the configuration file.
+    #[arg(long = "as-service", action = clap::ArgAction::SetFalse)]
+    pub prefers_foreground: bool,
     /// The container runtime. Default: embedded.
     #[arg(long, value_enum)]
     pub runtime: Option<RuntimeKind>,

@@ -63,10 +63,13 @@ pub fn download(client: &ApiClient) -> anyhow::Result<(SnapshotFileInfo, Cluster
     decoder.finish()
 }
 
-/// Reads the state of a stopped kactor into memory, for an export.
-pub fn read_stopped(dir: &DataDir) -> anyhow::Result<(SnapshotFileInfo, ClusterState)> {
+/// Reads the state of a stopped kactor into memory. The lock file names `command` meanwhile.
+pub fn read_stopped(
+    dir: &DataDir,
+    command: &str,
+) -> anyhow::Result<(SnapshotFileInfo, ClusterState)> {
     let mut decoder = SnapshotDecoder::default();
-    super::stopped::encode(dir, "export", &mut |chunk| decoder.push(chunk))?;
+    super::stopped::encode(dir, command, &mut |chunk| decoder.push(chunk))?;
     decoder.finish()
 }
 

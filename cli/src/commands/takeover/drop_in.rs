@@ -15,7 +15,7 @@ use crate::flags::{CliCommand, UpArgs};
 
 const DIR: &str = "/etc/kactor/config.yaml.d";
 const PATH: &str = "/etc/kactor/config.yaml.d/10-takeover.yaml";
-const SERVICE_DEFAULTS: &str = "/etc/default/kactor";
+pub const SERVICE_DEFAULTS: &str = "/etc/default/kactor";
 /// The files that a server or an agent changes when it runs.
 const K3S_STATE: [&str; 4] = [
     "agent/containerd/io.containerd.metadata.v1.bolt/meta.db",
@@ -79,7 +79,7 @@ pub fn effective_args(dir: &DataDir) -> anyhow::Result<UpArgs> {
     Ok(args)
 }
 
-fn service_flags(defaults: &str) -> Vec<String> {
+pub fn service_flags(defaults: &str) -> Vec<String> {
     let defaults = defaults.replace("\\\n", "");
     let value = defaults.lines().rev().find_map(|it| it.trim().strip_prefix("KACTOR_UP_FLAGS="));
     let words = value.unwrap_or_default().split_whitespace();
