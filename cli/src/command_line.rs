@@ -23,6 +23,7 @@ pub mod address_flags;
 mod file_flags;
 mod help;
 mod k3s_flags;
+pub mod service_settings;
 mod settings;
 
 /// Set for the command that `kactor try` runs.

@@ -22,6 +22,7 @@ mod recovery;
 mod released_version;
 mod roles;
 mod scenarios;
+mod service;
 mod slow_network;
 mod two_hosts;
 mod upgrade_command;

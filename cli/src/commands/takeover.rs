@@ -41,11 +41,11 @@ use crate::shell::shell_quote;
 
 mod comparison;
 mod containers;
-mod drop_in;
+pub(super) mod drop_in;
 mod handover;
 mod images;
 mod processes;
-mod services;
+pub(super) mod services;
 
 const K3S_KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 const LOCK_PATH: &str = "/run/kactor-takeover.lock";
