@@ -25,6 +25,7 @@ pub mod actors;
 mod address_mismatch;
 mod hosts;
 pub mod links;
+mod paths;
 
 pub use hosts::{HostsSnapshot, UNRESPONSIVE_AFTER};
 
@@ -131,6 +132,7 @@ impl<'a> ClusterStatus<'a> {
             address_mismatch::describe(node.meta.name(), record, &node.addresses)
         });
         problems.push(ProblemKind::NodeAddress, mismatches);
+        paths::push_problems(problems, nodes().map(|it| &**it), hosts, store.env().wall());
     }
 }
 

@@ -100,7 +100,7 @@ pub(crate) async fn explain_object(
         }
         _ if meta::is_terminating(object) => deletion::explain(cluster, object).await,
         ("", "nodes") => {
-            let finding = node::explain(object);
+            let finding = crate::node_pairs::add(cluster, object, node::explain(object)).await;
             volume_copies::explain_host(object).filter(|_| !finding.is_problem()).unwrap_or(finding)
         }
         ("", "services") => service::explain(cluster, object).await,

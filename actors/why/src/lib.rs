@@ -33,6 +33,7 @@ mod missing;
 pub mod near_miss;
 pub mod network_policy;
 mod node;
+mod node_pairs;
 pub mod object;
 mod owned;
 pub mod pod;

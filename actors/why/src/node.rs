@@ -33,8 +33,9 @@ const PRESSURE_CONDITIONS: [(&str, &str); 7] = [
 const SUSPECTED_ANNOTATION: &str = "kactor.dev/suspected-down";
 const UNINITIALIZED_TAINT: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 
-const NO_PATH: &str = "no working path";
-const NO_PATH_FIX: &str = "Follow that advice; `kactor links` on the host shows its paths.";
+pub(crate) const NO_PATH: &str = "no working path";
+pub(crate) const NO_PATH_FIX: &str =
+    "Follow that advice; `kactor links` on the host shows its paths.";
 
 const KUBELET_FIX: &str = "Check the node and the log of its kubelet (`journalctl -u kubelet`).";
 

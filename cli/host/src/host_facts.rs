@@ -43,6 +43,7 @@ pub fn read_machine_info(
         kubelet_version: kactor_apiserver::version::GIT_VERSION.to_owned(),
         kubelet_port: kubelet.port(),
         serves_dns: false,
+        tests_paths: false,
         eviction_memory_bytes: None,
         huge_pages: huge_pages(Path::new("/sys/kernel/mm/hugepages")),
         is_in_user_namespace: kactor_drivers::features::is_in_user_namespace(),

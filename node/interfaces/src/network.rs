@@ -61,6 +61,10 @@ pub trait PodNetworkBackend: Send + Sync {
     fn keeps_addresses(&self) -> bool {
         false
     }
+    /// Whether this network tests the paths to other hosts' pods, and publishes the results.
+    fn tests_paths(&self) -> bool {
+        false
+    }
     /// The nameserver for `ClusterFirst` pods, if this host has one.
     fn cluster_dns(&self) -> Option<IpAddr>;
     /// `None` if this network does not observe the pod's lookups. Once it has ended, unfinished ones have failed.

@@ -31,6 +31,14 @@ pub fn is_restrictive(table: &ForeignTable, pod_traffic: &PodTraffic) -> bool {
         && table.base_chains.iter().any(|it| table.denies_by_default(it))
 }
 
+/// Returns whether a firewall that kactor cannot change filters what is forwarded to pods. The advice for it covers only
+/// sources in the pod CIDR.
+pub fn needs_pod_sources(tables: &[ForeignTable]) -> bool {
+    tables.iter().filter(|it| it.is_owned && it.filters_family(IpFamily::V4)).any(|table| {
+        table.base_chains.iter().any(|it| it.hook == Hook::Forward && table.denies_by_default(it))
+    })
+}
+
 /// Returns one message for each nftables firewall that blocks pod traffic despite kactor's rules.
 pub fn nftables_problems(tables: &[ForeignTable], pod_traffic: &PodTraffic) -> Vec<String> {
     let mut out = Vec::new();

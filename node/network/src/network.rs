@@ -80,6 +80,7 @@ mod route_sync;
 mod saved_routes;
 mod service_sync;
 mod table_monitor;
+mod tcp_probes;
 
 const IPAM_FILE: &str = "addresses.json";
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
@@ -564,6 +565,10 @@ impl PodNetworkBackend for NodeNetwork {
     }
 
     fn keeps_addresses(&self) -> bool {
+        self.cni.is_none()
+    }
+
+    fn tests_paths(&self) -> bool {
         self.cni.is_none()
     }
 

@@ -6,24 +6,30 @@
 //! Invariants:
 //! - A path is given up for a worse one only while it is silent and the other one answers. So a host that is down, or
 //!   that answers no probes, keeps its path.
-//! - No message reports a failure, and an answer counts only with its probe's random token.
+//! - An answer counts only with its probe's random token, and no other message reports a failure.
 //! - Only a pair's candidates are opened or used. With encryption, the only candidate is the tunnel.
 //! - At most `ROUNDS_PER_TICK_MAX` pairs are probed per `TICK`.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use self::pair::PairState;
-use self::probe::{Probe, ProbeSize};
+use self::probe::{Probe, ProbeSize, TcpOffer};
+use self::tcp::TcpCheck;
 
 pub mod liveness;
 mod pair;
 pub mod probe;
 pub mod report;
+pub mod results;
+pub mod tcp;
 
 const TICK: Duration = Duration::from_millis(250);
 const ROUNDS_PER_TICK_MAX: usize = 16;
+/// Between two TCP checks of a path. It grows with the cluster, so that an idle host checks at most a pair per `TICK`.
+const TCP_INTERVAL_MIN: Duration = Duration::from_secs(15);
 
 /// A way to carry pod traffic, the best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +67,8 @@ pub struct PathChoice {
     /// VXLAN has worked since it was opened. Until then, only probes need to pass.
     pub has_vxlan_worked: bool,
     pub is_mtu_reduced: bool,
+    /// On a direct path, node ports and the host's programs send from the gateway address instead of the host's.
+    pub uses_gateway_source: bool,
     /// The peer has asked this host to relay.
     pub is_relay_client: bool,
 }
@@ -77,6 +85,7 @@ impl PathChoice {
             open_up_to: path,
             has_vxlan_worked: path == PathKind::Vxlan,
             is_mtu_reduced: false,
+            uses_gateway_source: false,
             is_relay_client: false,
         }
     }
@@ -105,6 +114,7 @@ impl PathOptions {
 pub enum PathHealth {
     Silent,
     OnlySmallPackets,
+    OnlyUdp,
     OnlyIpv4,
     Testing,
     Untested,
@@ -116,6 +126,7 @@ impl PathHealth {
         match self {
             Self::Silent => "no answer",
             Self::OnlySmallPackets => "loses large packets",
+            Self::OnlyUdp => "loses TCP",
             Self::OnlyIpv4 => "carries only IPv4",
             Self::Testing => "testing",
             Self::Untested => "untested",
@@ -164,7 +175,13 @@ impl PathSelector {
         let mut out = Vec::new();
         for (peer, pair) in urgent.into_iter().chain(others).take(ROUNDS_PER_TICK_MAX) {
             for it in pair.start_round(now, random) {
-                let probe = Probe { is_answer: false, wants_relay, path: it.path, token: it.token };
+                let probe = Probe {
+                    is_answer: false,
+                    wants_relay,
+                    path: it.path,
+                    token: it.token,
+                    tcp: None,
+                };
                 out.push((*peer, probe, it.size));
             }
         }
@@ -174,7 +191,26 @@ impl PathSelector {
     /// Handles a probe or an answer, and returns what to send back.
     pub fn receive(&mut self, now: Duration, peer: Ipv4Addr, probe: Probe) -> Option<Probe> {
         self.pairs.get_mut(&peer)?.receive(now, probe);
-        (!probe.is_answer).then_some(Probe { is_answer: true, ..probe })
+        (!probe.is_answer).then_some(Probe { is_answer: true, tcp: None, ..probe })
+    }
+
+    /// Returns what an answer on `path` tells the peer about TCP.
+    pub fn tcp_offer(&self, peer: Ipv4Addr, path: PathKind, port: NonZeroU16) -> TcpOffer {
+        let has_failed = self.pairs.get(&peer).is_some_and(|it| it.has_tcp_failed(path));
+        TcpOffer { port, has_failed, wants_gateway_source: false }
+    }
+
+    /// Returns the checks that are due on the paths that have just answered. Each must be finished.
+    pub fn start_tcp_checks(&mut self, now: Duration, peer: Ipv4Addr) -> Vec<TcpCheck> {
+        self.pairs.get_mut(&peer).map(|it| it.start_tcp_checks(now, peer)).unwrap_or_default()
+    }
+
+    /// Returns whether `results` or `deadline` may have changed.
+    pub fn finish_tcp_check(&mut self, check: TcpCheck, has_passed: bool) -> bool {
+        let n_pairs = u32::try_from(self.pairs.len()).unwrap_or(u32::MAX);
+        let interval = TCP_INTERVAL_MIN.max(TICK * n_pairs);
+        let pair = self.pairs.get_mut(&check.peer);
+        pair.is_some_and(|it| it.finish_tcp_check(check, has_passed, interval))
     }
 
     /// When `tick` has work next; `None` if no peer is probed.

@@ -11,7 +11,7 @@ use kactor_json::Value;
 use kactor_model::hosts::is_kactor_version;
 use kactor_model::well_known::{
     CONTROL_PLANE_LABEL, DNS_ENDPOINT_ANNOTATION, FLANNEL_ANNOTATIONS, PATH_FALLBACKS_ANNOTATION,
-    PATH_KEY_ANNOTATION, POD_PATH_ANNOTATION, ROUTE_SOURCES_ANNOTATION,
+    PATH_KEY_ANNOTATION, PATH_RESULTS_ANNOTATION, POD_PATH_ANNOTATION, ROUTE_SOURCES_ANNOTATION,
 };
 use kactor_tunnel::PublicKey;
 use serde::Deserialize;
@@ -78,6 +78,8 @@ pub struct NodePeering {
     /// Known only of this host's own Node.
     pub path_fallbacks: Option<String>,
     /// Likewise.
+    pub path_results: Option<String>,
+    /// Likewise.
     pub route_sources: Option<String>,
     /// The control plane has lost contact with the node.
     pub is_down: bool,
@@ -122,6 +124,7 @@ impl NodePeering {
             pinned_path: pin.flatten(),
             has_invalid_pin: pin == Some(None),
             path_fallbacks: of_host(PATH_FALLBACKS_ANNOTATION).map(str::to_owned),
+            path_results: of_host(PATH_RESULTS_ANNOTATION).map(str::to_owned),
             route_sources: of_host(ROUTE_SOURCES_ANNOTATION).map(str::to_owned),
             is_down: conditions.any(|it| it["type"] == "Ready" && it["status"] == "Unknown"),
         }

@@ -64,6 +64,8 @@ pub struct PodRoutes {
     /// The encrypted tunnel, for the hosts that nothing else reaches.
     pub fallback: encrypted::EncryptedRoutes,
     pub reduced_mtu: BTreeSet<Cidr>,
+    /// Those of `direct` that get no packets from the host's address.
+    pub from_gateway: BTreeSet<Cidr>,
     pub paths: host_paths::PathPeers,
     /// Set while some node runs flannel.
     pub flannel: Option<other_nodes::FlannelRoutes>,
@@ -145,6 +147,8 @@ struct RemoteNode<'a> {
     host: Ipv4Addr,
     /// The local link that `host` is directly reachable on.
     link: Option<u32>,
+    /// The node's address is one of this host's.
+    has_own_address: bool,
     next_hop_v4: Ipv4Addr,
     /// The node's pod CIDRs that overlap no other network.
     networks: Vec<Cidr>,
@@ -216,6 +220,7 @@ fn remote_nodes<'a>(
             peering: &node.peering,
             host,
             link,
+            has_own_address,
             next_hop_v4,
             networks,
         });

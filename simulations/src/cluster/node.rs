@@ -151,6 +151,7 @@ fn machine_info(name: &str, spec: &WorkerSpec, runtime_version: &str) -> Machine
         kubelet_version: kactor_apiserver::version::GIT_VERSION.to_owned(),
         kubelet_port: 10250,
         serves_dns: false,
+        tests_paths: false,
         eviction_memory_bytes: None,
         huge_pages: Default::default(),
         is_in_user_namespace: false,

@@ -331,6 +331,7 @@ fn machine_info(name: &str) -> MachineInfo {
         kubelet_version: text(kactor_model::version::GIT_VERSION),
         kubelet_port: 10250,
         serves_dns: false,
+        tests_paths: false,
         eviction_memory_bytes: None,
         huge_pages: Default::default(),
         is_in_user_namespace: false,

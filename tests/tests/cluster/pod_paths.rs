@@ -1,7 +1,8 @@
 //! Hosts that join with nothing but the printed command find a path between their pods, and keep it.
 
+use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kactor_tests::harness::{
@@ -214,6 +215,107 @@ fn losses_are_repaired_and_a_broken_pinned_path_is_reported() {
 }
 
 #[test]
+fn path_that_passes_only_the_probes_is_left_or_reported() {
+    let Some(mut hosts) = TestHosts::new(3) else { return };
+    // A firewall with the documented ports open, which refuses connections in one direction only.
+    hosts.all()[1].nft(
+        "table ip hypervisor {
+            chain ports { type filter hook prerouting priority -400
+                iifname eth0 udp dport != { 6443, 8472-8474 } drop
+                iifname eth0 tcp flags syn / syn,ack tcp dport != { 80, 443, 6443, 8472-8474, 10250 } drop
+            }
+        }",
+    );
+    // VXLAN loses TCP, as with a broken checksum offload. Bit 312 starts the inner packet's protocol.
+    hosts.host(2).put_behind_router(1500);
+    hosts.all()[2].nft(
+        "table ip card {
+            chain tcp-in-vxlan { type filter hook prerouting priority -400; udp dport 8472 @th,312,8 6 drop; }
+        }",
+    );
+    let Some(kubectl) = start_cluster(&mut hosts, &[]) else { return };
+    wait_for_output(&hosts, &["links"], "host-2 vxlan works");
+    wait_for_output(&hosts, &["links"], "host-3 tunnel works");
+    kubectl.ok(&["annotate", "node", "host-2", "kactor.dev/pod-path=direct"]);
+    wait_for_output(&hosts, &["status"], "host-2 (tried direct: loses TCP)");
+    wait_for_output(&hosts, &["why", "pod/host-1", "--to", "pod/host-2:8080"], "loses TCP");
+}
+
+#[test]
+fn node_port_passes_a_firewall_that_trusts_only_the_pod_cidr() {
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    // The TCP probes must pass a firewall that kactor can change.
+    hosts.all()[0].nft(
+        "table inet firewall {
+            chain in { type filter hook input priority 0; policy drop
+                iif lo accept; ct state established accept; th dport { 6443, 10250 } accept
+            }
+        }",
+    );
+    let Some(kubectl) = start_cluster(&mut hosts, &[]) else { return };
+    kubectl.ok(&["patch", "service", "host-2", "-p", r#"{"spec":{"type":"NodePort"}}"#]);
+    let port: u16 = kubectl.field("service/host-2", ".spec.ports[0].nodePort").parse().unwrap();
+    let pod: Ipv4Addr = kubectl.field("pod/host-2", ".status.podIP").parse().unwrap();
+    let [first, second] = hosts.all() else { unreachable!() };
+    let check = |row: &str| {
+        wait_for_output(&hosts, &["links"], row);
+        wait_for_page(first, (first.address(), port).into());
+        wait_for_page(first, (pod, 8080).into());
+    };
+    check("host-2 direct works");
+    let results = r"jsonpath={.items[*].metadata.annotations.kactor\.dev/path-results}";
+    kubectl.wait_for(&["get", "nodes", "-o", results], |it| it.matches("tested").count() == 2);
+
+    // Like firewalld 2.2 after the command of `kactor doctor`. Its open ports let the probes from any source pass.
+    let mut nft = Command::new("nft");
+    nft.arg("--interactive").stdin(Stdio::piped()).stdout(Stdio::null());
+    let mut owner = second.in_netns(|| nft.spawn()).unwrap();
+    let rules = "add table inet firewalld { flags owner; }; \
+        add chain inet firewalld through { type filter hook forward priority 10; policy drop; }; \
+        add rule inet firewalld through ip saddr 10.244.0.0/16 accept";
+    writeln!(owner.stdin.as_mut().unwrap(), "{rules}").unwrap();
+    check("host-2 direct, from the pod CIDR works");
+    writeln!(owner.stdin.take().unwrap(), "delete table inet firewalld").unwrap();
+    owner.wait().unwrap();
+    check("host-2 direct works");
+
+    // A firewall that kactor cannot see.
+    second.nft(
+        "table ip hypervisor {
+            chain pods { type filter hook prerouting priority -400
+                iifname eth0 ip daddr 10.244.0.0/16 ip saddr != 10.244.0.0/16 drop
+            }
+        }",
+    );
+    check("host-2 direct, from the pod CIDR works");
+}
+
+#[test]
+fn two_nodes_with_one_address_are_reported() {
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    for index in 0..2 {
+        // As in VirtualBox, where every machine has this address on its first card.
+        hosts.host(index).ip("addr add 10.0.2.15/32 dev eth0");
+        hosts.host(index).set_runtime("embedded");
+        hosts.host(index).listen_on_all_addresses();
+    }
+    hosts.host(0).start();
+    hosts.join(1, "worker");
+    (0..2).for_each(|it| restart(&mut hosts, it, &["--node-ip", "10.0.2.15"]));
+    wait_for_output(&hosts, &["status"], "host-1, host-2 have the same address, 10.0.2.15");
+    wait_for_output(&hosts, &["why", "node/host-2"], "--node-ip");
+    wait_for_output(&hosts, &["links"], "host-2 tunnel");
+}
+
+fn wait_for_page(client: &TestHost, address: SocketAddr) {
+    let fetch = || page::get(address, "web", "/", Duration::from_secs(2));
+    wait_until("the whole page arrives", || match client.in_netns(fetch) {
+        Ok(page) if page.trim_end().ends_with("host-2") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+}
+
+#[test]
 fn node_port_fits_a_direct_path_that_loses_large_packets() {
     let Some(mut hosts) = TestHosts::new(2) else { return };
     for host in hosts.all() {
@@ -231,10 +333,5 @@ fn node_port_fits_a_direct_path_that_loses_large_packets() {
     }
     wait_for_output(&hosts, &["status"], "direct, MTU 1200");
     let first = &hosts.all()[0];
-    let address = SocketAddr::from((first.address(), port));
-    let fetch = || page::get(address, "web", "/", Duration::from_secs(2));
-    wait_until("the whole page arrives", || match first.in_netns(fetch) {
-        Ok(page) if page.trim_end().ends_with("host-2") => Ok(()),
-        other => Err(format!("{other:?}")),
-    });
+    wait_for_page(first, (first.address(), port).into());
 }

@@ -18,6 +18,8 @@ pub mod labels;
 pub mod meta;
 pub mod names;
 pub mod node_affinity;
+pub mod path_pairs;
+pub mod path_results;
 pub mod pod_resources;
 pub mod qos;
 pub mod renamed_annotations;

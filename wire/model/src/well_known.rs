@@ -20,6 +20,8 @@ pub const RESTART_ALL_FEATURE: &str = "RestartAllContainersOnContainerExits";
 pub const TRUST_BUNDLE_FEATURE: &str = "ClusterTrustBundleProjection";
 /// Not a feature gate. 0.2 replaces the list, so a rollback removes this entry.
 pub const PATH_PROBES_FEATURE: &str = "KactorPathProbes";
+/// Not a feature gate. The host has real pods on the built-in network, and publishes `PATH_RESULTS_ANNOTATION`.
+pub const PATH_RESULTS_FEATURE: &str = "KactorPathResults";
 
 // Taints of nodes.
 pub const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";
@@ -70,6 +72,8 @@ pub const PATH_KEY_ANNOTATION: &str = "kactor.dev/path-key";
 pub const POD_PATH_ANNOTATION: &str = "kactor.dev/pod-path";
 /// On a Node: the first few hosts that it does not reach by the usual path, as text for people.
 pub const PATH_FALLBACKS_ANNOTATION: &str = "kactor.dev/path-fallbacks";
+/// On a Node: the hosts for which its probes have a result. See [`crate::path_results`].
+pub const PATH_RESULTS_ANNOTATION: &str = "kactor.dev/path-results";
 /// On a Node: the addresses besides its InternalIP from which the host reaches other hosts' pods, with commas between.
 pub const ROUTE_SOURCES_ANNOTATION: &str = "kactor.dev/route-sources";
 /// The value of `--nat` on a Node's host, unless it is `off`.

@@ -50,8 +50,10 @@ pub enum ProblemKind {
     Starting,
     NodeUnreachable,
     NodeCondition,
-    /// A host's Node has another address than the one from which the host reaches the cluster.
+    /// A host's Node has another address than the one from which the host reaches the cluster, or two share one.
     NodeAddress,
+    /// A host has no test result for the path to another host's pods.
+    PodPath,
     /// An object that this host ignores because handling it caused crashes.
     Quarantined,
     /// A scheduled snapshot failed or is overdue.

@@ -141,6 +141,41 @@ fn invalid_destinations_are_rejected() {
 }
 
 #[test]
+fn pair_of_nodes_without_a_working_or_tested_path_is_named() {
+    let node = |index: u8, address: u8, tested_up_to: u8, problem: &str| {
+        let results = format!(
+            r#"{{"tested":[["10.{index}.0.0","10.{index}.0.255"],["10.1.0.0","10.{tested_up_to}.0.255"]]}}"#
+        );
+        let has_problem = if problem.is_empty() { "False" } else { "True" };
+        format!(
+            "- kind: Node
+  metadata: {{name: n{index}, annotations: {{kactor.dev/path-results: '{results}'}}}}
+  spec: {{podCIDR: 10.{index}.0.0/24}}
+  status:
+    addresses: [{{type: InternalIP, address: 192.0.2.{address}}}]
+    conditions: [{{type: Ready, status: 'True'}}, {{type: HostNetworkProblem, status: '{has_problem}', message: '{problem}'}}]
+    declaredFeatures: [KactorPathResults]
+    nodeInfo: {{kubeletVersion: v1+kactor}}
+"
+        )
+    };
+    let broken = "no working path to pods on n2 (tried direct: loses TCP)";
+    for (first, second, expected) in [
+        (node(1, 1, 2, ""), node(2, 2, 2, ""), None),
+        (node(1, 1, 0, ""), node(2, 2, 2, ""), Some("host n1 has no test result")),
+        (node(1, 1, 0, ""), node(2, 1, 0, ""), Some("--node-ip")),
+        (node(1, 1, 2, broken), node(2, 2, 2, broken), Some("loses TCP")),
+    ] {
+        let objects = format!("{OBJECTS}{first}{second}");
+        let of_node = FakeApi::new(&objects).why("//nodes//n2").finding;
+        for it in [of_node, check(&objects, "pod/server:8080"), check(&objects, "service/web:80")] {
+            assert_eq!(it.is_problem(), expected.is_some(), "{}", it.cause);
+            assert!(it.cause.contains(expected.unwrap_or_default()), "{}", it.cause);
+        }
+    }
+}
+
+#[test]
 fn backend_on_a_host_without_a_path_is_named() {
     let mut api = FakeApi::new(
         "

@@ -117,6 +117,7 @@ pub fn start_node(
     let machine_info = Arc::new(MachineInfo {
         cpus,
         serves_dns,
+        tests_paths: dependencies.pod_network.tests_paths(),
         eviction_memory_bytes: Some(eviction_memory_bytes),
         ..machine_info
     });

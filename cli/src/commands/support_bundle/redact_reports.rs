@@ -144,6 +144,7 @@ pub(super) fn reduce_status(status: &mut Value) {
         ProblemKind::Starting,
         ProblemKind::NodeUnreachable,
         ProblemKind::NodeAddress,
+        ProblemKind::PodPath,
         ProblemKind::Snapshot,
         ProblemKind::Keys,
         ProblemKind::DamagedFile,

@@ -22,7 +22,7 @@ use kactor_protocol::time::Timestamp;
 use super::node_options::{NodeOptions, NodeTaint};
 use super::stored_node::StoredNode;
 
-/// Schedulers place pods that use these features only on nodes that declare them. The API requires a sorted list.
+/// Schedulers place pods that use these features only on nodes that declare them.
 const DECLARED_FEATURES: [&str; 6] = [
     well_known::TRUST_BUNDLE_FEATURE,
     well_known::EXTENDED_RESOURCE_FEATURE,
@@ -53,6 +53,8 @@ pub struct MachineInfo {
     pub kubelet_port: u16,
     /// Whether the node itself serves cluster DNS to its pods.
     pub serves_dns: bool,
+    /// Whether the node tests the paths to other hosts' pods.
+    pub tests_paths: bool,
     /// The hard memory eviction threshold, which is not allocatable (kubelet evictionHard memory.available). Defaults
     /// to 100 MiB.
     pub eviction_memory_bytes: Option<u64>,
@@ -199,12 +201,15 @@ pub fn status(
         capacity[resource] = json!(count.capacity.to_string());
         allocatable[resource] = json!(count.allocatable.to_string());
     }
+    let mut declared_features = DECLARED_FEATURES.to_vec();
+    declared_features.extend(machine_info.tests_paths.then_some(well_known::PATH_RESULTS_FEATURE));
+    declared_features.sort_unstable();
     let mut status = json!({
         "capacity": capacity,
         "allocatable": allocatable,
         "conditions": conditions(machine_info, node_state, previous, now),
         "addresses": addresses,
-        "declaredFeatures": Value::Array(DECLARED_FEATURES.into_iter().map(Value::from).collect()),
+        "declaredFeatures": Value::Array(declared_features.into_iter().map(Value::from).collect()),
         "daemonEndpoints": { "kubeletEndpoint": { "Port": machine_info.kubelet_port } },
         "nodeInfo": {
             "machineID": machine_info.machine_id,
@@ -336,7 +341,8 @@ fn conditions(
         ("ProtectionDisabled", protection_condition(&node_state.protection_gaps)),
     ];
     // Simulated pods use neither the host's network nor its kernel.
-    let host_conditions = host_conditions.into_iter().filter(|_| machine_info.serves_dns);
+    let has_real_pods = machine_info.serves_dns || machine_info.tests_paths;
+    let host_conditions = host_conditions.into_iter().filter(|_| has_real_pods);
     let previous_conditions = previous["conditions"].as_array();
     pressure_conditions
         .into_iter()
@@ -449,7 +455,15 @@ mod tests {
 
     #[test]
     fn declared_features_are_sorted() {
-        assert!(DECLARED_FEATURES.is_sorted());
+        for tests_paths in [false, true] {
+            let machine_info = MachineInfo { tests_paths, ..machine_info() };
+            let it = status(&machine_info, &NodeState::default(), &Value::Null, Timestamp(0));
+            let features = kactor_model::json::texts(&it, "declaredFeatures");
+            assert!(features.is_sorted());
+            assert_eq!(features.iter().any(|it| it == "KactorPathResults"), tests_paths);
+            // Also with `--disable dns`, because this condition reports a broken path.
+            assert_eq!(it.to_string().contains(HOST_NETWORK_PROBLEM_CONDITION), tests_paths);
+        }
     }
 
     #[test]

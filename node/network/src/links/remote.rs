@@ -136,7 +136,10 @@ pub fn sync(
             (device, KernelRoute { on_link: true, ..route })
         }));
     }
-    desired.extend(routes.direct.iter().map(direct_route));
+    desired.extend(routes.direct.iter().map(direct_route).map(|(link, route)| {
+        let is_from_gateway = routes.from_gateway.contains(&route.destination);
+        (link, KernelRoute { source: is_from_gateway.then_some(endpoint.gateway.into()), ..route })
+    }));
     for (_, route) in desired.iter_mut().filter(|it| routes.reduced_mtu.contains(&it.1.destination))
     {
         route.mtu = Some(match route.destination.family() {
@@ -260,7 +263,11 @@ pub fn installed_paths(names: &NetworkNames) -> Result<BTreeMap<Ipv4Addr, PathCh
             Some(_) if route.on_link => PathKind::Vxlan,
             Some(_) => PathKind::Direct,
         };
-        let choice = PathChoice { is_mtu_reduced: route.mtu.is_some(), ..PathChoice::new(path) };
+        let choice = PathChoice {
+            is_mtu_reduced: route.mtu.is_some(),
+            uses_gateway_source: path == PathKind::Direct && route.source.is_some(),
+            ..PathChoice::new(path)
+        };
         Some((route.destination.ipv4_address_at(1)?, choice))
     });
     Ok(choices.collect())

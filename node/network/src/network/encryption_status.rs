@@ -1,5 +1,5 @@
-//! Reports to the API what connects this node's pods to others: its public key, `--nat` and fallback paths, and Events
-//! about unreachable nodes and repairs.
+//! Reports to the API what connects this node's pods to others: its public key, `--nat`, tested and fallback paths,
+//! and Events about unreachable nodes and repairs.
 //!
 //! The annotations are compared with the watched Node, so they are restored if someone removes them, and removed when
 //! they no longer apply. A single host without encryption causes no requests.
@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use kactor_interfaces::{ControlPlaneClient, NetworkNodeClient, NoResponseError};
 use kactor_json::{Value, json};
+use kactor_model::path_results::PathResults;
 use kactor_model::well_known::{
-    PATH_FALLBACKS_ANNOTATION, PATH_KEY_ANNOTATION, POD_PATH_ANNOTATION, ROUTE_SOURCES_ANNOTATION,
+    PATH_FALLBACKS_ANNOTATION, PATH_KEY_ANNOTATION, PATH_RESULTS_ANNOTATION, POD_PATH_ANNOTATION,
+    ROUTE_SOURCES_ANNOTATION,
 };
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
@@ -30,6 +32,7 @@ use crate::encryption::KEY_ANNOTATION;
 use crate::nat::{NAT_ANNOTATION, Nat};
 use crate::paths::liveness::SilentPeers;
 use crate::paths::report::TunnelConnections;
+use crate::paths::results::START_DELAY;
 use crate::peering::NodePeering;
 use crate::routes::encrypted::mismatch_warnings;
 
@@ -64,6 +67,8 @@ pub(super) struct EncryptionReporter {
     /// Repairs that have no Event yet.
     repairs: Mutex<BTreeSet<String>>,
     fallbacks: Mutex<Option<String>>,
+    /// `None` until the prober has results of its own.
+    results: Mutex<Option<PathResults>>,
     /// The host's source addresses toward other hosts' pods. `None` until the routes are written.
     pub(super) route_sources: Mutex<Option<BTreeSet<IpAddr>>>,
     pub(super) connections: Mutex<TunnelConnections>,
@@ -91,6 +96,11 @@ impl EncryptionReporter {
             *current = fallbacks;
             self.wake.notify_one();
         }
+    }
+
+    pub(super) fn set_results(&self, results: PathResults) {
+        *self.results.lock() = Some(results);
+        self.wake.notify_one();
     }
 
     pub(super) fn set_problem(&self, source: ProblemSource, problem: Option<String>) {
@@ -143,6 +153,7 @@ impl NodeNetwork {
             schedule: ReportSchedule::default(),
             reported_repairs: BTreeMap::new(),
             lasting_mismatches: BTreeSet::new(),
+            earlier_results_expire_at: network.env.monotonic() + 2 * START_DELAY,
         });
     }
 
@@ -159,6 +170,15 @@ impl NodeNetwork {
         sources.retain(|it| !node.addresses.contains(it));
         let texts: Vec<String> = sources.iter().map(IpAddr::to_string).collect();
         (!texts.is_empty()).then(|| texts.join(","))
+    }
+
+    fn path_results_annotation(&self, keeps_earlier: bool) -> Option<String> {
+        if let Some(results) = &*self.encryption_reporter.results.lock() {
+            return results.to_annotation();
+        }
+        let cache = self.cache();
+        let (_, node) = cache.node_networks().find(|it| it.0 == self.config.node_name)?;
+        node.peering.path_results.clone().filter(|_| keeps_earlier)
     }
 
     /// Asks the control host whether the peers that answer no probes still send heartbeats.
@@ -206,12 +226,13 @@ impl NodeNetwork {
         &self,
         api: &NetworkNodeClient,
         key: Option<PublicKey>,
+        results: Option<String>,
     ) -> Result<(), AnnotateNodeError> {
         let (node, key) = (&self.config.node_name, key.map(|it| it.to_string()));
         let nat = self.encryption.mode().settings.map_or(Nat::Off, |it| it.nat);
         // A restart must not remove the key while the other Nodes are unknown, or their hosts would reset their paths.
         let had_key = self.own_node_matches(|it| it.path_key.is_some());
-        let answers_probes = self.cni.is_none() && (had_key || self.has_path_peers());
+        let answers_probes = self.cni.is_none() && (had_key || self.has_remote_hosts());
         let path_key = answers_probes.then(|| self.tunnel_key().public());
         let fallbacks = self.encryption_reporter.fallbacks.lock().clone();
         let route_sources = self.route_sources_annotation();
@@ -220,6 +241,7 @@ impl NodeNetwork {
                 || it.peering.nat != nat
                 || it.peering.path_key != path_key
                 || it.peering.path_fallbacks != fallbacks
+                || it.peering.path_results != results
                 || it.peering.route_sources != route_sources
         };
         if !self.cache().node_networks().any(|(name, it)| name == node && is_outdated(it)) {
@@ -232,7 +254,7 @@ impl NodeNetwork {
             json!({
                 KEY_ANNOTATION: key, NAT_ANNOTATION: nat,
                 PATH_KEY_ANNOTATION: path_key, PATH_FALLBACKS_ANNOTATION: fallbacks,
-                ROUTE_SOURCES_ANNOTATION: route_sources,
+                PATH_RESULTS_ANNOTATION: results, ROUTE_SOURCES_ANNOTATION: route_sources,
             }),
         )
         .await
@@ -275,12 +297,17 @@ struct EncryptionStatusSync {
     reported_repairs: BTreeMap<String, Duration>,
     /// The differences in encryption that have outlasted the start of a node.
     lasting_mismatches: BTreeSet<String>,
+    /// When the path results of an earlier run are removed, unless the prober has replaced them.
+    earlier_results_expire_at: Duration,
 }
 
 impl Task for EncryptionStatusSync {
     async fn activate(&mut self) -> TaskResult {
-        let Self { network, api, schedule, reported_repairs, lasting_mismatches } = self;
+        let Self { network, api, schedule, reported_repairs, lasting_mismatches, .. } = self;
         let now = network.env.monotonic();
+        let expiry = Some(self.earlier_results_expire_at).filter(|it| now < *it);
+        let results = network.path_results_annotation(expiry.is_some());
+        let expiry = expiry.filter(|_| results.is_some());
         reported_repairs.retain(|_, at| now < *at + REPAIR_EVENT_INTERVAL);
         let mut repairs = std::mem::take(&mut *network.encryption_reporter.repairs.lock());
         repairs.retain(|it| !reported_repairs.contains_key(it));
@@ -299,7 +326,7 @@ impl Task for EncryptionStatusSync {
             )
         });
         network.problems.set(NetworkComponent::PathPin, invalid_pin);
-        let error = network.publish_key(api, key).await.err().map(|error| {
+        let error = network.publish_key(api, key, results).await.err().map(|error| {
             let reason = ErrorChain(&error);
             format!("failed to update annotation {KEY_ANNOTATION} of node {node}: {reason}")
         });
@@ -330,6 +357,7 @@ impl Task for EncryptionStatusSync {
             .values()
             .copied()
             .chain(next_poll)
+            .chain(expiry)
             .min()
             .map_or(Next::OnChange, |it| Next::After(it.saturating_sub(now))))
     }

@@ -49,6 +49,7 @@ impl NodeNetwork {
     ) -> Result<bool, TaskError> {
         let tables = foreign::read_tables().map_err(TaskError::context(READ_FAILURE))?;
         let mut problems = firewall::nftables_problems(&tables, &self.pod_traffic());
+        self.path_prober.set_wants_gateway_source(firewall::needs_pod_sources(&tables));
         let mut succeeded = true;
         for table in tables.iter().filter(|it| !it.is_owned) {
             let Err(error) = writer.update(&self.names, self.families(), table) else { continue };

@@ -26,7 +26,7 @@ use crate::nft::TableId;
 use crate::nft::fingerprint::{self, TableFingerprint};
 use crate::nft::table::peers::{self, PeerRules, VxlanGuard};
 use crate::paths::PathKind;
-use crate::routes::host_paths::PathPeers;
+use crate::routes::host_paths::{self, PathPeers, SkippedHost};
 use crate::routes::{self, LocalNetworks, PodRoutes, encrypted};
 use crate::{links, nft};
 
@@ -57,11 +57,15 @@ pub(super) struct PeerState {
 struct AppliedRoutes {
     routes: RoutePlan,
     are_nodes_synced: bool,
+    skipped: Vec<SkippedHost>,
+    tcp_probe_ports: Vec<u16>,
 }
 
 impl AppliedRoutes {
     fn is_empty(&self) -> bool {
         matches!(&self.routes, RoutePlan::Unencrypted(it) if it.is_empty())
+            // Nothing announces the bridge of another node on this machine.
+            && self.skipped.iter().all(|it| it.is_local)
     }
 }
 
@@ -86,7 +90,7 @@ impl RoutePlan {
         }
     }
 
-    fn peer_rules(&self, endpoint: &TunnelEndpoint) -> PeerRules {
+    fn peer_rules(&self, endpoint: &TunnelEndpoint, tcp_probe_ports: &[u16]) -> PeerRules {
         let has_hosts = !self.paths().is_empty();
         let mut rules = PeerRules {
             tunnel_hosts: self
@@ -97,6 +101,7 @@ impl RoutePlan {
                 .map(|it| it.1)
                 .collect(),
             probe_address: has_hosts.then_some(endpoint.gateway),
+            tcp_probe_ports: if has_hosts { tcp_probe_ports.to_vec() } else { Vec::new() },
             ..PeerRules::default()
         };
         if let Self::Unencrypted(routes) = self {
@@ -115,6 +120,7 @@ impl RoutePlan {
                 });
             let narrow = routes.reduced_mtu.iter().filter(|it| routes.direct.contains_key(*it));
             rules.narrow_networks = narrow.copied().collect();
+            rules.gateway_source_networks = routes.from_gateway.iter().copied().collect();
             rules.fallback_source = routes.fallback.is_enabled().then_some(endpoint.pod_cidr);
         }
         rules
@@ -275,7 +281,12 @@ impl NodeNetwork {
                     RoutePlan::Encrypted(routes)
                 }
             };
-            AppliedRoutes { routes, are_nodes_synced: cache.are_nodes_synced() }
+            AppliedRoutes {
+                skipped: host_paths::skipped_hosts(&local, &cache, routes.paths()),
+                routes,
+                are_nodes_synced: cache.are_nodes_synced(),
+                tcp_probe_ports: self.path_prober.tcp_ports(),
+            }
         };
         if applied != Some(&desired)
             && let RoutePlan::Unencrypted(routes) = &mut desired.routes
@@ -300,10 +311,11 @@ impl NodeNetwork {
         if is_synced {
             let targets = ProbeTargets {
                 peers: desired.routes.paths().clone(),
+                skipped: desired.skipped.clone(),
                 vxlan: remote::path_device(&self.names.tunnel)?,
                 tunnel: remote::path_device(&self.names.encrypted_tunnel)?,
             };
-            self.set_probe_targets(endpoint.gateway, targets);
+            self.set_probe_targets(&endpoint, targets);
         }
         written?;
         let was_encrypted =
@@ -332,7 +344,8 @@ impl NodeNetwork {
         desired: &AppliedRoutes,
     ) -> Result<(), NodeNetworkError> {
         let table = self.names.peers_table();
-        let current = (desired.routes.peer_rules(endpoint), fingerprint::read(&table, "input")?);
+        let rules = desired.routes.peer_rules(endpoint, &desired.tcp_probe_ports);
+        let current = (rules, fingerprint::read(&table, "input")?);
         let mut written = self.peer_state.written_rules.lock();
         let is_outdated = desired.are_nodes_synced && written.as_ref() != Some(&current);
         if is_outdated || !nft::exists(&table)? {

@@ -26,6 +26,7 @@ pub fn reg32(n: u32) -> u32 {
 #[derive(Debug, Clone, Copy)]
 pub enum MetaKey {
     EtherType = 1,
+    Priority = 2,
     Mark = 3,
     InputInterfaceName = 6,
     OutputInterfaceName = 7,

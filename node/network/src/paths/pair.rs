@@ -1,10 +1,12 @@
 //! The state machine of one pair of hosts. A *round* sends a probe of each size on the path in use and on all better
 //! ones, and also on worse ones while the path in use is silent. VXLAN and the tunnel carry both IP families inside
-//! IPv4, so their probes count for IPv6 too.
+//! IPv4, so their probes count for IPv6 too. A round is lost on a path that is known to lose TCP.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use super::probe::{Probe, ProbeSize};
+use super::tcp::{PairTcp, TcpCheck};
 use super::{PathChoice, PathHealth, PathKind, PathOptions, TICK};
 
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,6 +23,8 @@ const RETURN_ROUNDS: i16 = 12;
 /// A new pair's first rounds are short, so that it has a path by the time its first pods run.
 const SHORT_ROUNDS: i16 = 16;
 const REPORT_ROUNDS: i16 = 24;
+/// Fewer, because the TCP checks have already failed for some time.
+const REPORT_TCP_ROUNDS: i16 = 16;
 
 /// The number of consecutive rounds with the same result.
 #[derive(Debug, Clone, Copy, Default)]
@@ -63,6 +67,9 @@ pub(super) struct PairState {
     has_worked: bool,
     has_vxlan_worked: bool,
     had_any_answer: bool,
+    /// In the last round, some path carried UDP but not TCP.
+    had_only_udp: bool,
+    tcp: PairTcp,
     /// A worse path that the peer may still use, and when it is closed.
     previous_path: Option<(PathKind, Duration)>,
     relay_until: Option<Duration>,
@@ -92,6 +99,8 @@ impl PairState {
             has_worked: false,
             has_vxlan_worked,
             had_any_answer: false,
+            had_only_udp: false,
+            tcp: PairTcp::new(options.installed.uses_gateway_source),
             previous_path: None,
             relay_until: None,
             round: Vec::new(),
@@ -112,6 +121,7 @@ impl PairState {
             open_up_to: self.previous_path.map_or(self.path, |it| it.0).max(self.probe_up_to),
             has_vxlan_worked: self.has_vxlan_worked,
             is_mtu_reduced: self.is_mtu_reduced,
+            uses_gateway_source: self.path == PathKind::Direct && self.tcp.uses_gateway_source(),
             is_relay_client: self.relay_until.is_some(),
         }
     }
@@ -119,10 +129,13 @@ impl PairState {
     pub(super) fn health(&self) -> PathHealth {
         match self.lost_rounds() {
             _ if !self.is_probed => PathHealth::Untested,
+            _ if self.had_only_udp && self.streak(self.path).lost >= REPORT_TCP_ROUNDS => {
+                PathHealth::OnlyUdp
+            }
             REPORT_ROUNDS.. if self.streak(self.path).lost < REPORT_ROUNDS => PathHealth::OnlyIpv4,
             REPORT_ROUNDS.. if self.had_any_answer => PathHealth::OnlySmallPackets,
             REPORT_ROUNDS.. => PathHealth::Silent,
-            0 if self.has_worked => PathHealth::Working,
+            0 if self.has_worked && self.tcp.is_proved(self.path) => PathHealth::Working,
             _ => PathHealth::Testing,
         }
     }
@@ -165,7 +178,10 @@ impl PairState {
 
     pub(super) fn receive(&mut self, now: Duration, probe: Probe) {
         if probe.is_answer {
-            self.round.iter_mut().for_each(|it| it.is_answered |= it.token == probe.token);
+            for sent in self.round.iter_mut().filter(|it| it.token == probe.token) {
+                sent.is_answered = true;
+                self.tcp.record_offer(sent.path, probe.tcp);
+            }
             return;
         }
         if probe.wants_relay && self.is_probed {
@@ -174,6 +190,28 @@ impl PairState {
         if let Some((_, until)) = self.previous_path.as_mut().filter(|it| it.0 == probe.path) {
             *until = now + LINGER;
         }
+    }
+
+    pub(super) fn has_tcp_failed(&self, path: PathKind) -> bool {
+        self.tcp.has_failed(path)
+    }
+
+    pub(super) fn start_tcp_checks(&mut self, now: Duration, peer: Ipv4Addr) -> Vec<TcpCheck> {
+        let answered = self.round.iter().filter(|it| it.is_answered && it.size > ProbeSize::Small);
+        answered.flat_map(|it| self.tcp.start(now, peer, it.path)).collect()
+    }
+
+    pub(super) fn finish_tcp_check(
+        &mut self,
+        check: TcpCheck,
+        has_passed: bool,
+        interval: Duration,
+    ) -> bool {
+        let has_changed = self.tcp.finish(check, has_passed, interval);
+        if has_changed && !has_passed && self.round.is_empty() {
+            self.deadline = Duration::ZERO;
+        }
+        has_changed
     }
 
     pub(super) fn advance(&mut self, now: Duration) {
@@ -210,9 +248,19 @@ impl PairState {
         let carries = |path: PathKind, size: ProbeSize| {
             round.iter().any(|it| it.is_answered && it.path == path && it.size >= size)
         };
+        self.had_only_udp = false;
         for path in PathKind::ALL {
-            self.streaks[path as usize].record(carries(path, ProbeSize::Reduced));
+            let carries_udp = carries(path, ProbeSize::Reduced);
+            if round.iter().all(|it| it.path != path) {
+                self.tcp.forget(path);
+            } else if !carries_udp {
+                self.tcp.interrupt(path);
+            }
+            self.had_only_udp |= carries_udp && self.tcp.is_blocked(path);
+            self.streaks[path as usize].record(carries_udp && !self.tcp.is_blocked(path));
         }
+        // UDP is enough, because the TCP checks need the VXLAN guard to open.
+        self.has_vxlan_worked |= carries(PathKind::Vxlan, ProbeSize::Reduced);
         if carries(self.path, ProbeSize::Reduced) {
             self.full_size.record(carries(self.path, ProbeSize::Full));
         }
@@ -236,7 +284,6 @@ impl PairState {
         self.is_mtu_reduced &= self.full_size.answered < RETURN_ROUNDS;
         self.has_worked |= self.lost_rounds() == 0;
         self.probe_up_to = self.worst_to_probe(path).max(self.worst_to_probe(ipv6_path));
-        self.has_vxlan_worked |= self.streak(PathKind::Vxlan).answered > 0;
         self.has_vxlan_worked &= self.choice().open_up_to >= PathKind::Vxlan;
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::PathKind::{Direct, Tunnel, Vxlan};
+use super::tcp::TcpSource;
 use super::*;
 
 const PEER: Ipv4Addr = Ipv4Addr::new(10, 244, 1, 1);
@@ -33,6 +34,15 @@ struct PairModel {
     now: Duration,
     seed: u64,
     loss_percent: u64,
+    /// Whether connections fail, by path and client.
+    loses_tcp: [[bool; 2]; 3],
+    /// The second host refuses connections from the first host's address.
+    trusts_only_pods: bool,
+    /// The second host runs 0.3.
+    is_mixed: bool,
+    /// The checks that will time out, with their client and the time.
+    failing: Vec<(usize, TcpCheck, Duration)>,
+    n_tcp_checks: usize,
 }
 
 impl PairModel {
@@ -51,6 +61,7 @@ impl PairModel {
     fn restart(&mut self, end: usize, candidates: &[PathKind]) {
         let options = PathOptions { installed: self.result(end).0, ..options(candidates) };
         self.ends[end] = PathSelector::default();
+        self.failing.retain(|it| it.0 != end);
         self.ends[end].set_peers([(PEER, &options)].into_iter());
     }
 
@@ -59,19 +70,37 @@ impl PairModel {
         let (until, mut used) = (self.now + Duration::from_secs(seconds), BTreeSet::new());
         while self.now < until {
             self.now += TICK;
+            for (end, check, _) in self.failing.extract_if(.., |it| it.2 <= self.now) {
+                self.ends[end].finish_tcp_check(check, false);
+            }
             for end in 0..2 {
                 let probes = self.ends[end].tick(self.now, &mut || next_random(&mut self.seed));
                 for (_, probe, size) in probes {
                     let forged = Probe { is_answer: true, token: !probe.token, ..probe };
                     assert_eq!(self.ends[end].receive(self.now, PEER, forged), None);
                     if let Some(answer) = self.deliver(network, end, probe, size) {
+                        let offer = self.ends[1 - end].tcp_offer(PEER, probe.path, NonZeroU16::MIN);
+                        let answer = Probe { tcp: (!self.is_mixed).then_some(offer), ..answer };
                         assert_eq!(self.deliver(network, 1 - end, answer, size), None);
+                        self.connect(end);
                     }
                 }
                 used.insert(self.result(end).0.path);
             }
         }
         used
+    }
+
+    fn connect(&mut self, end: usize) {
+        for check in self.ends[end].start_tcp_checks(self.now, PEER) {
+            self.n_tcp_checks += 1;
+            let is_refused = self.trusts_only_pods && end == 0 && check.source == TcpSource::Host;
+            if is_refused || self.loses_tcp[check.path as usize][end] {
+                self.failing.push((end, check, self.now + Duration::from_millis(7500)));
+            } else {
+                self.ends[end].finish_tcp_check(check, true);
+            }
+        }
     }
 
     fn deliver(
@@ -122,6 +151,72 @@ fn both_ends_agree_on_the_best_path_after_any_faults_and_keep_it() {
             assert_eq!((choice.open_up_to, health), (best, PathHealth::Working), "{seed}");
             assert_eq!(choice.is_mtu_reduced, capacity(best) < 1500, "{seed}");
         }
+    }
+}
+
+#[test]
+fn both_ends_leave_a_path_that_loses_tcp_in_either_direction_and_return() {
+    for faults in 0..64_usize {
+        let mut model = PairModel::new(faults as u64, &PathKind::ALL);
+        model.loses_tcp = [0, 2, 4].map(|path| [0, 1].map(|end| faults >> (path + end) & 1 == 1));
+        let best = PathKind::ALL.into_iter().find(|it| model.loses_tcp[*it as usize] == [false; 2]);
+        model.run(70, OPEN);
+        for (choice, health) in [model.result(0), model.result(1)] {
+            let expected =
+                best.map_or((choice.path, PathHealth::OnlyUdp), |it| (it, PathHealth::Working));
+            assert_eq!((choice.path, health), expected, "{faults:06b}");
+        }
+        if let Some(best) = best {
+            assert_eq!(model.run(400, OPEN), BTreeSet::from([best]), "{faults:06b}");
+        }
+        model.loses_tcp = Default::default();
+        model.run(100, OPEN);
+        assert_eq!(model.run(1, OPEN), BTreeSet::from([Direct]), "{faults:06b}");
+    }
+}
+
+#[test]
+fn path_works_only_once_tcp_has_passed_unless_the_peer_is_too_old() {
+    for (is_mixed, expected) in [(false, PathHealth::Testing), (true, PathHealth::Working)] {
+        let mut model = PairModel::new(1, &PathKind::ALL);
+        (model.is_mixed, model.loses_tcp) = (is_mixed, [[true; 2]; 3]);
+        model.run(if is_mixed { 100 } else { 5 }, OPEN);
+        assert_eq!(model.result(0), (PathChoice::new(Direct), expected));
+    }
+}
+
+#[test]
+fn host_address_is_given_up_only_while_it_is_refused() {
+    let mut model = PairModel::new(1, &PathKind::ALL);
+    for trusts_only_pods in [false, true, false] {
+        model.trusts_only_pods = trusts_only_pods;
+        assert_eq!(model.run(30, OPEN), BTreeSet::from([Direct]));
+        model.restart(0, &PathKind::ALL);
+        model.run(1, OPEN);
+        let choice =
+            PathChoice { uses_gateway_source: trusts_only_pods, ..PathChoice::new(Direct) };
+        assert_eq!(model.result(0), (choice, PathHealth::Working));
+        assert_eq!(model.result(1), (PathChoice::new(Direct), PathHealth::Working));
+    }
+}
+
+#[test]
+fn idle_host_opens_few_connections_in_a_cluster_of_any_size() {
+    for (n_peers, expected) in [(1, 40), (400, 2400)] {
+        let mut model = PairModel::default();
+        let (selector, options) = (&mut model.ends[0], options(&PathKind::ALL));
+        selector.set_peers((0..n_peers).map(|it| (Ipv4Addr::from_bits(it), &options)));
+        for now in (0..1200).map(|it| TICK * it) {
+            for (peer, probe, _) in selector.tick(now, &mut || next_random(&mut model.seed)) {
+                let tcp = Some(selector.tcp_offer(peer, probe.path, NonZeroU16::MIN));
+                selector.receive(now, peer, Probe { is_answer: true, tcp, ..probe });
+                for check in selector.start_tcp_checks(now, peer) {
+                    model.n_tcp_checks += 1;
+                    selector.finish_tcp_check(check, true);
+                }
+            }
+        }
+        assert!((expected / 2..=expected).contains(&model.n_tcp_checks), "{}", model.n_tcp_checks);
     }
 }
 
@@ -185,7 +280,8 @@ fn vxlan_is_trusted_only_after_an_answer_and_while_it_is_needed() {
 fn forged_probes_open_no_path_and_strangers_get_no_answer() {
     let mut model = PairModel::new(1, &PathKind::ALL);
     for token in 0..60 {
-        let probe = Probe { is_answer: token < 30, wants_relay: true, path: Tunnel, token };
+        let probe =
+            Probe { is_answer: token < 30, wants_relay: true, path: Tunnel, token, tcp: None };
         assert_eq!(model.ends[0].receive(model.now, Ipv4Addr::new(10, 244, 1, 7), probe), None);
         model.ends[0].receive(model.now, PEER, probe);
         model.run(1, OPEN);

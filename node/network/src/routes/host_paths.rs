@@ -6,12 +6,15 @@ use std::net::Ipv4Addr;
 use kactor_tunnel::PublicKey;
 
 use super::{
-    DirectRoute, LocalNetworks, PodRoutes, RemoteNode, VxlanPeer, encrypted, local_peering,
+    DirectRoute, LocalNetworks, PodRoutes, RemoteNode, VxlanPeer, encrypted, link_network,
+    local_peering,
 };
 use crate::cache::NetworkCache;
-use crate::cidr::IpFamily;
+use crate::cidr::{Cidr, IpFamily};
 use crate::nat::Nat;
 use crate::paths::{PathChoice, PathKind, PathOptions};
+
+const SKIPPED_MAX: usize = 256;
 
 /// The other hosts, by the gateway address of their pods.
 pub type PathPeers = BTreeMap<Ipv4Addr, PathPeer>;
@@ -19,6 +22,9 @@ pub type PathPeers = BTreeMap<Ipv4Addr, PathPeer>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathPeer {
     pub node: String,
+    pub pod_cidr: Cidr,
+    /// The peer's address is one of this host's.
+    pub has_own_address: bool,
     /// Unspecified if the host cannot be dialed.
     pub host: Ipv4Addr,
     pub key: Option<PublicKey>,
@@ -28,7 +34,36 @@ pub struct PathPeer {
     pub is_pinned: bool,
     /// The link that both hosts are on.
     pub link: Option<PathDevice>,
+    /// This host's address on that link.
+    pub link_address: Option<Ipv4Addr>,
     pub options: PathOptions,
+}
+
+/// A kactor host that is not among the `PathPeers`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SkippedHost {
+    pub node: String,
+    pub pod_cidr: Cidr,
+    /// Its bridge is on this machine, so it needs no path.
+    pub is_local: bool,
+}
+
+pub fn skipped_hosts(
+    local: &LocalNetworks<'_>,
+    cache: &NetworkCache,
+    peers: &PathPeers,
+) -> Vec<SkippedHost> {
+    let others = cache.node_networks().filter(|(name, _)| *name != local.node_name);
+    let skipped = others.filter(|(_, it)| it.peering.is_kactor_host).filter_map(|(name, node)| {
+        let pod_cidr = *node.pod_cidrs.first()?;
+        let gateway = pod_cidr.ipv4_address_at(1)?;
+        peers.get(&gateway).is_none_or(|it| it.node != name).then(|| SkippedHost {
+            node: name.to_owned(),
+            pod_cidr,
+            is_local: local.host_addresses.iter().any(|it| it.address == gateway),
+        })
+    });
+    skipped.take(SKIPPED_MAX).collect()
 }
 
 /// The interface on which a path starts.
@@ -45,7 +80,8 @@ pub(super) fn describe(
     node: &RemoteNode<'_>,
     candidates: Vec<PathKind>,
 ) -> Option<(Ipv4Addr, PathPeer)> {
-    let gateway = node.networks.first()?.ipv4_address_at(1)?;
+    let pod_cidr = *node.networks.first()?;
+    let gateway = pod_cidr.ipv4_address_at(1)?;
     let (key, best) = (node.peering.path_key, *candidates.first()?);
     let chosen = cache.path_choices.get(&gateway).filter(|it| {
         key.is_some() && candidates.contains(&it.path) && candidates.contains(&it.ipv6_path)
@@ -58,18 +94,23 @@ pub(super) fn describe(
         has_ipv6,
         installed,
     };
-    let link = local.host_addresses.iter().find(|it| Some(it.link) == node.link);
+    let mut on_link = local.host_addresses.iter().filter(|it| Some(it.link) == node.link);
+    let link = on_link.find(|it| link_network(it).is_some_and(|it| it.contains(node.host)));
+    let link_address = link.map(|it| it.address);
     let link = link.map(|it| PathDevice { index: it.link, mtu: it.mtu });
     let relays_on_request = node.peering.is_relay && node.public_key.is_none();
     Some((
         gateway,
         PathPeer {
             node: node.name.to_owned(),
+            pod_cidr,
+            has_own_address: node.has_own_address,
             host: node.host,
             key,
             relays_on_request,
             is_pinned: false,
             link,
+            link_address,
             options,
         },
     ))
@@ -147,6 +188,8 @@ fn add_routes(
         if path != PathKind::Direct && options.is_open(PathKind::Direct) {
             out.standby_direct.extend(direct);
         }
+        let is_from_gateway = options.installed.uses_gateway_source && direct.is_some();
+        out.from_gateway.extend(is_from_gateway.then_some(cidr));
         out.reduced_mtu.extend(is_mtu_reduced.then_some(cidr));
     }
     if path != PathKind::Vxlan && options.is_open(PathKind::Vxlan) {

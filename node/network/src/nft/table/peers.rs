@@ -32,6 +32,10 @@ pub struct PeerRules {
     pub fallback_source: Option<Cidr>,
     /// The pod CIDRs whose direct routes have a reduced MTU.
     pub narrow_networks: Vec<Cidr>,
+    /// The pod CIDRs whose direct routes carry no packets from the host's address.
+    pub gateway_source_networks: Vec<Cidr>,
+    /// The ports on `probe_address` that accept TCP probes.
+    pub tcp_probe_ports: Vec<u16>,
 }
 
 /// VXLAN is not authenticated, and any silence of a peer opens it. So `vxlan_hosts` may send only probes, and nothing
@@ -63,6 +67,13 @@ pub fn replace(names: &NetworkNames, rules: &PeerRules) -> Result<(), NftError> 
             admit_probes(&mut table, address, probe::PORT);
             // A relayed tunnel connection runs between the same addresses.
             admit_probes(&mut table, address, encryption::PORT);
+            admit_tcp_probes(&mut table, address, &rules.tcp_probe_ports);
+            if !rules.gateway_source_networks.is_empty() {
+                table.chain("gateway-sources", Some(("nat", 4, 99)));
+            }
+            for network in &rules.gateway_source_networks {
+                table.rule("gateway-sources", |it| masquerade_as_gateway(it, *network, address));
+            }
             if !rules.narrow_networks.is_empty() {
                 fit_service_replies(&mut table, &rules.narrow_networks, address);
             }
@@ -92,12 +103,32 @@ fn fit_service_replies(table: &mut TableWriter<'_>, networks: &[Cidr], gateway: 
         table.rule("narrow-sources", |it| {
             it.meta(MetaKey::Protocol, REG1);
             it.compare(REG1, CompareOp::NotEqual, &[Protocol::Tcp.number()]);
-            it.meta(MetaKey::Mark, REG1).bitwise(REG1, MASQUERADE_MARK.to_ne_bytes(), [0; 4]);
-            it.compare(REG1, CompareOp::NotEqual, &[0; 4]);
-            match_address(it, PacketField::Destination, *network, CompareOp::Equal);
-            it.constant(&gateway.octets(), REG1).source_nat(REG1);
+            masquerade_as_gateway(it, *network, gateway);
         });
     }
+}
+
+/// Masquerading would pick an address of the outgoing interface, whatever source the route names.
+fn masquerade_as_gateway(rule: &mut RuleBuilder<'_, '_>, network: Cidr, gateway: Ipv4Addr) {
+    rule.meta(MetaKey::Mark, REG1).bitwise(REG1, MASQUERADE_MARK.to_ne_bytes(), [0; 4]);
+    rule.compare(REG1, CompareOp::NotEqual, &[0; 4]);
+    match_address(rule, PacketField::Destination, network, CompareOp::Equal);
+    rule.constant(&gateway.octets(), REG1).source_nat(REG1);
+}
+
+fn admit_tcp_probes(table: &mut TableWriter<'_>, address: Ipv4Addr, ports: &[u16]) {
+    for port in ports {
+        table.rule("input", |it| {
+            it.payload(PacketField::Destination, REG1);
+            it.compare(REG1, CompareOp::Equal, &address.octets());
+            match_port(it, Protocol::Tcp, *port);
+            mark_connection(it);
+        });
+    }
+    table.rule("output", |it| {
+        it.meta(MetaKey::Priority, REG1);
+        mark_connection(it.compare(REG1, CompareOp::Equal, &probe::TCP_PRIORITY.to_ne_bytes()));
+    });
 }
 
 fn admit_hosts(table: &mut TableWriter<'_>, rules: &PeerRules) {
@@ -180,7 +211,11 @@ fn admit_probes(table: &mut TableWriter<'_>, address: Ipv4Addr, port: u16) {
 }
 
 fn match_udp_port(rule: &mut RuleBuilder<'_, '_>, port: u16) {
-    rule.meta(MetaKey::Protocol, REG1).compare(REG1, CompareOp::Equal, &[Protocol::Udp.number()]);
+    match_port(rule, Protocol::Udp, port);
+}
+
+fn match_port(rule: &mut RuleBuilder<'_, '_>, protocol: Protocol, port: u16) {
+    rule.meta(MetaKey::Protocol, REG1).compare(REG1, CompareOp::Equal, &[protocol.number()]);
     rule.payload(PacketField::DestinationPort, REG1);
     rule.compare(REG1, CompareOp::Equal, &port.to_be_bytes());
 }

@@ -135,6 +135,8 @@ fn nft_loads_the_ruleset_that_it_lists() {
         let host = Ipv4Addr::new(192, 0, 2, 1);
         let rules = peers::PeerRules {
             narrow_networks: vec!["10.244.1.0/24".parse().unwrap()],
+            gateway_source_networks: vec!["10.244.2.0/24".parse().unwrap()],
+            tcp_probe_ports: vec![40_000],
             vxlan_hosts: [host].into(),
             tunnel_hosts: [host].into(),
             vxlan_guard: Some(peers::VxlanGuard {
