@@ -25,6 +25,7 @@ pub mod actors;
 mod address_mismatch;
 mod hosts;
 pub mod links;
+mod paths;
 pub mod registry;
 mod roles;
 
@@ -137,6 +138,7 @@ impl<'a> ClusterStatus<'a> {
             address_mismatch::describe(node.meta.name(), record, &node.addresses)
         });
         problems.push(ProblemKind::NodeAddress, mismatches);
+        paths::push_problems(problems, nodes().map(|it| &**it), hosts, store.env().wall());
     }
 }
 
