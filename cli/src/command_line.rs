@@ -47,11 +47,7 @@ pub fn parse(argv: Vec<OsString>) -> anyhow::Result<Cli> {
         let explicit = up.get_one::<PathBuf>("config").map(PathBuf::as_path);
         let mut files = config_file::read_all(explicit)?;
         files.push(k3s_flags);
-        let dir = find_data_dir(up, &files);
-        let imported = dir.as_ref().map(imported_config).transpose()?.unwrap_or_default();
-        let saved = dir.as_ref().map(AddressFlags::read).transpose()?.unwrap_or_default();
-        let files: Vec<ConfigFile> = imported.into_iter().chain(files).collect();
-        return parse_up(argv, up, &files, &saved);
+        return parse_with_data_dir(argv, up, files);
     }
     // Under `kactor try`, $KUBECONFIG has the copy, and a command that accepts a context uses it.
     if std::env::var_os(TRY_VARIABLE).is_some() && needs_data_dir(&argv_matches) {
@@ -69,6 +65,19 @@ pub fn parse(argv: Vec<OsString>) -> anyhow::Result<Cli> {
 
 fn command_name(argv: &[OsString]) -> Option<&str> {
     argv.iter().skip(1).find(|it| !it.as_encoded_bytes().starts_with(b"-"))?.to_str()
+}
+
+/// Adds what the data directory has saved to the command line and the files of `kactor up`.
+fn parse_with_data_dir(
+    argv: Vec<OsString>,
+    up: &ArgMatches,
+    files: Vec<ConfigFile>,
+) -> anyhow::Result<Cli> {
+    let dir = find_data_dir(up, &files);
+    let imported = dir.as_ref().map(imported_config).transpose()?.unwrap_or_default();
+    let saved = dir.as_ref().map(AddressFlags::read).transpose()?.unwrap_or_default();
+    let files: Vec<ConfigFile> = imported.into_iter().chain(files).collect();
+    parse_up(argv, up, &files, &saved)
 }
 
 /// `up` itself reports a problem with the data directory.

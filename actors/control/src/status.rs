@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kactor_client::admin_api::problems::{NodeCondition, ProblemKind, Problems};
+use kactor_client::admin_api::problems::{Cause, NodeCondition, ProblemKind, Problems};
 use kactor_cluster::host::{HostRecord, Hosts};
 use kactor_cluster::records::ClusterRecords;
 use kactor_json::Value;
@@ -78,7 +78,11 @@ impl<'a> ClusterStatus<'a> {
     pub fn push_membership_problems(&self, problems: &mut Problems, hosts: &HostsSnapshot<'_>) {
         problems.push(ProblemKind::Store, self.records.store().status().problem);
         problems.push(ProblemKind::Hosts, hosts.problem());
-        problems.push(ProblemKind::Hosts, hosts.role_changes());
+        problems.push_caused_by(
+            ProblemKind::Hosts,
+            &Cause::new("role-change"),
+            hosts.role_changes(),
+        );
         if self.records.is_tolerance_expected() {
             problems.push(ProblemKind::FaultTolerance, hosts.lost_tolerance());
         }

@@ -14,11 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kactor_cache::nodes::SUSPECTED_ANNOTATION;
 use kactor_json::{Value, json};
 use kactor_model::hosts::is_kactor_host;
 use kactor_model::well_known::{
     CONTROL_PLANE_LABEL, FLANNEL_ANNOTATIONS, NAT_ANNOTATION, PATH_KEY_ANNOTATION,
-    PATH_PROBES_FEATURE, POD_KEY_ANNOTATION, POD_PATH_ANNOTATION,
+    PATH_PROBES_FEATURE, POD_KEY_ANNOTATION, POD_PATH_ANNOTATION, SHUTDOWN_NOT_READY_MESSAGE,
 };
 use kactor_protocol::Revision;
 use kactor_protocol::ids::Uid;
@@ -410,8 +411,21 @@ fn summarize_node(node: &[u8]) -> Bytes {
         mark_as_other_node(&mut summary, &meta["annotations"]);
     } else {
         add_path_fields(&mut summary, &node);
+        if is_draining(&node) {
+            summary["spec"]["unschedulable"] = json!(true);
+        }
     }
     summary.to_string().into()
+}
+
+/// Whether the host is cordoned or shutting down and has not failed, so that it still serves its open connections.
+fn is_draining(node: &Value) -> bool {
+    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    let Some(ready) = conditions.find(|it| it["type"] == "Ready") else { return false };
+    let is_suspected = node["metadata"]["annotations"].get(SUSPECTED_ANNOTATION).is_some();
+    let is_planned =
+        node["spec"]["unschedulable"] == true || ready["message"] == SHUTDOWN_NOT_READY_MESSAGE;
+    is_planned && ready["status"] != "Unknown" && !is_suspected
 }
 
 /// Adds what other hosts need to probe this one and to choose a path to it.

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use kactor_backups::service::STORE_CHECK;
-use kactor_client::admin_api::problems::{ProblemKind, Problems};
+use kactor_client::admin_api::problems::{Cause, ProblemKind, Problems};
 use kactor_control::status::registry::{Needs, ProblemRegistry};
-use kactor_data_dir::DataDir;
 use kactor_data_dir::file_monitor::{FILE_MONITOR, FileMonitor};
 use kactor_dataplane::Dataplane;
 use kactor_runtime::ActorSystem;
 use kactor_transport::HostTransport;
 
+use crate::config::HostConfig;
+use crate::network::address_problems::AddressCheck;
 use crate::network::ingress_addresses::listener_problems;
 use crate::peers::describe_duplicates;
 use crate::vitals_actor;
@@ -18,7 +19,7 @@ use crate::vitals_actor;
 /// Also starts the monitor of the data directory's files.
 pub(crate) fn common_registry(
     system: &ActorSystem,
-    dir: &DataDir,
+    config: &HostConfig,
     connections: &Arc<HostTransport>,
     dataplane: &Dataplane,
 ) -> ProblemRegistry {
@@ -27,7 +28,7 @@ pub(crate) fn common_registry(
     registry.register(Needs::OneCluster, ProblemKind::DuplicateHost, "duplicate-host", move || {
         describe_duplicates(&links)
     });
-    let files = FileMonitor::start(system.env(), dir);
+    let files = FileMonitor::start(system.env(), &config.dir);
     registry
         .register(Needs::Nothing, ProblemKind::DamagedFile, FILE_MONITOR, move || files.problems());
     let processes = dataplane.clone();
@@ -37,6 +38,20 @@ pub(crate) fn common_registry(
         listener_problems(&proxy)
     });
     registry.register_actor(Needs::Nothing, ProblemKind::VolumeBackup, STORE_CHECK);
+    let (addresses, links) = (AddressCheck::new(system.env(), config), connections.clone());
+    registry.register_query(Needs::OneCluster, move || {
+        let (addresses, links) = (addresses.clone(), links.clone());
+        async move {
+            let (cause, mut problems) =
+                (Cause::on_host("join-address", links.host().as_str()), Problems::default());
+            problems.push_caused_by(
+                ProblemKind::NodeAddress,
+                &cause,
+                addresses.problems(&links).await,
+            );
+            problems
+        }
+    });
     let (system, connections) = (system.clone(), connections.clone());
     registry.register_query(Needs::Nothing, move || {
         let (system, connections) = (system.clone(), connections.clone());

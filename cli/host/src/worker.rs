@@ -256,7 +256,7 @@ impl WorkerHost {
             dataplane: dataplane.clone(),
             runtime,
             problems: local_host.problem_registry(
-                &config.dir,
+                config,
                 &dataplane,
                 &session,
                 ingress_problems,

@@ -11,7 +11,7 @@ use kactor_runtime::env::durable::{self, FileAccess};
 use kactor_text::config_file::{self, ConfigFile, DocumentEntry, EntryValue};
 
 use super::file_flags::{setting_flags, value_name};
-use super::{imported_config, k3s_flags, parse_up, up_command};
+use super::{k3s_flags, parse_with_data_dir, up_command};
 use crate::flags::{Cli, CliCommand, UpArgs};
 
 /// These are needed only once.
@@ -101,9 +101,7 @@ impl ServiceSettings {
         files.insert(position, ConfigFile { path: drop_in.clone(), entries: to_entries(&saved) });
         files.push(k3s_flags);
 
-        let imported = imported_config(&matches, &files)?;
-        let files: Vec<ConfigFile> = imported.into_iter().chain(files).collect();
-        let parsed = parse_up(argv, &matches, &files);
+        let parsed = parse_with_data_dir(argv, &matches, files);
         let parsed = parsed.map_err(|it| anyhow!("kactor's service would not start: {it:#}"))?;
         let CliCommand::Up(args) = parsed.command else { bail!("expected the `up` command") };
         Ok(Self { drop_in, saved, args })

@@ -8,8 +8,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use kactor_apiserver::ClusterRequest;
-use kactor_client::admin_api::status::{MemberRole, MemberStatus};
+use kactor_client::admin_api::settings::{Setting, SettingSource};
+use kactor_client::admin_api::status::{HostStatus, MemberRole, MemberStatus};
 use kactor_client::blocking::block_on;
 use kactor_client::{ApiClient, send_cluster_request};
 use kactor_cluster::host::HostRole;
@@ -24,6 +27,8 @@ use crate::prompt;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Every host has these from its join.
+const INHERITED_SETTINGS: [&str; 4] = ["cluster-domain", "network", "pod-cidr", "service-cidr"];
 
 pub fn run(args: &RoleArgs, role: HostRole) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
@@ -32,12 +37,9 @@ pub fn run(args: &RoleArgs, role: HostRole) -> anyhow::Result<ExitCode> {
         let client = ApiClient::for_data_dir(&dir)?;
         let status = client.status().await?;
         let before = status.hosts();
-        if role == HostRole::Worker && loses_tolerance(before, name) && !args.yes {
-            println!(
-                "without {}, the cluster has one voter, and the API stops if it fails",
-                escape(name)
-            );
-            if !prompt::confirm("`kactor demote`")? {
+        if let Some(risk) = describe_risk(&status, name, role).filter(|_| !args.yes) {
+            println!("{}", escape(&risk));
+            if !prompt::confirm("this change of role")? {
                 println!("nothing was changed");
                 return Ok(ExitCode::FAILURE);
             }
@@ -47,10 +49,8 @@ pub fn run(args: &RoleArgs, role: HostRole) -> anyhow::Result<ExitCode> {
             HostRole::Worker => ClusterRequest::Demote { host: name.to_owned() },
         };
         let is_changed = send_cluster_request(&client, &request).await?["changed"] == true;
-        let others = before.iter().filter(|it| is_control(it) && it.name != name);
-        let mut observers: Vec<SocketAddr> =
-            others.filter_map(|it| it.address.parse().ok()).collect();
-        observers.dedup();
+        let others = before.iter().filter(|it| is_control(it) || it.name == name);
+        let observers = others.filter_map(|it| it.address.parse().ok()).collect();
         let change = RoleChange { env: &env, client: &client, observers, name, role };
         let after = change.wait(Duration::from_secs(args.timeout)).await?;
         println!("{}", describe_result(&after, name));
@@ -75,6 +75,32 @@ pub(super) fn keep_one_voter(dir: &DataDir) -> anyhow::Result<ExitCode> {
             "`kactor status` does not report one voter as a problem until there have been three again"
         );
         Ok(ExitCode::SUCCESS)
+    })
+}
+
+/// Returns what the administrator must know before the change.
+fn describe_risk(status: &HostStatus, name: &str, role: HostRole) -> Option<String> {
+    let hosts = status.hosts();
+    if role == HostRole::Worker {
+        return loses_tolerance(hosts, name).then(|| {
+            format!("without {name}, the cluster has one voter, and the API stops if it fails")
+        });
+    }
+    // A worker refuses these settings, so it cannot have them yet.
+    let is_own_choice = |it: &&Setting| {
+        it.shared_value.is_some()
+            && matches!(it.source, SettingSource::Flag | SettingSource::File)
+            && !INHERITED_SETTINGS.contains(&it.name.as_str())
+    };
+    let own_choices = status.host.settings.iter().filter(is_own_choice);
+    let flags: Vec<String> = own_choices.map(|it| format!("--{}", it.name)).collect();
+    let is_worker = hosts.iter().any(|it| it.name == name && it.role == MemberRole::Worker);
+    (is_worker && !flags.is_empty()).then(|| {
+        format!(
+            "this host has settings that all control hosts must share: {}. Put them into the configuration file on \
+             {name} now, without restarting kactor there; otherwise it will serve the API without them",
+            flags.join(", ")
+        )
     })
 }
 
@@ -128,7 +154,7 @@ pub(super) fn describe_voters(hosts: &[MemberStatus]) -> String {
 struct RoleChange<'a> {
     env: &'a Env,
     client: &'a ApiClient,
-    /// The other control hosts. The host itself restarts, and may be the one that this command runs on.
+    /// The hosts that may lead. The one that this command runs on may be the one that restarts.
     observers: Vec<SocketAddr>,
     name: &'a str,
     role: HostRole,
@@ -137,14 +163,19 @@ struct RoleChange<'a> {
 impl RoleChange<'_> {
     /// Returns the hosts as the leader knows them, because another control host may not have seen the request yet.
     async fn hosts_on_leader(&self) -> Option<Vec<MemberStatus>> {
-        let others = self.observers.iter().map(|it| self.client.with_address(*it));
-        for client in std::iter::once(self.client.clone()).chain(others) {
-            let Ok(status) = client.with_timeout(STATUS_TIMEOUT).status().await else { continue };
-            if status.control().is_some_and(|it| it.store.is_leader) {
-                return Some(status.hosts().to_vec());
-            }
-        }
-        None
+        let ask = async |address: Option<SocketAddr>| {
+            let status = match address {
+                Some(it) => {
+                    self.client.with_address(it).with_timeout(STATUS_TIMEOUT).status().await
+                }
+                None => self.client.status().await,
+            };
+            let status = status.ok().filter(|it| it.control().is_some_and(|it| it.store.is_leader));
+            status.map(|it| it.hosts().to_vec())
+        };
+        let addresses = self.observers.iter().copied().map(Some).chain([None]);
+        let answers: FuturesUnordered<_> = addresses.map(ask).collect();
+        answers.filter_map(std::future::ready).next().await
     }
 
     async fn wait(&self, timeout: Duration) -> anyhow::Result<Vec<MemberStatus>> {
@@ -197,6 +228,25 @@ mod tests {
             [("vvvw", "c", true), ("vvvw", "d", false), ("vvvl", "c", false), ("vl", "b", false)]
         {
             assert_eq!(loses_tolerance(&hosts(roles), name), expected, "{roles} without {name}");
+        }
+    }
+
+    #[test]
+    fn promotion_names_the_settings_that_the_worker_lacks() {
+        let status = |name: &str, source: &str| {
+            let setting =
+                kactor_json::json!({ "name": name, "source": source, "sharedValue": "x" });
+            let hosts = kactor_json::json!([{ "name": "b", "role": "worker" }]);
+            let status = kactor_json::json!({ "host": { "settings": [setting] }, "hosts": hosts });
+            kactor_client::admin_api::parse::<HostStatus>(&status).unwrap()
+        };
+        for (name, source, is_named) in [
+            ("audit-log", "file", true),
+            ("audit-log", "default", false),
+            ("pod-cidr", "flag", false),
+        ] {
+            let risk = describe_risk(&status(name, source), "b", HostRole::Control);
+            assert_eq!(risk.is_some_and(|it| it.contains(name)), is_named, "{name} {source}");
         }
     }
 

@@ -82,6 +82,7 @@ pub async fn terminate_pods(
     periods: ShutdownPeriods,
 ) -> UnfinishedShutdown {
     let mut unfinished = UnfinishedShutdown::default();
+    withdrawal::hand_over_addresses(system, agent, periods.effect()).await;
     for (stage, period) in stages(&periods) {
         if stage != ShutdownStage::Finalize {
             withdrawal::withdraw_pods(system, agent, periods.effect(), &stage).await;

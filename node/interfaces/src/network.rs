@@ -99,6 +99,10 @@ pub struct UnenforcedPolicies {
 pub trait NetworkWatchSink: Send + Sync {
     /// Configures the node's pod CIDR, `V4` or `V4,V6`. Fails if the pod network cannot be set up.
     fn configure(&self, pod_cidr: &str) -> Result<(), NetworkSetupError>;
+    /// Whether this node announces load balancer addresses, and another node exists that might take them.
+    fn has_addresses_to_hand_over(&self) -> bool {
+        false
+    }
     /// Starts a relist: objects that are not listed before `complete_relist` no longer exist.
     fn begin_relist(&self, _watch_kind: NodeWatchKind) {}
     /// Whether `object_changed` has any effect. If not, the agent neither watches nor parses objects for it.

@@ -165,6 +165,8 @@ pub struct NodeNetworkInfo {
     pub peering: NodePeering,
     /// Whether the cluster is a trial of a restore. Only the host's own Node says so.
     pub is_in_trial: bool,
+    /// Whether the node is cordoned or shutting down, and has not failed. A summary says so with `spec.unschedulable`.
+    pub is_draining: bool,
 }
 
 impl NetworkCache {
@@ -678,6 +680,7 @@ struct NodeSpec {
     pod_cidr: String,
     #[serde(rename = "podCIDRs")]
     pod_cidrs: Vec<String>,
+    unschedulable: bool,
 }
 
 fn parse_node(object: &Value) -> Result<Option<NodeNetworkInfo>, ObjectParseError> {
@@ -690,7 +693,15 @@ fn parse_node(object: &Value) -> Result<Option<NodeNetworkInfo>, ObjectParseErro
     let key = metadata.annotations.remove(KEY_ANNOTATION);
     let peering = NodePeering::read(object);
     let is_in_trial = metadata.annotations.contains_key(TRIAL_ANNOTATION);
-    Ok(Some(NodeNetworkInfo { pod_cidrs, addresses, zone, public_key: key, peering, is_in_trial }))
+    Ok(Some(NodeNetworkInfo {
+        pod_cidrs,
+        addresses,
+        zone,
+        public_key: key,
+        peering,
+        is_in_trial,
+        is_draining: spec.unschedulable,
+    }))
 }
 
 #[cfg(test)]

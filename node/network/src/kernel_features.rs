@@ -23,6 +23,7 @@ pub enum Purpose {
     HostFirewall,
     IptablesListing,
     UdpEndpoints,
+    HandOver,
     FailedConnections,
 }
 
@@ -38,6 +39,7 @@ impl Purpose {
             Self::HostFirewall => "passing the host's firewall",
             Self::IptablesListing => "rules that iptables can list",
             Self::UdpEndpoints => "moving UDP clients off a removed endpoint",
+            Self::HandOver => "open connections while a load balancer address moves",
             Self::FailedConnections => "the failed connections in `kactor why`",
         }
     }

@@ -19,6 +19,7 @@ pub mod encryption;
 mod fair_share;
 pub mod firewall;
 pub mod fuzz;
+mod hand_over;
 pub mod host_resolver;
 pub mod ipam;
 pub mod kernel_features;

@@ -80,6 +80,11 @@ impl NetworkNames {
         format!("{}.peers", self.table)
     }
 
+    /// The table that sends open connections on to the node that had a load balancer address.
+    pub fn hand_over_table(&self) -> String {
+        format!("{}.hand-over", self.table)
+    }
+
     /// The table that lets nodes that are not kactor hosts query cluster DNS.
     pub fn dns_table(&self) -> String {
         format!("{}.dns", self.table)

@@ -136,6 +136,7 @@ pub fn purge(node_id: &str) -> Result<(), NetworkPurgeError> {
     nft::remove(&names.policy_table).map_err(NetworkPurgeError::Rules)?;
     nft::remove(&names.peers_table()).map_err(NetworkPurgeError::Rules)?;
     nft::remove(&names.dns_table()).map_err(NetworkPurgeError::Rules)?;
+    nft::remove(&names.hand_over_table()).map_err(NetworkPurgeError::Rules)?;
     nft::remove(&names.encrypted_table).map_err(NetworkPurgeError::Rules)?;
     links_result
 }
@@ -588,6 +589,12 @@ impl PodNetworkBackend for NodeNetwork {
 impl NetworkWatchSink for NodeNetwork {
     fn configure(&self, pod_cidr: &str) -> Result<(), NetworkSetupError> {
         self.set_up_node(pod_cidr).map_err(|it| NetworkSetupError(it.into()))
+    }
+
+    fn has_addresses_to_hand_over(&self) -> bool {
+        let cache = self.cache();
+        let addresses = crate::load_balancers::announced_addresses(&cache, &self.config.node_name);
+        !addresses.is_empty() && cache.node_networks().nth(1).is_some()
     }
 
     fn begin_relist(&self, watch_kind: NodeWatchKind) {

@@ -131,7 +131,8 @@ impl TestHosts {
         let line = result.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
         let line =
             line.unwrap_or_else(|| panic!("no join command in the output: {}", result.combined()));
-        line.split_whitespace().map(str::to_owned).collect()
+        // On a machine with the package, that flag would hand the join to the machine's own service.
+        line.split_whitespace().filter(|it| *it != "--as-service").map(str::to_owned).collect()
     }
 
     /// Returns a host whose kactor is running and not frozen.

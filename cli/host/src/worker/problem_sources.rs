@@ -7,7 +7,7 @@ use kactor_agent::session_client::RemoteSessionClient;
 use kactor_backups::service::VolumeBackups;
 use kactor_client::admin_api::problems::{Cause, ProblemKind, Problems};
 use kactor_control::status::registry::{Needs, ProblemRegistry};
-use kactor_data_dir::{DataDir, quarantine};
+use kactor_data_dir::quarantine;
 use kactor_dataplane::Dataplane;
 use kactor_ingress::IngressProblems;
 use kactor_json::Value;
@@ -16,18 +16,19 @@ use kactor_runtime::ActorSystem;
 
 use super::admin::READ_TIMEOUT;
 use super::{LocalWorkerHost, get_node_request};
+use crate::config::HostConfig;
 use crate::problem_sources::common_registry;
 
 impl LocalWorkerHost {
     pub(super) fn problem_registry(
         &self,
-        dir: &DataDir,
+        config: &HostConfig,
         dataplane: &Dataplane,
         session: &Arc<RemoteSessionClient>,
         ingress: IngressProblems,
         backups: Option<Arc<VolumeBackups>>,
     ) -> ProblemRegistry {
-        let mut registry = common_registry(&self.system, dir, &self.connections, dataplane);
+        let mut registry = common_registry(&self.system, config, &self.connections, dataplane);
         registry.register(Needs::Nothing, ProblemKind::Ingress, "ingress-poller", move || {
             ingress.list()
         });

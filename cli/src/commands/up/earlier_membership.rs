@@ -2,9 +2,9 @@
 
 use anyhow::Context;
 use kactor_data_dir::DataDir;
-use kactor_host::node::{components, offline};
 
 use super::report::print_line;
+use crate::commands::down::remove_from_host;
 
 /// Removes the pods, their network, and the saved DNS zone and Ingress routes. Volumes and images stay.
 pub(super) fn remove_leftovers(dir: &DataDir) -> anyhow::Result<()> {
@@ -12,10 +12,5 @@ pub(super) fn remove_leftovers(dir: &DataDir) -> anyhow::Result<()> {
         return Ok(());
     }
     print_line("removing the pods from this host's earlier membership; its volumes are kept");
-    let remove = || {
-        offline::remove(dir, None)?;
-        kactor_dataplane::purge(dir)?;
-        components::purge(dir, true)
-    };
-    remove().context("failed to clean this host before it joins")
+    remove_from_host(dir, true).context("failed to clean this host before it joins")
 }

@@ -25,6 +25,7 @@ pub struct ShutdownProgress {
     /// Whether the API server has accepted the NotReady status.
     pub is_reported: bool,
     pub pods: Vec<ShutdownPod>,
+    pub has_addresses_to_hand_over: bool,
     /// Set until the pod watch has synced. `pods` may then be incomplete, and the caller uses these dependencies to
     /// find other running pods through the container runtime.
     pub deps_if_unsynced: Option<Arc<AgentDependencies>>,
@@ -72,6 +73,11 @@ impl Handler<Ask<BeginShutdown>> for AgentActor {
             priority: it.pod.spec.priority.unwrap_or(0),
             actor: it.actor.clone(),
         });
-        ask.reply.reply(ShutdownProgress { is_reported, pods: pods.collect(), deps_if_unsynced });
+        ask.reply.reply(ShutdownProgress {
+            is_reported,
+            pods: pods.collect(),
+            has_addresses_to_hand_over: self.network.has_addresses_to_hand_over(),
+            deps_if_unsynced,
+        });
     }
 }

@@ -150,6 +150,6 @@ impl ShutdownPeriods {
         // Each stage can overrun by two reply timeouts: one for the node agent and one for the pod actors.
         let withdrawal = WITHDRAWAL_TIMEOUT + ENDPOINT_PROPAGATION_DELAY;
         let periods = self.groups().into_iter().flat_map(|it| [withdrawal, it.1]);
-        periods.chain([FINALIZE_PERIOD]).map(|it| it + REPLY_TIMEOUT * 2).sum()
+        periods.chain([withdrawal, FINALIZE_PERIOD]).map(|it| it + REPLY_TIMEOUT * 2).sum()
     }
 }

@@ -1,4 +1,4 @@
-//! Takes a group of pods out of their Services before a shutdown stops them.
+//! Takes the node's load balancer addresses, and then each group of pods, out of service before a shutdown stops them.
 //!
 //! Most servers close their port as soon as they get their stop signal. Other nodes would send them connections until
 //! the EndpointSlices have changed, and clients would be refused.
@@ -11,6 +11,26 @@ use super::periods::{
 };
 use super::{POLL_INTERVAL, ShutdownStage, notify_agent};
 use crate::pod_actor::node_shutdown::{WithdrawFromServices, WithdrawalProgress};
+
+/// Waits until other nodes announce this one's addresses, which they do once it is NotReady. Returns at once if it has
+/// none.
+pub(super) async fn hand_over_addresses(system: &ActorSystem, agent: &str, effect: ShutdownEffect) {
+    let has_addresses = async || {
+        notify_agent(system, agent, effect).await.is_some_and(|it| it.has_addresses_to_hand_over)
+    };
+    if !has_addresses().await {
+        return;
+    }
+    let env = system.env();
+    let deadline = env.monotonic() + WITHDRAWAL_TIMEOUT;
+    while has_addresses().await {
+        if env.monotonic() >= deadline {
+            return tracing::warn!("no other node has taken this one's load balancer addresses");
+        }
+        env.sleep(POLL_INTERVAL).await;
+    }
+    env.sleep(ENDPOINT_PROPAGATION_DELAY).await;
+}
 
 /// Returns at once if none of the stage's pods is serving.
 pub(super) async fn withdraw_pods(

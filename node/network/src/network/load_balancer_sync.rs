@@ -20,10 +20,11 @@ use tokio::sync::Notify;
 use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::announcements::{self, ConfirmError};
 use crate::cidr::IpFamily;
+use crate::hand_over::{Forwards, HandOvers};
 use crate::links::LinkError;
 use crate::links::announced::{self, AssignedAddress};
-use crate::load_balancers;
 use crate::proxy_health::{self, ProxyHealth};
+use crate::{load_balancers, nft};
 
 const ANNOUNCER: TaskSpec = TaskSpec::new(
     "network/announcer",
@@ -74,6 +75,8 @@ impl NodeNetwork {
             network: network.clone(),
             assigned: None,
             announcing: None,
+            hand_overs: HandOvers::default(),
+            forwards: None,
             resync_at: Duration::ZERO,
         });
     }
@@ -227,6 +230,9 @@ struct Announcer {
     /// `None` until the addresses have been written.
     assigned: Option<BTreeSet<IpAddr>>,
     announcing: Option<TaskHandle>,
+    hand_overs: HandOvers,
+    /// `None` until the rules have been written.
+    forwards: Option<Forwards>,
     /// A fixed time, because in a large cluster constant changes would postpone a timer forever.
     resync_at: Duration,
 }
@@ -234,6 +240,22 @@ struct Announcer {
 impl Announcer {
     fn is_idle(&self) -> bool {
         self.assigned.as_ref().is_some_and(BTreeSet::is_empty)
+    }
+
+    /// A failure must not delay the address, which matters more than its open connections.
+    fn forward_open_connections(&mut self) {
+        let NodeNetwork { names, config, .. } = &*self.network;
+        let forwards = self.hand_overs.update(&self.network.cache(), &config.node_name);
+        if self.forwards.as_ref() == Some(&forwards) {
+            return;
+        }
+        match nft::table::hand_over::replace(&names.hand_over_table(), &forwards) {
+            Ok(()) => self.forwards = Some(forwards),
+            Err(error) => report::warn(
+                "open connections to a load balancer address that has moved here will be reset",
+                ErrorChain(&error),
+            ),
+        }
     }
 
     /// Returns the time until the next resync.
@@ -269,6 +291,9 @@ impl Task for Announcer {
             let is_synced = cache.is_synced() && cache.are_nodes_synced();
             is_synced.then(|| load_balancers::announced_addresses(&cache, node))
         };
+        if desired.is_some() {
+            self.forward_open_connections();
+        }
         match desired {
             // Keep the addresses of an earlier run, which may still be needed.
             None if is_due => {

@@ -161,6 +161,11 @@ impl RuleBuilder<'_, '_> {
         })
     }
 
+    /// Sends a copy of the packet to the neighbor whose address is in the register.
+    pub fn duplicate_to(&mut self, register: u32) -> &mut Self {
+        self.add(ExpressionKind::Duplicate, |it| it.number(1, register))
+    }
+
     pub fn counter(&mut self) -> &mut Self {
         self.add(ExpressionKind::Counter, |_| {})
     }

@@ -36,6 +36,7 @@ pub mod dns_clients;
 mod dns_filter;
 pub mod encrypted;
 pub mod failures;
+pub(crate) mod hand_over;
 pub(super) mod localhost;
 pub(crate) mod other_clusters;
 pub mod peers;

@@ -40,8 +40,7 @@ impl OpenHost<'_> {
         snapshots: Option<Arc<SnapshotScheduler>>,
     ) -> ProblemRegistry {
         let (system, connections) = (&self.local_host.system, &self.local_host.connections);
-        let mut registry =
-            common_registry(system, &self.config.dir, connections, &services.dataplane);
+        let mut registry = common_registry(system, self.config, connections, &services.dataplane);
         let rejoin = self.local_host.rejoin_failure.clone();
         registry.register(Needs::OneCluster, ProblemKind::Hosts, REJOIN, move || {
             rejoin.reason().map(|it| format!("this host cannot rejoin its cluster: {it}"))

@@ -28,6 +28,7 @@ expression_kinds! {
     Conntrack = "ct",
     ConntrackMark = "ct",
     Counter = "counter",
+    Duplicate = "dup",
     ExtensionHeader = "exthdr",
     Fib = "fib",
     Immediate = "immediate",

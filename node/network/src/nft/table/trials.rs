@@ -94,6 +94,7 @@ impl NftTrial {
         };
         let purpose = match self {
             Self::Expression(ExpressionKind::Counter) => Purpose::HostFirewall,
+            Self::Expression(ExpressionKind::Duplicate) => Purpose::HandOver,
             Self::Expression(ExpressionKind::XtConnmark) => Purpose::IptablesListing,
             Self::Expression(ExpressionKind::SetCounter) => Purpose::FailedConnections,
             _ if is_ipv6 => Purpose::DualStack,
@@ -138,6 +139,8 @@ fn options_of(kind: ExpressionKind, is_ipv6: bool) -> &'static str {
         Kind::Conntrack => "CONFIG_NFT_CT",
         Kind::ConntrackMark => "CONFIG_NFT_CT, CONFIG_NF_CONNTRACK_MARK",
         Kind::Counter | Kind::SetCounter => "CONFIG_NFT_COUNTER",
+        Kind::Duplicate if is_ipv6 => "CONFIG_NFT_DUP_IPV6",
+        Kind::Duplicate => "CONFIG_NFT_DUP_IPV4",
         Kind::Fib if is_ipv6 => "CONFIG_NFT_FIB_IPV6",
         Kind::Fib => "CONFIG_NFT_FIB_IPV4",
         Kind::Masquerade => "CONFIG_NFT_MASQ",
@@ -170,6 +173,7 @@ fn write_rule(kind: ExpressionKind, rule: &mut RuleBuilder<'_, '_>) {
         Kind::Conntrack => rule.conntrack(ConntrackKey::Client, REG1),
         Kind::ConntrackMark => rule.connection_mark(REG1).set_connection_mark(REG1),
         Kind::Counter => rule.counter(),
+        Kind::Duplicate => rule.constant(&address, REG1).duplicate_to(REG1),
         Kind::Fib => rule.match_local_address(PacketField::Destination, REG1),
         Kind::Immediate => rule.verdict(NftVerdict::Accept),
         Kind::Lookup => rule.constant(&address, REG1).in_set(SET, REG1),
