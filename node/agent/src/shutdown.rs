@@ -46,6 +46,10 @@ enum ShutdownStage {
 }
 
 impl ShutdownStage {
+    fn is_first(&self) -> bool {
+        matches!(self, Self::Group(range) if range.start == i64::MIN)
+    }
+
     /// Returns a pod's grace period given the stage's remaining time, or `None` if the pod belongs to a later stage.
     fn grace_for(&self, priority: i32, remaining: Duration) -> Option<Duration> {
         match self {

@@ -1,7 +1,8 @@
 //! Identifies what a process passes on to the processes that it starts: its cgroups, priorities and resource limits.
 //!
-//! The dataplane outlives `kactor up`. One that was started from a login session would stay in it, and systemd would end
-//! it with that session. So a `kactor up` that differs from the one that started the dataplane replaces it, by a handover.
+//! The dataplane outlives `kactor up`. One that was started from a login session would stay in it, and systemd would
+//! end it with that session. So a `kactor up` that differs from the one that started the dataplane replaces it, by a
+//! handover.
 
 use kactor_protocol::fnv;
 use nix::sys::resource::{Resource, getrlimit};

@@ -12,7 +12,8 @@ use super::periods::{
 use super::{POLL_INTERVAL, ShutdownStage, notify_agent};
 use crate::pod_actor::node_shutdown::{WithdrawFromServices, WithdrawalProgress};
 
-/// Returns at once if none of the stage's pods is serving.
+/// The first stage also withdraws the node itself, whose load balancer addresses move once it is reported as not ready.
+/// A later one returns at once if none of its pods is serving.
 pub(super) async fn withdraw_pods(
     system: &ActorSystem,
     agent: &str,
@@ -27,7 +28,7 @@ pub(super) async fn withdraw_pods(
             break progress;
         }
         if env.monotonic() >= deadline {
-            tracing::warn!("failed to report pods as not ready; stopping them anyway");
+            tracing::warn!("failed to report the shutdown to the API; stopping pods anyway");
             break progress;
         }
         env.sleep(POLL_INTERVAL).await;
@@ -50,5 +51,10 @@ async fn poll_pods(
     let pods = shutdown.pods.iter().filter(|it| stage.waits_for(it.priority));
     let replies = pods.map(|it| it.actor.ask(WithdrawFromServices, system.deadline(REPLY_TIMEOUT)));
     let replies = join_all(replies).await.into_iter();
-    replies.map(|it| it.unwrap_or(WithdrawalProgress::Unreported)).collect()
+    let node = match shutdown.is_reported {
+        _ if !stage.is_first() => WithdrawalProgress::NotServing,
+        true => WithdrawalProgress::Reported,
+        false => WithdrawalProgress::Unreported,
+    };
+    replies.map(|it| it.unwrap_or(WithdrawalProgress::Unreported)).chain([node]).collect()
 }

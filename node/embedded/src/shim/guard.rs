@@ -65,8 +65,8 @@ fn start(socket: &UnixStream, sealed: File, pods_dir: &str, cgroup: &str) -> io:
         .map_err(with_context("executing the launcher"))
 }
 
-/// The guard, the launcher and the shims outlive kactor, so they must not depend on whether a login session or a service
-/// started it. Not every host allows these changes, and pods work without them.
+/// The guard, the launcher and the shims outlive kactor, so they must not depend on whether a login session or a
+/// service started it. Not every host allows these changes, and pods work without them.
 fn leave_starter(hierarchy: &Hierarchy, cgroup: &str) {
     let _ = process::set_oom_score(OOM_SCORE);
     // Under cgroup v1, systemd finds a session's processes in a hierarchy without controllers.

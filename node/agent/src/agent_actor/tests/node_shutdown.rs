@@ -114,7 +114,7 @@ fn default_shutdown_stops_containers_within_their_grace_period_and_fails_no_pod(
 fn a_pod_is_not_ready_before_it_starts_to_terminate() {
     with_hollow_runtime(async |env, runtime| {
         let pods = [pod("web", json!({}), json!({}))];
-        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
+        let node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
         let is_ready = |it: &Value| condition(it, "Ready")["status"] == "True";
         node.wait_until("a ready pod", async || node.find_status("web", is_ready)).await;
         let periods = ShutdownPeriods::Split { regular: HOUR, critical: HOUR };
