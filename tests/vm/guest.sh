@@ -36,20 +36,6 @@ web_responds() { [ "$(curl -sS --max-time 5 "http://$(kubectl get service web -o
 
 install_package() { dpkg -i kactor.deb && eventually kactor status --wait; }
 
-make_busybox() {
-  rm -rf image
-  mkdir -p image/layer/bin
-  cp /usr/bin/busybox image/layer/bin/
-  busybox --list | grep -vx busybox | while read -r name; do ln -s busybox "image/layer/bin/$name"; done
-  tar -C image/layer -cf image/layer.tar .
-  printf '{"architecture":"%s","os":"linux","config":{"Env":["PATH=/bin"]},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
-    "$architecture" "$(sha256sum <image/layer.tar | cut -d ' ' -f 1)" >image/config.json
-  echo '[{"Config":"config.json","RepoTags":["busybox:1"],"Layers":["layer.tar"]}]' >image/manifest.json
-  tar -C image -cf busybox.tar config.json manifest.json layer.tar
-}
-
-import_busybox() { make_busybox && kactor image import busybox.tar; }
-
 # As PID 1 without a handler, the server ignores SIGTERM, like many programs in containers.
 start_web() {
   eventually kubectl run web --image=busybox:1 --port=80 -- sh -c 'echo hello >/index.html; exec httpd -f -h /' &&
@@ -165,6 +151,7 @@ ip address add 192.0.2.10/24 dev dummy0
 ip link set dummy0 up
 ip route add default via 192.0.2.1
 
+. ./busybox.sh
 . ./nested.sh
 if [ -e only-nested ]; then
   check_nested

@@ -4,6 +4,7 @@
 guest_packages=systemd,systemd-sysv,udev,kmod,dbus,iproute2,apparmor,procps,curl,busybox-static,e2fsprogs,xfsprogs,mount
 guest_packages+=,nftables,iptables,containerd,runc,crun,runsc,docker.io
 guest_packages+=,docker-cli,passt,uidmap,sudo,libpam-systemd,dbus-user-session,lxc
+guest_packages+=,ifupdown,network-manager,firewalld
 qemu_system=x86_64 qemu_package=qemu-system-x86 console=ttyS0 strip=strip
 debug_dir=$PWD/target/debug
 
