@@ -53,7 +53,9 @@ fn flags_win_over_drop_ins_which_win_over_the_file() {
 #[test]
 fn every_flag_of_up_is_a_setting() {
     let (root, args) = (Cli::command(), up("", &[""]).unwrap());
-    for flag in root.find_subcommand("up").unwrap().get_arguments() {
+    let flags = root.find_subcommand("up").unwrap().get_arguments();
+    // In the service's configuration, it would have no meaning.
+    for flag in flags.filter(|it| it.get_long() != Some("as-service")) {
         assert_eq!(setting(&args, flag.get_long().unwrap()).location, None);
     }
     for name in
