@@ -55,7 +55,9 @@ list_processes() {
   for pid in $(pgrep '^kactor'); do paste -d ' ' "/proc/$pid/"{comm,cgroup,oom_score_adj}; done
 }
 
-no_process_is_in_login_session() { list_processes | grep 'kactor-dataplan.* -999$' && ! list_processes | grep user.slice; }
+no_process_is_in_login_session() {
+  list_processes | grep 'kactor-dataplan.* -999$' && ! list_processes | grep user.slice
+}
 
 exec 3<>/dev/ttyS1
 stty raw -echo <&3

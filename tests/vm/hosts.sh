@@ -29,8 +29,8 @@ create_networks() {
 
 # start_guest N: its console goes to host-N.log. A reboot keeps the process, and with it the changes to the disk.
 start_guest() {
-  local options="root=/dev/nvme0n1 rw console=ttyS0 loglevel=4 mitigations=off cryptomgr.notests net.ifnames=0 no_timer_check"
-  options+=" systemd.machine_id=$(printf %032d "$1")"
+  local options="root=/dev/nvme0n1 rw console=ttyS0 loglevel=4 mitigations=off cryptomgr.notests no_timer_check"
+  options+=" net.ifnames=0 systemd.machine_id=$(printf %032d "$1")"
   options+=" systemd.mask=guest.service systemd.wants=hosts-guest.service"
   mkfifo "$dir/$1".{in,out}
   TMPDIR=$dir LD_PRELOAD=/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1 \
@@ -179,14 +179,15 @@ request() { curl -fsS --connect-timeout "$slowdown" --max-time $((5 * slowdown))
 both_pods_respond() { prints $'host-1\nhost-2' sort -u <(for _ in {1..12}; do request "$1" || break; done); }
 
 all_addresses_respond() {
-  both_pods_respond "192.0.2.1:$node_port" && both_pods_respond "192.0.2.2:$node_port" && both_pods_respond "$virtual_ip"
+  local address
+  for address in 192.0.2.{1,2}:"$node_port" "$virtual_ip"; do both_pods_respond "$address" || return; done
 }
 
 # send_traffic ADDRESS: prints the time and the result of each request, until the file `stop` exists.
 send_traffic() {
   until [ -e "$dir/stop" ]; do
     echo "$SECONDS $(request "$1")"
-    sleep 0.2
+    sleep 0.4
   done
 }
 
@@ -208,6 +209,9 @@ reboot_under_traffic() {
 }
 
 no_request_failed() { [ "$(wc -l <"$1")" -ge 20 ] && ! grep -vE '^[0-9]+ host-[12]$' "$1"; }
+
+# ARP cannot move a connection, so one that is open in the very moment when the address moves is reset.
+no_new_connection_failed() { sed '0,/Connection reset by peer/{//d}' "$1" >"$1.new" && no_request_failed "$1.new"; }
 
 announcer() { kubectl get service web -o 'jsonpath={.metadata.annotations.kactor\.dev/announced-by}'; }
 
@@ -232,6 +236,6 @@ first=${first#host-}
 for guest in "$first" $((3 - first)); do
   require "host-$guest reboots, and serves again" reboot_under_traffic "$guest" $((3 - guest))
   check "no request to the other host's node port failed meanwhile" no_request_failed "$dir/node-port-$guest.log"
-  check "no request to the load balancer failed meanwhile" no_request_failed "$dir/virtual-ip-$guest.log"
+  check "no new connection to the load balancer failed" no_new_connection_failed "$dir/virtual-ip-$guest.log"
 done
 echo FINISHED
