@@ -12,15 +12,11 @@ use super::periods::{
 use super::{POLL_INTERVAL, ShutdownStage, notify_agent};
 use crate::pod_actor::node_shutdown::{WithdrawFromServices, WithdrawalProgress};
 
-/// Waits until other nodes announce this one's addresses, which they do once it is NotReady. Returns at once if it has
-/// none.
+/// Waits until other nodes announce this one's addresses, which they do once it is NotReady.
 pub(super) async fn hand_over_addresses(system: &ActorSystem, agent: &str, effect: ShutdownEffect) {
     let has_addresses = async || {
         notify_agent(system, agent, effect).await.is_some_and(|it| it.has_addresses_to_hand_over)
     };
-    if !has_addresses().await {
-        return;
-    }
     let env = system.env();
     let deadline = env.monotonic() + WITHDRAWAL_TIMEOUT;
     while has_addresses().await {
@@ -29,10 +25,9 @@ pub(super) async fn hand_over_addresses(system: &ActorSystem, agent: &str, effec
         }
         env.sleep(POLL_INTERVAL).await;
     }
-    env.sleep(ENDPOINT_PROPAGATION_DELAY).await;
 }
 
-/// Returns at once if none of the stage's pods is serving.
+/// The first stage also waits for the node's open connections. A later one returns at once if none of its pods is serving.
 pub(super) async fn withdraw_pods(
     system: &ActorSystem,
     agent: &str,
@@ -47,7 +42,7 @@ pub(super) async fn withdraw_pods(
             break progress;
         }
         if env.monotonic() >= deadline {
-            tracing::warn!("failed to report pods as not ready; stopping them anyway");
+            tracing::warn!("failed to report the shutdown to the API; stopping pods anyway");
             break progress;
         }
         env.sleep(POLL_INTERVAL).await;
@@ -70,5 +65,10 @@ async fn poll_pods(
     let pods = shutdown.pods.iter().filter(|it| stage.waits_for(it.priority));
     let replies = pods.map(|it| it.actor.ask(WithdrawFromServices, system.deadline(REPLY_TIMEOUT)));
     let replies = join_all(replies).await.into_iter();
-    replies.map(|it| it.unwrap_or(WithdrawalProgress::Unreported)).collect()
+    let node = match shutdown.is_reported {
+        _ if !stage.is_first() => WithdrawalProgress::NotServing,
+        true => WithdrawalProgress::Reported,
+        false => WithdrawalProgress::Unreported,
+    };
+    replies.map(|it| it.unwrap_or(WithdrawalProgress::Unreported)).chain([node]).collect()
 }
