@@ -20,8 +20,6 @@ use nix::sched::{CloneFlags, unshare};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
-use crate::commands::doctor::features;
-
 const INSIDE_FLAG: &str = "--inside";
 const DIR: &str = "/run";
 const IMAGE: &str = "localhost/kactor/check:1";
@@ -40,7 +38,6 @@ pub fn run() -> anyhow::Result<()> {
 /// The hidden command. It prints the cause of a failure.
 pub fn main(args: &[String]) -> ExitCode {
     let result = match args {
-        [flag] if flag == features::FLAG => features::main(),
         [instance] => run_in_namespaces(instance),
         [instance, flag] if flag == INSIDE_FLAG => run_inside(instance).map(|()| ExitCode::SUCCESS),
         _ => Err(anyhow::anyhow!("this command is internal to kactor")),

@@ -46,6 +46,7 @@ fn main() -> ExitCode {
         Some(upgrade_trial::COMMAND) => return upgrade_trial::supervisor_main(&argv[1..]),
         Some(child::COMMAND) => return child::launcher_main(&argv[1..]),
         Some(kactor_chaos::WORKER_COMMAND) => return commands::chaos::worker_main(&argv[1..]),
+        Some(commands::doctor::features::COMMAND) => return commands::doctor::features::main(),
         Some(start_check::COMMAND) => return container_check::main(&argv[1..]),
         Some(kactor_local::STEP_COMMAND) => {
             return kactor_local::step_main(&argv[1..], || logging::log_to_stderr("warn"));

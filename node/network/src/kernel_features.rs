@@ -1,16 +1,7 @@
-//! Finds out which of the features that the pod network uses this kernel has, by using each once.
-//!
-//! The trials run in a new network namespace, which ends with them, so they change nothing on the host except that the
-//! kernel may load modules.
+//! Describes a feature of the kernel that the pod network uses, and the result of trying it.
 
 use std::error::Error;
 use std::fmt;
-
-use crate::cidr::IpFamily;
-use crate::netns::{self, NetnsError};
-use crate::nft::message::NftFamily;
-use crate::nft::table::trials as nft_trials;
-use crate::{conntrack, links};
 
 /// What does not work without a feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,51 +61,5 @@ impl TrialResult {
             std::iter::successors(Some(error), |it| (*it).source()).last().map(ToString::to_string)
         };
         Self { feature, error: outcome.err().and_then(|it| root_cause(&it)) }
-    }
-}
-
-/// Tries every feature. Needs root, which may be that of a user namespace.
-pub fn try_all() -> Result<Vec<TrialResult>, NetnsError> {
-    netns::run_in_new(|| {
-        let conntrack = KernelFeature {
-            name: "conntrack over netlink".to_owned(),
-            options: "CONFIG_NF_CT_NETLINK",
-            purpose: Purpose::UdpEndpoints,
-        };
-        let listed = conntrack::kernel::delete_matching(IpFamily::V4, &|_| false);
-        let mut results = links::trials::run_all();
-        results.extend(nft_trials::run_all());
-        results.push(TrialResult::new(conntrack, listed));
-        results
-    })
-}
-
-/// Returns the features that an nftables message uses and that the kernel lacks.
-pub(crate) fn missing_for_message(family: NftFamily, message: &[u8]) -> Vec<KernelFeature> {
-    let results = netns::run_in_new(|| nft_trials::run_for_message(family, message));
-    let failed = results.unwrap_or_default().into_iter().filter(|it| it.error.is_some());
-    failed.map(|it| it.feature).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::links::tests::in_test_namespace;
-
-    #[test]
-    fn trials_pass_here_change_nothing_and_are_in_the_manual() {
-        in_test_namespace(&[], &[], || {
-            let before = crate::nft::generation().unwrap();
-            let results = try_all().unwrap();
-            assert_eq!(crate::nft::generation().unwrap(), before);
-            assert!(!links::foreign::link_exists("bridge").unwrap());
-            let manual = include_str!("../../../docs/install.md");
-            for TrialResult { feature, error } in results {
-                assert_eq!(error, None, "{feature}");
-                for option in feature.options.split(", ") {
-                    assert!(manual.contains(&format!("`{option}`")), "{option} is not documented");
-                }
-            }
-        });
     }
 }

@@ -22,6 +22,7 @@ pub mod fuzz;
 pub mod host_resolver;
 pub mod ipam;
 pub mod kernel_features;
+pub mod kernel_trials;
 pub mod leftovers;
 pub mod links;
 pub mod load_balancers;

@@ -28,6 +28,7 @@ pub mod foreign;
 pub mod host_sysctls;
 pub mod ipv6;
 pub mod kernel_events;
+mod link_types;
 mod netlink;
 pub mod remote;
 mod route_socket;

@@ -13,7 +13,7 @@ use self::message::NftFamily;
 use self::table::source_filter::AllowedSources;
 use self::table::tunnel::VxlanPortFilter;
 use crate::cidr::IpFamily;
-use crate::kernel_features::{self, KernelFeature};
+use crate::kernel_features::{KernelFeature, TrialResult};
 use crate::policies::PolicyRules;
 use crate::policies::dns::DnsFilter;
 use crate::policies::ingress_proxy::ProxyNat;
@@ -324,9 +324,15 @@ pub fn commit(batch: message::NftBatch, table: &str) -> Result<(), NftError> {
     if let Err(NftError::Rejected { sequence, missing, source, .. }) = &mut result
         && let Some(libc::ENOENT | libc::EOPNOTSUPP | libc::EAFNOSUPPORT) = source.raw_os_error()
     {
-        *missing = kernel_features::missing_for_message(family, encoded.attributes_of(*sequence));
+        *missing =
+            table::trials::find_missing(family, encoded.attributes_of(*sequence), send_batch);
     }
     result
+}
+
+/// Leaves tables behind, so it needs a network namespace that is thrown away.
+pub(crate) fn run_trials() -> Vec<TrialResult> {
+    table::trials::run_all(send_batch)
 }
 
 fn send_batch(encoded: &message::EncodedBatch, table: String) -> Result<(), NftError> {

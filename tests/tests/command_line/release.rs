@@ -29,8 +29,8 @@ fn install_script_installs_only_a_verified_tarball() {
     let release = build(temp.path());
     let checked =
         run_ok(Command::new("sha256sum").args(["-c", "SHA256SUMS"]).current_dir(&release));
-    // The binary, the package, the tarball, the image, the SBOM and the script.
-    assert_eq!(checked.matches(": OK").count(), 6, "{checked}");
+    // The binary, two packages, the tarball, the image, the SBOM and the script.
+    assert_eq!(checked.matches(": OK").count(), 7, "{checked}");
 
     let root = temp.path().join("a root");
     let install = |args: &[&str]| {

@@ -5,14 +5,14 @@ use std::process::{Command, ExitCode, Stdio};
 use anyhow::ensure;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::host_identity::HostIdentity;
-use kactor_embedded::driver::start_check::COMMAND;
-use kactor_network::kernel_features::{self, KernelFeature, Purpose, TrialResult};
+use kactor_network::kernel_features::{KernelFeature, Purpose, TrialResult};
+use kactor_network::kernel_trials;
 use rustix::mount::{FsOpenFlags, fsopen};
 
 use super::{CheckResult, CheckVerdict, check_result};
 
-/// The flag of the hidden command that runs the trials for an ordinary user.
-pub const FLAG: &str = "--kernel-features";
+/// The hidden command that runs the trials for an ordinary user.
+pub const COMMAND: &str = "try-kernel-features";
 const CHECK: &str = "kernel features";
 
 pub(super) fn check(dir: &DataDir) -> CheckResult {
@@ -29,23 +29,27 @@ pub(super) fn check(dir: &DataDir) -> CheckResult {
 
 /// Only a process with a single thread can enter a user namespace.
 fn run_in_user_namespace() -> anyhow::Result<String> {
-    let output =
-        Command::new("/proc/self/exe").args([COMMAND, FLAG]).stdin(Stdio::null()).output()?;
+    let output = Command::new("/proc/self/exe").arg(COMMAND).stdin(Stdio::null()).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// The hidden command.
-pub fn main() -> anyhow::Result<ExitCode> {
-    kactor_local::user_namespace::become_root().map_err(|it| it.context("not tried"))?;
-    let result = run_trials(false);
-    ensure!(result.verdict == CheckVerdict::Pass, "{}", result.message);
-    println!("{}", result.message);
-    Ok(ExitCode::SUCCESS)
+/// Prints what it has found to stdout if all trials have worked, and otherwise to stderr.
+pub fn main() -> ExitCode {
+    let result = match kactor_local::user_namespace::become_root() {
+        Ok(()) => run_trials(false),
+        Err(error) => check_result(CHECK, CheckVerdict::Warn, format!("not tried: {error:#}")),
+    };
+    if result.verdict == CheckVerdict::Pass {
+        println!("{}", result.message);
+        return ExitCode::SUCCESS;
+    }
+    eprintln!("{}", result.message);
+    ExitCode::FAILURE
 }
 
 fn run_trials(is_dual_stack: bool) -> CheckResult {
-    match kernel_features::try_all() {
+    match kernel_trials::try_all() {
         Ok(mut results) => {
             results.extend(try_overlay());
             summarize(&results, is_dual_stack)

@@ -223,7 +223,7 @@ impl RouteSocket {
         link: LinkMessage,
         action: String,
     ) -> Result<(), LinkError> {
-        let feature = super::trials::feature_of(&link);
+        let feature = super::link_types::feature_of(&link);
         let request = self.handle.link().add(link);
         self.connection.execute(request.execute()).map_err(|source| {
             let action = match feature.filter(|_| source.raw_os_error() == Some(libc::EOPNOTSUPP)) {

@@ -1,10 +1,11 @@
 //! Creates one link of each type that kactor uses. The links stay, so this needs a network namespace that is thrown away.
 
-use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::link::LinkMessage;
 use rtnetlink::{LinkBridge, LinkVeth, LinkVxlan};
 
+use super::link_types::{feature, feature_of};
 use super::route_socket::RouteSocket;
-use crate::kernel_features::{KernelFeature, Purpose, TrialResult};
+use crate::kernel_features::{Purpose, TrialResult};
 
 pub(crate) fn run_all() -> Vec<TrialResult> {
     let links = [
@@ -22,28 +23,10 @@ pub(crate) fn run_all() -> Vec<TrialResult> {
     links.into_iter().filter_map(run).chain([tun]).collect()
 }
 
-/// Returns the feature that creating this link needs.
-pub(super) fn feature_of(link: &LinkMessage) -> Option<KernelFeature> {
-    let infos = link.attributes.iter().filter_map(|it| match it {
-        LinkAttribute::LinkInfo(infos) => Some(infos),
-        _ => None,
-    });
-    infos.flatten().find_map(|it| match it {
-        LinkInfo::Kind(InfoKind::Bridge) => Some(feature("bridge", "CONFIG_BRIDGE", Purpose::Pods)),
-        LinkInfo::Kind(InfoKind::Veth) => Some(feature("veth", "CONFIG_VETH", Purpose::Pods)),
-        LinkInfo::Kind(InfoKind::Vxlan) => {
-            Some(feature("VXLAN", "CONFIG_VXLAN", Purpose::OtherSubnets))
-        }
-        _ => None,
-    })
-}
-
-fn feature(kind: &str, options: &'static str, purpose: Purpose) -> KernelFeature {
-    KernelFeature { name: format!("{kind} links"), options, purpose }
-}
-
 #[cfg(test)]
 mod tests {
+    use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo};
+
     use super::*;
     use crate::links::tests::in_test_namespace;
 

@@ -2,15 +2,17 @@
 //!
 //! The trials leave their tables behind, so they must run in a network namespace that is thrown away.
 
+use std::error::Error;
+
 use super::{SetType, TYPE_NUMBER, TYPE_PORT, TableWriter, concat_type, create_table};
 use crate::cidr::{IpFamily, octets};
 use crate::kernel_features::{KernelFeature, Purpose, TrialResult};
+use crate::netns;
 use crate::nft::expression::kind::ExpressionKind;
 use crate::nft::expression::{
     CompareOp, ConntrackKey, MetaKey, NftVerdict, PacketField, REG1, RuleBuilder,
 };
-use crate::nft::message::{NftBatch, NftFamily};
-use crate::nft::send_batch;
+use crate::nft::message::{EncodedBatch, NftBatch, NftFamily};
 
 const CHAIN: &str = "trial";
 const SET: &str = "trial";
@@ -26,25 +28,38 @@ enum NftTrial {
     Expression(ExpressionKind),
 }
 
-/// Runs all trials of all families.
-pub(crate) fn run_all() -> Vec<TrialResult> {
+/// Commits a batch for the named table.
+type SendBatch<E> = fn(&EncodedBatch, String) -> Result<(), E>;
+
+/// Runs all trials of all families, in the calling thread's namespace.
+pub(crate) fn run_all<E: Error + 'static>(send: SendBatch<E>) -> Vec<TrialResult> {
     let families = [IpFamily::V4.into(), IpFamily::V6.into(), NftFamily::BRIDGE];
-    families.into_iter().flat_map(|it| run(it, |_| true)).collect()
+    families.into_iter().flat_map(|it| run(it, send, |_| true)).collect()
 }
 
-/// Runs the trials of what a message names, to find out why the kernel has rejected it.
-pub(crate) fn run_for_message(family: NftFamily, message: &[u8]) -> Vec<TrialResult> {
-    run(family, |it| it.is_named_in(message))
+/// Returns the features that a message uses and that the kernel lacks. It tries them in a namespace of its own.
+pub(crate) fn find_missing<E: Error + 'static>(
+    family: NftFamily,
+    message: &[u8],
+    send: SendBatch<E>,
+) -> Vec<KernelFeature> {
+    let results = netns::run_in_new(|| run(family, send, |it| it.is_named_in(message)));
+    let failed = results.unwrap_or_default().into_iter().filter(|it| it.error.is_some());
+    failed.map(|it| it.feature).collect()
 }
 
-fn run(family: NftFamily, is_selected: impl Fn(NftTrial) -> bool) -> Vec<TrialResult> {
+fn run<E: Error + 'static>(
+    family: NftFamily,
+    send: SendBatch<E>,
+    is_selected: impl Fn(NftTrial) -> bool,
+) -> Vec<TrialResult> {
     let mut results = Vec::new();
     for (index, trial) in NftTrial::of_family(family).into_iter().enumerate() {
         if !is_selected(trial) {
             continue;
         }
         let table = format!("trial-{index}");
-        let outcome = send_batch(&trial.encode(family, &table).finish(), table);
+        let outcome = send(&trial.encode(family, &table).finish(), table);
         let lacks_family = trial == NftTrial::Table && outcome.is_err();
         results.push(TrialResult::new(trial.feature(family), outcome));
         if lacks_family {
