@@ -27,7 +27,8 @@ pub(super) async fn hand_over_addresses(system: &ActorSystem, agent: &str, effec
     }
 }
 
-/// The first stage also waits for the node's open connections. A later one returns at once if none of its pods is serving.
+/// The first stage also gives the node's open connections time. A later one returns at once if none of its pods is
+/// serving.
 pub(super) async fn withdraw_pods(
     system: &ActorSystem,
     agent: &str,
