@@ -45,6 +45,7 @@ pub(super) struct HostHistory {
     pub disk_failed_at: Duration,
     /// How long each running control host has been connected to it.
     linked_for: BTreeMap<HostId, Duration>,
+    was_control: Option<bool>,
 }
 
 impl HostHistory {
@@ -309,7 +310,9 @@ impl HostHistory {
         leader: Option<&HostId>,
         elapsed: Duration,
     ) {
-        let (now, is_running) = (situation.at, state.process == Process::Running);
+        // The restart in another role takes no simulated time, so it shows in nothing but the role.
+        let has_new_role = self.was_control.replace(state.is_control) == Some(!state.is_control);
+        let (now, is_running) = (situation.at, state.process == Process::Running && !has_new_role);
         // Of two hosts, each is isolated from the other, and the one that leads goes on.
         let is_lost = state.is_lost() && situation.leader.as_ref() != Some(host);
         set_since(&mut self.lost_since, is_lost, now);
@@ -324,7 +327,7 @@ impl HostHistory {
         set_since(&mut self.healthy_since, is_healthy, now);
         let has_quorum =
             situation.leader.as_ref().is_some_and(|it| it == host || state.links.contains(it));
-        let is_stopped = matches!(state.process, Process::Stopped | Process::PoweredOff);
+        let is_stopped = has_new_role || matches!(state.process, Process::Stopped | Process::PoweredOff);
         if is_stopped || self.in_quorum_at.is_none_or(|it| now >= it + OUTAGE_MIN) {
             (self.in_quorum_since, self.in_quorum_at) = (now, None);
         }
