@@ -210,9 +210,6 @@ reboot_under_traffic() {
 
 no_request_failed() { [ "$(wc -l <"$1")" -ge 20 ] && ! grep -vE '^[0-9]+ host-[12]$' "$1"; }
 
-# ARP cannot move a connection, so one that is open in the very moment when the address moves is reset.
-no_new_connection_failed() { sed '0,/Connection reset by peer/{//d}' "$1" >"$1.new" && no_request_failed "$1.new"; }
-
 announcer() { kubectl get service web -o 'jsonpath={.metadata.annotations.kactor\.dev/announced-by}'; }
 
 rm -rf "$dir"
@@ -236,6 +233,6 @@ first=${first#host-}
 for guest in "$first" $((3 - first)); do
   require "host-$guest reboots, and serves again" reboot_under_traffic "$guest" $((3 - guest))
   check "no request to the other host's node port failed meanwhile" no_request_failed "$dir/node-port-$guest.log"
-  check "no new connection to the load balancer failed" no_new_connection_failed "$dir/virtual-ip-$guest.log"
+  check "no request to the load balancer failed meanwhile" no_request_failed "$dir/virtual-ip-$guest.log"
 done
 echo FINISHED
