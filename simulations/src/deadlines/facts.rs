@@ -327,7 +327,8 @@ impl HostHistory {
         set_since(&mut self.healthy_since, is_healthy, now);
         let has_quorum =
             situation.leader.as_ref().is_some_and(|it| it == host || state.links.contains(it));
-        let is_stopped = has_new_role || matches!(state.process, Process::Stopped | Process::PoweredOff);
+        let is_stopped =
+            has_new_role || matches!(state.process, Process::Stopped | Process::PoweredOff);
         if is_stopped || self.in_quorum_at.is_none_or(|it| now >= it + OUTAGE_MIN) {
             (self.in_quorum_since, self.in_quorum_at) = (now, None);
         }

@@ -1,6 +1,8 @@
 //! In a rejoin, a control host moves its outdated store to a backup directory and restarts as a Raft learner. These
 //! tests check that a rejoin completes even if startup is interrupted, and that the old store is preserved.
 
+use kactor_cluster::host::HostRole;
+use kactor_protocol::cluster::HostKind;
 use kactor_protocol::ids::ReplicaId;
 
 use super::*;
