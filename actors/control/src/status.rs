@@ -198,7 +198,7 @@ pub fn no_leader_reason(store: &Store, connections: &dyn HostLinks) -> Option<St
 
 fn quorum_advice(connections: &dyn HostLinks) -> String {
     let disconnected = describe_disconnected(connections);
-    if disconnected.is_empty() {
+    if disconnected.is_empty() || links::is_refused_by_all(connections) {
         return disconnected;
     }
     format!(

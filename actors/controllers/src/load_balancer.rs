@@ -336,6 +336,11 @@ fn assign_announcers(
         if needs_ipv6 && eligible.iter().any(has_ipv6) {
             eligible.retain(has_ipv6);
         }
+        let group_addresses = || group.iter().flat_map(|it| &assignments[*it].addresses);
+        let is_on_link = |node: &&Node| group_addresses().any(|it| is_neighbor(node, *it));
+        if eligible.iter().any(is_on_link) {
+            eligible.retain(is_on_link);
+        }
         // A cordon announces maintenance. Node addresses stay in use, because no other node could take them over.
         if eligible.iter().any(|it| !it.is_unschedulable) {
             eligible.retain(|it| !it.is_unschedulable);
@@ -345,6 +350,16 @@ fn assign_announcers(
             assignments[index].announcer.clone_from(&announcer);
         }
     }
+}
+
+/// Whether the node has an address in the same /24 or /64. A node can announce only within its own subnets, whose sizes
+/// a Node does not state.
+fn is_neighbor(node: &Node, address: IpAddr) -> bool {
+    node.addresses.iter().any(|own| match (own.parse(), address) {
+        (Ok(IpAddr::V4(a)), IpAddr::V4(b)) => a.octets()[..3] == b.octets()[..3],
+        (Ok(IpAddr::V6(a)), IpAddr::V6(b)) => a.segments()[..4] == b.segments()[..4],
+        _ => false,
+    })
 }
 
 /// The Service's IP families in order; never empty.

@@ -185,7 +185,8 @@ async fn ensure_others_are_down(host_identity: &HostIdentity) -> anyhow::Result<
         "other control hosts are still responding: {}. If the only voter's disk was rolled back, do \
              not start this host, because it may lose the writes that the voter lacks; to keep them, run \
              `kactor recover --keep-this-cluster`. Otherwise, if the others have a quorum, this host needs no \
-             recovery: start it with `kactor up`. If not, stop kactor on them first (`kactor down`); when \
+             recovery: start it with `kactor up`, or run `kactor recover --join-again` if they have removed it. \
+             If they have no quorum, stop kactor on them first (`kactor down`); when \
              restarted, they rejoin the recovered cluster automatically",
         responding.join(", ")
     )

@@ -19,6 +19,17 @@ pub fn describe_disconnected(connections: &dyn HostLinks) -> String {
     list_with_advice(&descriptions, connections.status().iter().all(|it| !it.is_live))
 }
 
+/// Whether every host that this one dials refuses it as no member. Their error then says all that helps.
+pub fn is_refused_by_all(connections: &dyn HostLinks) -> bool {
+    let errors: Vec<String> = disconnected_hosts(connections).map(|it| it.1).collect();
+    connections.connected().is_empty() && are_all_refusals(&errors)
+}
+
+fn are_all_refusals(errors: &[String]) -> bool {
+    // A peer's reason for refusing a handshake arrives only as text.
+    !errors.is_empty() && errors.iter().all(|it| it.contains("is not a member of the cluster"))
+}
+
 /// Returns each host whose connection has ended or failed, with the error.
 pub fn disconnected_hosts(connections: &dyn HostLinks) -> impl Iterator<Item = (HostId, String)> {
     let status = connections.status().into_iter();
@@ -31,8 +42,10 @@ fn list_with_advice(descriptions: &[String], is_alone: bool) -> String {
     if descriptions.is_empty() {
         return String::new();
     }
+    if is_alone && are_all_refusals(descriptions) {
+        return format!("; refused by every host, such as {}", descriptions[0]);
+    }
     let advice = match is_alone {
-        // A peer's reason for refusing a handshake arrives only as text.
         _ if descriptions.iter().any(|it| it.contains("certificate expired")) => {
             "; compare `date` on the hosts, because a clock that is far ahead takes valid certificates for expired"
         }
@@ -99,6 +112,15 @@ pub fn certificate_expiry(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn removed_host_gets_no_advice_about_addresses() {
+        let refusal = |host| format!("{host} (host n3 is not a member of the cluster)");
+        let text = list_with_advice(&[refusal("n1"), refusal("n2")], true);
+        assert_eq!(text, format!("; refused by every host, such as {}", refusal("n1")));
+        let text = list_with_advice(&[refusal("n1"), "n2 (timed out)".to_owned()], true);
+        assert!(text.contains("--peer"), "{text}");
+    }
 
     #[test]
     fn expired_certificate_points_to_the_clocks() {

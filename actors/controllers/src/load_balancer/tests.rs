@@ -112,10 +112,21 @@ fn announcer_fails_over_and_does_not_fail_back() {
 fn cordoned_node_hands_over_its_address_unless_no_other_can_take_it() {
     let mut fake = settled_cluster("192.0.2.64/30", "svc/a .spec.type=LoadBalancer");
     for (node, expected) in [("node/n1", "n2"), ("node/n2", "n2")] {
-        fake.set_field(&key_of(node), "/spec/unschedulable", json!(true));
+        fake.set_field(&key_of(node), "/spec", json!({"unschedulable": true}));
         fake.settle(&LoadBalancerController);
         assert_eq!(assignments(&fake), format!("a 192.0.2.65 by {expected}"));
     }
+}
+
+#[test]
+fn node_in_another_subnet_gets_no_address_even_from_a_cordoned_node() {
+    let services = "svc/a .spec.type=LoadBalancer\nsvc/b .spec.type=LoadBalancer";
+    let mut fake = settled_cluster("192.0.2.64/29", services);
+    let elsewhere = json!([{"type": "InternalIP", "address": "198.51.100.2"}]);
+    fake.set_field(&key_of("node/n2"), "/status/addresses", elsewhere);
+    fake.set_field(&key_of("node/n1"), "/spec", json!({"unschedulable": true}));
+    fake.settle(&LoadBalancerController);
+    assert_eq!(assignments(&fake), "a 192.0.2.65 by n1, b 192.0.2.66 by n1");
 }
 
 #[test]
