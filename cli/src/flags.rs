@@ -536,8 +536,7 @@ mod tests {
         let up = command.find_subcommand("up").unwrap();
         let first = up.get_arguments().filter(|it| it.get_help_heading().is_none());
         let first: Vec<&str> = first.map(|it| it.get_id().as_str()).collect();
-        let common =
-            "demo join token token_file runtime data_dir listen kubeconfig node_name config unset";
+        let common = "demo join token token_file prefers_foreground runtime data_dir listen kubeconfig node_name config unset";
         assert_eq!(first.join(" "), common, "all other flags need a `help_heading`");
     }
 

@@ -127,8 +127,8 @@ mod tests {
     use super::*;
 
     /// The commands that change something, write a file, print credentials, or do not concern a running cluster.
-    const OTHER_COMMANDS: &str = "chaos, cluster, completion, demo-client, demo-server, down, envtest, export, \
-        fork, image import, image rm, import, kubeconfig, leave, recover, repl, rotate, sim, snapshot restore, \
+    const OTHER_COMMANDS: &str = "chaos, cluster, completion, demo-client, demo-server, demote, down, envtest, export, \
+        fork, image import, image rm, import, kubeconfig, leave, promote, recover, repl, rotate, sim, snapshot restore, \
         snapshot save, support-bundle, takeover, token create, token kubeadm, token revoke, try, ui, undo, up, \
         upgrade, volume backup, volume move, volume purge, volume restore, volume use";
 

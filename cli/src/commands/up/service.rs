@@ -62,6 +62,10 @@ fn has_own_cluster(dir: &DataDir) -> anyhow::Result<bool> {
 
 pub(super) fn join(typed: &UpArgs) -> anyhow::Result<ExitCode> {
     ensure!(nix::unistd::geteuid().is_root(), "starting kactor's service requires root; use sudo");
+    ensure!(
+        typed.unset.is_empty(),
+        "--unset is for one start, so the service cannot keep it; leave it out"
+    );
     let target = JoinTarget::parse(typed.join.as_deref(), typed.token.as_deref())?;
     let target = target.context("--as-service requires --join and --token")?;
     let defaults = std::fs::read_to_string(SERVICE_DEFAULTS).unwrap_or_default();

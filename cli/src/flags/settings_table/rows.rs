@@ -84,6 +84,7 @@ pub const ROWS: &[SettingRow] = &[
     start("store-size-limit").equal(),
     // For one start.
     start("allowed-unsafe-sysctls"),
+    start("as-service"),
     start("cloud-provider"),
     start("cluster-dns"),
     start("config"),
