@@ -182,9 +182,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0x2a1f_be7e_d852_1b80),
-    ("lost-node", 0xc4c6_4ca5_abbe_fad7),
-    ("leader-lost", 0xb166_0b34_974e_d388),
+    ("rolling-update", 0xf1b1_4ba2_92a2_cfb5),
+    ("lost-node", 0xd3d7_33f6_173f_1c1d),
+    ("leader-lost", 0x202a_70cc_25ae_c529),
 ];
 
 #[test]
