@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use kactor_api::parse_without_managed_fields;
 use kactor_json::Value;
-use kactor_objects::{json, meta};
+use kactor_objects::{json, meta, references};
 use kactor_protocol::store::Key;
 use kactor_store::StoredObject;
 
@@ -194,7 +194,8 @@ impl ParsedCluster<'_> {
             let is_manual = json::is_true(workload, "spec.paused")
                 || json::text(workload, "spec.updateStrategy.type") == "OnDelete"
                 || count("spec.updateStrategy.rollingUpdate.partition") > 0;
-            if is_manual || self.has_waiting_pods(key.namespace()) {
+            let is_blocked = key.resource() == "statefulsets" && self.has_lost_pod(workload);
+            if is_manual || is_blocked || self.has_waiting_pods(key.namespace()) {
                 return None;
             }
             if count("status.observedGeneration") != meta::generation(workload) {
@@ -206,6 +207,15 @@ impl ParsedCluster<'_> {
             let name = names.iter().find(|it| count(&format!("status.{it}")) != desired)?;
             let actual = count(&format!("status.{name}"));
             Some(format!("{key} wants {desired} replicas, but {name} is {actual}"))
+        })
+    }
+
+    /// Only its node can confirm that a pod has ended, and until then a StatefulSet may not replace it.
+    fn has_lost_pod(&self, workload: &Value) -> bool {
+        self.list("", "pods").any(|(_, pod)| {
+            references::is_controlled_by(pod, meta::uid(workload))
+                && meta::is_terminating(pod)
+                && !self.is_up(json::text(pod, "spec.nodeName"))
         })
     }
 
