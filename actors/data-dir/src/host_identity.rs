@@ -7,7 +7,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use kactor_cluster::host::{HostRole, KnownHost};
-use kactor_transport::ProvedAddress;
+use kactor_protocol::cluster::ProvedAddress;
 use serde::{Deserialize, Serialize};
 
 use crate::copies::ProtectedFile;

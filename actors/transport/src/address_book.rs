@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use kactor_protocol::HostId;
-use serde::{Deserialize, Serialize};
+use kactor_protocol::cluster::ProvedAddress;
 
 use crate::directory::HostEntry;
 
@@ -19,15 +19,6 @@ const PROBES_MAX: usize = 16;
 
 /// An address for each host.
 pub type PeerAddresses = BTreeMap<HostId, SocketAddr>;
-
-/// The address at which this host reached a control host when it joined, if that is not the recorded one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProvedAddress {
-    pub host: HostId,
-    pub address: SocketAddr,
-    /// The proof is outdated once the record has another address.
-    pub recorded: SocketAddr,
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct AddressBook {

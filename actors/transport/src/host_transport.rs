@@ -26,7 +26,8 @@ use kactor_runtime::{ActorSystem, Transport, report};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::address_book::{AddressBook, PeerAddresses, ProvedAddress, canonical};
+use crate::ProvedAddress;
+use crate::address_book::{AddressBook, PeerAddresses, canonical};
 use crate::directory::{DirectoryChanges, DirectoryHost, HostDirectory};
 use crate::quic_env::QuicEnv;
 

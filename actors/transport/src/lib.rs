@@ -18,7 +18,7 @@ mod remote_inspection;
 mod renewal_actor;
 mod report;
 
-pub use address_book::{PeerAddresses, ProvedAddress};
+pub use address_book::PeerAddresses;
 pub use certificates_actor::{
     CERTIFICATES, CertificatesActor, HostCertificateIssuer, IssuedCertificate,
 };
@@ -28,6 +28,7 @@ pub use host_links::HostLinks;
 pub use host_transport::{
     HostTransport, HostTransportConfig, PemCredentials, RejectedHost, TransportStartError, Validity,
 };
+pub use kactor_protocol::cluster::ProvedAddress;
 pub use kactor_protocol::message::Priority;
 pub use kactor_quic::{DuplicateHost, PeerConnectionStatus};
 pub use peer_discovery_actor::{PEER_DISCOVERY, PeerDiscoveryActor, PeerHints};

@@ -168,9 +168,9 @@ fn five_hosts_reboot_without_a_failed_request_and_a_worker_replaces_a_dead_voter
     hosts.wait_voters(3);
     deploy(&hosts, &clients[0]);
     under_traffic(|| {
-        for index in 0..5 {
+        for (index, client) in clients.iter().enumerate() {
             reboot(&mut hosts, index);
-            clients[index].wait_for(&READY_PODS, |it| it == "true true true");
+            client.wait_for(&READY_PODS, |it| it == "true true true");
             wait_for_problem(&hosts, 0, None);
         }
     });

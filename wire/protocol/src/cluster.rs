@@ -4,11 +4,22 @@
 //! The feature level is a version number that determines which commands may be written to the Raft log. The restore
 //! epoch increases with every restore from a snapshot or recovery from a lost quorum.
 
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 
 use crate::address::HostId;
 use crate::ids::ReplicaId;
 use crate::time::Timestamp;
+
+/// The address at which this host reached a control host when it joined, if that is not the recorded one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProvedAddress {
+    pub host: HostId,
+    pub address: SocketAddr,
+    /// The proof is outdated once the record has another address.
+    pub recorded: SocketAddr,
+}
 
 /// Reports a worker's address and version. The reply lists the control hosts.
 ///
