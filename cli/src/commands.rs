@@ -59,6 +59,11 @@ pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
             | CliCommand::Chaos(_)
             | CliCommand::DemoServer(_)
             | CliCommand::Image(ImageCommand::Import { .. })
+            // These poll a host while it stops, and a write to its closed socket would kill them without a word.
+            | CliCommand::Promote(_)
+            | CliCommand::Demote(_)
+            | CliCommand::Leave(_)
+            | CliCommand::Upgrade(_)
     ) {
         restore_default_sigpipe();
     }
