@@ -32,7 +32,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire/text", &["wire/protocol"]),
     ("wire/rules", &["wire/json", "wire/model", "wire/protocol"]),
     ("wire/facts", &["wire/protocol"]),
-    ("wire/volume-model", &["wire/json", "wire/model", "wire/protocol", "wire/quantity"]),
+    ("wire/local-volumes", &["wire/json", "wire/model", "wire/protocol", "wire/quantity"]),
     ("actors/runtime", &["wire"]),
     ("raft", &["actors/runtime", "wire", "raft"]),
     ("actors/cache", &["actors/runtime", "raft/store", "wire"]),
@@ -74,15 +74,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("actors/keys", &["actors", "raft/state", "raft/store", "wire"]),
     ("actors/snapshots", &["actors", "raft", "wire"]),
-    ("actors/volume-ops", &["actors", "raft/store", "wire"]),
+    ("actors/local-volumes", &["actors", "raft/store", "wire"]),
     ("node", &["actors/runtime", "wire", "node"]),
     (
-        "node/backups",
+        "node/local-volumes/backups",
         &[
             "actors/data-dir",
             "actors/runtime",
             "actors/snapshots",
-            "actors/volume-ops",
+            "actors/local-volumes",
             "wire",
             "node",
         ],
@@ -106,14 +106,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "node/volume-owner",
-        &["actors/runtime", "wire", "node/interfaces", "node/pod", "node/volumes"],
+        "node/local-volumes/owner",
+        &["actors/runtime", "wire", "node/interfaces", "node/pod", "node/mounts"],
     ),
-    ("node/pod", &["wire", "node/drivers", "node/volumes"]),
+    ("node/pod", &["wire", "node/drivers", "node/mounts"]),
     ("node/interfaces", &["actors/runtime", "wire", "node/csi", "node/drivers", "node/pod"]),
     (
         "node/kubelet",
-        &["actors/runtime", "wire", "node/drivers", "node/pod", "node/interfaces", "node/volumes"],
+        &["actors/runtime", "wire", "node/drivers", "node/pod", "node/interfaces", "node/mounts"],
     ),
     (
         "simulations",
@@ -135,12 +135,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "wire/model",
             "wire/protocol",
             "wire/rules",
-            "wire/volume-model",
+            "wire/local-volumes",
         ],
     ),
     ("actors/ui", &["actors/why", "actors/apiserver", "wire"]),
     ("cli/migration", &["actors", "raft", "wire"]),
-    ("node/restic", &["actors/runtime", "wire"]),
+    ("node/local-volumes/restic", &["actors/runtime", "wire"]),
     ("cli/logging", &["actors/apiserver", "actors/runtime", "wire"]),
     ("cli/host", &["cli/logging", "node", "actors", "raft", "wire"]),
     ("cli", &["cli", "simulations", "node", "actors", "raft", "wire"]),
@@ -152,14 +152,14 @@ const HOST_CRATES: &[&str] = &[
     "actors/access",
     "actors/history",
     "actors/keys",
-    "node/backups",
+    "node/local-volumes/backups",
     "node/dataplane",
     "node/registries",
-    "node/restic",
+    "node/local-volumes/restic",
     "simulations/chaos",
     "simulations/fork",
 ];
-const HOST_USERS: &[&str] = &["cli", "cli/host", "node/backups", "simulations/chaos"];
+const HOST_USERS: &[&str] = &["cli", "cli/host", "node/local-volumes/backups", "simulations/chaos"];
 
 fn allowed_dependencies(dir: &str) -> &'static [&'static str] {
     let mut rules: Vec<_> =
@@ -212,7 +212,7 @@ fn folders_depend_one_way() {
 
 /// The crates that run beside the agent and share code with the control plane. No other crate of `node` may use them.
 const BESIDE_THE_AGENT: &[&str] =
-    &["node/backups", "node/dataplane", "node/local-session", "node/registries"];
+    &["node/local-volumes/backups", "node/dataplane", "node/local-session", "node/registries"];
 
 #[test]
 fn node_does_not_depend_on_raft_or_the_control_plane() {
@@ -322,9 +322,9 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
         ],
         allowed_in: &[
             "actors/runtime/src/env",
-            "node/backups/src/freezer/guard.rs",
+            "node/local-volumes/backups/src/freezer/guard.rs",
             "node/embedded/src/shim",
-            "node/restic/src/clock.rs",
+            "node/local-volumes/restic/src/clock.rs",
             "simulations/world/src/world.rs",
         ],
     },
@@ -334,7 +334,7 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
             "actors/runtime/src/env",
             "raft/replica",
             "node/embedded/src/shim",
-            "node/restic/src/clock.rs",
+            "node/local-volumes/restic/src/clock.rs",
             "cli/demo",
             "node/images/src/store/parallel.rs",
             "node/network/src/netns.rs", // A network namespace belongs to a thread.
@@ -389,7 +389,7 @@ const UNSAFE_ALLOWED_IN: &[&str] = &[
     "node/embedded/src/lib.rs",    // fork, exec, bpf, seccomp
     "node/images/src/lib.rs",      // mount_setattr
     "node/network/src/lib.rs",     // registering a netlink socket
-    "node/volumes/src/lib.rs",     // project quotas
+    "node/mounts/src/lib.rs",      // project quotas
     "raft/replica/src/lib.rs",     // memory-mapped files
     "simulations/fork/src/lib.rs", // seccomp
     "tests/allocator/src/lib.rs",  // an allocator

@@ -22,7 +22,7 @@ install_tools() {
 # Prints "DIRECTORY<tab>PROGRAM" for each test program of the runtime and the volumes. CI never runs them on arm64, so
 # the guest runs all of their tests.
 locate_tests() {
-  local options=(--locked --target "$triple" -p kactor -p kactor-embedded -p kactor-volumes --test suite)
+  local options=(--locked --target "$triple" -p kactor -p kactor-embedded -p kactor-mounts --test suite)
   export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
   build_test_programs "${options[@]}" --lib
   cargo build "${options[@]}" --bins

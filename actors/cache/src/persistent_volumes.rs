@@ -16,7 +16,7 @@ use crate::scheduling::NodeTerm;
 use crate::table::Projected;
 
 /// The CSI driver name that stands in for `iscsi` volumes, which nodes attach themselves (see `iscsi` in
-/// `kactor-volumes`).
+/// `kactor-mounts`).
 pub const ISCSI_ATTACHER: &str = "iscsi.kactor.dev";
 
 /// `spec.claimRef`.

@@ -5,10 +5,10 @@
 
 use kactor_cache::persistent_volumes::PROVISIONED_BY;
 use kactor_cache::{ClusterCache, Object, ObjectChange, PersistentVolumeClaim};
-use kactor_model::volume_trash::{DeletedVolume, TRASH_ANNOTATION};
 use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, HOSTNAME_LABEL};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
 use kactor_protocol::store::Key;
+use kactor_volume_model::trash::{DeletedVolume, TRASH_ANNOTATION};
 use serde_json::json;
 
 use crate::plan::{EventSeverity, ObjectEvent, Plan};
@@ -99,7 +99,7 @@ pub(crate) fn restore(plan: &mut Plan, claim: &PersistentVolumeClaim, cache: &Cl
 
 #[cfg(test)]
 mod tests {
-    use kactor_model::volume_trash::annotation;
+    use kactor_volume_model::trash::annotation;
 
     use super::*;
     use crate::local_path_provisioner::LocalPathProvisioner;

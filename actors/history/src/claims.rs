@@ -13,12 +13,12 @@ use kactor_api::{
     StatusReason,
 };
 use kactor_json::{Value, json};
-use kactor_model::volume_trash::{DeletedVolume, TRASH_ANNOTATION};
 use kactor_model::well_known::{BOUND_BY_CONTROLLER_ANNOTATION, PVC_PROTECTION_FINALIZER};
 use kactor_objects::{json, meta};
 use kactor_protocol::Deadline;
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::store::Key;
+use kactor_volume_model::trash::{DeletedVolume, TRASH_ANNOTATION};
 
 pub(crate) use self::replacement::{is_displaced, replaced_by};
 use crate::target::{is_namespace, resource_of};

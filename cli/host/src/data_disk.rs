@@ -8,10 +8,10 @@ use std::path::{Component, Path, PathBuf};
 use anyhow::bail;
 use kactor_data_dir::copies::remove_durably;
 use kactor_data_dir::{DataDir, data_dir_id, stored_file};
+use kactor_mounts::host::is_mount_point;
 use kactor_replica::data_dir::read_identity;
 use kactor_runtime::env::{Env, durable};
 use kactor_text::format::error_chain;
-use kactor_volumes::host::is_mount_point;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde::{Deserialize, Serialize};
 

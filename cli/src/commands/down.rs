@@ -11,9 +11,9 @@ use kactor_data_dir::quarantine::DIR_NAME;
 use kactor_data_dir::reserved_space::FILE_NAME;
 use kactor_data_dir::{DataDir, LockHolder, copies, is_backup_dir_name};
 use kactor_host::node::components;
+use kactor_mounts::inventory::{self, StoredVolume};
 use kactor_runtime::env::Env;
 use kactor_text::terminal::escape;
-use kactor_volumes::inventory::{self, StoredVolume};
 
 use crate::flags::DownArgs;
 use crate::progress::Progress;

@@ -11,9 +11,9 @@ use kactor_interfaces::{
     VolumeStatsProvider,
 };
 use kactor_model::json;
+use kactor_mounts::file_system::MountOrigin;
+use kactor_mounts::volume_spec::{HostPathKind, Volume, VolumeSource};
 use kactor_pod::spec::Pod;
-use kactor_volumes::file_system::MountOrigin;
-use kactor_volumes::volume_spec::{HostPathKind, Volume, VolumeSource};
 
 use crate::eviction::{EvictionContext, storage_eviction};
 use crate::volumes::{VolumeContext, pvc};

@@ -16,12 +16,12 @@ use kactor_interfaces::{
     PodNetworkBackend, PodNetworkError, PortMapping, Prober, ServiceLinkProvider,
 };
 use kactor_json::Value;
+use kactor_mounts::content::VolumePayload;
+use kactor_mounts::volume_spec::Volume;
 use kactor_pod::environment::LinkedService;
 use kactor_pod::probes::ProbeOutcome;
 use kactor_pod::spec::{Container, HttpGetAction, Pod, Probe};
 use kactor_protocol::node::NodeWatchKind;
-use kactor_volumes::content::VolumePayload;
-use kactor_volumes::volume_spec::Volume;
 
 use crate::volumes::backend::{VolumeBackend, VolumeBackendError};
 

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use kactor_interfaces::ControlPlaneClient;
 use kactor_json::json;
+use kactor_mounts::content::POD_BYTES_MAX;
 use kactor_pod::references::{
     self, FetchedObjects, RequiredObjects, config_map_entries, secret_entries,
 };
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::{ApiVerb, CallApi};
 use kactor_runtime::env::Env;
-use kactor_volumes::content::POD_BYTES_MAX;
 
 use crate::api::{ApiCallError, core_target, get_namespaced};
 use crate::token_cache::{ClockReading, TokenCache};

@@ -25,10 +25,10 @@ use kactor_drivers::{
 use kactor_images::ImageStore;
 use kactor_images::error::driver_error;
 use kactor_images::registry::hosts::RegistryHosts;
+use kactor_mounts::usage;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::report;
 use kactor_runtime::task::TaskSpec;
-use kactor_volumes::usage;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 

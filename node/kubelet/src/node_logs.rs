@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
+use kactor_mounts::confined_dir::{ConfinedDir, proc_fd_path};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
 use kactor_streams::query::Query;
-use kactor_volumes::confined_dir::{ConfinedDir, proc_fd_path};
 use nix::errno::Errno;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 

@@ -8,8 +8,8 @@ use std::fmt;
 use std::time::Duration;
 
 use kactor_drivers::interned::Interned;
+use kactor_mounts::volume_spec::VolumeSource;
 use kactor_protocol::time::Timestamp;
-use kactor_volumes::volume_spec::VolumeSource;
 
 use crate::state_machine::resize::SandboxLimits;
 use crate::state_machine::{

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use kactor_model::quantity::{self, Quantity};
-use kactor_volumes::volume_spec::{Volume, VolumeSource};
+use kactor_mounts::volume_spec::{Volume, VolumeSource};
 
 use crate::spec::{Pod, ResourceRequirements};
 

@@ -7,7 +7,7 @@ use kactor_json::{Map, Value};
 use kactor_model::ResourceList;
 use kactor_model::pod_resources::{ResourceQuantities, aggregate};
 use kactor_model::quantity::{self, Quantity};
-use kactor_volumes::volume_spec::{Volume, VolumeSource};
+use kactor_mounts::volume_spec::{Volume, VolumeSource};
 
 use crate::requests::containers_with_roles;
 use crate::spec::{Container, Pod};

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_json::Value;
-use kactor_volumes::content::{ProjectionResolver, TokenOwner};
-use kactor_volumes::volume_spec::{DownwardFile, Projection, Volume, VolumeSource};
+use kactor_mounts::content::{ProjectionResolver, TokenOwner};
+use kactor_mounts::volume_spec::{DownwardFile, Projection, Volume, VolumeSource};
 
 use crate::downward::{self, NodeValues};
 use crate::environment::EnvResolver;
@@ -231,7 +231,7 @@ mod tests {
         ] {
             let mut volume = volume;
             volume["name"] = json!("v");
-            let volumes = kactor_volumes::volume_spec::parse(&[volume]).unwrap();
+            let volumes = kactor_mounts::volume_spec::parse(&[volume]).unwrap();
             assert_eq!(exposes_mutable_metadata(&volumes), expected, "{volumes:?}");
         }
     }

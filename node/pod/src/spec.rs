@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kactor_drivers::interned::Interned;
 use kactor_json::{Map, Value};
-use kactor_volumes::volume_spec::FieldRef;
+use kactor_mounts::volume_spec::FieldRef;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

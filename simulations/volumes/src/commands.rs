@@ -10,7 +10,6 @@ use kactor_model::meta;
 use kactor_model::volume_transfer::{
     HOLD_FOR_CLONE, TRANSFER_FINALIZER, VolumeTransfer, volume_path,
 };
-use kactor_model::volume_trash::{DeletedVolume, TRASH_ANNOTATION};
 use kactor_model::well_known::{
     DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING, HOLD_ANNOTATION,
     TRANSFER_ANNOTATION,
@@ -18,6 +17,7 @@ use kactor_model::well_known::{
 use kactor_volume_model::commands::{HostCommand, OPERATION};
 use kactor_volume_model::records::{RestoreOrder, host_of};
 use kactor_volume_model::report::{COPIES_OPERATION, CopyState, REMOVE_OPERATION};
+use kactor_volume_model::trash::{DeletedVolume, TRASH_ANNOTATION};
 use kactor_volume_ops::evidence::{Evidence, HostAnswer};
 use kactor_volume_ops::plan::{self, Stamp};
 

@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use kactor_disk_budget::{FileSystem, Space};
+use kactor_mounts::transfer::Progress;
 use kactor_volume_owner::ports::{PassKind, TransferPass, VolumeDisk};
-use kactor_volumes::transfer::Progress;
 use parking_lot::MutexGuard;
 
 use crate::file_tree::{Directory, Entry, N_FILES, Row, budget_bytes, device_of, split};

@@ -14,6 +14,7 @@ use kactor_interfaces::{
 };
 use kactor_json::Value;
 use kactor_model::{json, meta};
+use kactor_mounts::local_dir::LocalVolume;
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::Env;
 use kactor_runtime::{ActorStartError, ActorSystem};
@@ -22,7 +23,6 @@ use kactor_snapshots::schedule::SnapshotSchedule;
 use kactor_volume_ops::leader::HostConnector;
 use kactor_volume_owner::VolumeOwner;
 use kactor_volume_owner::ports::{BackupSchedule, OwnerSetup};
-use kactor_volumes::local_dir::LocalVolume;
 use parking_lot::Mutex;
 
 use crate::disk::text;

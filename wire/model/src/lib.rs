@@ -30,7 +30,6 @@ pub mod taints;
 pub mod version;
 pub mod volume_paths;
 pub mod volume_transfer;
-pub mod volume_trash;
 pub mod well_known;
 
 pub use kactor_quantity::{self as quantity, Quantity};

@@ -27,12 +27,12 @@ use kactor_kubelet::Kubelet;
 use kactor_kubelet::host_stats::ProcfsStats;
 use kactor_local_session::UnconnectedNode;
 use kactor_model::components::BuiltInComponent;
+use kactor_mounts::volume_disk::HostDisk;
 use kactor_protocol::ActorName;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_runtime::ActorSystem;
 use kactor_volume_owner::VolumeOwner;
 use kactor_volume_owner::ports::{LadderFn, OwnerSetup};
-use kactor_volumes::volume_disk::HostDisk;
 
 use super::manifests::ManifestDir;
 use super::{copy_hold, host_logs, kubelet, offline};

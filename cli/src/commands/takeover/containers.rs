@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use kactor_mounts::host::mounts_below;
 use kactor_network::leftovers::Leftovers;
 use kactor_network::links::foreign::{is_unused_bridge, link_exists};
 use kactor_runtime::env::Env;
-use kactor_volumes::host::mounts_below;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

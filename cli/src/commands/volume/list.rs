@@ -8,7 +8,6 @@ use kactor_client::ApiClient;
 use kactor_client::admin_api::parse;
 use kactor_client::blocking::block_on;
 use kactor_json::Value;
-use kactor_model::volume_trash::TRASH_ANNOTATION;
 use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING};
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
@@ -23,6 +22,7 @@ use kactor_volume_model::report::{
     USAGE_OPERATION, VolumeNames, VolumeUsage,
 };
 use kactor_volume_model::survey::SurveyRecord;
+use kactor_volume_model::trash::TRASH_ANNOTATION;
 use kactor_volume_ops::evidence::{Evidence, HostAnswer, is_directory_of};
 use serde::Serialize;
 

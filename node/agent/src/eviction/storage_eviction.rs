@@ -10,12 +10,12 @@ use kactor_drivers::spec::SandboxId;
 use kactor_facts::EvictionCause;
 use kactor_interfaces::ContainerDiskUsage;
 use kactor_model::quantity;
+use kactor_mounts::volume_spec::{Volume, VolumeSource};
 use kactor_pod::event::PodEvent;
 use kactor_pod::spec::Pod;
 use kactor_pod::termination::TerminationReason;
 use kactor_pod::{limits, observe};
 use kactor_runtime::env::OpenMode;
-use kactor_volumes::volume_spec::{Volume, VolumeSource};
 
 use crate::eviction::EvictionContext;
 

@@ -8,11 +8,11 @@ use std::path::PathBuf;
 
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::SandboxId;
+use kactor_mounts::volume_spec::{UnsupportedVolumeError, Volume, VolumeSource};
 use kactor_pod::action_outcome::{ActionOutcome, CREATE_ERROR};
 use kactor_pod::event::warning;
 use kactor_pod::spec::{Container, Pod};
 use kactor_protocol::ErrorChain;
-use kactor_volumes::volume_spec::{UnsupportedVolumeError, Volume, VolumeSource};
 
 use crate::action::ActionEventSender;
 use crate::images::ImageContext;

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use kactor_json::{Value, json};
 use kactor_model::{csi_names, json, meta};
+use kactor_mounts::iscsi;
 use kactor_pod::references::{self, RequiredObjects};
 use kactor_protocol::node::{ApiTarget, NodeWatchChange, NodeWatchKind};
 use kactor_protocol::{ErrorChain, fnv};
 use kactor_runtime::env::Executor;
 use kactor_runtime::report;
 use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
-use kactor_volumes::iscsi;
 
 use super::rules::{self, OFFLINE_START_ANNOTATION};
 use super::saved_state::{BYTES_MAX, SavedState, WatchedObject, object_key, token_key};

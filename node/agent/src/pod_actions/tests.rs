@@ -12,12 +12,12 @@ use kactor_drivers::{Image, ImageConfig};
 use kactor_images::PullKeyring;
 use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_json::Value;
+use kactor_mounts::volume_spec::VolumeSource;
 use kactor_pod::event::PodEvent;
 use kactor_pod::references::FetchedObjects;
 use kactor_pod::state_machine::{ActionTarget, ObservedPod};
 use kactor_protocol::node::ApiReply;
 use kactor_runtime::env::HostRuntime;
-use kactor_volumes::volume_spec::VolumeSource;
 use parking_lot::Mutex;
 
 use super::*;
@@ -157,7 +157,7 @@ fn restart_reuses_volumes_while_api_is_unreachable() {
     let runtime = HostRuntime::start();
     let deps = test_dependencies(&runtime, Arc::new(UnreachableApi));
     let local_dir =
-        VolumeSource::LocalDir { volume: kactor_volumes::local_dir::LocalVolume::named("pvc-1") };
+        VolumeSource::LocalDir { volume: kactor_mounts::local_dir::LocalVolume::named("pvc-1") };
     let claims = [("a".to_owned(), local_dir)].into();
     let observed = ObservedPod { pvc_sources: claims, ..ObservedPod::default() };
     let work =

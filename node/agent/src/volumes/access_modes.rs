@@ -1,9 +1,9 @@
 //! Enforces ReadWriteOncePod on the node, because a pod with a `nodeName` gets past the scheduler.
 
 use kactor_model::json;
+use kactor_mounts::volume_spec::{Volume, VolumeSource};
 use kactor_pod::spec::Pod;
 use kactor_pod::state_machine::{ObservedPod, ObservedSandbox, SetupState};
-use kactor_volumes::volume_spec::{Volume, VolumeSource};
 
 use crate::api::get_namespaced;
 use crate::volumes::VolumeContext;

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kactor_csi::CsiManager;
 use kactor_drivers::spec::MountSource;
+use kactor_mounts::content::VolumePayload;
+use kactor_mounts::iscsi::Lun;
+use kactor_mounts::local_dir::LocalVolume;
+use kactor_mounts::quota::{QuotaUnavailable, QuotaUsage};
+use kactor_mounts::sub_path::SubPath;
+use kactor_mounts::volume_spec::{Volume, VolumeSource};
 use kactor_pod::pod_files::HostNameConfig;
 use kactor_pod::spec::Pod;
-use kactor_volumes::content::VolumePayload;
-use kactor_volumes::iscsi::Lun;
-use kactor_volumes::local_dir::LocalVolume;
-use kactor_volumes::quota::{QuotaUnavailable, QuotaUsage};
-use kactor_volumes::sub_path::SubPath;
-use kactor_volumes::volume_spec::{Volume, VolumeSource};
 
 /// The standard kubelet directory.
 pub(crate) const KUBELET_DIR: &str = "/var/lib/kubelet";

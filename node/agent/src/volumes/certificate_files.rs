@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use kactor_mounts::certificate_sources::CertificateFiles;
+use kactor_mounts::content::{ContentError, POD_BYTES_MAX};
+use kactor_mounts::volume_spec::{Projection, Volume, VolumeSource};
 use kactor_pod::spec::Pod;
-use kactor_volumes::certificate_sources::CertificateFiles;
-use kactor_volumes::content::{ContentError, POD_BYTES_MAX};
-use kactor_volumes::volume_spec::{Projection, Volume, VolumeSource};
 
 use crate::volumes::error::PodVolumeError;
 use crate::volumes::pod_certificates::{self, CertificateProjection};

@@ -11,12 +11,12 @@ use std::time::Duration;
 use kactor_csi::{CsiError, CsiManager, CsiMountRequest};
 use kactor_json::{Value, json};
 use kactor_model::{csi_names, meta, quantity};
+use kactor_mounts::csi::{CsiPersistentSource, CsiSource, SecretReference};
+use kactor_mounts::iscsi::{self, Lun};
+use kactor_mounts::volume_spec::{Volume, VolumeSource};
 use kactor_pod::references::{RequiredObjects, TokenSpec, secret_entries};
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
-use kactor_volumes::csi::{CsiPersistentSource, CsiSource, SecretReference};
-use kactor_volumes::iscsi::{self, Lun};
-use kactor_volumes::volume_spec::{Volume, VolumeSource};
 
 use crate::api::{ApiCallError, core_target, get_namespaced, get_object};
 use crate::volumes::error::{PodVolumeError, UnusableVolumeError};

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use kactor_csi::CsiError;
+use kactor_mounts::content::ContentError;
+use kactor_mounts::source_error::VolumeSourceError;
+use kactor_mounts::volume_spec::UnsupportedVolumeError;
 use kactor_pki::pod_key::PodKeyError;
-use kactor_volumes::content::ContentError;
-use kactor_volumes::source_error::VolumeSourceError;
-use kactor_volumes::volume_spec::UnsupportedVolumeError;
 
 use crate::api::ApiCallError;
 use crate::reference_fetcher::ReferenceFetchError;

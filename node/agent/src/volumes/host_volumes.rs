@@ -1,4 +1,4 @@
-//! Pod volumes on a real host: implements the agent's `VolumeBackend` trait with `kactor-volumes`, on the blocking
+//! Pod volumes on a real host: implements the agent's `VolumeBackend` trait with `kactor-mounts`, on the blocking
 //! executor.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,22 +11,22 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kactor_csi::CsiManager;
 use kactor_drivers::spec::MountSource;
+use kactor_mounts::confined_dir::ConfinedDir;
+use kactor_mounts::content::VolumePayload;
+use kactor_mounts::host::{PodVolumes, VolumeError};
+use kactor_mounts::iscsi::Lun;
+use kactor_mounts::kubelet_mounts::KubeletMounts;
+use kactor_mounts::local_dir::LocalVolume;
+use kactor_mounts::ownership::FsGroupChangePolicy;
+use kactor_mounts::quota::{self, QuotaUnavailable, QuotaUsage};
+use kactor_mounts::sub_path::SubPath;
+use kactor_mounts::volume_spec::{Volume, VolumeSource};
+use kactor_mounts::{local_dir, payload, usage};
 use kactor_plugins::KeyedMutex;
 use kactor_pod::pod_files::HostNameConfig;
 use kactor_pod::spec::Pod;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
-use kactor_volumes::confined_dir::ConfinedDir;
-use kactor_volumes::content::VolumePayload;
-use kactor_volumes::host::{PodVolumes, VolumeError};
-use kactor_volumes::iscsi::Lun;
-use kactor_volumes::kubelet_mounts::KubeletMounts;
-use kactor_volumes::local_dir::LocalVolume;
-use kactor_volumes::ownership::FsGroupChangePolicy;
-use kactor_volumes::quota::{self, QuotaUnavailable, QuotaUsage};
-use kactor_volumes::sub_path::SubPath;
-use kactor_volumes::volume_spec::{Volume, VolumeSource};
-use kactor_volumes::{local_dir, payload, usage};
 use nix::unistd::{AccessFlags, access};
 
 use self::iscsi::IscsiInitiator;
@@ -47,9 +47,9 @@ const TERMINATION_LOG: &str = "termination-log";
 const CSI_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Unmounts volumes under a directory that is about to be removed.
-pub use kactor_volumes::host::{unmount_below, unmount_except_volumes, unmount_inside};
+pub use kactor_mounts::host::{unmount_below, unmount_except_volumes, unmount_inside};
 
-pub use kactor_volumes::kubelet_mounts::{bind, is_same_dir, unbind};
+pub use kactor_mounts::kubelet_mounts::{bind, is_same_dir, unbind};
 
 /// Removes the mounts in `kubelet_dir` of all pods whose volumes are under `root`.
 pub fn remove_kubelet_bind_mounts(root: &Path, kubelet_dir: &Path) -> io::Result<()> {

@@ -9,10 +9,10 @@ use kactor_csi::{PodVolumeStats, UsageCounts, VolumeStats};
 use kactor_json::Value;
 use kactor_model::well_known::EXPANDED_ANNOTATION;
 use kactor_model::{json, meta, quantity};
+use kactor_mounts::local_dir::LocalVolume;
+use kactor_mounts::quota::{QuotaUnavailable, QuotaUsage};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
-use kactor_volumes::local_dir::LocalVolume;
-use kactor_volumes::quota::{QuotaUnavailable, QuotaUsage};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::api::{ApiCallError, core_target};

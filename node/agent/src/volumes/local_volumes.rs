@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kactor_json::Value;
+use kactor_mounts::reclaim::{ReclaimAction, reclaim_action, release_patch};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi, NodeWatchChange};
-use kactor_volumes::reclaim::{ReclaimAction, reclaim_action, release_patch};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::api::{ApiCallError, get_object};

@@ -1,7 +1,7 @@
 //! The name of the kubelet's plugin for each type of volume, which labels the volume metrics.
 
-use kactor_volumes::file_system::MountOrigin;
-use kactor_volumes::volume_spec::{Projection, VolumeSource};
+use kactor_mounts::file_system::MountOrigin;
+use kactor_mounts::volume_spec::{Projection, VolumeSource};
 
 pub(super) fn plugin_name(source: &VolumeSource) -> String {
     let name = match source {

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use kactor_json::Value;
 use kactor_model::json;
+use kactor_mounts::certificate_sources::{CertificateFiles, PodCertificateSource};
+use kactor_mounts::volume_spec::Volume;
 use kactor_pki::pem_certificates;
 use kactor_pki::pod_key::{PodKey, PodKeyType};
 use kactor_pod::spec::Pod;
 use kactor_protocol::ErrorChain;
-use kactor_volumes::certificate_sources::{CertificateFiles, PodCertificateSource};
-use kactor_volumes::volume_spec::Volume;
 
 use crate::volumes::VolumeContext;
 use crate::volumes::error::CertificateError;

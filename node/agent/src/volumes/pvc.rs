@@ -10,14 +10,14 @@ use kactor_json::Value;
 use kactor_model::volume_paths::is_volume_path;
 use kactor_model::volume_transfer::volume_path;
 use kactor_model::well_known::{HOLD_ANNOTATION, PROVISIONED_BY_ANNOTATION};
+use kactor_mounts::local_dir::LocalVolume;
+use kactor_mounts::source_error::VolumeSourceError;
+use kactor_mounts::volume_spec::{HostPathKind, Volume, VolumeSource};
+use kactor_mounts::{csi, file_system, iscsi};
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
 use kactor_volume_model::records::claim_of;
 use kactor_volume_model::survey::{HOLD_FOR_SURVEY, SurveyRecord};
-use kactor_volumes::local_dir::LocalVolume;
-use kactor_volumes::source_error::VolumeSourceError;
-use kactor_volumes::volume_spec::{HostPathKind, Volume, VolumeSource};
-use kactor_volumes::{csi, file_system, iscsi};
 
 use crate::api::{get_namespaced, get_object};
 use crate::volumes::VolumeContext;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use kactor_mounts::content::{PodSizeLimiter, VolumePayload, build_payload};
+use kactor_mounts::volume_spec;
 use kactor_pod::references::{self, PodReferences};
 use kactor_pod::spec::{Container, Pod};
 use kactor_pod::state_machine::{AttemptState, ObservedPod, ObservedSandbox, SetupState};
 use kactor_pod::{huge_pages, limits};
-use kactor_volumes::content::{PodSizeLimiter, VolumePayload, build_payload};
-use kactor_volumes::volume_spec;
 
 use crate::node::node_config::node_values;
 use crate::volumes::backend::VolumeBackendError;

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use kactor_mounts::sub_path::SubPath;
 use kactor_pod::environment::{expand, index_by_name};
 use kactor_pod::spec::{Container, Pod, VolumeMount};
 use kactor_protocol::ErrorChain;
-use kactor_volumes::sub_path::SubPath;
 
 use crate::volumes::backend::VolumeBackend;
 

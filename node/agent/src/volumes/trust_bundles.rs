@@ -4,9 +4,9 @@ use kactor_interfaces::ControlPlaneClient;
 use kactor_json::Value;
 use kactor_model::json;
 use kactor_model::labels::LabelSelector;
+use kactor_mounts::certificate_sources::TrustBundleSource;
 use kactor_pki::pem_certificates::merge_bundles;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
-use kactor_volumes::certificate_sources::TrustBundleSource;
 
 use crate::api::{ApiCallError, call_for_object, get_object};
 use crate::volumes::error::{CertificateError, PodVolumeError};

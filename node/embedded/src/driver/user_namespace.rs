@@ -14,7 +14,7 @@ use kactor_images::ImageError;
 use kactor_images::rootfs::{self, RootfsStrategy};
 use kactor_images::store::ResolvedImage;
 use kactor_images::user_namespace::IdmapNamespace;
-use kactor_volumes::host::unmount_below;
+use kactor_mounts::host::unmount_below;
 
 use super::EmbeddedDriverInner;
 use super::run_dir::create_traversable;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use kactor_drivers::interned::Interned;
 use kactor_json::Value;
-use kactor_volumes::volume_spec::{self, UnsupportedVolumeError, Volume};
+use kactor_mounts::volume_spec::{self, UnsupportedVolumeError, Volume};
 use serde::{Deserialize, Deserializer};
 
 use super::{Container, PodSpec};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kactor_drivers::interned::Interned;
+use kactor_mounts::volume_spec::VolumeSource;
 use kactor_protocol::time::Timestamp;
-use kactor_volumes::volume_spec::VolumeSource;
 
 use super::actions::ActionTarget;
 use super::resize::SandboxLimits;

@@ -56,7 +56,7 @@ fn find_use(dir: &DataDir) -> anyhow::Result<Option<String>> {
     {
         return Ok(Some("or had other hosts".to_owned()));
     }
-    let volumes = kactor_volumes::inventory::list(&dir.kubelet())?;
+    let volumes = kactor_mounts::inventory::list(&dir.kubelet())?;
     if let Some(volume) = volumes.first() {
         return Ok(Some(format!("the volume {}", volume.dir.display())));
     }

@@ -8,10 +8,10 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kactor_mounts::file_system::{FileSystemMount, MountOrigin};
+use kactor_mounts::host::is_mount_point;
+use kactor_mounts::volume_spec::{HostPathKind, VolumeSource};
 use kactor_runtime::env::{Env, ProcessOutput};
-use kactor_volumes::file_system::{FileSystemMount, MountOrigin};
-use kactor_volumes::host::is_mount_point;
-use kactor_volumes::volume_spec::{HostPathKind, VolumeSource};
 
 use super::command::{CommandFailure, run};
 use super::{HostVolumes, to_failure};
@@ -191,8 +191,8 @@ mod tests {
 
     use futures::future::{Either, select};
     use kactor_json::json;
+    use kactor_mounts::volume_spec::{Volume, parse};
     use kactor_runtime::env::{BoxFuture, HostRuntime, ProcessSpec, Processes};
-    use kactor_volumes::volume_spec::{Volume, parse};
     use parking_lot::Mutex;
 
     use super::*;
@@ -326,7 +326,7 @@ mod tests {
         let (env, processes) = fake_env(&runtime, &[("blkid", Some(0)), ("mount", Some(0))]);
         let backend = HostVolumes::new(env, root.path().to_owned());
         let volume = json!({"spec": {"local": {"path": "/dev/x"}}});
-        let file_system = kactor_volumes::file_system::from_pv(&volume).unwrap().unwrap();
+        let file_system = kactor_mounts::file_system::from_pv(&volume).unwrap().unwrap();
         let (same_disk, other_disk) = (root.path().join("same"), root.path().join("other"));
         let work = async move {
             let _stalled = backend.disk_locks.lock("1").await;
@@ -344,9 +344,9 @@ mod tests {
         let backend = HostVolumes::new(runtime.env().clone(), root.path().to_owned());
         let path = root.path().display().to_string();
         let mut volume = json!({"spec": {"local": {"path": path}}});
-        let plain = kactor_volumes::file_system::from_pv(&volume).unwrap().unwrap();
+        let plain = kactor_mounts::file_system::from_pv(&volume).unwrap().unwrap();
         volume["spec"]["mountOptions"] = json!(["noatime"]);
-        let with_options = kactor_volumes::file_system::from_pv(&volume).unwrap().unwrap();
+        let with_options = kactor_mounts::file_system::from_pv(&volume).unwrap().unwrap();
         let work = async move {
             let target = PathBuf::from("/nonexistent");
             (

@@ -14,10 +14,10 @@ use std::{fs, io};
 
 use kactor_csi::CsiManager;
 use kactor_model::csi_names;
+use kactor_mounts::iscsi::{ATTACHER, Lun, device_name};
 use kactor_plugins::KeyedMutex;
 use kactor_plugins::checkpoint::{Checkpoint, blocking};
 use kactor_runtime::env::Env;
-use kactor_volumes::iscsi::{ATTACHER, Lun, device_name};
 use serde::{Deserialize, Serialize};
 
 use self::error::{IscsiError, IscsiadmError, PortalFailure};

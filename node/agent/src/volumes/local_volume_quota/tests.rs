@@ -6,11 +6,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_json::json;
+use kactor_mounts::content::VolumePayload;
+use kactor_mounts::volume_spec::Volume;
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::ApiReply;
 use kactor_runtime::env::HostRuntime;
-use kactor_volumes::content::VolumePayload;
-use kactor_volumes::volume_spec::Volume;
 
 use super::*;
 use crate::volumes::backend::{VolumeBackend, VolumeBackendError};

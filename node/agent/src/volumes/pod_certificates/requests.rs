@@ -4,9 +4,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kactor_json::{Value, json};
 use kactor_model::json;
+use kactor_mounts::certificate_sources::PodCertificateSource;
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
-use kactor_volumes::certificate_sources::PodCertificateSource;
 
 use crate::api::{ApiCallError, call_for_object, core_target};
 use crate::node::object_event::build_event;

@@ -108,7 +108,7 @@ fn lun(number: u8) -> Lun {
         "targetPortal": "a", "portals": ["b"], "iqn": IQN, "lun": number,
         "chapAuthSession": true, "secretRef": {"name": "chap"},
     });
-    kactor_volumes::iscsi::from_pv(&json!({"spec": {"iscsi": iscsi}}), false).unwrap().unwrap()
+    kactor_mounts::iscsi::from_pv(&json!({"spec": {"iscsi": iscsi}}), false).unwrap().unwrap()
 }
 
 fn secret(password: &str) -> StringMap {

@@ -1,0 +1,176 @@
+//! All that the owner needs from its host. `node/mounts` and `node/local-volumes/backups` have the real
+//! implementations.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::channel::oneshot;
+use kactor_disk_budget::{FileSystem, Ladder};
+use kactor_interfaces::SessionClient;
+use kactor_json::Value;
+pub use kactor_mounts::volume_disk::{PassKind, TransferPass, VolumeDisk};
+use kactor_protocol::Timestamp;
+use kactor_protocol::node_calls::{ClaimName, ClaimSelection, Hook};
+use kactor_volume_model::backup::{
+    BackupGroup, BackupReport, Error, Event, RestoreReport, RestoreRequest, RestoreSize,
+    SpaceRequest, StoredBackups, Verification,
+};
+
+/// Applies the node's eviction thresholds to a file system.
+pub type LadderFn = Arc<dyn Fn(FileSystem) -> Ladder + Send + Sync>;
+pub type EventHandler<'a> = &'a mut (dyn FnMut(Event) + Send);
+
+pub struct OwnerSetup {
+    pub host: String,
+    /// The directory `kubelet` in the data directory.
+    pub root: PathBuf,
+    /// The parent of new volumes.
+    pub volumes_dir: PathBuf,
+    /// Zero switches the trash off.
+    pub trash_retention: Duration,
+    pub ladder: LadderFn,
+    pub disk: Arc<dyn VolumeDisk>,
+    pub backups: Arc<dyn BackupBackend>,
+    pub pods: Arc<dyn PodRuntime>,
+    /// Only `call` and `call_backups` are used.
+    pub control_plane: Arc<dyn SessionClient>,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HookError {
+    #[error("the pod is not running")]
+    NoPod,
+    /// A later attempt can succeed.
+    #[error("{0}")]
+    NotStarted(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+#[async_trait]
+pub trait PodRuntime: Send + Sync {
+    /// The UIDs of the pods that have the volume mounted. They may have passed the gate of an earlier process.
+    async fn users(&self, volume: &str, dir: &Path) -> anyhow::Result<Vec<String>>;
+    /// A container has another ID after each restart.
+    async fn running_containers(&self, pod_uid: &str) -> anyhow::Result<Vec<String>>;
+    /// Returns within the hook's timeout.
+    async fn run_hook(&self, hook: &Hook) -> Result<(), HookError>;
+}
+
+pub trait BackupSchedule: Send + Sync {
+    /// When the backup after the one at `last` is due.
+    fn due_at(&self, last: Timestamp, now: Timestamp) -> Option<Timestamp>;
+    /// How long to wait after the start, or after a failure.
+    fn delay(&self, now: Timestamp) -> Duration;
+}
+
+#[derive(Clone)]
+pub struct BackupPolicy {
+    /// Whether a bucket or a directory is configured, even one that cannot be used.
+    pub has_store: bool,
+    pub schedule: Option<Arc<dyn BackupSchedule>>,
+    pub selection: ClaimSelection,
+    /// These claims are selected too.
+    pub own_selection: Option<ClaimSelection>,
+    /// Whether the cluster's settings cause backups that the host's flags alone would not.
+    pub is_extended: bool,
+    pub retention: usize,
+    pub verify_percent: u8,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoreAccess {
+    Read,
+    Write,
+}
+
+/// What to do if the store is down from the start. All operations wait for one that fails later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnOutage {
+    Fail,
+    Wait,
+}
+
+#[async_trait]
+pub trait BackupBackend: Send + Sync {
+    /// The last known settings. Call [`VolumeOwner::settings_changed`](crate::VolumeOwner) when they change.
+    fn policy(&self) -> BackupPolicy;
+    /// Brings `policy` up to date with the cluster.
+    async fn confirm_policy(&self) -> anyhow::Result<()>;
+    /// The Node announces changes of the settings.
+    fn observe_node(&self, _node: &Value) {}
+    /// Fails if the store's disk, its credentials or the key are missing.
+    async fn open(&self, access: StoreAccess) -> anyhow::Result<Box<dyn Repositories>>;
+    /// The names of the PVCs that have a repository.
+    async fn list_claims(&self, namespace: &str) -> anyhow::Result<Vec<String>>;
+    /// Removes a backup's local copy, if it exists. Blocks.
+    fn remove_scratch(&self, path: &Path) -> io::Result<()>;
+}
+
+/// The pods to freeze.
+pub struct FreezeTargets {
+    pub uids: Vec<String>,
+    /// `None` if one of them has opted out.
+    pub limit: Option<Duration>,
+}
+
+pub struct GroupBackup {
+    /// The repository of each of the group's volumes.
+    pub claims: Vec<ClaimName>,
+    pub group: BackupGroup,
+    /// Asks for the pods right before the freeze, because they may have been replaced during the upload.
+    pub pods: oneshot::Sender<oneshot::Sender<FreezeTargets>>,
+    /// Asks after the read whether the pre hooks have held. Otherwise their tag is not stored.
+    pub hooks: oneshot::Sender<oneshot::Sender<bool>>,
+    pub on_outage: OnOutage,
+}
+
+/// An operation's share of the disk budget, for repositories in a directory.
+#[async_trait]
+pub trait BackupSpace: Send + Sync {
+    /// Fails with the figures.
+    async fn reserve(&self, dir: PathBuf, request: SpaceRequest) -> anyhow::Result<()>;
+}
+
+/// One repository for each claim. Dropping a call ends its work and thaws its pods.
+#[async_trait]
+pub trait Repositories: Send + Sync {
+    fn location(&self, claim: &ClaimName) -> String;
+    /// Oldest first. A repository that does not exist has no backups.
+    async fn list(
+        &self,
+        claim: &ClaimName,
+        on_outage: OnOutage,
+        on_event: EventHandler<'_>,
+    ) -> Result<StoredBackups, Error>;
+    /// Returns one result for each volume.
+    async fn back_up(
+        &self,
+        backup: GroupBackup,
+        space: &dyn BackupSpace,
+        on_event: EventHandler<'_>,
+    ) -> Result<Vec<Result<BackupReport, Error>>, Error>;
+    async fn verify(
+        &self,
+        claim: &ClaimName,
+        level: Verification,
+        on_event: EventHandler<'_>,
+    ) -> Result<(), Error>;
+    async fn forget(
+        &self,
+        claim: &ClaimName,
+        ids: Vec<String>,
+        space: &dyn BackupSpace,
+        on_event: EventHandler<'_>,
+    ) -> Result<(), Error>;
+    async fn measure(&self, claim: &ClaimName, backup: &str) -> Result<RestoreSize, Error>;
+    async fn restore(
+        &self,
+        claim: &ClaimName,
+        request: RestoreRequest,
+        on_event: EventHandler<'_>,
+    ) -> Result<RestoreReport, Error>;
+}
