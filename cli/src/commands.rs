@@ -7,6 +7,7 @@ use kactor_cluster::host::HostRole;
 
 use crate::command_line::add_locations;
 use crate::flags::{Cli, CliCommand, ImageCommand, InspectCommand};
+use crate::signals;
 
 pub mod chaos;
 mod checksum;
@@ -59,13 +60,8 @@ pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
             | CliCommand::Chaos(_)
             | CliCommand::DemoServer(_)
             | CliCommand::Image(ImageCommand::Import { .. })
-            // These poll a host while it stops, and a write to its closed socket would kill them without a word.
-            | CliCommand::Promote(_)
-            | CliCommand::Demote(_)
-            | CliCommand::Leave(_)
-            | CliCommand::Upgrade(_)
     ) {
-        restore_default_sigpipe();
+        signals::exit_when_output_closes();
     }
     match command {
         CliCommand::Up(args) => up::run(&args).map_err(|it| add_locations(it, &args.settings)),
@@ -121,14 +117,6 @@ pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
         CliCommand::DemoServer(args) => demo::serve(&args),
         CliCommand::DemoClient(args) => demo::run_client(&args),
     }
-}
-
-/// Makes `kactor actors | head` exit quietly when the pipe closes, like other Unix tools, instead of panicking.
-fn restore_default_sigpipe() {
-    use nix::sys::signal::{SigHandler, Signal, signal};
-    // SAFETY: the default action runs no handler code, and no other thread has been started yet.
-    let restored = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
-    restored.expect("the SIGPIPE disposition can be changed");
 }
 
 /// The command line without hidden commands, which completion scripts would otherwise offer.

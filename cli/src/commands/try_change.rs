@@ -16,10 +16,9 @@ use kactor_runtime::env::{Env, Executor, HostRuntime};
 use kactor_text::format::error_chain;
 use kactor_text::terminal::{escape, escape_json};
 use kactor_why::{ApiReadError, ApiReader};
-use nix::sys::signal::Signal;
 use serde::Serialize;
 
-use self::child::{WaitingCommand, restore_default_action};
+use self::child::WaitingCommand;
 use super::snapshot::source;
 use super::why::ClientReader;
 use crate::flags::OutputFormat;
@@ -85,8 +84,7 @@ fn try_command(args: &TryArgs) -> anyhow::Result<ChangeVerdict> {
         command.run(&kubeconfig).await
     })?;
     result.report.accept(&args.accept);
-    // The fork no longer writes to sockets, and a closed pipe must not cause a panic.
-    restore_default_action(Signal::SIGPIPE);
+    crate::signals::exit_when_output_closes();
     let (report, changes) = (&result.report, diff(&result));
     let text = match args.output {
         OutputFormat::Json => format_json(

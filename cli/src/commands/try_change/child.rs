@@ -127,7 +127,7 @@ pub fn kill_orphans() {
     }
 }
 
-pub(super) fn restore_default_action(which: Signal) {
+fn restore_default_action(which: Signal) {
     // SAFETY: the default action runs no handler code.
     let _ = unsafe { signal(which, SigHandler::SigDfl) };
 }
