@@ -23,6 +23,7 @@ use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_cluster::hosts_actor::HostInfo;
 use kactor_cluster::role_actor::{RoleActor, RunningRole};
 use kactor_control::directory_entries;
+use kactor_control::status::links::is_refusal_as_non_member;
 use kactor_data_dir::copies::ProtectedFile;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::runtime_kind::RuntimeKind;
@@ -122,8 +123,7 @@ impl WorkerMembership {
     }
 
     /// How many control hosts have refused this host as a non-member, or 0 if one is connected. That is usually all a
-    /// removed worker learns. `AdmitError::NotAMember` arrives only as the text of a QUIC close, whose code all
-    /// refusals share, so there is nothing to derive a type from. The transport's tests pin the phrase.
+    /// removed worker learns.
     fn count_refusals(&self) -> usize {
         let mut links = self.connections.status();
         links.retain(|it| {
@@ -133,7 +133,7 @@ impl WorkerMembership {
             return 0;
         }
         let errors = links.iter().filter_map(|it| it.last_error.as_deref());
-        errors.filter(|it| it.contains("is not a member of the cluster")).count()
+        errors.filter(|it| is_refusal_as_non_member(it)).count()
     }
 
     /// The pods that started offline are killed only if the removal is certain.

@@ -26,8 +26,13 @@ pub fn is_refused_by_all(connections: &dyn HostLinks) -> bool {
 }
 
 fn are_all_refusals(errors: &[String]) -> bool {
-    // A peer's reason for refusing a handshake arrives only as text.
-    !errors.is_empty() && errors.iter().all(|it| it.contains("is not a member of the cluster"))
+    !errors.is_empty() && errors.iter().all(|it| is_refusal_as_non_member(it))
+}
+
+/// `AdmitError::NotAMember` arrives only as the text of a QUIC close, whose code released hosts use for all refusals,
+/// so there is nothing to derive a type from. The transport's tests pin the phrase.
+pub fn is_refusal_as_non_member(error: &str) -> bool {
+    error.contains("is not a member of the cluster")
 }
 
 /// Returns each host whose connection has ended or failed, with the error.
