@@ -115,6 +115,13 @@ fn run_this_host(args: &UpArgs, dir: DataDir, until: RunUntil) -> anyhow::Result
         check_ports(args, &dir, &options)?;
     }
     let must_join = worker::must_join(&dir, identity.as_ref(), check_env.wall());
+    let is_control_host = identity.as_ref().is_some_and(|it| it.role == HostRole::Control);
+    if is_control_host && !must_join && join_target.as_ref().is_some_and(|it| !it.was_used(&dir)) {
+        print_line(
+            "the token is not used, because this control host has already joined; if the cluster has removed it, \
+             run `kactor down && kactor recover --join-again` first",
+        );
+    }
     let mut join_target =
         join_target.filter(|it| must_join || worker::has_new_token(&dir, identity.as_ref(), it));
     let mut preview = None;
