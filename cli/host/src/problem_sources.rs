@@ -11,7 +11,7 @@ use kactor_runtime::ActorSystem;
 use kactor_transport::HostTransport;
 
 use crate::config::HostConfig;
-use crate::network::address_problems::AddressCheck;
+use crate::network::address_problems::{AddressCheck, JOIN_ADDRESS};
 use crate::network::ingress_addresses::listener_problems;
 use crate::peers::describe_duplicates;
 use crate::vitals_actor;
@@ -39,11 +39,12 @@ pub(crate) fn common_registry(
     });
     registry.register_actor(Needs::Nothing, ProblemKind::VolumeBackup, STORE_CHECK);
     let (addresses, links) = (AddressCheck::new(system.env(), config), connections.clone());
+    addresses.start_monitor(connections);
     registry.register_query(Needs::OneCluster, move || {
         let (addresses, links) = (addresses.clone(), links.clone());
         async move {
             let (cause, mut problems) =
-                (Cause::on_host("join-address", links.host().as_str()), Problems::default());
+                (Cause::on_host(JOIN_ADDRESS, links.host().as_str()), Problems::default());
             problems.push_caused_by(
                 ProblemKind::NodeAddress,
                 &cause,

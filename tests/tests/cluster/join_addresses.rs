@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use kactor_tests::harness::{TestHosts, process, wait_until};
+use kactor_tests::harness::{TestHosts, process, quick_or_all, wait_until};
 
 use super::roles::wait_for_problem;
 
@@ -49,6 +49,10 @@ fn worker_keeps_the_public_address_of_a_control_host_behind_a_router() {
     hosts.host(1).start();
     assert_connects_to(&hosts, &public);
     wait_for_problem(&hosts, 1, Some(&format!("--nat {public}")));
+    // The worker's report takes a minute to count as lasting.
+    if quick_or_all(false, true) {
+        wait_for_problem(&hosts, 0, Some(&format!("--nat {public}")));
+    }
 }
 
 #[test]

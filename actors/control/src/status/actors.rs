@@ -55,6 +55,7 @@ fn explains_errors(problems: &Problems, host: &str, actor: &str) -> bool {
     let group = actor.split_once('/').map_or(actor, |it| it.0);
     is_cut_off(problems)
         || problems.has_cause(&Cause::new(actor))
+        || problems.has_cause(&Cause::on_host(actor, host))
         || (STORE_WRITERS.contains(&group) && problems.contains(&ProblemKind::Store))
         || ([ANNOUNCE, "uplink"].contains(&actor) && problems.contains(&ProblemKind::Hosts))
         || (NETWORK_WRITERS.contains(&actor)
@@ -76,6 +77,8 @@ mod tests {
             (ProblemKind::NodeCondition, "DiskPressure@a", "network/services", false),
             (ProblemKind::Snapshot, "snapshots", "snapshots", true),
             (ProblemKind::Snapshot, "snapshots", "manifests", false),
+            (ProblemKind::NodeAddress, "join-address@a", "join-address", true),
+            (ProblemKind::NodeAddress, "join-address@b", "join-address", false),
             (ProblemKind::Hosts, "hosts", ANNOUNCE, true),
             (ProblemKind::NoQuorum, "no-quorum", "manifests", true),
         ] {

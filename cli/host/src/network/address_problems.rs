@@ -1,10 +1,12 @@
 //! Compares the addresses that the cluster records with those over which this host's connections really run.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_cluster::host::NO_PORT;
-use kactor_runtime::env::Env;
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::task::{Next, Task, TaskError, TaskResult, TaskSpec};
 use kactor_transport::{HostTransport, ProvedAddress};
 use tokio::net::TcpStream;
 
@@ -17,6 +19,17 @@ use crate::network::node_address::NodeAddress;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How many peers are compared. Each costs a route lookup.
 const PEERS_MAX: usize = 16;
+
+pub(crate) const JOIN_ADDRESS: &str = "join-address";
+const MONITOR: TaskSpec = TaskSpec::new(
+    JOIN_ADDRESS,
+    Executor::Node,
+    "tests the recorded address of the control host that this host joined at another one",
+)
+.with_backoff(Duration::from_secs(5), Duration::from_secs(15))
+.with_start_delay(Duration::from_secs(5))
+.quiet();
+const MONITOR_INTERVAL: Duration = Duration::from_secs(60);
 
 fn is_own_ip(address: SocketAddr) -> bool {
     host_facts::source_address_for(address) == Some(address.ip())
@@ -76,17 +89,29 @@ impl AddressCheck {
         }
     }
 
+    /// Only this host can see the problem. The monitor's errors take it to the `status` of the other hosts.
+    pub fn start_monitor(&self, connections: &Arc<HostTransport>) {
+        if self.proved.is_some() {
+            let (check, connections) = (self.clone(), connections.clone());
+            self.env.start_task(MONITOR, move || Monitor {
+                check: check.clone(),
+                connections: connections.clone(),
+            });
+        }
+    }
+
     pub async fn problems(&self, connections: &HostTransport) -> Vec<String> {
+        let unusable = self.test_recorded_address(connections).await;
+        unusable.into_iter().chain(self.describe_wrong_guess(connections)).collect()
+    }
+
+    async fn test_recorded_address(&self, connections: &HostTransport) -> Option<String> {
         let is_current = |proved: &&ProvedAddress| {
             let entry = connections.directory().get(&proved.host);
             entry.is_some_and(|it| it.address == Some(proved.recorded))
                 && connections.connected_hosts().borrow().contains(&proved.host)
         };
-        let unusable = match self.proved.as_ref().filter(is_current) {
-            Some(proved) => describe_unusable_record(&self.env, proved).await,
-            None => None,
-        };
-        unusable.into_iter().chain(self.describe_wrong_guess(connections)).collect()
+        describe_unusable_record(&self.env, self.proved.as_ref().filter(is_current)?).await
     }
 
     /// The first host has only its default route to go by, and the others may join it over another network.
@@ -106,5 +131,19 @@ impl AddressCheck {
              takes that network, which may be public; restart kactor there with `--node-ip {source}`, or with \
              `--node-ip {own}` to keep it"
         ))
+    }
+}
+
+struct Monitor {
+    check: AddressCheck,
+    connections: Arc<HostTransport>,
+}
+
+impl Task for Monitor {
+    async fn activate(&mut self) -> TaskResult {
+        match self.check.test_recorded_address(&self.connections).await {
+            Some(problem) => Err(TaskError::new(problem)),
+            None => Ok(Next::After(MONITOR_INTERVAL)),
+        }
     }
 }
