@@ -24,6 +24,20 @@ pub fn announced_addresses(cache: &NetworkCache, node: &str) -> BTreeSet<IpAddr>
         .collect()
 }
 
+/// Describes the addresses that this node should announce, and that are in none of its subnets.
+pub fn describe_off_link(addresses: &[IpAddr]) -> Option<String> {
+    let (first, others) = addresses.split_first()?;
+    let others = match others.len() {
+        0 => String::new(),
+        n => format!(" and {n} more"),
+    };
+    Some(format!(
+        "this host is in another subnet than the load balancer address {first}{others}, so it cannot announce \
+         that; choose a --load-balancer-pool in its subnet, or give the Node the label \
+         node.kubernetes.io/exclude-from-external-load-balancers"
+    ))
+}
+
 /// Maps each `healthCheckNodePort` to its Service.
 pub fn health_ports(cache: &NetworkCache) -> BTreeMap<u16, &ObjectName> {
     cache.load_balancers().filter_map(|(name, it)| Some((it.health_port?, name))).collect()

@@ -261,6 +261,20 @@ fn cordoned_host_hands_over_its_address_and_the_leadership_and_keeps_its_connect
 }
 
 #[test]
+fn address_that_no_host_can_announce_is_a_problem() {
+    let Some(program) = kubectl::kubectl_binaries().pop() else { return skip("needs kubectl") };
+    let Some(mut hosts) = TestHosts::new(1) else { return };
+    hosts.host(0).set_runtime("embedded");
+    hosts.host(0).spawn_with(&["--load-balancer-pool", "192.0.2.64-192.0.2.64"]);
+    hosts.host(0).wait_ready();
+    let kubectl = Kubectl::for_host(program, &hosts.all()[0], "default");
+    kubectl.ok(&["create", "service", "loadbalancer", "web", "--tcp=80"]);
+    wait_for_problem(&hosts, 0, Some("another subnet than the load balancer address 192.0.2.64"));
+    hosts.host(0).ip("addr add 192.0.2.1/24 dev eth0");
+    wait_for_problem(&hosts, 0, None);
+}
+
+#[test]
 fn host_that_joins_again_starts_clean_with_another_pod_cidr() {
     let Some((mut hosts, clients)) = start(&["any", "worker", "worker"]) else { return };
     let kubectl = &clients[0];

@@ -33,12 +33,18 @@ pub const LIFETIME: Duration = Duration::from_secs(35);
 /// An interface index and an address assigned to it.
 pub type AssignedAddress = (u32, IpAddr);
 
-/// Makes `desired` this node's only announced addresses, each with a fresh [`LIFETIME`], and returns those that were
-/// added. Addresses outside the host's networks are skipped, since neighbors would not resolve them.
+#[derive(Debug, Default)]
+pub struct SyncedAddresses {
+    pub added: Vec<AssignedAddress>,
+    /// These are outside the host's networks. They were skipped, since neighbors would not resolve them.
+    pub off_link: Vec<IpAddr>,
+}
+
+/// Makes `desired` this node's only announced addresses, each with a fresh [`LIFETIME`].
 pub fn sync_addresses(
     names: &NetworkNames,
     desired: &BTreeSet<IpAddr>,
-) -> Result<Vec<AssignedAddress>, LinkError> {
+) -> Result<SyncedAddresses, LinkError> {
     let mut netlink = RouteSocket::open()?;
     let mut host_addresses = addresses_on_links(&mut netlink, names, IpFamily::V4)?;
     host_addresses.extend(addresses_on_links(&mut netlink, names, IpFamily::V6)?);
@@ -49,7 +55,7 @@ pub fn sync_addresses(
             netlink.remove_labeled_address(names, assigned)?;
         }
     }
-    let mut added = Vec::new();
+    let mut synced = SyncedAddresses::default();
     for address in desired
         .iter()
         .filter(|it| host_addresses.iter().all(|(_, host_address, _)| host_address != *it))
@@ -62,10 +68,12 @@ pub fn sync_addresses(
                 keep_out_of_arp_requests(&link.name);
             }
             netlink.add_labeled_address(names, (link.index, *address))?;
-            added.push((link.index, *address));
+            synced.added.push((link.index, *address));
+        } else {
+            synced.off_link.push(*address);
         }
     }
-    Ok(added)
+    Ok(synced)
 }
 
 /// Makes ARP requests name the interface's own address as their sender. A host that returns from an outage still has a
@@ -266,7 +274,7 @@ mod tests {
                     .for_each(|assigned| netlink.add_labeled_address(names, assigned).unwrap());
                 assert_eq!(netlink.labeled_addresses(names).unwrap(), dual_stack_pair(suffix));
             }
-            assert!(sync_addresses(&ours, &BTreeSet::new()).unwrap().is_empty());
+            assert!(sync_addresses(&ours, &BTreeSet::new()).unwrap().added.is_empty());
             assert_eq!(netlink.labeled_addresses(&ours).unwrap(), []);
             assert_eq!(netlink.labeled_addresses(&theirs).unwrap(), dual_stack_pair(66));
             assert!(netlink.has_address("lo", Ipv4Addr::new(192, 0, 2, 1)).unwrap());

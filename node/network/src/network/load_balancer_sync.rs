@@ -17,6 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Notify;
 
+use super::problems::NetworkComponent;
 use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::announcements::{self, ConfirmError};
 use crate::cidr::IpFamily;
@@ -261,7 +262,9 @@ impl Announcer {
     /// Returns the time until the next resync.
     fn assign(&mut self, desired: BTreeSet<IpAddr>) -> Result<Duration, LinkError> {
         let (network, previous) = (&self.network, self.assigned.take().unwrap_or_default());
-        let added = announced::sync_addresses(&network.names, &desired)?;
+        let synced = announced::sync_addresses(&network.names, &desired)?;
+        let problem = load_balancers::describe_off_link(&synced.off_link);
+        network.problems.set(NetworkComponent::LoadBalancers, problem);
         let held = announced::assigned(&network.names)?;
         for address in desired.difference(&previous) {
             if held.iter().all(|it| it.1 != *address) {
@@ -278,7 +281,7 @@ impl Announcer {
             self.announcing = Some(network.env.spawn(Executor::Blocking, task));
         }
         self.assigned = Some(desired);
-        Ok(if added.is_empty() { RESYNC_INTERVAL } else { REANNOUNCE_DELAY })
+        Ok(if synced.added.is_empty() { RESYNC_INTERVAL } else { REANNOUNCE_DELAY })
     }
 }
 

@@ -12,6 +12,7 @@ pub(super) enum NetworkComponent {
     PolicyLimits,
     DnsUnderPlugin,
     NodePorts,
+    LoadBalancers,
     OtherCluster,
     Routes,
     EncryptionRefusal,
