@@ -162,7 +162,7 @@ pub async fn preview(
         response.json().with_context(|| format!("{address} rejected the join request"))?;
     let preview: JoinPreview =
         kactor_json::from_value(response).context("failed to parse the join response")?;
-    reachability::check_udp(env, address, &preview.control_hosts).await?;
+    reachability::check_udp(env, options.listen, address, &preview.control_hosts).await?;
     Ok(Some(preview))
 }
 
@@ -232,7 +232,7 @@ pub async fn join(
     let reply: JoinReply = kactor_json::from_value(response).context(
         "failed to parse the join response; the control host may be a different kactor version",
     )?;
-    let joined_through = reachability::address_to_keep(env, address, &options.node, &reply).await;
+    let joined_through = reachability::address_to_keep(env, address, options, &reply).await;
     let sent_from = local_address(address, options).ip();
     // A host that joins again has running pods, so its Node keeps its address.
     let joined_from = match HostIdentity::read(dir).ok().flatten() {

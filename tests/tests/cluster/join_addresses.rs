@@ -35,6 +35,11 @@ fn join_without_udp_is_refused_before_anything_is_recorded() {
     assert!(!result.is_ok() && result.stderr.contains("allow 6443/udp"), "{}", result.combined());
     assert!(!hosts.all()[1].data_dir().join("pki").exists());
     assert_eq!(hosts.status(0).unwrap()["hosts"].as_array().unwrap().len(), 1);
+
+    // A firewall that keeps no state passes only the listed ports, in both directions.
+    hosts.host(0).nft("flush chain inet kactor_test input");
+    hosts.host(1).nft("add rule inet kactor_test input udp dport != 6443 drop");
+    hosts.join(1, "any");
 }
 
 #[test]

@@ -8,14 +8,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::bail;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use kactor_cluster::host::HostRole;
 use kactor_cluster::join::JoinReply;
 use kactor_runtime::env::Env;
 use kactor_transport::ProvedAddress;
 use tokio::net::UdpSocket;
 
+use super::JoinOptions;
 use crate::network::address_problems;
 
 const PROBES_MAX: u32 = 8;
@@ -41,14 +40,37 @@ fn is_answer(packet: &[u8]) -> bool {
         .is_some_and(|it| it.starts_with(CONNECTION_ID))
 }
 
-/// The socket is not connected, because a host with several addresses may answer from another one.
-async fn answers(env: &Env, address: SocketAddr) -> bool {
-    let wildcard: IpAddr =
-        if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let Ok(socket) = UdpSocket::bind((wildcard, 0)).await else { return false };
+/// Sends probes from the port that this host's connections will use, because a firewall that keeps no state passes
+/// answers only to the ports that it lists.
+struct Prober {
+    /// Not connected, because a host with several addresses may answer from another one.
+    socket: UdpSocket,
+    /// False while another process has that port, such as the service that the join will replace.
+    has_own_port: bool,
+}
+
+impl Prober {
+    async fn open(listen: SocketAddr, target: SocketAddr) -> Option<Self> {
+        let ip: IpAddr = match (listen, target) {
+            _ if listen.is_ipv4() == target.is_ipv4() => listen.ip(),
+            (_, SocketAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
+            (_, SocketAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        match UdpSocket::bind((ip, listen.port())).await {
+            Ok(socket) => Some(Self { socket, has_own_port: true }),
+            Err(_) => {
+                Some(Self { socket: UdpSocket::bind((ip, 0)).await.ok()?, has_own_port: false })
+            }
+        }
+    }
+}
+
+async fn any_answers(env: &Env, socket: &UdpSocket, addresses: &[SocketAddr]) -> bool {
     let send = async {
         for _ in 0..PROBES_MAX {
-            let _ = socket.send_to(&probe_packet(), address).await; // An error is a lost probe.
+            for address in addresses {
+                let _ = socket.send_to(&probe_packet(), address).await; // An error is a lost probe.
+            }
             env.sleep(PROBE_INTERVAL).await;
         }
     };
@@ -71,15 +93,23 @@ async fn answers(env: &Env, address: SocketAddr) -> bool {
 /// Fails unless UDP reaches the address of `--join` or a control host's recorded one. The first may be a proxy for TCP.
 pub(super) async fn check_udp(
     env: &Env,
+    listen: SocketAddr,
     joined_at: SocketAddr,
     control_hosts: &[SocketAddr],
 ) -> anyhow::Result<()> {
     let others = control_hosts.iter().copied().filter(|it| *it != joined_at);
     let others = others.filter(|it| !address_problems::is_this_machine(*it, joined_at));
-    let probes: FuturesUnordered<_> =
-        std::iter::once(joined_at).chain(others).map(|it| answers(env, it)).collect();
-    if probes.any(std::future::ready).await {
-        return Ok(());
+    let (same_family, other_family): (Vec<SocketAddr>, Vec<SocketAddr>) =
+        std::iter::once(joined_at)
+            .chain(others)
+            .partition(|it| it.is_ipv4() == joined_at.is_ipv4());
+    for addresses in [same_family, other_family] {
+        let Some(first) = addresses.first() else { continue };
+        let Some(prober) = Prober::open(listen, *first).await else { continue };
+        // Without its port the host cannot start, and whoever frees the port checks again.
+        if !prober.has_own_port || any_answers(env, &prober.socket, &addresses).await {
+            return Ok(());
+        }
     }
     let port = joined_at.port();
     let problem = format!(
@@ -98,19 +128,20 @@ pub(super) async fn check_udp(
 pub(super) async fn address_to_keep(
     env: &Env,
     joined_at: SocketAddr,
-    own_name: &str,
+    options: &JoinOptions,
     reply: &JoinReply,
 ) -> Option<ProvedAddress> {
     if joined_at.ip().is_loopback() || reply.hosts.iter().any(|it| it.address == joined_at) {
         return None;
     }
-    let others = reply.hosts.iter().filter(|it| it.host.as_str() != own_name);
+    let others = reply.hosts.iter().filter(|it| it.host.as_str() != options.node);
     let mut candidates = others.filter(|it| {
         it.role == HostRole::Control
             && reply.handled_by.as_ref().is_none_or(|host| *host == it.host)
     });
     let (Some(control_host), None) = (candidates.next(), candidates.next()) else { return None };
-    if !answers(env, joined_at).await {
+    let prober = Prober::open(options.listen, joined_at).await?;
+    if !any_answers(env, &prober.socket, &[joined_at]).await {
         return None;
     }
     let (host, recorded) = (control_host.host.clone(), control_host.address);

@@ -80,14 +80,15 @@ pub(super) fn join(typed: &UpArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
 
     let replaces_cluster = check_directories(&old_dir, &dir, &target)?;
-    check_join(&args, &dir, &target, replaces_cluster.then_some(&old_dir))?;
-    if replaces_cluster {
-        unused_cluster::check(&old_dir)?;
-    }
+    let check = || {
+        check_join(&args, &dir, &target, replaces_cluster.then_some(&old_dir))?;
+        if replaces_cluster { unused_cluster::check(&old_dir) } else { Ok(()) }
+    };
+    check()?;
     let was_running = Unit::read().is_some_and(|it| it.is_running());
     unit::stop()?;
-    // A request may have arrived since the first check.
-    if replaces_cluster && let Err(error) = unused_cluster::check(&old_dir) {
+    // A request may have arrived since the first check, and UDP can be tested only now that the port is free.
+    if let Err(error) = check() {
         was_running.then(unit::start).transpose()?;
         return Err(error);
     }
