@@ -150,6 +150,11 @@ fn member_keeps_its_settings_until_they_are_unset() {
     restart(host, &first_flags.chain(join_args.iter().map(String::as_str)).collect::<Vec<_>>());
     restart(host, MEMBER_FLAGS);
     check_kept_until_unset(host, &[MEMBER_FLAGS, CIDR_FLAGS].concat());
+
+    // Unsetting this leaves the host's record as it is.
+    let recorded_address = ["--listen=10.203.0.2:6443"];
+    restart(host, &recorded_address);
+    check_kept_until_unset(host, &recorded_address);
 }
 
 #[test]

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use kactor_api::{Api, ServiceRange};
@@ -315,6 +316,12 @@ impl LocalControlHost {
             connections: self.connections.clone(),
             records: records.clone(),
             serving_cert,
+            has_new_flags: AtomicBool::new(
+                config
+                    .identity
+                    .as_ref()
+                    .is_some_and(|it| (it.listen, it.runtime) != (config.listen, config.runtime)),
+            ),
             identity: Mutex::new(HostIdentity {
                 node: config.node_name.clone(),
                 role: HostRole::Control,
@@ -351,6 +358,8 @@ struct HostRecordSync {
     connections: Arc<HostTransport>,
     records: ClusterRecords,
     serving_cert: ApiServingCert,
+    /// Whether the flags in `identity` differ from the saved ones. They are saved together with the hosts.
+    has_new_flags: AtomicBool,
     identity: Mutex<HostIdentity>,
 }
 
@@ -384,7 +393,8 @@ impl HostRecordSync {
         directory_hosts.extend(directory_entries(hosts.iter(), &self.host));
         directory_hosts.remove(&self.host);
         self.connections.directory().set(directory_hosts);
-        let has_changed = identity.hosts != hosts;
+        let has_changed =
+            self.has_new_flags.swap(false, Ordering::Relaxed) || identity.hosts != hosts;
         // The records may be newer than `read_at`, and the next start must not replace them with older ones.
         let Revision(revision) = self.records.store().revision();
         (identity.revision, identity.hosts) = (revision, hosts);
