@@ -54,6 +54,11 @@ fn list_with_advice(descriptions: &[String], is_alone: bool) -> String {
         _ if descriptions.iter().any(|it| it.contains("certificate expired")) => {
             "; compare `date` on the hosts, because a clock that is far ahead takes valid certificates for expired"
         }
+        true if descriptions.iter().all(|it| it.contains("invalid peer certificate")) => {
+            "; the certificate there is not from this cluster's CA, so another cluster may have that address now, as \
+             after a reinstall; to join that one, run `kactor down && kactor recover --join-again`, which keeps this \
+             host's volumes, and then its join command"
+        }
         true => {
             "; if all hosts have new addresses, stop kactor on this host and start it with `kactor up \
                  --peer HOST:PORT`, giving the new address of another host"
@@ -125,6 +130,13 @@ mod tests {
         assert_eq!(text, format!("; refused by every host, such as {}", refusal("n1")));
         let text = list_with_advice(&[refusal("n1"), "n2 (timed out)".to_owned()], true);
         assert!(text.contains("--peer"), "{text}");
+    }
+
+    #[test]
+    fn unknown_ca_points_to_another_cluster() {
+        let text =
+            list_with_advice(&["n1 (invalid peer certificate: BadSignature)".to_owned()], true);
+        assert!(text.contains("another cluster") && !text.contains("--peer"), "{text}");
     }
 
     #[test]
