@@ -11,7 +11,7 @@ use kactor_runtime::ActorSystem;
 use kactor_transport::HostTransport;
 
 use crate::config::HostConfig;
-use crate::network::address_problems::{AddressCheck, JOIN_ADDRESS};
+use crate::network::address_problems::{ADDRESS_CHECK, AddressCheck};
 use crate::network::ingress_addresses::listener_problems;
 use crate::peers::describe_duplicates;
 use crate::vitals_actor;
@@ -44,7 +44,7 @@ pub(crate) fn common_registry(
         let (addresses, links) = (addresses.clone(), links.clone());
         async move {
             let (cause, mut problems) =
-                (Cause::on_host(JOIN_ADDRESS, links.host().as_str()), Problems::default());
+                (Cause::on_host(ADDRESS_CHECK, links.host().as_str()), Problems::default());
             problems.push_caused_by(
                 ProblemKind::NodeAddress,
                 &cause,

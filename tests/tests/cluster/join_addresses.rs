@@ -76,6 +76,9 @@ fn worker_stays_on_the_private_network_and_the_first_host_reports_its_guess() {
     hosts.host(0).spawn_with(&["--node-ip", "10.0.0.1"]);
     hosts.host(0).wait_ready();
     (0..2).for_each(|index| wait_for_problem(&hosts, index, None));
+
+    hosts.host(0).ip("addr del 10.0.0.1/24 dev eth0");
+    wait_for_problem(&hosts, 0, Some("host-1 no longer has its --node-ip 10.0.0.1"));
 }
 
 /// As Vagrant makes them: each machine's default route is over a card with the same address.

@@ -77,8 +77,8 @@ mod tests {
             (ProblemKind::NodeCondition, "DiskPressure@a", "network/services", false),
             (ProblemKind::Snapshot, "snapshots", "snapshots", true),
             (ProblemKind::Snapshot, "snapshots", "manifests", false),
-            (ProblemKind::NodeAddress, "join-address@a", "join-address", true),
-            (ProblemKind::NodeAddress, "join-address@b", "join-address", false),
+            (ProblemKind::NodeAddress, "address-check@a", "address-check", true),
+            (ProblemKind::NodeAddress, "address-check@b", "address-check", false),
             (ProblemKind::Hosts, "hosts", ANNOUNCE, true),
             (ProblemKind::NoQuorum, "no-quorum", "manifests", true),
         ] {

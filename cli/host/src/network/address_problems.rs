@@ -11,6 +11,7 @@ use kactor_transport::{HostTransport, ProvedAddress};
 use tokio::net::TcpStream;
 
 use super::nat::Nat;
+use super::node_ip::NodeIp;
 use crate::config::HostConfig;
 use crate::host_facts;
 use crate::network::node_address::NodeAddress;
@@ -20,11 +21,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How many peers are compared. Each costs a route lookup.
 const PEERS_MAX: usize = 16;
 
-pub(crate) const JOIN_ADDRESS: &str = "join-address";
+pub(crate) const ADDRESS_CHECK: &str = "address-check";
 const MONITOR: TaskSpec = TaskSpec::new(
-    JOIN_ADDRESS,
+    ADDRESS_CHECK,
     Executor::Node,
-    "tests the recorded address of the control host that this host joined at another one",
+    "tests this host's --node-ip, and the recorded address of a control host that it joined at another one",
 )
 .with_backoff(Duration::from_secs(5), Duration::from_secs(15))
 .with_start_delay(Duration::from_secs(5))
@@ -59,19 +60,33 @@ pub(crate) async fn describe_unusable_record(env: &Env, proved: &ProvedAddress) 
              pods there; restart kactor on {host} with `--node-ip {ip}`"
         ));
     }
-    (!accepts_connections(env, *recorded).await).then(|| {
+    (!accepts_connections(env, *recorded).await).then(|| describe_closed_record(proved))
+}
+
+fn describe_closed_record(ProvedAddress { host, address, recorded }: &ProvedAddress) -> String {
+    let (ip, port) = (address.ip(), recorded.port());
+    let restart = (ip != recorded.ip()).then(|| {
         format!(
-            "this host reaches {host} at {address}, but not at its recorded address {recorded}, where pods look for \
-             the API; restart kactor on {host} with `--node-ip {ip}` if that machine has this address, and else \
-             with `--nat {ip} --pod-encryption on`"
+            "restart kactor on {host} with `--node-ip {ip}` if that machine has this address, and else with \
+             `--nat {ip} --pod-encryption on`"
         )
-    })
+    });
+    let forward = (port != address.port())
+        .then(|| format!("forward TCP and UDP port {port} of {ip} to the same port of {host}"));
+    let remedies: Vec<String> = forward.into_iter().chain(restart).collect();
+    format!(
+        "this host reaches {host} at {address}, but not at its recorded address {recorded}, where pods look for the \
+         API; {}",
+        remedies.join(", and ")
+    )
 }
 
 /// The checks of `kactor status`.
 #[derive(Clone)]
 pub(crate) struct AddressCheck {
     env: Env,
+    node: String,
+    node_ip: Option<NodeIp>,
     proved: Option<ProvedAddress>,
     /// `None` if a flag or a join has chosen the address.
     guessed: Option<NodeAddress>,
@@ -84,14 +99,16 @@ impl AddressCheck {
         let is_guess = address.flag.is_unspecified() && config.nat == Nat::Off && !has_joined;
         Self {
             env: env.clone(),
+            node: config.node_name.clone(),
+            node_ip: config.node_ip,
             proved: config.proved_address(),
             guessed: is_guess.then_some(address),
         }
     }
 
-    /// Only this host can see the problem. The monitor's errors take it to the `status` of the other hosts.
+    /// Only this host can see these problems. The monitor's errors take them to the `status` of the other hosts.
     pub fn start_monitor(&self, connections: &Arc<HostTransport>) {
-        if self.proved.is_some() {
+        if self.proved.is_some() || self.node_ip.is_some() {
             let (check, connections) = (self.clone(), connections.clone());
             self.env.start_task(MONITOR, move || Monitor {
                 check: check.clone(),
@@ -101,17 +118,34 @@ impl AddressCheck {
     }
 
     pub async fn problems(&self, connections: &HostTransport) -> Vec<String> {
-        let unusable = self.test_recorded_address(connections).await;
-        unusable.into_iter().chain(self.describe_wrong_guess(connections)).collect()
+        let mut problems = self.test_addresses(connections).await;
+        problems.extend(self.describe_wrong_guess(connections));
+        problems
     }
 
+    async fn test_addresses(&self, connections: &HostTransport) -> Vec<String> {
+        let unusable = self.test_recorded_address(connections).await;
+        self.describe_lost_node_ip().into_iter().chain(unusable).collect()
+    }
+
+    fn describe_lost_node_ip(&self) -> Option<String> {
+        let lost = self.node_ip?.find_unassigned().ok()??;
+        Some(format!(
+            "host {} no longer has its --node-ip {lost}, at which its Node and load balancers are still listed, and \
+             would not start again; restart kactor there with another one, or with `--unset node-ip`",
+            self.node
+        ))
+    }
+
+    /// The record may have changed since the join, for example because somebody followed the advice.
     async fn test_recorded_address(&self, connections: &HostTransport) -> Option<String> {
-        let is_current = |proved: &&ProvedAddress| {
-            let entry = connections.directory().get(&proved.host);
-            entry.is_some_and(|it| it.address == Some(proved.recorded))
-                && connections.connected_hosts().borrow().contains(&proved.host)
-        };
-        describe_unusable_record(&self.env, self.proved.as_ref().filter(is_current)?).await
+        let proved = self.proved.clone()?;
+        let recorded = connections.directory().get(&proved.host)?.address?;
+        let is_connected = connections.connected_hosts().borrow().contains(&proved.host);
+        if !is_connected || recorded == proved.address || recorded.port() == NO_PORT {
+            return None;
+        }
+        describe_unusable_record(&self.env, &ProvedAddress { recorded, ..proved }).await
     }
 
     /// The first host has only its default route to go by, and the others may join it over another network.
@@ -141,9 +175,38 @@ struct Monitor {
 
 impl Task for Monitor {
     async fn activate(&mut self) -> TaskResult {
-        match self.check.test_recorded_address(&self.connections).await {
-            Some(problem) => Err(TaskError::new(problem)),
-            None => Ok(Next::After(MONITOR_INTERVAL)),
+        let problems = self.check.test_addresses(&self.connections).await;
+        if problems.is_empty() {
+            Ok(Next::After(MONITOR_INTERVAL))
+        } else {
+            Err(TaskError::several(problems))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_protocol::HostId;
+
+    use super::*;
+
+    #[test]
+    fn remedy_covers_the_address_and_the_port() {
+        for (address, recorded, expected) in [
+            ("203.0.113.7:6443", "10.0.0.1:6443", (true, false)),
+            ("203.0.113.7:7442", "10.0.0.1:6443", (true, true)),
+            ("203.0.113.7:7442", "203.0.113.7:6443", (false, true)),
+        ] {
+            let text = describe_closed_record(&ProvedAddress {
+                host: HostId::new("n1").unwrap(),
+                address: address.parse().unwrap(),
+                recorded: recorded.parse().unwrap(),
+            });
+            assert_eq!(
+                (text.contains("--nat"), text.contains("UDP port 6443")),
+                expected,
+                "{text}"
+            );
         }
     }
 }

@@ -52,8 +52,8 @@ impl NodeIp {
         Ok(())
     }
 
-    /// Rejects addresses that no interface has.
-    pub fn check_assigned(self) -> anyhow::Result<()> {
+    /// Returns an address that no interface has.
+    pub fn find_unassigned(self) -> anyhow::Result<Option<IpAddr>> {
         let interfaces =
             nix::ifaddrs::getifaddrs().context("failed to list this host's addresses")?;
         let to_ip = |it: nix::sys::socket::SockaddrStorage| {
@@ -61,7 +61,11 @@ impl NodeIp {
             ipv4.or_else(|| it.as_sockaddr_in6().map(|it| IpAddr::from(it.ip())))
         };
         let local: Vec<IpAddr> = interfaces.filter_map(|it| to_ip(it.address?)).collect();
-        if let Some(foreign) = self.addresses().find(|it| !local.contains(it)) {
+        Ok(self.addresses().find(|it| !local.contains(it)))
+    }
+
+    pub fn check_assigned(self) -> anyhow::Result<()> {
+        if let Some(foreign) = self.find_unassigned()? {
             bail!(
                 "--node-ip {foreign} is not an address of this host (`ip address` lists them); for an external NAT \
                  address, use --node-external-ip, or --nat if other hosts must connect to it"
