@@ -322,6 +322,7 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
         ],
         allowed_in: &[
             "actors/runtime/src/env",
+            "node/local-volumes/backups/src/freezer/disk_guard.rs",
             "node/local-volumes/backups/src/freezer/guard.rs",
             "node/embedded/src/shim",
             "node/local-volumes/restic/src/clock.rs",
@@ -335,6 +336,7 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
             "raft/replica",
             "node/embedded/src/shim",
             "node/local-volumes/restic/src/clock.rs",
+            "node/local-volumes/backups/src/freezer/disk_guard.rs", // Its probes block.
             "cli/demo",
             "node/images/src/store/parallel.rs",
             "node/network/src/netns.rs", // A network namespace belongs to a thread.
@@ -389,7 +391,7 @@ const UNSAFE_ALLOWED_IN: &[&str] = &[
     "node/embedded/src/lib.rs",    // fork, exec, bpf, seccomp
     "node/images/src/lib.rs",      // mount_setattr
     "node/network/src/lib.rs",     // registering a netlink socket
-    "node/mounts/src/lib.rs",      // project quotas
+    "node/mounts/src/lib.rs",      // project quotas, thawing
     "raft/replica/src/lib.rs",     // memory-mapped files
     "simulations/fork/src/lib.rs", // seccomp
     "tests/allocator/src/lib.rs",  // an allocator

@@ -4,6 +4,7 @@
 
 mod copies;
 mod databases;
+mod hooks;
 mod moves;
 mod restores;
 mod runbook;

@@ -12,6 +12,7 @@ pub mod confined_dir;
 pub mod content;
 pub mod csi;
 pub mod file_system;
+pub mod frozen_disk;
 pub mod host;
 pub mod inventory;
 pub mod iscsi;

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use kactor_protocol::node_calls::ClaimName;
@@ -12,8 +13,8 @@ use kactor_volume_model::backup::{
     Phase, Progress, RestoreReport, RestoreRequest, RestoreSize, StoredBackups, Verification,
 };
 use kactor_volume_owner::ports::{
-    BackupBackend, BackupPolicy, BackupSpace, EventHandler, GroupBackup, OnOutage, Repositories,
-    StoreAccess, VolumeDisk,
+    BackupBackend, BackupPolicy, BackupSpace, DiskGuard, EventHandler, GroupBackup, GuardedDisk,
+    OnOutage, Repositories, StoreAccess, VolumeDisk,
 };
 
 use crate::control::selection;
@@ -153,9 +154,23 @@ impl BackupBackend for HostPorts {
         Ok(Vec::from_iter(claims))
     }
 
+    fn guard_disks(&self, _: &[GuardedDisk], _: Duration) -> anyhow::Result<Box<dyn DiskGuard>> {
+        Ok(Box::new(self.clone()))
+    }
+
     fn remove_scratch(&self, path: &Path) -> io::Result<()> {
         self.remove_tree(path)
     }
+}
+
+/// A simulated hook freezes nothing.
+#[async_trait]
+impl DiskGuard for HostPorts {
+    async fn has_thawed(&mut self) -> anyhow::Result<bool> {
+        Ok(false)
+    }
+
+    async fn release(&mut self) {}
 }
 
 #[async_trait]

@@ -21,13 +21,19 @@ use kactor_runtime::env::Env;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdout};
 
+pub use self::disk_guard::disk_guard_main;
+pub(crate) use self::disks::DiskGuardProcess;
 use self::guard::GuardMessage;
 pub use self::guard::guard_main;
 
+mod disk_guard;
+mod disks;
 mod guard;
 
 /// The hidden command of the binary that runs the guard.
 pub const GUARD_COMMAND: &str = "freeze-guard";
+/// The same for the guard of file systems.
+pub const DISK_GUARD_COMMAND: &str = "disk-guard";
 /// Followed by a pod's UID. The file has the directory of a cgroup on each line.
 const RECORD_PREFIX: &str = "frozen-";
 /// How long calls to the runtime may keep a freeze from beginning.

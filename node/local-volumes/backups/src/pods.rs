@@ -66,7 +66,16 @@ async fn run_hook(env: &Env, driver: &dyn Driver, hook: &Hook) -> Result<(), Hoo
     if hook.command.is_empty() {
         return Err(HookError::Failed("the command is empty or longer than 8 KiB".to_owned()));
     }
-    let sandbox = match driver.sandbox(&SandboxId(hook.pod_uid.clone())).await {
+    let (timeout, id) = (Duration::from_millis(hook.timeout_ms), SandboxId(hook.pod_uid.clone()));
+    let deadline = env.monotonic() + timeout;
+    let sandbox = tokio::select! {
+        biased;
+        sandbox = driver.sandbox(&id) => sandbox,
+        () = env.clock.sleep_until(deadline) => {
+            return Err(HookError::NotStarted("the container runtime does not respond".to_owned()));
+        }
+    };
+    let sandbox = match sandbox {
         Ok(sandbox) => sandbox,
         Err(DriverError::SandboxNotFound(_)) => return Err(HookError::NoPod),
         Err(error) => return Err(HookError::NotStarted(ErrorChain(&error).to_string())),
@@ -78,11 +87,10 @@ async fn run_hook(env: &Env, driver: &dyn Driver, hook: &Hook) -> Result<(), Hoo
     if !matches!(container.state, ContainerState::Running { .. }) {
         return Err(HookError::NotStarted(format!("container {name:?} is not running")));
     }
-    let timeout = Duration::from_millis(hook.timeout_ms);
     let output = tokio::select! {
         biased;
         output = exec_sync(driver, &container.spec.id, hook.command.clone()) => output,
-        () = env.sleep(timeout) => {
+        () = env.clock.sleep_until(deadline) => {
             return Err(HookError::Failed(format!("timed out after {timeout:?}")));
         }
     };

@@ -25,12 +25,12 @@ use kactor_volume_ops::report::{BackupReporter, VolumeState};
 use kactor_volume_ops::settings::read_key;
 use kactor_volume_owner::VolumeOwner;
 use kactor_volume_owner::ports::{
-    BackupBackend, BackupPolicy, BackupSchedule, Repositories, StoreAccess,
+    BackupBackend, BackupPolicy, BackupSchedule, DiskGuard, GuardedDisk, Repositories, StoreAccess,
 };
 
 use crate::config::{SettingsFeed, VolumeBackupConfig};
 use crate::engine::{BackupStore, remove_scratch};
-use crate::freezer::PodFreezer;
+use crate::freezer::{DiskGuardProcess, PodFreezer};
 use crate::repositories::{REPOSITORIES_DIR, ResticRepositories};
 
 const WRONG_REPLY: &str = "the control host's reply does not match the call";
@@ -238,6 +238,14 @@ impl BackupBackend for VolumeBackups {
         self.check_disk().await?;
         let path = format!("{REPOSITORIES_DIR}/{namespace}");
         self.store()?.list_directories(&self.env, &path).await
+    }
+
+    fn guard_disks(
+        &self,
+        disks: &[GuardedDisk],
+        pre_hook_time: Duration,
+    ) -> anyhow::Result<Box<dyn DiskGuard>> {
+        Ok(Box::new(DiskGuardProcess::start(&self.data_dir, disks, pre_hook_time)?))
     }
 
     fn remove_scratch(&self, path: &Path) -> io::Result<()> {

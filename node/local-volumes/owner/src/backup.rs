@@ -29,6 +29,7 @@ use crate::ports::{OnOutage, Repositories, StoreAccess};
 use crate::states::Activity;
 
 mod capture;
+pub(crate) mod hook_window;
 mod hooks;
 pub(crate) mod reservation;
 mod retention;
@@ -70,13 +71,14 @@ fn describe_changes(n_changed: u64, names: &[String]) -> String {
 fn missing_guarantee(
     report: &BackupReport,
     context: &BackupContext,
-    relied_on_hooks: bool,
+    captured: &capture::Captured,
 ) -> Option<String> {
     (!report.backup.has_guarantee()).then(|| match (&context.users, &report.capture_failure) {
         (None, _) => "pods are not frozen while the control host runs kactor 0.2".to_owned(),
-        _ if relied_on_hooks => {
-            "a container may have started or stopped after the pre hook".to_owned()
-        }
+        _ if captured.relied_on_hooks => match captured.hook_lapse {
+            Some(lapse) => lapse.to_string(),
+            None => "a container may have started or stopped after the pre hook".to_owned(),
+        },
         (_, Some(cause)) => cause.to_string(),
         (_, None) => "files changed while they were read".to_owned(),
     })
@@ -260,10 +262,8 @@ impl Owner {
         self.backups.stored_but_failed.borrow_mut().insert(assigned.name.clone(), started);
         record.generation = report.backup.tagged_identity().map(|it| it.generation.id);
         record.labeled = report.backup.labeled_identity().map(|it| it.version()).or(record.labeled);
-        let (no_guarantee, mut warnings) = (
-            missing_guarantee(&report, &member.context, captured.relied_on_hooks),
-            report.warnings.clone(),
-        );
+        let (no_guarantee, mut warnings) =
+            (missing_guarantee(&report, &member.context, captured), report.warnings.clone());
         if let Some(cause) = &no_guarantee {
             let changes = describe_changes(report.n_changed, &report.changed);
             let message = format!("the backup does not show one instant: {cause}");
@@ -277,6 +277,7 @@ impl Owner {
             ));
         }
         warnings.extend(report.problem.map(|it| it.to_string()));
+        warnings.extend(captured.hook_lapse.map(|it| it.to_string()));
         let volume = self.assigned_volume(assigned)?;
         // If the disk went during the backup, that may be of the bare mount point, and must displace no other.
         self.on_volume(&volume, |_, _| Ok(())).await?;

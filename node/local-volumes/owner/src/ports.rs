@@ -106,8 +106,31 @@ pub trait BackupBackend: Send + Sync {
     async fn open(&self, access: StoreAccess) -> anyhow::Result<Box<dyn Repositories>>;
     /// The names of the PVCs that have a repository.
     async fn list_claims(&self, namespace: &str) -> anyhow::Result<Vec<String>>;
+    /// Starts a guard. If it is dropped without a release, it stays until `pre_hook_time` has passed.
+    fn guard_disks(
+        &self,
+        disks: &[GuardedDisk],
+        pre_hook_time: Duration,
+    ) -> anyhow::Result<Box<dyn DiskGuard>>;
     /// Removes a backup's local copy, if it exists. Blocks.
     fn remove_scratch(&self, path: &Path) -> io::Result<()>;
+}
+
+/// How long a hook may keep a file system frozen that others need.
+pub const DISK_FREEZE_LIMIT: Duration = Duration::from_secs(2);
+
+pub struct GuardedDisk {
+    pub dir: PathBuf,
+    /// How long its file system may be frozen. Of several limits for one file system, the shortest counts.
+    pub limit: Duration,
+}
+
+/// Thaws file systems that stay frozen, even if kactor hangs or is killed. It leaves none frozen when it ends.
+#[async_trait]
+pub trait DiskGuard: Send {
+    async fn has_thawed(&mut self) -> anyhow::Result<bool>;
+    /// Follows the last hook.
+    async fn release(&mut self);
 }
 
 /// The pods to freeze.

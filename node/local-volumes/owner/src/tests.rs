@@ -31,11 +31,12 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::backup::hook_window::{HookLapse, HookWindow};
 use crate::backup::reservation::BackupReservation;
 use crate::owner::{Host, Owner};
 use crate::ports::{
-    BackupBackend, BackupPolicy, BackupSpace, HookError, OwnerSetup, PodRuntime, Repositories,
-    StoreAccess,
+    BackupBackend, BackupPolicy, BackupSpace, DiskGuard, GuardedDisk, HookError, OwnerSetup,
+    PodRuntime, Repositories, StoreAccess,
 };
 use crate::states::Activity;
 use crate::store::{Store, Volume};
@@ -67,7 +68,7 @@ pub(crate) fn hook(pod: &str, continue_on_error: bool) -> Hook {
     }
 }
 
-/// A cluster with one PV, no running pods and no backups. Hooks never end.
+/// A cluster with one PV, no running pods and no backups. Hooks never end, except in the pod `quick`.
 struct OneVolume(Mutex<Value>);
 
 #[async_trait]
@@ -105,8 +106,8 @@ impl PodRuntime for OneVolume {
         Ok(Vec::new())
     }
 
-    async fn run_hook(&self, _: &Hook) -> Result<(), HookError> {
-        std::future::pending().await
+    async fn run_hook(&self, hook: &Hook) -> Result<(), HookError> {
+        if hook.pod == "quick" { Ok(()) } else { std::future::pending().await }
     }
 }
 
@@ -126,6 +127,10 @@ impl BackupBackend for OneVolume {
 
     async fn list_claims(&self, _: &str) -> anyhow::Result<Vec<String>> {
         Ok(Vec::new())
+    }
+
+    fn guard_disks(&self, _: &[GuardedDisk], _: Duration) -> anyhow::Result<Box<dyn DiskGuard>> {
+        unreachable!()
     }
 
     fn remove_scratch(&self, _: &Path) -> std::io::Result<()> {
@@ -422,6 +427,21 @@ fn a_move_or_a_deletion_cancels_a_pre_hook_and_keeps_the_post_hook() {
         assert_fails(it.runtime.block_on(both).unwrap().0, "gave up");
         assert_eq!(owner.host.store.unfinished().unwrap().post_hooks.len(), 1);
     }
+}
+
+#[test]
+fn post_hook_runs_at_its_deadline_if_the_read_does_not_end() {
+    let (it, limit) = (Fixture::new(), Duration::from_millis(1));
+    let (owner, window) = (it.start("a"), HookWindow::with_limit(limit));
+    let pods = [PodHooks { pre: None, post: Some(hook("quick", false)) }];
+    let backup = async {
+        let permit = owner.begin(&[], Activity::BackingUp).await;
+        owner.run_pre_hooks(&permit, "pvc-1", &pods).await.unwrap();
+        assert_eq!(owner.host.store.unfinished().unwrap().post_hooks.len(), 1);
+        owner.close_hook_window(&window, "pvc-1", std::future::pending::<()>()).await.1
+    };
+    assert_eq!(it.runtime.block_on(backup).unwrap(), Some(HookLapse::Deadline(limit)));
+    assert_eq!(owner.host.store.unfinished().unwrap().post_hooks, []);
 }
 
 #[test]

@@ -31,18 +31,18 @@ pub(super) enum GuardMessage {
 pub fn guard_main(args: &[String]) -> ExitCode {
     let [limit, own_cgroup, cgroups @ ..] = args else { return ExitCode::FAILURE };
     let Ok(limit) = limit.parse().map(Duration::from_millis) else { return ExitCode::FAILURE };
-    detach(own_cgroup);
+    detach(own_cgroup, super::GUARD_COMMAND);
     let cgroups: Vec<PathBuf> = cgroups.iter().map(PathBuf::from).collect();
     send(&hold(&cgroups, limit, &io::stdin(), || send(&GuardMessage::Frozen)));
     ExitCode::SUCCESS
 }
 
 /// The guard also works where these calls are denied, so errors are ignored.
-fn detach(cgroup: &str) {
+pub(super) fn detach(cgroup: &str, name: &str) {
     let _ = SigSet::all().thread_block();
     let _ = rustix::process::setsid();
     // Without "kactor" in its name, it survives `pkill -9 kactor`.
-    let _ = std::fs::write("/proc/self/comm", "freeze-guard");
+    let _ = std::fs::write("/proc/self/comm", name);
     let _ = std::fs::write("/proc/self/oom_score_adj", "-1000");
     if !cgroup.is_empty()
         && let Ok(Some(hierarchy)) = Hierarchy::detect()

@@ -20,6 +20,7 @@ use kactor_volume_model::tags::{
 };
 
 use super::Member;
+use super::hook_window::HookLapse;
 use super::hooks::UNSAVED_WARNING;
 use super::reservation::BackupReservation;
 use crate::agenda::WorkResult;
@@ -47,6 +48,7 @@ pub(super) struct Captured {
     pub hooks: Result<Vec<String>, String>,
     /// Whether the pre hooks succeeded in place of a freeze. Only a backup's tag says that they held.
     pub relied_on_hooks: bool,
+    pub hook_lapse: Option<HookLapse>,
 }
 
 /// The pods of a group, each once.
@@ -131,7 +133,8 @@ impl Owner {
         let store = permit.run(self.open_store(StoreAccess::Write)).await??;
         self.read_cluster().await?;
         let (reports, labeled, hooks) = (BTreeMap::new(), BTreeMap::new(), Ok(Vec::new()));
-        let mut captured = Captured { store, reports, labeled, hooks, relied_on_hooks: false };
+        let mut captured =
+            Captured { store, reports, labeled, hooks, relied_on_hooks: false, hook_lapse: None };
         let (mut readable, mut requests) = (Vec::new(), Vec::new());
         let claims: Vec<&str> =
             members.iter().map(|it| it.context.volume.claim.name.as_str()).collect();
@@ -332,7 +335,7 @@ impl Owner {
         self.within(PODS_TIMEOUT, "the container runtime", find).await.ok().flatten()
     }
 
-    /// The post hooks run as soon as the backup no longer reads the volumes, or has failed.
+    /// The post hooks run as soon as the backup no longer reads the volumes, has failed, or has taken too long.
     async fn store_between_hooks(
         &self,
         permit: &Permit,
@@ -345,12 +348,15 @@ impl Owner {
             (&members[0].context.volume.name, captured.store.as_ref(), &self.jobs);
         let dirs: BTreeSet<PathBuf> =
             volumes.iter().filter_map(|it| it.source.parent()).map(PathBuf::from).collect();
+        let window = &self.open_hook_window(&pods.hooks, &volumes).await?;
         // Nothing is sent: dropping the sender is the signal.
+        let (in_pre_hooks, pre_hooks_ended) = tokio::sync::oneshot::channel::<()>();
         let (reading, read_ended) = tokio::sync::oneshot::channel::<()>();
         let upload = async move {
             let mut reading = Some(reading);
             let writers = self.find_writers(members, pods).await;
             let warnings = self.run_pre_hooks(permit, first, &pods.hooks).await?;
+            drop(in_pre_hooks);
             let is_quiesced =
                 warnings.iter().all(|it| it == UNSAVED_WARNING) && pods.relies_on_hooks();
             for it in &mut volumes {
@@ -366,7 +372,10 @@ impl Owner {
                 if let Ok(reply) = hooks_question.await {
                     // A new process knows nothing of the pre hook, and one that has ended holds no lock.
                     let current = self.find_writers(members, pods).await;
-                    let _ = reply.send(current.is_some() && current == writers); // The backup may have ended.
+                    let have_held = current.is_some()
+                        && current == writers
+                        && self.find_lapse(window).await.is_none();
+                    let _ = reply.send(have_held); // The backup may have ended.
                 }
                 std::future::pending::<Infallible>().await
             };
@@ -387,10 +396,14 @@ impl Owner {
             anyhow::Ok((results, warnings, is_quiesced))
         };
         let post_hooks = async {
-            let _ = read_ended.await;
-            self.run_post_hooks(first).await
+            let _ = pre_hooks_ended.await;
+            self.close_hook_window(window, first, read_ended).await
         };
-        let (uploaded, post_hooks) = futures::future::join(upload, post_hooks).await;
+        let (uploaded, (post_hooks, lapse)) = futures::future::join(upload, post_hooks).await;
+        if let Some(lapse) = lapse {
+            let volume = &members[0].context.volume;
+            self.warn_about_claim(volume, "BackupHooksLapsed", lapse.to_string()).await?;
+        }
         let (results, warnings, is_quiesced) = uploaded?;
         for (member, result) in members.iter().zip(results) {
             let volume = &member.context.volume;
@@ -400,7 +413,7 @@ impl Owner {
         }
         captured.hooks =
             post_hooks.map(|it| [warnings, it].concat()).map_err(|it| error_chain(&it));
-        captured.relied_on_hooks = is_quiesced;
+        (captured.relied_on_hooks, captured.hook_lapse) = (is_quiesced, lapse);
         Ok(())
     }
 
