@@ -38,8 +38,9 @@ pub struct BackupReporter {
 
 impl BackupReporter {
     fn is_overdue(&self, record: &BackupRecord) -> bool {
-        self.uptime > overdue_after()
-            && record.due_at.is_some_and(|it| self.now.since(it) > overdue_after())
+        // A start excuses a short delay, but not a backup that is missing after days of downtime or restarts.
+        let limit = if self.uptime > overdue_after() { overdue_after() } else { UNSEEN_AGE_MAX };
+        record.due_at.is_some_and(|it| self.now.since(it) > limit)
     }
 
     /// Whether the volume has a recent backup, or `problem` reports it if it gets none. A backup on demand is not enough
@@ -357,6 +358,16 @@ mod tests {
             };
             let reporter = BackupReporter { now: at(100), uptime: Duration::ZERO };
             assert_eq!(reporter.is_covered(&state), expected, "{last} {due_at:?}");
+        }
+    }
+
+    #[test]
+    fn start_does_not_excuse_a_backup_that_is_days_late() {
+        let record = BackupRecord { due_at: Some(Timestamp::EPOCH), ..BackupRecord::default() };
+        for (hours, expected) in [(12, false), (48, true)] {
+            let now = Timestamp::from_seconds(hours * 3600);
+            let reporter = BackupReporter { now, uptime: Duration::ZERO };
+            assert_eq!(reporter.is_overdue(&record), expected, "{hours}");
         }
     }
 

@@ -28,7 +28,7 @@ pub enum SnapshotCommand {
     List(SnapshotListArgs),
     /// Check that the cluster could be rebuilt now: read the newest snapshot and each volume's backup.
     #[command(
-        after_help = "It needs no cluster, and writes nothing. The exit code is 0 if no volume that is selected for backups would be lost.\n\nExamples:\n  kactor snapshot drill --s3 --s3-bucket backups --age-identity key.txt\n  kactor snapshot drill --snapshot-dir /backup/snapshots --volume-backup-dir /backup"
+        after_help = "It needs no cluster, and writes nothing. The exit code is 0 if no volume that is selected for backups would be lost, and nothing is far older than its schedule allows.\n\nExamples:\n  kactor snapshot drill --s3 --s3-bucket backups --age-identity key.txt\n  kactor snapshot drill --snapshot-dir /backup/snapshots --volume-backup-dir /backup"
     )]
     Drill(SnapshotDrillArgs),
     /// Verify a snapshot file completely and summarize its contents.

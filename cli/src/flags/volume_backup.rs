@@ -37,7 +37,8 @@ pub struct VolumeBackupFlags {
     /// Also back up the PVCs of this StorageClass. Can be repeated.
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     pub volume_backup_class: Vec<String>,
-    /// How many backups of each PVC to keep.
+    /// How many of the newest backups of each PVC to keep. Unless N is 1, the first of each of the last N hours and N
+    /// days stays too.
     #[arg(long, value_name = "N", default_value_t = DEFAULT_VOLUME_RETENTION, value_parser = clap::value_parser!(u16).range(1..=10_000), help_heading = HEADING)]
     pub volume_backup_retention: u16,
     /// How much of a backup's older data is read back, besides all that it added. With 0, only the structure is

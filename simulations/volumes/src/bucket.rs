@@ -14,7 +14,7 @@ use kactor_volume_model::backup::{
 };
 use kactor_volume_owner::ports::{
     BackupBackend, BackupPolicy, BackupSpace, DiskGuard, EventHandler, GroupBackup, GuardedDisk,
-    OnOutage, Repositories, StoreAccess, VolumeDisk,
+    OnOutage, Repositories, Retention, StoreAccess, VolumeDisk,
 };
 
 use crate::control::selection;
@@ -134,7 +134,7 @@ impl BackupBackend for HostPorts {
             selection: selection(),
             own_selection: None,
             is_extended: false,
-            retention: 2,
+            retention: Retention { n_newest: 2, n_periods: 0 },
             verify_percent: 10,
         }
     }

@@ -11,7 +11,7 @@ use kactor_fork::SourceCluster;
 use kactor_json::{Value, json};
 use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
-use kactor_protocol::node_calls::{ClaimName, ClaimSelection, ClusterIds};
+use kactor_protocol::node_calls::{ClaimName, ClusterIds};
 use kactor_protocol::store::Key;
 use kactor_replica::snapshot_file::SnapshotFileInfo;
 use kactor_runtime::env::{Env, HostRuntime};
@@ -19,7 +19,8 @@ use kactor_snapshots::cluster_settings::SettingsRecord;
 use kactor_snapshots::encode::check_keys;
 use kactor_snapshots::listing::{list_dir, newest_of_each_cluster};
 use kactor_snapshots::s3::S3Client;
-use kactor_snapshots::settings::HostBackupFlags;
+use kactor_snapshots::schedule::SnapshotSchedule;
+use kactor_snapshots::settings::{BackupSettings, HostBackupFlags};
 use kactor_state::ClusterState;
 use kactor_text::format::{error_chain, format_duration};
 use kactor_text::terminal::escape;
@@ -33,11 +34,14 @@ use kactor_volume_ops::settings::{is_selected, read_key};
 use kactor_volume_ops::survey::{newer_backup, rebuild_choice};
 use serde::Serialize;
 
+use self::age::{is_backup_stale, is_stale};
 use super::source;
 use crate::flags::OutputFormat;
 use crate::flags::backup::SnapshotDrillArgs;
 use crate::print;
 use crate::progress::Progress;
+
+mod age;
 
 const REPOSITORIES_DIR: &str = "volumes";
 
@@ -53,6 +57,8 @@ struct VolumeResult {
     time: Option<String>,
     age_seconds: Option<u64>,
     has_guarantee: bool,
+    /// The volume is selected, and its backup is far older than the schedule allows.
+    stale: bool,
     notes: Vec<String>,
     /// Another claim of the backup's group would get data of another instant.
     instants_differ: bool,
@@ -92,6 +98,7 @@ struct Drill<'a> {
     env: &'a Env,
     store: Option<BackupStore>,
     key: Option<String>,
+    schedule: Option<SnapshotSchedule>,
     /// Without backups.
     evidence: Evidence,
 }
@@ -123,8 +130,8 @@ pub fn run(args: &SnapshotDrillArgs) -> anyhow::Result<ExitCode> {
         store: snapshot.header.cluster.clone(),
     });
     let evidence = Evidence { cluster, ..Evidence::new(BTreeMap::new(), &volumes) };
-    let (drill, selection) =
-        (Drill { env: &env, store, key, evidence }, selection(&snapshot, &state)?);
+    let settings = stored_settings(&snapshot, &state)?;
+    let drill = Drill { env: &env, store, key, schedule: settings.volumes.schedule, evidence };
     let (results, warnings) = block_on(async {
         let mut results = Vec::new();
         for claim in &claims {
@@ -133,9 +140,9 @@ pub fn run(args: &SnapshotDrillArgs) -> anyhow::Result<ExitCode> {
             let later = if volume.is_none() { drill.later_volume(claim).await } else { None };
             let Some(volume) = volume.or(later.as_ref()) else { continue };
             // A snapshot of 0.2 has no selection, but shows which volumes were due.
-            let selected = is_selected(&selection, claim)
+            let selected = is_selected(&settings.volumes.selection, claim)
                 || BackupRecord::of(volume).is_some_and(|it| it.due_at.is_some());
-            results.push(VolumeResult { selected, ..drill.check(volume).await });
+            results.push(drill.check(volume, selected).await);
         }
         compare_instants(&mut results);
         let warnings = drill.other_claims(&results).await;
@@ -143,12 +150,17 @@ pub fn run(args: &SnapshotDrillArgs) -> anyhow::Result<ExitCode> {
     })?;
     let n_missing = results.iter().filter(|it| it.is_missing()).count();
     let age = env.wall().since(snapshot.header.saved_at).as_secs();
+    let is_old = is_stale(settings.snapshots.schedule, snapshot.header.saved_at, env.wall());
+    // Whoever names a snapshot may want to check an old one.
+    let is_too_old = is_old && args.file.is_none();
+    let is_fresh = !is_too_old && !results.iter().any(|it| it.stale);
     if args.output == OutputFormat::Json {
         let warnings: Vec<String> = ambiguity.into_iter().chain(warnings).collect();
         let snapshot = super::summary(&file, &snapshot);
         print::json(&json!({
             "snapshot": snapshot,
             "ageSeconds": age,
+            "stale": is_old,
             "volumes": results,
             "missing": n_missing,
             "warnings": warnings,
@@ -160,8 +172,12 @@ pub fn run(args: &SnapshotDrillArgs) -> anyhow::Result<ExitCode> {
             escape(&name)
         );
         print_results(&results, &warnings, n_missing);
+        if is_old {
+            let subject = if is_too_old { "the newest snapshot" } else { "this snapshot" };
+            println!("{subject} is far older than --snapshot-schedule allows");
+        }
     }
-    Ok(if n_missing == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if n_missing == 0 && is_fresh { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn print_results(results: &[VolumeResult], warnings: &[String], n_missing: usize) {
@@ -195,6 +211,12 @@ fn print_results(results: &[VolumeResult], warnings: &[String], n_missing: usize
     if n_unsound > 0 {
         println!(
             "selected volumes with backups of different instants or without a guarantee: {n_unsound}"
+        );
+    }
+    let n_stale = results.iter().filter(|it| it.stale).count();
+    if n_stale > 0 {
+        println!(
+            "selected volumes whose backup is far older than their schedule allows: {n_stale}"
         );
     }
 }
@@ -235,13 +257,16 @@ fn objects(state: &ClusterState, resource: &str) -> anyhow::Result<Vec<Value>> {
         .collect()
 }
 
-fn selection(snapshot: &SnapshotFileInfo, state: &ClusterState) -> anyhow::Result<ClaimSelection> {
+fn stored_settings(
+    snapshot: &SnapshotFileInfo,
+    state: &ClusterState,
+) -> anyhow::Result<BackupSettings> {
     let record = state
         .get(&SettingsRecord::key())
         .map(|it| serde_json::from_slice::<SettingsRecord>(&it.value.body));
     let record = record.transpose().context("failed to read the snapshot's backup settings")?;
     let shared = record.map(|it| it.shared(&snapshot.header.cluster)).unwrap_or_default();
-    Ok(HostBackupFlags::default().resolve(&shared)?.volumes.selection)
+    HostBackupFlags::default().resolve(&shared)
 }
 
 /// Also shows that the snapshot's keys can be loaded.
@@ -261,7 +286,7 @@ fn stored_key(snapshot: &SnapshotFileInfo, state: &ClusterState) -> anyhow::Resu
 }
 
 impl Drill<'_> {
-    async fn check(&self, volume: &Value) -> VolumeResult {
+    async fn check(&self, volume: &Value, selected: bool) -> VolumeResult {
         let (claim, mut notes) = (claim_of(volume), Vec::new());
         let message = format!("reading the backup of {claim}");
         let read =
@@ -269,6 +294,7 @@ impl Drill<'_> {
         let mut result = VolumeResult {
             namespace: claim.namespace,
             claim: claim.name,
+            selected,
             notes,
             ..VolumeResult::default()
         };
@@ -279,6 +305,10 @@ impl Drill<'_> {
                 result.notes.extend(
                     (!result.has_guarantee).then(|| "the backup has no guarantee".to_owned()),
                 );
+                let record = BackupRecord::of(volume).unwrap_or_default();
+                result.stale = selected
+                    && is_backup_stale(self.schedule, &record, backup.time, self.env.wall());
+                result.notes.extend(result.stale.then(|| "the backup is too old".to_owned()));
                 result.time = Some(backup.time.rfc3339());
                 result.age_seconds = Some(self.env.wall().since(backup.time).as_secs());
                 result.instant = backup.time.0;

@@ -25,7 +25,8 @@ use kactor_volume_ops::report::{BackupReporter, VolumeState};
 use kactor_volume_ops::settings::read_key;
 use kactor_volume_owner::VolumeOwner;
 use kactor_volume_owner::ports::{
-    BackupBackend, BackupPolicy, BackupSchedule, DiskGuard, GuardedDisk, Repositories, StoreAccess,
+    BackupBackend, BackupPolicy, BackupSchedule, DiskGuard, GuardedDisk, Repositories, Retention,
+    StoreAccess,
 };
 
 use crate::config::{SettingsFeed, VolumeBackupConfig};
@@ -207,7 +208,7 @@ impl BackupBackend for VolumeBackups {
             selection: volumes.selection,
             own_selection: volumes.own_selection,
             is_extended: volumes.is_extended,
-            retention: volumes.retention,
+            retention: Retention::of_count(volumes.retention),
             verify_percent: volumes.verify_percent,
         }
     }

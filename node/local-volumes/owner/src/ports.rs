@@ -77,8 +77,23 @@ pub struct BackupPolicy {
     pub own_selection: Option<ClaimSelection>,
     /// Whether the cluster's settings cause backups that the host's flags alone would not.
     pub is_extended: bool,
-    pub retention: usize,
+    pub retention: Retention,
     pub verify_percent: u8,
+}
+
+/// Which backups of a volume stay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retention {
+    pub n_newest: usize,
+    /// For this many hours with a backup, and as many days, the first one stays too.
+    pub n_periods: usize,
+}
+
+impl Retention {
+    /// For `--volume-backup-retention`. Whoever keeps a single backup wants no history.
+    pub fn of_count(count: usize) -> Self {
+        Self { n_newest: count, n_periods: if count > 1 { count } else { 0 } }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

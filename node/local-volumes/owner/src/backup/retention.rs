@@ -6,6 +6,11 @@ use kactor_protocol::Timestamp;
 use kactor_volume_model::backup::{Backup, Verification};
 use kactor_volume_model::tags::STORE_TAG;
 
+use crate::ports::Retention;
+
+/// An hour and a day.
+const PERIODS_SECONDS: [u64; 2] = [3600, 24 * 3600];
+
 /// Backups by the name of their PVC, oldest first.
 pub(super) type Listings = BTreeMap<String, Vec<Backup>>;
 
@@ -31,7 +36,7 @@ pub(super) fn expired(
     backups: &[Backup],
     newest: &Backup,
     ordered: &[String],
-    retention: usize,
+    retention: Retention,
     spares_0_2: bool,
 ) -> Vec<String> {
     let Some(current) = newest.tagged_identity() else { return Vec::new() };
@@ -45,8 +50,9 @@ pub(super) fn expired(
     older.sort_by_cached_key(|it| {
         std::cmp::Reverse(it.identity().map(|it| (it.generation.number, it.extent)))
     });
-    let last_guaranteed =
-        [newest].into_iter().chain(older.iter().copied()).find(|it| it.has_guarantee());
+    let history = Vec::from_iter([newest].into_iter().chain(older.iter().copied()));
+    let last_guaranteed = history.iter().copied().find(|it| it.has_guarantee());
+    let tiers = PERIODS_SECONDS.map(|it| first_of_periods(&history, it, retention.n_periods));
     // Data that was restored without a guarantee may be torn, and so may every later backup of it.
     let mut fallbacks = Vec::new();
     for (at, backup) in older.iter().enumerate().filter(|it| !it.1.has_guarantee()) {
@@ -57,12 +63,30 @@ pub(super) fn expired(
     }
     let is_needed = |it: &Backup| {
         last_guaranteed.iter().chain(&fallbacks).any(|kept| kept.id == it.id)
+            || tiers.iter().any(|tier| tier.contains(it.id.as_str()))
             || ordered.contains(&it.id)
             || (spares_0_2 && it.tagged_identity().is_none())
             || it.identity().map(|it| it.version()) == current.generation.source
     };
-    let surplus = older.into_iter().skip(retention.saturating_sub(1));
+    let surplus = older.into_iter().skip(retention.n_newest.saturating_sub(1));
     surplus.filter(|it| !is_needed(it)).map(|it| it.id.clone()).collect()
+}
+
+/// The IDs of the first backup of each of the last `count` periods that have one, so that a frequent schedule reaches
+/// as far back as a rare one. One with a guarantee is preferred. `history` is newest first.
+fn first_of_periods<'a>(history: &[&'a Backup], seconds: u64, count: usize) -> BTreeSet<&'a str> {
+    let mut firsts = BTreeMap::<u64, &Backup>::new();
+    for backup in history.iter().copied() {
+        let period = backup.time.seconds() / seconds;
+        let is_better = match firsts.get(&period) {
+            Some(later) => backup.has_guarantee() || !later.has_guarantee(),
+            None => firsts.len() < count,
+        };
+        if is_better {
+            firsts.insert(period, backup);
+        }
+    }
+    firsts.into_values().map(|it| it.id.as_str()).collect()
 }
 
 /// A backup counts as verified only if the PV's record knows it: a verification that found damage may have gone
@@ -155,8 +179,32 @@ mod tests {
         ] {
             let backups: Vec<Backup> = ids.split(' ').map(backup).collect();
             let (newest, spares_0_2) = (backups.last().unwrap(), case.starts_with("inherited"));
+            let retention = Retention { n_newest: retention, n_periods: 0 };
             let found = expired(&backups, newest, &["g7".to_owned()], retention, spares_0_2);
             assert_eq!(found.join(" "), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn frequent_schedule_reaches_as_far_back_as_a_daily_one() {
+        const MINUTE_MS: u64 = 60_000;
+        // The last backup is at 02:00 of the fifth day. `live` has no guarantee. The times are in minutes.
+        for (interval, live, count, expected) in [
+            (1440, None, 3, &[3000, 4440, 5880][..]),
+            (20, None, 3, &[2880, 4320, 5760, 5820, 5840, 5860, 5880]),
+            (20, Some(4320), 3, &[2880, 4340, 5760, 5820, 5840, 5860, 5880]),
+            (20, None, 1, &[5880]),
+        ] {
+            let mut kept: Vec<Backup> = Vec::new();
+            for minute in (120..=5880_u64).step_by(interval) {
+                let kind = if live == Some(minute) { "l" } else { "g" };
+                let newest = backup(&format!("{kind}{}", minute * MINUTE_MS));
+                kept.push(newest.clone());
+                let ids = expired(&kept, &newest, &[], Retention::of_count(count), false);
+                kept.retain(|it| !ids.contains(&it.id));
+            }
+            let minutes = Vec::from_iter(kept.iter().map(|it| it.time.0 / MINUTE_MS));
+            assert_eq!(minutes, expected, "{interval} {live:?} {count}");
         }
     }
 
