@@ -390,8 +390,8 @@ const UNSAFE_ALLOWED_IN: &[&str] = &[
     "node/dataplane/src/lib.rs",   // fork, Landlock
     "node/embedded/src/lib.rs",    // fork, exec, bpf, seccomp
     "node/images/src/lib.rs",      // mount_setattr
+    "node/mounts/src/lib.rs",      // project quotas
     "node/network/src/lib.rs",     // registering a netlink socket
-    "node/mounts/src/lib.rs",      // project quotas, thawing
     "raft/replica/src/lib.rs",     // memory-mapped files
     "simulations/fork/src/lib.rs", // seccomp
     "tests/allocator/src/lib.rs",  // an allocator

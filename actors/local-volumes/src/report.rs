@@ -16,7 +16,6 @@ use kactor_volume_model::survey::{
     BACKUP_CHECK_ANNOTATION, NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION,
 };
 
-use kactor_volume_model::mount::ROLLED_BACK_ADVICE;
 use kactor_volume_model::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 
 /// Within this time, a daily schedule should have seen a labeled PVC.
@@ -177,7 +176,9 @@ impl CopyStatus {
             if *rolled_back > 0 {
                 problems.push(format!(
                     "{host} has volumes that are older than their last backup or restore ({rolled_back}), so its disk was \
-                     probably rolled back; for each, {ROLLED_BACK_ADVICE}"
+                     probably rolled back; `kactor volume list` shows them; keep the data of each with `kactor volume \
+                     backup PVC` or, if its pods wait, with `kactor volume use PVC ID`; to replace it with the newest \
+                     backup instead, run `kactor volume restore PVC`"
                 ));
             }
             if *unmounted_volumes > 0 {

@@ -142,32 +142,30 @@ fn diverged_copies_hold_new_pods_until_one_is_chosen() {
 }
 
 #[test]
-fn volume_on_a_rolled_back_disk_waits_for_a_choice() {
-    let Some(mut site) = Site::start(1) else { return };
-    for name in ["restored", "kept"] {
-        site.create_app(name, "host-1", "monday");
-    }
+fn volume_on_a_rolled_back_disk_goes_on_as_a_branch() {
+    let Some(mut site) = Site::new(1, &[]) else { return };
+    site.flags.push("--volume-backup-retention=1".to_owned());
+    site.boot(0);
+    site.create_app("db", "host-1", "monday");
     site.shell("cp -a disk/volumes image");
-    for name in ["restored", "kept"] {
-        site.append(name, "tuesday");
-        site.back_up(name);
-    }
+    site.append("db", "tuesday");
+    let left = site.back_up("db");
     site.power_off(0);
     site.shell("rm -r disk/volumes && cp -a image disk/volumes");
     site.boot(0);
 
-    site.wait_output("status", "older than their last backup or restore (2)");
-    site.wait_output("why pod/kept-0", "older than its last backup");
-    assert_fails(&site.kactor("volume backup kept"), "older than its last backup");
-    site.ok("volume restore restored --yes");
-    site.assert_rows("restored", "monday tuesday");
-
-    site.wait_output("volume list", "rolled back");
-    let id = site.wait_copy("Bound", "monday");
-    site.ok(&format!("volume use kept {id} --yes"));
-    site.assert_rows("kept", "monday");
-    site.back_up("kept");
+    site.assert_rows("db", "monday");
+    site.append("db", "wednesday");
+    site.wait_output("status", "older than their last backup or restore (1)");
+    site.back_up("db");
     site.wait_no_volume_problem();
+    let backups = site.list("volume backups db", "backups");
+    let origins = Vec::from_iter(backups.iter().map(|it| &it["origin"]));
+    assert_eq!(origins, ["other branch", "this PVC"]);
+    site.ok("volume restore db --yes");
+    site.assert_rows("db", "monday wednesday");
+    site.restore(&left);
+    site.assert_rows("db", "monday tuesday");
 }
 
 #[test]

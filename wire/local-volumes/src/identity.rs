@@ -13,6 +13,8 @@ use kactor_model::meta;
 use kactor_model::well_known::COPY_ANNOTATION;
 use serde::{Deserialize, Serialize};
 
+mod branch;
+
 /// Older ancestors are forgotten. A copy of one of those is never chosen or removed without the user.
 const ANCESTORS_MAX: usize = 64;
 
@@ -71,6 +73,9 @@ pub struct Generation {
     /// later one shows that it had been rolled back. Oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub last_backups: Vec<Version>,
+    /// For each ancestor that went on elsewhere after a disk was reverted or cloned, the part that both branches have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forks: Vec<Version>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,8 +150,13 @@ impl CopyIdentity {
             source: Some(self.version()),
             contents,
             last_backups: Vec::new(),
+            forks: Vec::new(),
         };
-        Self { generation, extent: Extent::All, ..self.clone() }
+        let mut next = Self { generation, extent: Extent::All, ..self.clone() };
+        for copy in replaced.iter().copied().chain([self]) {
+            copy.generation.forks.iter().for_each(|it| next.note_fork(*it));
+        }
+        next
     }
 
     /// For a generation that `earlier` has led to without the user's choice.

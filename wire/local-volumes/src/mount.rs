@@ -2,10 +2,8 @@
 
 pub const DISK_MISSING_TEXT: &str = "the volume's disk is not mounted";
 pub const WRONG_COPY_TEXT: &str = "is not the volume's current copy";
+/// Only a host of 0.3 keeps pods away for this.
 pub const ROLLED_BACK_TEXT: &str = "the volume is older than its last backup";
-/// What to do about [`MountRefusal::RolledBack`].
-pub const ROLLED_BACK_ADVICE: &str = "take the newest backup with `kactor volume restore PVC`, or keep the older data \
-                                      with `kactor volume use PVC ID` and the ID from `kactor volume list`";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MountRefusal {
@@ -25,12 +23,6 @@ pub enum MountRefusal {
         text = WRONG_COPY_TEXT
     )]
     Undecided,
-    #[error(
-        "{text}, so its disk was probably rolled back; {advice}",
-        text = ROLLED_BACK_TEXT,
-        advice = ROLLED_BACK_ADVICE
-    )]
-    RolledBack,
     /// Such as "being restored".
     #[error("the volume is {0}")]
     Busy(String),

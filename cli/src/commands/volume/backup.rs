@@ -14,7 +14,7 @@ use kactor_text::format::{error_chain, format_bytes};
 use kactor_text::terminal::escape;
 use kactor_volume_model::backup::{Backup, Consistency};
 use kactor_volume_model::commands::{BackupListing, HostCommand};
-use kactor_volume_model::records::{claim_of, host_of};
+use kactor_volume_model::records::{BackupRecord, claim_of, host_of};
 use kactor_volume_ops::evidence::{Candidate, Evidence, is_released};
 use serde::Serialize;
 
@@ -172,9 +172,15 @@ pub fn list(args: &VolumeBackupsArgs) -> anyhow::Result<ExitCode> {
             eprintln!("warning: {}", escape(&format!("{}: {gap}", listing.claim)));
         }
         let own = volume.map(|it| evidence.own_backups(it)).unwrap_or_default();
+        let generation = volume.and_then(BackupRecord::of).and_then(|it| it.generation);
+        let mut identities = listing.backups.iter().filter_map(Backup::tagged_identity);
+        let current = identities.rfind(|it| Some(it.generation.id) == generation);
         for backup in &listing.backups {
+            let is_of_other_branch =
+                current.as_ref().zip(backup.identity()).is_some_and(|(a, b)| a.has_forked_from(&b));
             let origin =
                 match (evidence.is_ours(backup), backup.identity().and_then(|it| it.cluster)) {
+                    _ if is_of_other_branch => "other branch".to_owned(),
                     _ if own.iter().any(|it| it.as_backup() == Some(backup)) => {
                         "this PVC".to_owned()
                     }

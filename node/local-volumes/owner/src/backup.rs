@@ -16,7 +16,6 @@ use kactor_protocol::node_calls::{
 use kactor_text::format::error_chain;
 use kactor_volume_model::backup::{Backup, BackupReport, Error, ErrorKind, Event, Progress};
 use kactor_volume_model::commands::JobResult;
-use kactor_volume_model::mount::MountRefusal;
 use kactor_volume_model::records::{BackupRecord, VolumeRecords};
 use kactor_volume_model::tags::HOOKS_TAG;
 
@@ -28,6 +27,7 @@ use crate::owner::{Owner, Permit};
 use crate::ports::{OnOutage, Repositories, StoreAccess};
 use crate::states::Activity;
 
+mod branch;
 mod capture;
 pub(crate) mod hook_window;
 mod hooks;
@@ -213,12 +213,7 @@ impl Owner {
             if let Err(error) = &result {
                 record.is_damaged |=
                     error.downcast_ref::<Error>().is_some_and(|it| it.kind == ErrorKind::Damaged);
-                // The host reports the remedy, and only while it applies.
-                let is_rolled_back = error.downcast_ref() == Some(&MountRefusal::RolledBack);
-                record.error = Some(match is_rolled_back {
-                    true => "the volume was rolled back at that time".to_owned(),
-                    false => error_chain(error),
-                });
+                record.error = Some(error_chain(error));
                 failures.push((member.context.volume.claim.clone(), error_chain(error)));
                 tracing::warn!(
                     volume = name,
@@ -255,8 +250,6 @@ impl Owner {
         started: Timestamp,
     ) -> anyhow::Result<(Verified, Vec<Backup>)> {
         let (assigned, store) = (&member.context.volume, captured.store.as_ref());
-        // Also after a failure, so that the gate learns of a rollback that only the repository shows.
-        record.labeled = captured.labeled.remove(&assigned.name).or(record.labeled);
         let report =
             captured.reports.remove(&assigned.name).context("the backup reported nothing")??;
         self.backups.stored_but_failed.borrow_mut().insert(assigned.name.clone(), started);
@@ -277,6 +270,9 @@ impl Owner {
             ));
         }
         warnings.extend(report.problem.map(|it| it.to_string()));
+        if captured.branched.contains(&assigned.name) {
+            warnings.push(branch::BRANCH_WARNING.to_owned());
+        }
         warnings.extend(captured.hook_lapse.map(|it| it.to_string()));
         let volume = self.assigned_volume(assigned)?;
         // If the disk went during the backup, that may be of the bare mount point, and must displace no other.

@@ -13,13 +13,12 @@ use kactor_text::format::error_chain;
 use kactor_volume_model::backup::{
     Backup, BackupGroup, BackupReport, BackupRequest, Error, ErrorKind, Event, FREEZE_LIMIT_DEFAULT,
 };
-use kactor_volume_model::identity::{CopyIdentity, Extent, Point, Version};
+use kactor_volume_model::identity::{GenerationId, Point, Version};
 use kactor_volume_model::records::{RECORD_ANNOTATION, VolumeRecords};
-use kactor_volume_model::tags::{
-    HOOKS_TAG, LABELED_TAG, STORE_TAG, VOLUME_TAG, backup_tags, group_tag,
-};
+use kactor_volume_model::tags::{HOOKS_TAG, LABELED_TAG, backup_tags, group_tag};
 
 use super::Member;
+use super::branch::{BRANCH_WARNING, last_stored, own_identities};
 use super::hook_window::HookLapse;
 use super::hooks::UNSAVED_WARNING;
 use super::reservation::BackupReservation;
@@ -42,8 +41,8 @@ pub(super) struct Captured {
     pub store: Box<dyn Repositories>,
     /// By volume.
     pub reports: BTreeMap<String, anyhow::Result<BackupReport>>,
-    /// By volume, the latest earlier backup that its label must know of.
-    pub labeled: BTreeMap<String, Version>,
+    /// The volumes that have begun a branch.
+    pub branched: BTreeSet<String>,
     /// The warnings of all hooks, or the failure of a post hook.
     pub hooks: Result<Vec<String>, String>,
     /// Whether the pre hooks succeeded in place of a freeze. Only a backup's tag says that they held.
@@ -90,30 +89,6 @@ impl GroupPods {
     }
 }
 
-/// How much of the generation `own` the repository shows. The PV may have been rolled back with the disk.
-fn last_stored(own: &CopyIdentity, context: &BackupContext, stored: &[Backup]) -> Option<Version> {
-    let generation = own.generation.id;
-    let extent_of = |backup: &Backup| {
-        let identity = backup.tagged_identity().filter(|it| it.lineage == own.lineage)?;
-        if identity.generation.id == generation {
-            return backup.labeled_identity().map(|it| it.extent);
-        }
-        let is_missed = |known: &Version| {
-            known.generation == identity.generation.id && known.extent < identity.extent
-        };
-        if backup.labeled_identity().is_some() && own.generation.last_backups.iter().any(is_missed)
-        {
-            return Some(Extent::All);
-        }
-        // This cluster has restored or moved the volume, and has forgotten that. Another store may be a trial.
-        let is_later = identity.generation.ancestors.iter().any(|it| it.generation == generation);
-        let is_own = backup.tag(STORE_TAG) == Some(&context.cluster)
-            && backup.tag(VOLUME_TAG) == Some(&context.volume.name);
-        (is_later && is_own).then_some(Extent::All)
-    };
-    stored.iter().filter_map(extent_of).max().map(|extent| Version { generation, extent })
-}
-
 fn explain(error: Error, location: &str, volume: &str) -> anyhow::Error {
     match error.kind {
         ErrorKind::NoRepository => anyhow!(
@@ -132,9 +107,9 @@ impl Owner {
     ) -> anyhow::Result<Captured> {
         let store = permit.run(self.open_store(StoreAccess::Write)).await??;
         self.read_cluster().await?;
-        let (reports, labeled, hooks) = (BTreeMap::new(), BTreeMap::new(), Ok(Vec::new()));
+        let (reports, branched, hooks) = (BTreeMap::new(), BTreeSet::new(), Ok(Vec::new()));
         let mut captured =
-            Captured { store, reports, labeled, hooks, relied_on_hooks: false, hook_lapse: None };
+            Captured { store, reports, branched, hooks, relied_on_hooks: false, hook_lapse: None };
         let (mut readable, mut requests) = (Vec::new(), Vec::new());
         let claims: Vec<&str> =
             members.iter().map(|it| it.context.volume.claim.name.as_str()).collect();
@@ -203,10 +178,15 @@ impl Owner {
                 |it: &Version| it.generation == found.generation && it.extent > found.extent;
             volume.last_backup = volume.last_backup.filter(is_later).or(Some(found));
         }
-        captured.labeled.extend(volume.last_backup.map(|it| (volume.name.clone(), it)));
+        let (env, others) = (self.host.env.clone(), own_identities(context, stored));
         let recorded = Point(record.last_success.map_or(0, |it| it.0));
         let prepare = self.on_volume(&volume, move |store, volume| {
+            let mut has_branched = false;
             let label = store.settle(volume, |it| {
+                if let Some(known) = it.last_backup.filter(|_| it.is_rolled_back(volume)) {
+                    let id = GenerationId::from_random(env.random_u64());
+                    (it.identity, has_branched) = (it.identity.branch(id, known, &others), true);
+                }
                 it.last_point = it.last_point.max(recorded).next(now.0);
                 it.last_backup = Some(it.last_point);
             })?;
@@ -221,10 +201,15 @@ impl Owner {
                 store.disk.used_bytes(&source).unwrap_or(0).saturating_add(GROWTH_BYTES);
             Ok((
                 label,
+                has_branched,
                 BackupRequest { source, scratch, scratch_bytes_max, ..BackupRequest::default() },
             ))
         });
-        let (label, request) = prepare.await?;
+        let (label, has_branched, request) = prepare.await?;
+        if has_branched {
+            captured.branched.insert(volume.name.clone());
+            self.warn_about_claim(assigned, "VolumeBranched", BRANCH_WARNING.to_owned()).await?;
+        }
         // Other settings, or another host after a move, may have another place for backups.
         let is_same_place = match &label.repository {
             Some(location) => *location == captured.store.location(&assigned.claim),

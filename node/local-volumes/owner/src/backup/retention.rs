@@ -43,7 +43,9 @@ pub(super) fn expired(
     let is_superseded = |it: &&Backup| {
         // A restored cluster may be a trial, so it spares the backups from before its restore.
         it.tag(STORE_TAG) == newest.tag(STORE_TAG)
-            && it.identity().is_some_and(|it| current.outdates(&it))
+            && it
+                .identity()
+                .is_some_and(|it| current.outdates(&it) && !current.has_forked_from(&it))
     };
     let mut older: Vec<&Backup> = backups.iter().rev().filter(is_superseded).collect();
     // The times may come from different clocks.
@@ -133,6 +135,7 @@ mod tests {
             "v" => first("c", "other"),
             "r" => own.copied_at(Point(2)).succeed(GenerationId(1), &[&own]),
             "t" => own.copied_at(Point(2)).succeed(GenerationId(2), &[]),
+            "b" => own.branch(GenerationId(3), Point(2), &[]),
             _ => own,
         };
         let store = if matches!(kind, "c" | "s" | "x") { "earlier" } else { "store" };
@@ -175,6 +178,7 @@ mod tests {
             ("a restore keeps its source", "g1 g2 g3 r4", 1, "g3 g1"),
             ("and the good one before a live source", "g0 g1 l2 r4", 1, "g0"),
             ("a takeover spares what has diverged", "g1 g2 g3 r4 t5", 1, "g1"),
+            ("a branch spares the one that it has left", "g1 g2 g3 g4 b5 b6", 1, "b5 g2 g1"),
             ("the lost host spares the takeover", "t3 g4", 1, ""),
         ] {
             let backups: Vec<Backup> = ids.split(' ').map(backup).collect();

@@ -62,6 +62,7 @@ impl Label {
         volume.last_backup.filter(|it| it.generation == generation).map(|it| it.extent)
     }
 
+    /// Whether the generation has a backup that the directory does not know of. Its next backup then begins a branch.
     /// A settled label lacks a part of its generation only if it came back from the trash as [`Self::proven_extent`].
     pub fn is_rolled_back(&self, volume: &Volume) -> bool {
         let is_behind = self.last_backup.is_some_and(|own| {
@@ -208,10 +209,6 @@ impl Store {
             label.claim = label.claim.or(old.claim);
             label.last_backup = old.last_backup;
         }
-        ensure!(
-            !old.as_ref().is_some_and(|it| it.is_rolled_back(volume)),
-            MountRefusal::RolledBack
-        );
         // The record may lack earlier backups: a control host of 0.2 does not keep their points.
         let accepted = match label.known_backup(volume) {
             Some(Extent::UpTo(point)) => point.max(volume.read_at),

@@ -312,7 +312,7 @@ impl Store {
             ensure!(new >= old, ClaimTooSmall(old.div_ceil(1 << 20)));
         }
         if record.last_backup.is_some() && record.identity().extent != Extent::All {
-            // It was rolled back, and undoing a deletion is no choice between it and its backups.
+            // It was rolled back, and its next backup must still notice that.
             return self.leave(record, volume, record.identity()).map(|()| true);
         }
         if volume.identity.is_none() && volume.uid != record.uid {
