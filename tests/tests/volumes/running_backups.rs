@@ -18,6 +18,7 @@ use crate::backup::s3_faults::start_repository_bucket;
 
 const ENGINE: &str = "kactor-backup";
 const GUARD: &str = "freeze-guard";
+const DISK_GUARD: &str = "disk-guard";
 /// Counts in both claims. The holes make each scan take a while.
 const COUNTER: &str =
     "for it in v w; do echo 0 >/$it/count; dd of=/$it/count bs=1M seek=8 count=0; done
@@ -237,7 +238,8 @@ fn pre_hook_is_no_guarantee_for_a_pod_that_is_replaced() {
         let newest = wait_until("the pod writes during a backup", || {
             let opt_out = "kactor.dev/backup-freeze=false";
             site.kubectl().ok(&["annotate", "--overwrite", "pod/db-0", opt_out, hook]);
-            let mut backup = StalledBackup::start(&site, "db", ENGINE)?;
+            // An earlier engine only lists the backups, before the pre hook.
+            let mut backup = StalledBackup::start(&site, "db", DISK_GUARD)?;
             if is_replaced {
                 site.kubectl().ok(&["delete", "pod/db-0"]);
                 site.wait_exec("db", "wget -qO- http://127.0.0.1:8080/passwd", |_| true);
