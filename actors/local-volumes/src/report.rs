@@ -16,7 +16,6 @@ use kactor_volume_model::survey::{
     BACKUP_CHECK_ANNOTATION, NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION,
 };
 
-use kactor_volume_model::mount::ROLLED_BACK_ADVICE;
 use kactor_volume_model::records::{BackupRecord, RECORD_ANNOTATION, RestoreOrder};
 
 /// Within this time, a daily schedule should have seen a labeled PVC.
@@ -38,8 +37,9 @@ pub struct BackupReporter {
 
 impl BackupReporter {
     fn is_overdue(&self, record: &BackupRecord) -> bool {
-        self.uptime > overdue_after()
-            && record.due_at.is_some_and(|it| self.now.since(it) > overdue_after())
+        // A start excuses a short delay, but not a backup that is missing after days of downtime or restarts.
+        let limit = if self.uptime > overdue_after() { overdue_after() } else { UNSEEN_AGE_MAX };
+        record.due_at.is_some_and(|it| self.now.since(it) > limit)
     }
 
     /// Whether the volume has a recent backup, or `problem` reports it if it gets none. A backup on demand is not enough
@@ -176,7 +176,9 @@ impl CopyStatus {
             if *rolled_back > 0 {
                 problems.push(format!(
                     "{host} has volumes that are older than their last backup or restore ({rolled_back}), so its disk was \
-                     probably rolled back; for each, {ROLLED_BACK_ADVICE}"
+                     probably rolled back; `kactor volume list` shows them; keep the data of each with `kactor volume \
+                     backup PVC` or, if its pods wait, with `kactor volume use PVC ID`; to replace it with the newest \
+                     backup instead, run `kactor volume restore PVC`"
                 ));
             }
             if *unmounted_volumes > 0 {
@@ -357,6 +359,16 @@ mod tests {
             };
             let reporter = BackupReporter { now: at(100), uptime: Duration::ZERO };
             assert_eq!(reporter.is_covered(&state), expected, "{last} {due_at:?}");
+        }
+    }
+
+    #[test]
+    fn start_does_not_excuse_a_backup_that_is_days_late() {
+        let record = BackupRecord { due_at: Some(Timestamp::EPOCH), ..BackupRecord::default() };
+        for (hours, expected) in [(12, false), (48, true)] {
+            let now = Timestamp::from_seconds(hours * 3600);
+            let reporter = BackupReporter { now, uptime: Duration::ZERO };
+            assert_eq!(reporter.is_overdue(&record), expected, "{hours}");
         }
     }
 

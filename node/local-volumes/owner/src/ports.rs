@@ -77,8 +77,23 @@ pub struct BackupPolicy {
     pub own_selection: Option<ClaimSelection>,
     /// Whether the cluster's settings cause backups that the host's flags alone would not.
     pub is_extended: bool,
-    pub retention: usize,
+    pub retention: Retention,
     pub verify_percent: u8,
+}
+
+/// Which backups of a volume stay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retention {
+    pub n_newest: usize,
+    /// For this many hours with a backup, and as many days, the first one stays too.
+    pub n_periods: usize,
+}
+
+impl Retention {
+    /// For `--volume-backup-retention`. Whoever keeps a single backup wants no history.
+    pub fn of_count(count: usize) -> Self {
+        Self { n_newest: count, n_periods: if count > 1 { count } else { 0 } }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,8 +121,31 @@ pub trait BackupBackend: Send + Sync {
     async fn open(&self, access: StoreAccess) -> anyhow::Result<Box<dyn Repositories>>;
     /// The names of the PVCs that have a repository.
     async fn list_claims(&self, namespace: &str) -> anyhow::Result<Vec<String>>;
+    /// Starts a guard. If it is dropped without a release, it stays until `pre_hook_time` has passed.
+    fn guard_disks(
+        &self,
+        disks: &[GuardedDisk],
+        pre_hook_time: Duration,
+    ) -> anyhow::Result<Box<dyn DiskGuard>>;
     /// Removes a backup's local copy, if it exists. Blocks.
     fn remove_scratch(&self, path: &Path) -> io::Result<()>;
+}
+
+/// How long a hook may keep a file system frozen that others need.
+pub const DISK_FREEZE_LIMIT: Duration = Duration::from_secs(2);
+
+pub struct GuardedDisk {
+    pub dir: PathBuf,
+    /// How long its file system may be frozen. Of several limits for one file system, the shortest counts.
+    pub limit: Duration,
+}
+
+/// Thaws file systems that stay frozen, even if kactor hangs or is killed. It leaves none frozen when it ends.
+#[async_trait]
+pub trait DiskGuard: Send {
+    async fn has_thawed(&mut self) -> anyhow::Result<bool>;
+    /// Follows the last hook.
+    async fn release(&mut self);
 }
 
 /// The pods to freeze.

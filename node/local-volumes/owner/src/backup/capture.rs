@@ -13,13 +13,13 @@ use kactor_text::format::error_chain;
 use kactor_volume_model::backup::{
     Backup, BackupGroup, BackupReport, BackupRequest, Error, ErrorKind, Event, FREEZE_LIMIT_DEFAULT,
 };
-use kactor_volume_model::identity::{CopyIdentity, Extent, Point, Version};
+use kactor_volume_model::identity::{GenerationId, Point, Version};
 use kactor_volume_model::records::{RECORD_ANNOTATION, VolumeRecords};
-use kactor_volume_model::tags::{
-    HOOKS_TAG, LABELED_TAG, STORE_TAG, VOLUME_TAG, backup_tags, group_tag,
-};
+use kactor_volume_model::tags::{HOOKS_TAG, LABELED_TAG, backup_tags, group_tag};
 
 use super::Member;
+use super::branch::{BRANCH_WARNING, last_stored, own_identities};
+use super::hook_window::HookLapse;
 use super::hooks::UNSAVED_WARNING;
 use super::reservation::BackupReservation;
 use crate::agenda::WorkResult;
@@ -41,12 +41,13 @@ pub(super) struct Captured {
     pub store: Box<dyn Repositories>,
     /// By volume.
     pub reports: BTreeMap<String, anyhow::Result<BackupReport>>,
-    /// By volume, the latest earlier backup that its label must know of.
-    pub labeled: BTreeMap<String, Version>,
+    /// The volumes that have begun a branch.
+    pub branched: BTreeSet<String>,
     /// The warnings of all hooks, or the failure of a post hook.
     pub hooks: Result<Vec<String>, String>,
     /// Whether the pre hooks succeeded in place of a freeze. Only a backup's tag says that they held.
     pub relied_on_hooks: bool,
+    pub hook_lapse: Option<HookLapse>,
 }
 
 /// The pods of a group, each once.
@@ -88,30 +89,6 @@ impl GroupPods {
     }
 }
 
-/// How much of the generation `own` the repository shows. The PV may have been rolled back with the disk.
-fn last_stored(own: &CopyIdentity, context: &BackupContext, stored: &[Backup]) -> Option<Version> {
-    let generation = own.generation.id;
-    let extent_of = |backup: &Backup| {
-        let identity = backup.tagged_identity().filter(|it| it.lineage == own.lineage)?;
-        if identity.generation.id == generation {
-            return backup.labeled_identity().map(|it| it.extent);
-        }
-        let is_missed = |known: &Version| {
-            known.generation == identity.generation.id && known.extent < identity.extent
-        };
-        if backup.labeled_identity().is_some() && own.generation.last_backups.iter().any(is_missed)
-        {
-            return Some(Extent::All);
-        }
-        // This cluster has restored or moved the volume, and has forgotten that. Another store may be a trial.
-        let is_later = identity.generation.ancestors.iter().any(|it| it.generation == generation);
-        let is_own = backup.tag(STORE_TAG) == Some(&context.cluster)
-            && backup.tag(VOLUME_TAG) == Some(&context.volume.name);
-        (is_later && is_own).then_some(Extent::All)
-    };
-    stored.iter().filter_map(extent_of).max().map(|extent| Version { generation, extent })
-}
-
 fn explain(error: Error, location: &str, volume: &str) -> anyhow::Error {
     match error.kind {
         ErrorKind::NoRepository => anyhow!(
@@ -130,8 +107,9 @@ impl Owner {
     ) -> anyhow::Result<Captured> {
         let store = permit.run(self.open_store(StoreAccess::Write)).await??;
         self.read_cluster().await?;
-        let (reports, labeled, hooks) = (BTreeMap::new(), BTreeMap::new(), Ok(Vec::new()));
-        let mut captured = Captured { store, reports, labeled, hooks, relied_on_hooks: false };
+        let (reports, branched, hooks) = (BTreeMap::new(), BTreeSet::new(), Ok(Vec::new()));
+        let mut captured =
+            Captured { store, reports, branched, hooks, relied_on_hooks: false, hook_lapse: None };
         let (mut readable, mut requests) = (Vec::new(), Vec::new());
         let claims: Vec<&str> =
             members.iter().map(|it| it.context.volume.claim.name.as_str()).collect();
@@ -200,10 +178,15 @@ impl Owner {
                 |it: &Version| it.generation == found.generation && it.extent > found.extent;
             volume.last_backup = volume.last_backup.filter(is_later).or(Some(found));
         }
-        captured.labeled.extend(volume.last_backup.map(|it| (volume.name.clone(), it)));
+        let (env, others) = (self.host.env.clone(), own_identities(context, stored));
         let recorded = Point(record.last_success.map_or(0, |it| it.0));
         let prepare = self.on_volume(&volume, move |store, volume| {
+            let mut has_branched = false;
             let label = store.settle(volume, |it| {
+                if let Some(known) = it.last_backup.filter(|_| it.is_rolled_back(volume)) {
+                    let id = GenerationId::from_random(env.random_u64());
+                    (it.identity, has_branched) = (it.identity.branch(id, known, &others), true);
+                }
                 it.last_point = it.last_point.max(recorded).next(now.0);
                 it.last_backup = Some(it.last_point);
             })?;
@@ -218,10 +201,15 @@ impl Owner {
                 store.disk.used_bytes(&source).unwrap_or(0).saturating_add(GROWTH_BYTES);
             Ok((
                 label,
+                has_branched,
                 BackupRequest { source, scratch, scratch_bytes_max, ..BackupRequest::default() },
             ))
         });
-        let (label, request) = prepare.await?;
+        let (label, has_branched, request) = prepare.await?;
+        if has_branched {
+            captured.branched.insert(volume.name.clone());
+            self.warn_about_claim(assigned, "VolumeBranched", BRANCH_WARNING.to_owned()).await?;
+        }
         // Other settings, or another host after a move, may have another place for backups.
         let is_same_place = match &label.repository {
             Some(location) => *location == captured.store.location(&assigned.claim),
@@ -332,7 +320,7 @@ impl Owner {
         self.within(PODS_TIMEOUT, "the container runtime", find).await.ok().flatten()
     }
 
-    /// The post hooks run as soon as the backup no longer reads the volumes, or has failed.
+    /// The post hooks run as soon as the backup no longer reads the volumes, has failed, or has taken too long.
     async fn store_between_hooks(
         &self,
         permit: &Permit,
@@ -345,12 +333,15 @@ impl Owner {
             (&members[0].context.volume.name, captured.store.as_ref(), &self.jobs);
         let dirs: BTreeSet<PathBuf> =
             volumes.iter().filter_map(|it| it.source.parent()).map(PathBuf::from).collect();
+        let window = &self.open_hook_window(&pods.hooks, &volumes).await?;
         // Nothing is sent: dropping the sender is the signal.
+        let (in_pre_hooks, pre_hooks_ended) = tokio::sync::oneshot::channel::<()>();
         let (reading, read_ended) = tokio::sync::oneshot::channel::<()>();
         let upload = async move {
             let mut reading = Some(reading);
             let writers = self.find_writers(members, pods).await;
             let warnings = self.run_pre_hooks(permit, first, &pods.hooks).await?;
+            drop(in_pre_hooks);
             let is_quiesced =
                 warnings.iter().all(|it| it == UNSAVED_WARNING) && pods.relies_on_hooks();
             for it in &mut volumes {
@@ -366,7 +357,10 @@ impl Owner {
                 if let Ok(reply) = hooks_question.await {
                     // A new process knows nothing of the pre hook, and one that has ended holds no lock.
                     let current = self.find_writers(members, pods).await;
-                    let _ = reply.send(current.is_some() && current == writers); // The backup may have ended.
+                    let have_held = current.is_some()
+                        && current == writers
+                        && self.find_lapse(window).await.is_none();
+                    let _ = reply.send(have_held); // The backup may have ended.
                 }
                 std::future::pending::<Infallible>().await
             };
@@ -387,10 +381,14 @@ impl Owner {
             anyhow::Ok((results, warnings, is_quiesced))
         };
         let post_hooks = async {
-            let _ = read_ended.await;
-            self.run_post_hooks(first).await
+            let _ = pre_hooks_ended.await;
+            self.close_hook_window(window, first, read_ended).await
         };
-        let (uploaded, post_hooks) = futures::future::join(upload, post_hooks).await;
+        let (uploaded, (post_hooks, lapse)) = futures::future::join(upload, post_hooks).await;
+        if let Some(lapse) = lapse {
+            let volume = &members[0].context.volume;
+            self.warn_about_claim(volume, "BackupHooksLapsed", lapse.to_string()).await?;
+        }
         let (results, warnings, is_quiesced) = uploaded?;
         for (member, result) in members.iter().zip(results) {
             let volume = &member.context.volume;
@@ -400,7 +398,7 @@ impl Owner {
         }
         captured.hooks =
             post_hooks.map(|it| [warnings, it].concat()).map_err(|it| error_chain(&it));
-        captured.relied_on_hooks = is_quiesced;
+        (captured.relied_on_hooks, captured.hook_lapse) = (is_quiesced, lapse);
         Ok(())
     }
 
