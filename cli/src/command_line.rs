@@ -16,6 +16,7 @@ use kactor_text::config_file::{self, ConfigFile, DocumentEntry, EntryValue};
 use kactor_text::text_file;
 
 use self::address_flags::{AddressFlags, ImpliedFlag};
+pub use self::file_flags::summarize;
 use crate::flags::settings_table::Unset;
 use crate::flags::{Cli, CliCommand, UpArgs};
 
@@ -114,7 +115,7 @@ pub fn parse_settings(settings: &ClusterSettings) -> anyhow::Result<UpArgs> {
     }
 }
 
-fn up_command() -> Command {
+pub fn up_command() -> Command {
     let mut root = Cli::command();
     root.build(); // This copies the global flags to `up`.
     root.find_subcommand("up").expect("`up` is a command").clone()

@@ -23,6 +23,7 @@ mod image;
 mod import;
 mod insight;
 mod inspect;
+pub mod kind;
 mod kubeconfig;
 mod leave;
 mod peer_connections;

@@ -15,6 +15,7 @@ use crate::signals::StopSignals;
 mod config;
 mod flags;
 mod server;
+pub mod switches;
 
 pub const PROGRAMS: [&str; 2] = ["kube-apiserver", "etcd"];
 

@@ -22,6 +22,7 @@ pub mod history;
 mod images;
 pub mod import;
 mod inspect;
+pub mod kind;
 pub mod kubelet;
 mod memory;
 pub mod monitoring;

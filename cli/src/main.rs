@@ -18,9 +18,11 @@ mod dataplane;
 mod envtest;
 mod flags;
 mod heap;
+mod kind_config;
 mod kubeconfig_file;
 mod logging;
 mod print;
+mod program_link;
 mod progress;
 mod prompt;
 mod shell;
@@ -53,6 +55,9 @@ fn main() -> ExitCode {
         }
         Some(CHECK_COMMAND) => return upgrade_trial::check_main(&argv[1..]),
         _ => {}
+    }
+    if let Some(code) = commands::kind::main() {
+        return code;
     }
     let cli = match command_line::parse(std::env::args_os().collect()) {
         Ok(cli) => cli,

@@ -3,8 +3,10 @@
 //! Needs root, kubectl and the Debian packages busybox-static, passt, uidmap, skopeo and docker-registry.
 
 mod build_tools;
+mod changes;
 mod contexts;
 mod images;
+mod kind;
 mod lifecycle;
 mod machine;
 mod ports;

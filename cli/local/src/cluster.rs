@@ -11,7 +11,7 @@ use kactor_runtime::env::Env;
 use nix::unistd::geteuid;
 
 use crate::process::LockedProcess;
-use crate::spec::{ClusterName, ClusterSpec, NODES_MAX};
+use crate::spec::{ClusterName, ClusterSpec, HostMount, NODES_MAX, Naming, NodeRole, NodeSpec};
 
 const SPEC_FILE: &str = "cluster.json";
 
@@ -34,6 +34,11 @@ impl ClusterStore {
         LocalCluster::open(&self.root.join(name.to_string()))
     }
 
+    /// Like `find`, but a damaged description does not matter. Enough of it is recovered to stop or delete the cluster.
+    pub fn find_to_stop(&self, name: &ClusterName) -> anyhow::Result<Option<LocalCluster>> {
+        LocalCluster::open_or_recover(&self.root.join(name.to_string()))
+    }
+
     pub fn get(&self, name: &ClusterName) -> anyhow::Result<LocalCluster> {
         self.find(name)?.with_context(|| {
             format!("there is no local cluster {name}; `kactor cluster list` shows yours")
@@ -51,13 +56,11 @@ impl ClusterStore {
 
     /// Finds the cluster and the number of a node such as `dev-2`.
     pub fn get_node(&self, name: &str) -> anyhow::Result<(LocalCluster, u8)> {
-        let parts =
-            name.rsplit_once('-').and_then(|it| Some((it.0.parse().ok()?, it.1.parse().ok()?)));
-        if let Some((cluster, number)) = parts
-            && let Some(cluster) = self.find(&cluster)?
-            && (1..=cluster.spec.nodes).contains(&number)
-        {
-            return Ok((cluster, number));
+        for cluster in self.list().into_iter().flatten() {
+            let number = cluster.nodes().find(|it| it.name() == name).map(|it| it.number);
+            if let Some(number) = number {
+                return Ok((cluster, number));
+            }
         }
         bail!("there is no node {name:?}; `kactor cluster list` shows the names")
     }
@@ -68,7 +71,7 @@ impl ClusterStore {
         name: &ClusterName,
         mut spec: ClusterSpec,
     ) -> anyhow::Result<LocalCluster> {
-        assert!((1..=NODES_MAX).contains(&spec.nodes));
+        spec.validate()?;
         let dir = self.root.join(name.to_string());
         let context = || format!("failed to create {}", dir.display());
         DirBuilder::new().recursive(true).mode(0o700).create(&self.root).with_context(context)?;
@@ -85,10 +88,7 @@ impl ClusterStore {
             self.find(name)?.is_none(),
             "the local cluster {name} exists already; run `kactor cluster start {name}`, or delete it first"
         );
-        let taken: Vec<u16> =
-            self.list().into_iter().flatten().flat_map(|it| it.spec.host_ports()).collect();
-        let can_bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-        spec.choose_ports(|it| !taken.contains(&it) && can_bind(it))?;
+        self.choose_ports(&mut spec)?;
         spec.id = Env::host().random_u64() as u32;
         // `delete` removes the whole directory, so one that has content is never taken over.
         let _ = fs::remove_dir(&dir);
@@ -99,9 +99,16 @@ impl ClusterStore {
         }
         Ok(LocalCluster { name: name.clone(), spec, dir })
     }
+
+    pub(crate) fn choose_ports(&self, spec: &mut ClusterSpec) -> anyhow::Result<()> {
+        let taken: Vec<u16> =
+            self.list().into_iter().flatten().flat_map(|it| it.spec.host_ports()).collect();
+        let can_bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+        spec.choose_ports(|it| !taken.contains(&it) && can_bind(it))
+    }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct LocalCluster {
     pub name: ClusterName,
     pub spec: ClusterSpec,
@@ -110,6 +117,29 @@ pub struct LocalCluster {
 
 impl LocalCluster {
     pub(crate) fn open(dir: &Path) -> anyhow::Result<Option<Self>> {
+        Self::open_with(dir, |error| {
+            let file = dir.join(SPEC_FILE);
+            bail!(
+                "{} is invalid: {error:#}; correct it, or stop or delete the cluster",
+                file.display()
+            )
+        })
+    }
+
+    pub(crate) fn open_or_recover(dir: &Path) -> anyhow::Result<Option<Self>> {
+        Self::open_with(dir, |_| {
+            // The ID names the cgroups, and each node has it in its machine ID.
+            let text = fs::read_to_string(dir.join("nodes/1/root/etc/machine-id"));
+            let id = text.ok().and_then(|it| u32::from_str_radix(it.get(..16)?, 16).ok());
+            Ok(ClusterSpec { id: id.unwrap_or_default(), ..ClusterSpec::new(1) })
+        })
+    }
+
+    /// The file's checksum is not compared, because users edit it, and a refusal would cost them their volumes.
+    fn open_with(
+        dir: &Path,
+        if_invalid: impl FnOnce(anyhow::Error) -> anyhow::Result<ClusterSpec>,
+    ) -> anyhow::Result<Option<Self>> {
         let metadata = match dir.metadata() {
             Ok(metadata) if metadata.is_dir() => metadata,
             Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
@@ -117,25 +147,44 @@ impl LocalCluster {
             }
             _ => return Ok(None),
         };
-        let advice = "restart the machine to end the cluster's processes, and remove its directory";
-        let Some(spec) = stored_file::read(&dir.join(SPEC_FILE), advice)? else { return Ok(None) };
+        let file = dir.join(SPEC_FILE);
+        let text = match fs::read(&file) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            result => result.with_context(|| format!("failed to read {}", file.display()))?,
+        };
         // Whoever can change the files decides what the commands mount, run and kill.
         ensure!(
             metadata.uid() == geteuid().as_raw() && metadata.mode() & 0o022 == 0,
             "{} belongs to another user, or others may write to it",
             dir.display()
         );
+        stored_file::reject_newer_format(&file, &text)?;
+        let spec = serde_json::from_slice::<ClusterSpec>(&text).map_err(anyhow::Error::from);
+        let spec = spec.and_then(|it| it.validate().map(|()| it)).or_else(if_invalid)?;
         let name = dir.file_name().unwrap_or_default().to_string_lossy().parse()?;
         Ok(Some(Self { name, spec, dir: dir.to_owned() }))
     }
 
     pub fn node(&self, number: u8) -> LocalNode<'_> {
-        assert!((1..=self.spec.nodes).contains(&number));
+        assert!(self.spec.nodes.iter().any(|it| it.number == number));
         LocalNode { cluster: self, number }
     }
 
     pub fn nodes(&self) -> impl Iterator<Item = LocalNode<'_>> {
-        (1..=self.spec.nodes).map(|it| self.node(it))
+        self.spec.nodes.iter().map(|it| self.node(it.number))
+    }
+
+    /// Includes nodes that the description lacks, of which only the files and processes may be asked for.
+    pub(crate) fn possible_nodes(&self) -> impl Iterator<Item = LocalNode<'_>> {
+        (1..=NODES_MAX).map(|number| LocalNode { cluster: self, number })
+    }
+
+    pub fn is_running(&self) -> anyhow::Result<bool> {
+        Ok(LockedProcess::find(&self.switch_lock())?.is_some())
+    }
+
+    pub(crate) fn store(&self) -> ClusterStore {
+        ClusterStore { root: self.dir.parent().unwrap_or(&self.dir).to_owned() }
     }
 
     /// Like a data directory, it has the admin kubeconfig and the list of files that this was merged into.
@@ -144,7 +193,10 @@ impl LocalCluster {
     }
 
     pub fn context_name(&self) -> String {
-        format!("kactor-{}", self.name)
+        match self.spec.naming {
+            Naming::Kactor => format!("kactor-{}", self.name),
+            Naming::Kind => format!("kind-{}", self.name),
+        }
     }
 
     pub(crate) fn spec_file(&self) -> PathBuf {
@@ -206,7 +258,17 @@ pub struct LocalNode<'a> {
 
 impl LocalNode<'_> {
     pub fn name(&self) -> String {
-        format!("{}-{}", self.cluster.name, self.number)
+        format!("{}-{}", self.cluster.name, self.spec().suffix)
+    }
+
+    pub(crate) fn spec(&self) -> &NodeSpec {
+        let spec = self.cluster.spec.nodes.iter().find(|it| it.number == self.number);
+        spec.expect("the node is one of the description")
+    }
+
+    pub(crate) fn mounts(&self) -> impl Iterator<Item = &HostMount> {
+        let mounts = self.cluster.spec.mounts.iter();
+        mounts.filter(|it| it.only_node.is_none_or(|number| number == self.number))
     }
 
     pub fn log(&self) -> PathBuf {
@@ -248,7 +310,10 @@ impl LocalNode<'_> {
 
     /// Nodes join at the same time, so the order of their joins must not decide which are control hosts.
     pub(crate) fn join_role(&self) -> &'static str {
-        if self.number <= 3 { "any" } else { "worker" }
+        match self.spec().role {
+            NodeRole::ControlPlane => "control",
+            NodeRole::Worker => "worker",
+        }
     }
 
     /// The name of its join token in the shared directory. The file exists only while nodes join.
@@ -295,5 +360,23 @@ mod tests {
         assert_eq!(store.list().len(), 2);
         fs::set_permissions(&first.dir, fs::Permissions::from_mode(0o777)).unwrap();
         assert!(store.get(&first.name).is_err());
+    }
+
+    #[test]
+    fn an_edited_description_opens_and_a_damaged_one_can_be_stopped() {
+        let temp = tempfile::tempdir().unwrap();
+        let store = ClusterStore { root: temp.path().join("clusters") };
+        let cluster = store.create(&"a".parse().unwrap(), ClusterSpec::new(2)).unwrap();
+        let text = fs::read_to_string(cluster.spec_file()).unwrap();
+        let edit = |old, new| fs::write(cluster.spec_file(), text.replace(old, new)).unwrap();
+        edit("\"nodes\": 2", "\"nodes\": 3");
+        assert_eq!(store.get(&cluster.name).unwrap().nodes().count(), 3);
+        for damage in ["\"nodes\": 0", "\"nodes\": 99", "\"nodes"] {
+            edit("\"nodes\": 2", damage);
+            assert!(store.get(&cluster.name).unwrap_err().to_string().contains("correct it"));
+            assert!(store.find_to_stop(&cluster.name).unwrap().is_some());
+        }
+        edit("\"format\": 1", "\"format\": 99");
+        assert!(store.find_to_stop(&cluster.name).is_err());
     }
 }

@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{anyhow, bail};
 use kactor_runtime::env::HostRuntime;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 use tokio::signal::unix::{SignalKind, signal};
@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cluster::LocalCluster;
 use crate::process::OwnedChild;
 use crate::registry::Registry;
-use crate::spec::PublishedPort;
+use crate::spec::{ClusterSpec, PublishedPort};
 use crate::step::Step;
 use crate::{network, process};
 
@@ -42,13 +42,13 @@ struct Keeper {
 
 struct Listeners {
     published: Vec<(PublishedPort, TcpListener)>,
-    registry_on_machine: TcpListener,
+    registry_on_machine: Option<TcpListener>,
     registry_in_switch: TcpListener,
 }
 
 /// Each executor is a thread, so only the published ports have their own: the registry's files must not delay them.
-pub fn main(cluster: LocalCluster) -> anyhow::Result<()> {
-    let (mut keeper, listeners) = process::report_start(start(&cluster))?;
+pub fn main(cluster: LocalCluster, skipped_ports: &[u16]) -> anyhow::Result<()> {
+    let (mut keeper, listeners) = process::report_start(start(&cluster, skipped_ports))?;
     let (runtime, cluster) = (HostRuntime::start(), Arc::new(cluster));
     let env = runtime.env();
     ports::start(env, &keeper.lifeline, listeners.published, cluster.spec.ports.api);
@@ -77,13 +77,16 @@ async fn wait_for_end(switch: &mut OwnedChild) -> anyhow::Result<()> {
     )
 }
 
-fn start(cluster: &LocalCluster) -> anyhow::Result<(Keeper, Listeners)> {
+fn start(cluster: &LocalCluster, skipped_ports: &[u16]) -> anyhow::Result<(Keeper, Listeners)> {
     rustix::process::setsid()?;
     let lock = process::hold_lock(&cluster.keeper_lock())?;
-    let published = cluster.spec.forwarded_ports().into_iter().map(|it| Ok((it, bind(it.host)?)));
+    let mut published = cluster.spec.forwarded_ports();
+    published.retain(|it| !skipped_ports.contains(&it.host));
+    let published = published.into_iter().map(|it| Ok((it, bind(it.host)?)));
     let published = published.collect::<anyhow::Result<_>>()?;
-    let registry_on_machine = bind(cluster.spec.ports.registry)?;
-    let ipv6_port = reserve_for_ipv6(cluster.spec.ports.registry)?;
+    let registry_port = Some(cluster.spec.ports.registry).filter(|it| !skipped_ports.contains(it));
+    let registry_on_machine = registry_port.map(bind).transpose()?;
+    let ipv6_port = registry_port.map(reserve_for_ipv6).transpose()?.flatten();
     let (lifeline, switch_end) = UnixStream::pair()?;
     let mut command = Step::Switch.command(&cluster.dir);
     command.stdin(OwnedFd::from(switch_end));
@@ -117,9 +120,24 @@ fn wait_for_uplink(
     bail!("pasta has not set up the cluster's network")
 }
 
+/// Fails as the keeper would, if it cannot have this port now.
+pub fn check_port(spec: &ClusterSpec, port: u16) -> anyhow::Result<()> {
+    if port == spec.ports.registry {
+        reserve_for_ipv6(port)?;
+    }
+    bind(port).map(drop)
+}
+
 fn bind(port: u16) -> anyhow::Result<TcpListener> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-        .with_context(|| format!("cannot publish port {port} on 127.0.0.1"))
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
+        let remedy = match error.kind() {
+            std::io::ErrorKind::PermissionDenied => format!(
+                "; `sudo sysctl -w net.ipv4.ip_unprivileged_port_start={port}` allows it for all users"
+            ),
+            _ => String::new(),
+        };
+        anyhow!("cannot publish port {port} on 127.0.0.1: {error}{remedy}")
+    })
 }
 
 /// Clients try ::1 first for `localhost`, so another user who listened there would get the pushed images. The socket

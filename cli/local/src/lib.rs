@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod cgroups;
+mod change;
 mod cluster;
 mod dispatch;
 mod keeper;
@@ -17,12 +18,15 @@ mod readiness;
 mod registry;
 mod requirements;
 mod restarts;
+mod shutdown;
 pub mod spec;
 mod step;
 pub mod user_namespace;
 
+pub use change::SpecChange;
 pub use cluster::{ClusterStore, LocalCluster, LocalNode, NodeState};
 pub use dispatch::step_main;
 pub use lifecycle::ClusterLock;
+pub use readiness::{PodNetwork, StartEvent, StartOptions, WhenMissing};
 pub use requirements::check_requirements;
 pub use step::STEP_COMMAND;

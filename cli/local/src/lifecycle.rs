@@ -1,37 +1,55 @@
-//! Starts, stops and deletes a cluster, and powers off, cuts off and brings back its nodes.
+//! Starts, changes, stops and deletes a cluster, and powers off, cuts off and brings back its nodes.
 //!
 //! Each operation works from the current state, so it can be repeated after it was interrupted.
 
 use std::fs::{self, File};
 use std::io;
+use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use kactor_data_dir::stored_file;
 use kactor_runtime::env::tree;
 use rustix::process::Signal;
 
+use crate::change::SpecChange;
 use crate::cluster::{LocalCluster, LocalNode, NodeState};
 use crate::process::{self, LockedProcess, RunningCommand};
-use crate::readiness::Waiter;
+use crate::readiness::{self, PodNetwork, StartEvent, StartOptions, Waiter, WhenMissing};
 use crate::requirements::check_requirements;
+use crate::spec::ClusterSpec;
 use crate::step::Step;
-use crate::{cgroups, registry, user_namespace};
+use crate::{cgroups, keeper, registry, shutdown, user_namespace};
 
 /// The right to change a cluster. Another command waits for it.
-pub struct ClusterLock<'a> {
-    cluster: &'a LocalCluster,
-    _file: File,
+pub struct ClusterLock {
+    cluster: LocalCluster,
+    _dir: File,
 }
 
 impl LocalCluster {
-    pub fn lock(&self) -> anyhow::Result<ClusterLock<'_>> {
-        let file = File::open(self.spec_file()).and_then(|it| it.lock().map(|()| it));
-        let file = file.with_context(|| format!("failed to lock {}", self.dir.display()))?;
-        let is_current = Self::open(&self.dir)?.is_some_and(|it| it.spec == self.spec);
-        ensure!(is_current, "another command has deleted the cluster {}", self.name);
-        Ok(ClusterLock { cluster: self, _file: file })
+    pub fn lock(&self) -> anyhow::Result<ClusterLock> {
+        // The directory is locked, because a change replaces the description's file.
+        let dir = File::open(&self.dir).and_then(|it| it.lock().map(|()| it));
+        let dir = dir.with_context(|| format!("failed to lock {}", self.dir.display()))?;
+        let cluster = Self::open_or_recover(&self.dir)?.filter(|it| it.spec == self.spec);
+        let cluster = cluster.with_context(|| {
+            format!("another command has changed or deleted the cluster {}", self.name)
+        })?;
+        Ok(ClusterLock { cluster, _dir: dir })
+    }
+
+    /// Returns a warning for each mount that a booting node leaves out.
+    pub fn missing_mounts(&self) -> Vec<String> {
+        let missing = self.spec.mounts.iter().filter(|it| !it.source.exists());
+        Vec::from_iter(missing.map(|it| {
+            let (source, target) = (it.source.display(), it.target.display());
+            format!(
+                "{source} does not exist, so {target} is not mounted; run `kactor cluster edit {}` with --mount \
+                 HOST_PATH:{target} or --remove-mount {target}",
+                self.name
+            )
+        }))
     }
 }
 
@@ -41,24 +59,39 @@ impl LocalNode<'_> {
         Step::Exec { node: self.number }.command(&self.cluster.dir)
     }
 
+    /// Asks the running cluster whether the node is one of its hosts.
+    pub fn is_member(&self) -> anyhow::Result<bool> {
+        readiness::is_member(*self)
+    }
+
     fn has_joined(&self) -> anyhow::Result<bool> {
         let dir = self.data_dir()?;
         Ok(self.number == 1 || dir.hosts_file().exists() && !dir.joining_marker().exists())
     }
 }
 
-impl ClusterLock<'_> {
-    /// Brings up every node, and returns when all are Ready. `show` gets what is being waited for.
-    pub fn start(&self, timeout: Duration, show: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
-        let cluster = self.cluster;
-        if LockedProcess::find(&cluster.switch_lock())?.is_none() {
+impl ClusterLock {
+    pub fn cluster(&self) -> &LocalCluster {
+        &self.cluster
+    }
+
+    /// Brings up every node, and returns when all are Ready or wait for a network plugin.
+    pub fn start(
+        &mut self,
+        options: StartOptions,
+        show: &mut dyn FnMut(StartEvent<'_>),
+    ) -> anyhow::Result<PodNetwork> {
+        if !self.cluster.is_running()? {
             check_requirements()?;
-            self.stop()?; // Nodes that have outlived their switch cannot be connected to a new one.
+            self.kill()?; // Nodes that have outlived their switch cannot be connected to a new one.
+            let skipped_ports = self.claim_ports(options.when_missing, show)?;
             self.write_shared_files().context("failed to prepare the nodes' files")?;
-            let mut keeper = Step::Keeper.command(&cluster.dir);
-            process::start_in_background(keeper.stdin(Stdio::null()), &cluster.keeper_log())?;
+            let mut keeper = Step::Keeper { skipped_ports }.command(&self.cluster.dir);
+            process::start_in_background(keeper.stdin(Stdio::null()), &self.cluster.keeper_log())?;
         }
-        let mut waiter = Waiter::new(cluster, timeout, show);
+        let cluster = &self.cluster;
+        cluster.missing_mounts().iter().for_each(|it| show(StartEvent::Warning(it)));
+        let mut waiter = Waiter::new(cluster, options, show);
         let (mut members, mut newcomers) = (Vec::new(), Vec::new());
         for node in cluster.nodes() {
             if node.has_joined()? { members.push(node) } else { newcomers.push(node) }
@@ -72,9 +105,62 @@ impl ClusterLock<'_> {
         }
         if !newcomers.is_empty() {
             self.power_on(&newcomers)?;
+            self.rewire()?; // A port may lead to one of them.
         }
-        waiter.wait_for_cluster()?;
-        Ok(cluster.nodes().try_for_each(|it| ignore_missing(fs::remove_file(token_file(it))))?)
+        let network = waiter.wait_for_cluster()?;
+        cluster.nodes().try_for_each(|it| ignore_missing(fs::remove_file(token_file(it))))?;
+        Ok(network)
+    }
+
+    /// Returns the ports that other programs have taken. The API moves instead, because nothing works without it.
+    fn claim_ports(
+        &mut self,
+        when_missing: WhenMissing,
+        show: &mut dyn FnMut(StartEvent<'_>),
+    ) -> anyhow::Result<Vec<u16>> {
+        let (mut spec, mut skipped) = (self.cluster.spec.clone(), Vec::new());
+        for port in spec.host_ports() {
+            let Err(error) = keeper::check_port(&spec, port) else { continue };
+            let consequence = if when_missing == WhenMissing::Fail {
+                return Err(error);
+            } else if port == spec.ports.api {
+                spec.ports.api = 0;
+                self.cluster.store().choose_ports(&mut spec)?;
+                self.save(spec.clone())?;
+                format!("the API moves to port {}", spec.ports.api)
+            } else {
+                skipped.push(port);
+                "the cluster runs without it until its next start".to_owned()
+            };
+            show(StartEvent::Warning(&format!("{error:#}; {consequence}")));
+        }
+        Ok(skipped)
+    }
+
+    /// Fails if a port that `spec` adds cannot be published.
+    pub fn check_new_ports(&self, spec: &ClusterSpec) -> anyhow::Result<()> {
+        let current = self.cluster.spec.host_ports();
+        let mut added = spec.host_ports().into_iter().filter(|it| !current.contains(it));
+        added.try_for_each(|it| keeper::check_port(spec, it))
+    }
+
+    /// Replaces the description. Ports and mounts follow it at the next start of a stopped cluster.
+    pub fn save(&mut self, spec: ClusterSpec) -> anyhow::Result<()> {
+        spec.validate()?;
+        stored_file::write(&self.cluster.spec_file(), &spec)?;
+        self.cluster.spec = spec;
+        Ok(())
+    }
+
+    /// Deletes a node with its volumes. It must have left the cluster.
+    pub fn remove_node(&mut self, number: u8) -> anyhow::Result<()> {
+        let change = SpecChange { removed_nodes: vec![number], ..SpecChange::default() };
+        let (spec, node) = (change.apply(&self.cluster.spec)?, self.cluster.node(number));
+        kill_nodes(&[node])?;
+        remove_node_files(&node.dir())?;
+        ignore_missing(fs::remove_file(self.cluster.shared_dir().join(node.token_name())))?;
+        self.save(spec)?;
+        self.rewire()
     }
 
     fn write_shared_files(&self) -> anyhow::Result<()> {
@@ -91,7 +177,7 @@ impl ClusterLock<'_> {
 
     /// Boots the nodes at the same time. Even after a failure, it returns only when no boot is under way.
     fn power_on(&self, nodes: &[LocalNode<'_>]) -> anyhow::Result<()> {
-        cgroups::create_for_cluster(self.cluster)?;
+        cgroups::create_for_cluster(&self.cluster)?;
         let has_scope = cgroups::can_have_scope();
         let boots = Vec::from_iter(nodes.iter().map(|it| self.start_boot(*it, has_scope)));
         let results = Vec::from_iter(nodes.iter().zip(boots).map(|(node, boot)| {
@@ -108,7 +194,8 @@ impl ClusterLock<'_> {
         has_scope: bool,
     ) -> anyhow::Result<Option<RunningCommand>> {
         ignore_missing(fs::remove_file(node.cut_off_marker()))?;
-        if node.init()?.is_some() {
+        if let Some(init) = node.init()? {
+            init.signal(Signal::CONT); // An interrupted `stop` has left it suspended.
             return Ok(None);
         }
         fs::create_dir_all(node.dir())?;
@@ -149,22 +236,33 @@ impl ClusterLock<'_> {
         self.rewire()
     }
 
+    /// Gives the pods a few seconds to end, and then powers off all nodes.
     pub fn stop(&self) -> anyhow::Result<()> {
+        let nodes = self.nodes_on_disk();
+        nodes.iter().try_for_each(|it| cgroups::thaw(&cgroups::node_path(*it)))?;
+        shutdown::terminate_pods(&running_inits(&nodes)?);
+        self.kill()
+    }
+
+    /// The description may be damaged, or may have been edited while the cluster ran.
+    fn nodes_on_disk(&self) -> Vec<LocalNode<'_>> {
+        self.cluster.possible_nodes().filter(|it| it.dir().exists()).collect()
+    }
+
+    fn kill(&self) -> anyhow::Result<()> {
         let keeper = LockedProcess::find(&self.cluster.keeper_lock())?;
         keeper.iter().for_each(|it| it.signal(Signal::TERM));
-        kill_nodes(&Vec::from_iter(self.cluster.nodes()))?;
+        kill_nodes(&self.nodes_on_disk())?;
         keeper.iter().try_for_each(LockedProcess::wait_for_exit)?;
-        cgroups::remove(&cgroups::cluster_path(self.cluster))
+        cgroups::remove(&cgroups::cluster_path(&self.cluster))
     }
 
     /// The nodes' mounts have ended with their namespaces, and the removal enters no other mount.
     pub fn delete(self) -> anyhow::Result<()> {
-        self.stop()?;
-        let (cluster, dir) = (self.cluster, &self.cluster.dir);
+        self.kill()?;
+        let (cluster, dir) = (&self.cluster, &self.cluster.dir);
         let context = || format!("failed to remove {}; is something mounted in it?", dir.display());
-        if ignore_missing(tree::remove(&dir.join("nodes"))).is_err() {
-            Step::RemoveNodes.run(dir).with_context(context)?;
-        }
+        remove_node_files(&dir.join("nodes")).with_context(context)?;
         // The cluster is listed, and can be deleted again, until all else is gone.
         for entry in fs::read_dir(dir)?.flatten().filter(|it| it.path() != cluster.spec_file()) {
             tree::remove(&entry.path()).with_context(context)?;
@@ -174,14 +272,21 @@ impl ClusterLock<'_> {
 }
 
 /// An ordinary user's pods leave files that belong to subordinate IDs.
-pub(crate) fn remove_nodes_as_root(cluster: &LocalCluster) -> anyhow::Result<()> {
+fn remove_node_files(dir: &Path) -> anyhow::Result<()> {
+    ignore_missing(tree::remove(dir)).or_else(|_| Step::RemoveTree.run(dir))
+}
+
+pub(crate) fn remove_tree_as_root(dir: &Path) -> anyhow::Result<()> {
     user_namespace::become_root()?;
-    Ok(tree::remove(&cluster.dir.join("nodes"))?)
+    Ok(tree::remove(dir)?)
+}
+
+fn running_inits(nodes: &[LocalNode<'_>]) -> anyhow::Result<Vec<LockedProcess>> {
+    nodes.iter().filter_map(|it| it.init().transpose()).collect()
 }
 
 fn kill_nodes(nodes: &[LocalNode<'_>]) -> anyhow::Result<()> {
-    let inits = nodes.iter().filter_map(|it| it.init().transpose());
-    let inits = inits.collect::<anyhow::Result<Vec<_>>>()?;
+    let inits = running_inits(nodes)?;
     inits.iter().for_each(|it| it.signal(Signal::KILL));
     nodes.iter().try_for_each(|it| cgroups::thaw(&cgroups::node_path(*it)))?;
     inits.iter().try_for_each(LockedProcess::wait_for_exit)?;

@@ -137,28 +137,32 @@ pub fn rewire(cluster: &LocalCluster) -> anyhow::Result<()> {
 }
 
 fn wire(cluster: &LocalCluster, states: &[NodeState]) -> anyhow::Result<()> {
-    let (mut commands, mut target) = (Vec::new(), None);
+    let (mut commands, mut connected) = (Vec::new(), Vec::new());
     for (node, state) in cluster.nodes().zip(states) {
         match state {
             NodeState::On => {
                 commands.push(kactor_lan::plug(node.number));
-                target.get_or_insert(kactor_lan::address(node.number));
+                connected.push(kactor_lan::address(node.number));
             }
             NodeState::CutOff => commands.push(kactor_lan::unplug(node.number)),
             NodeState::Off => {}
         }
     }
     ip(&commands)?;
-    let rules = rules(&cluster.spec.forwarded_ports(), target);
+    let rules = rules(&cluster.spec.forwarded_ports(), &connected);
     process::run(process::program("nft").args(["-f", "-"]), &rules)
         .context("failed to configure the cluster's network with `nft`")
 }
 
 /// The keeper connects to the published port's number on the switch's loopback. In a cluster that 0.3 has started, pasta
 /// does so, or connects to the uplink's address, depending on its version.
-fn rules(ports: &[PublishedPort], target: Option<Ipv4Addr>) -> String {
+fn rules(ports: &[PublishedPort], nodes: &[Ipv4Addr]) -> String {
     let forward = |it: &PublishedPort| {
-        Some(format!("tcp dport {} dnat to {}:{};", it.host, target?, it.node))
+        let address = match it.only_node {
+            Some(number) => Some(kactor_lan::address(number)).filter(|it| nodes.contains(it))?,
+            None => *nodes.first()?,
+        };
+        Some(format!("tcp dport {} dnat to {address}:{};", it.host, it.node))
     };
     let published: String = ports.iter().filter_map(forward).collect();
     format!(

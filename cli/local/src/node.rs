@@ -89,7 +89,7 @@ fn up_command(node: LocalNode<'_>) -> Command {
         let first = format!("{}:6443", kactor_lan::address(1));
         command.args(["--join", &first, "--token-file", &token]);
     }
-    command.args(&node.cluster.spec.up_flags).stdout(io::stderr());
+    command.args(&node.spec().up_flags).args(&node.cluster.spec.up_flags).stdout(io::stderr());
     command
 }
 

@@ -115,7 +115,8 @@ fn machine_binds(node: LocalNode<'_>, cgroups: &[(PathBuf, PathBuf)]) -> anyhow:
 }
 
 fn user_binds(node: LocalNode<'_>) -> anyhow::Result<Vec<Bind>> {
-    let mut mounts = Vec::from_iter(&node.cluster.spec.mounts);
+    // The command that boots the node has warned of those that are missing.
+    let mut mounts = Vec::from_iter(node.mounts().filter(|it| it.source.exists()));
     mounts.sort_by_key(|it| &it.target); // Parents first.
     let bind = |it: &crate::spec::HostMount| match it.read_only {
         true => Bind::read_only(&it.source, &it.target),

@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -86,12 +86,28 @@ impl LockedProcess {
 
     /// The first process of a PID namespace exits only after all others in it.
     pub fn wait_for_exit(&self) -> anyhow::Result<()> {
-        let mut fds = [PollFd::new(&self.pidfd, PollFlags::IN)];
-        let timeout = Timespec::try_from(EXIT_TIMEOUT)?;
-        let n_ready = rustix::io::retry_on_intr(|| poll(&mut fds, Some(&timeout)))?;
-        ensure!(n_ready > 0, "process {} does not exit; it may wait for a disk", self.pid);
+        let has_exited = has_exited_within(&self.pidfd, EXIT_TIMEOUT)?;
+        ensure!(has_exited, "process {} does not exit; it may wait for a disk", self.pid);
         Ok(())
     }
+}
+
+pub fn has_exited_within(pidfd: &OwnedFd, timeout: Duration) -> anyhow::Result<bool> {
+    let (mut fds, timeout) = ([PollFd::new(pidfd, PollFlags::IN)], Timespec::try_from(timeout)?);
+    Ok(rustix::io::retry_on_intr(|| poll(&mut fds, Some(&timeout)))? > 0)
+}
+
+/// Closes all but the standard streams, or a cluster would hold its creator's locks and pipes until it stops.
+///
+/// The process must have no other thread, and must not have opened anything.
+pub fn close_inherited_descriptors() -> anyhow::Result<()> {
+    let entries = std::fs::read_dir("/proc/self/fd").context("failed to list the open files")?;
+    let numbers: Vec<RawFd> =
+        entries.flatten().filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
+    for number in numbers.into_iter().filter(|it| *it > libc::STDERR_FILENO) {
+        let _ = nix::unistd::close(number); // The directory's own is closed already.
+    }
+    Ok(())
 }
 
 /// Starts a process whose stderr is `log`, and waits until it has called `report_start`.

@@ -16,33 +16,67 @@ use kactor_json::{Value, json};
 use kactor_runtime::env::Env;
 
 use crate::cluster::{LocalCluster, LocalNode, NodeState};
+use crate::spec::{CONTROL_HOSTS_TARGET, Naming, NodeRole};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const TOKEN_TTL_SECONDS: u64 = 3600;
 const LOG_LINES: usize = 5;
 
+const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// The reason that a node with `--network cni` gives, as the kubelet does, until it has a plugin.
+const NO_PLUGIN: &str = "NetworkPluginNotReady";
+
+#[derive(Debug, Clone, Copy)]
+pub struct StartOptions {
+    pub timeout: Duration,
+    pub when_missing: WhenMissing,
+}
+
+/// What a start does about a port, a mount or a node that it cannot have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WhenMissing {
+    /// For a new cluster, which has nothing to lose.
+    Fail,
+    Warn,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum StartEvent<'a> {
+    WaitingFor(&'a str),
+    Warning(&'a str),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PodNetwork {
+    Ready,
+    /// Nodes are NotReady until the user installs a CNI plugin, which needs the API.
+    WaitsForPlugin,
+}
+
 pub struct Waiter<'a> {
     cluster: &'a LocalCluster,
     env: Env,
     deadline: Duration,
-    show: &'a mut dyn FnMut(&str),
+    when_missing: WhenMissing,
+    show: &'a mut dyn FnMut(StartEvent<'_>),
 }
 
 impl<'a> Waiter<'a> {
     pub fn new(
         cluster: &'a LocalCluster,
-        timeout: Duration,
-        show: &'a mut dyn FnMut(&str),
+        options: StartOptions,
+        show: &'a mut dyn FnMut(StartEvent<'_>),
     ) -> Self {
         let env = Env::host();
-        Self { cluster, deadline: env.monotonic().saturating_add(timeout), env, show }
+        let deadline = env.monotonic().saturating_add(options.timeout);
+        Self { cluster, deadline, env, when_missing: options.when_missing, show }
     }
 
     pub fn join_token(&mut self, members: &[LocalNode<'_>], role: &str) -> anyhow::Result<String> {
         let (role, uses) = (role.to_owned(), 1);
         let request = ClusterRequest::CreateToken { role, ttl_seconds: TOKEN_TTL_SECONDS, uses };
-        self.retry(members, async |client| {
+        self.retry(members, async |client, _| {
             client.get("/readyz").await?.json()?;
             let created = send_cluster_request(client, &request).await?;
             Ok(created["token"].as_str().context("the API has returned no token")?.to_owned())
@@ -50,87 +84,130 @@ impl<'a> Waiter<'a> {
     }
 
     /// Returns when pods can be created and run, and a cluster of three nodes survives the loss of one.
-    pub fn wait_for_cluster(&mut self) -> anyhow::Result<()> {
+    pub fn wait_for_cluster(&mut self) -> anyhow::Result<PodNetwork> {
         let cluster = self.cluster;
-        self.retry(&Vec::from_iter(cluster.nodes()), async |client| {
-            for node in cluster.nodes() {
-                let object = client.get(&format!("/api/v1/nodes/{}", node.name())).await?.json()?;
-                let boot_id = fs::read_to_string(node.boot_id_file())?;
-                check_node(&object, boot_id.trim())
-                    .with_context(|| format!("node {}", node.name()))?;
+        self.retry(&Vec::from_iter(cluster.nodes()), async |client, nodes| {
+            let mut network = PodNetwork::Ready;
+            for node in nodes {
+                let state = prepare_node(client, *node).await;
+                if state.with_context(|| format!("node {}", node.name()))? != PodNetwork::Ready {
+                    network = PodNetwork::WaitsForPlugin;
+                }
             }
             let status = client.get(STATUS_PATH).await?.json()?;
             let hosts = status["hosts"].as_array().into_iter().flatten();
             let n_voters = hosts.filter(|it| it["role"] == "voter").count();
-            ensure!(cluster.spec.nodes < 3 || n_voters >= 3, "{n_voters} of 3 control hosts vote");
-            announce_registry(client, cluster.spec.ports.registry).await
+            let control = nodes.iter().filter(|it| it.spec().role == NodeRole::ControlPlane);
+            ensure!(
+                control.count() < CONTROL_HOSTS_TARGET || n_voters >= CONTROL_HOSTS_TARGET,
+                "{n_voters} of {CONTROL_HOSTS_TARGET} control hosts vote"
+            );
+            announce_registry(client, cluster.spec.ports.registry).await.map(|()| network)
         })
     }
 
-    /// Gives up early if one of the `running` nodes powers off.
+    /// `attempt` gets those of `nodes` that are still running.
     fn retry<T>(
         &mut self,
-        running: &[LocalNode<'_>],
-        attempt: impl AsyncFn(&ApiClient) -> anyhow::Result<T>,
+        nodes: &[LocalNode<'_>],
+        attempt: impl AsyncFn(&ApiClient, &[LocalNode<'_>]) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
+        let mut running = nodes.to_vec();
         loop {
-            let error = match block_on(async { attempt(&self.client()?).await }) {
+            let error = match block_on(async { attempt(&client(self.cluster)?, &running).await }) {
                 Ok(result) => return Ok(result),
                 Err(error) => format!("{error:#}"),
             };
             ensure!(!error.contains(PROBLEM_PREFIX), "{error}");
-            for node in running {
-                if node.state()? == NodeState::Off {
-                    bail!("node {} has stopped: {}", node.name(), last_lines(&node.log()));
+            for node in std::mem::take(&mut running) {
+                match node.state()? {
+                    NodeState::Off => self.go_on_without(node)?,
+                    _ => running.push(node),
                 }
             }
             ensure!(
                 self.env.monotonic() < self.deadline,
                 "the cluster is not ready in time: {error}"
             );
-            (self.show)(&error);
+            (self.show)(StartEvent::WaitingFor(&error));
             std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Also updates the cluster's kubeconfig, because the first node issues a new certificate at each start.
-    fn client(&self) -> anyhow::Result<ApiClient> {
-        let cluster = self.cluster;
-        let text = fs::read_to_string(cluster.node(1).data_dir()?.kubeconfig());
-        let issued: Value = serde_saphyr::from_str(&text.context("the API is starting")?)?;
-        let name = cluster.context_name();
-        let server = json!({
-            "server": format!("https://127.0.0.1:{}", cluster.spec.ports.api),
-            "certificate-authority-data": issued["clusters"][0]["cluster"]["certificate-authority-data"],
-        });
-        let text = kactor_apiserver::kubeconfig::to_yaml(&json!({
-            "apiVersion": "v1",
-            "kind": "Config",
-            "clusters": [{ "name": name, "cluster": server }],
-            "users": [{ "name": name, "user": issued["users"][0]["user"] }],
-            "contexts": [{ "name": name, "context": { "cluster": name, "user": name } }],
-            "current-context": name,
-        }));
-        let file = cluster.files()?.kubeconfig();
-        if !fs::read_to_string(&file).is_ok_and(|it| it == text) {
-            stored_file::write_private(&file, text.as_bytes())?;
+    fn go_on_without(&mut self, node: LocalNode<'_>) -> anyhow::Result<()> {
+        let name = node.name();
+        let problem = format!("node {name} has stopped: {}", last_lines(&node.log()));
+        if self.when_missing == WhenMissing::Fail || node.number == 1 {
+            bail!("{problem}");
         }
-        Ok(Kubeconfig::read(&file)?.into_client(None)?.with_timeout(REQUEST_TIMEOUT))
+        let command = format!("kactor cluster edit {} --remove-node {name}", self.cluster.name);
+        (self.show)(StartEvent::Warning(&format!("{problem}; `{command}` removes it")));
+        Ok(())
     }
 }
 
+/// Whether the cluster counts the node among its hosts. One that has left, or has never joined, is none.
+pub fn is_member(node: LocalNode<'_>) -> anyhow::Result<bool> {
+    let status = block_on(async { client(node.cluster)?.get(STATUS_PATH).await?.json() })?;
+    let mut hosts = status["hosts"].as_array().into_iter().flatten();
+    Ok(hosts.any(|it| it["name"] == node.name().as_str()))
+}
+
+/// Also updates the cluster's kubeconfig, because the first node issues a new certificate at each start.
+fn client(cluster: &LocalCluster) -> anyhow::Result<ApiClient> {
+    let text = fs::read_to_string(cluster.node(1).data_dir()?.kubeconfig());
+    let issued: Value = serde_saphyr::from_str(&text.context("the API is starting")?)?;
+    let name = cluster.context_name();
+    let server = json!({
+        "server": format!("https://127.0.0.1:{}", cluster.spec.ports.api),
+        "certificate-authority-data": issued["clusters"][0]["cluster"]["certificate-authority-data"],
+    });
+    let text = kactor_apiserver::kubeconfig::to_yaml(&json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{ "name": name, "cluster": server }],
+        "users": [{ "name": name, "user": issued["users"][0]["user"] }],
+        "contexts": [{ "name": name, "context": { "cluster": name, "user": name } }],
+        "current-context": name,
+    }));
+    let file = cluster.files()?.kubeconfig();
+    if !fs::read_to_string(&file).is_ok_and(|it| it == text) {
+        stored_file::write_private(&file, text.as_bytes())?;
+    }
+    Ok(Kubeconfig::read(&file)?.into_client(None)?.with_timeout(REQUEST_TIMEOUT))
+}
+
+async fn prepare_node(client: &ApiClient, node: LocalNode<'_>) -> anyhow::Result<PodNetwork> {
+    let path = format!("/api/v1/nodes/{}", node.name());
+    let object = client.get(&path).await?.json()?;
+    let network = check_node(&object, fs::read_to_string(node.boot_id_file())?.trim())?;
+    if node.cluster.spec.naming == Naming::Kind && node.spec().role == NodeRole::ControlPlane {
+        // Manifests for kind select kubeadm's empty value. The host sets its own only while there is none.
+        let role = object["metadata"]["labels"][CONTROL_PLANE_LABEL].as_str();
+        if !role.context("it has no role yet")?.is_empty() {
+            let patch = json!({ "metadata": { "labels": { CONTROL_PLANE_LABEL: "" } } });
+            client.merge_patch(&path, &patch).await?.json()?;
+        }
+    }
+    Ok(network)
+}
+
 /// After a restart, the Node is still Ready from its previous boot.
-fn check_node(node: &Value, boot_id: &str) -> anyhow::Result<()> {
+fn check_node(node: &Value, boot_id: &str) -> anyhow::Result<PodNetwork> {
     ensure!(node["status"]["nodeInfo"]["bootID"] == boot_id, "it has not reported since its start");
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions.find(|it| it["type"] == "Ready").context("it has no status")?;
-    ensure!(ready["status"] == "True", "{}", ready["message"].as_str().unwrap_or_default());
+    let message = ready["message"].as_str().unwrap_or_default();
+    if message.contains(NO_PLUGIN) {
+        return Ok(PodNetwork::WaitsForPlugin);
+    }
+    ensure!(ready["status"] == "True", "{message}");
     let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
     let is_absent = |it: &Value| {
         it["key"] == "node.kubernetes.io/not-ready" || it["key"] == "node.kubernetes.io/unreachable"
     };
     ensure!(!taints.any(is_absent), "it does not take pods yet");
-    Ok(())
+    Ok(PodNetwork::Ready)
 }
 
 /// Tools such as Tilt find the registry through this ConfigMap (Kubernetes enhancement 1755).

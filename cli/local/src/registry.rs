@@ -102,11 +102,17 @@ impl Registry {
     }
 
     /// Serves the socket on the machine and the one in the switch.
-    pub fn start(self, machine: std::net::TcpListener, switch: std::net::TcpListener) {
+    pub fn start(self, machine: Option<std::net::TcpListener>, switch: std::net::TcpListener) {
         let registry = Arc::new(self);
-        registry.clone().start_pump("machine", machine, |server, client| {
-            if peer::is_owner_or_root(server, client) { Client::Owner } else { Client::OtherUser }
-        });
+        if let Some(machine) = machine {
+            registry.clone().start_pump("machine", machine, |server, client| {
+                if peer::is_owner_or_root(server, client) {
+                    Client::Owner
+                } else {
+                    Client::OtherUser
+                }
+            });
+        }
         registry.start_pump("nodes", switch, |_, _| Client::Node);
     }
 

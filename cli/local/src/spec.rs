@@ -1,5 +1,6 @@
-//! What a user asks of a local cluster. It is fixed when the cluster is created.
+//! What a user asks of a local cluster.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
@@ -9,9 +10,14 @@ use serde::{Deserialize, Serialize};
 
 pub use kactor_lan::HOSTS_MAX as NODES_MAX;
 
-const NAME_BYTES_MAX: usize = 40;
+pub use self::nodes::{CONTROL_HOSTS_TARGET, Naming, NodeRole, NodeSpec};
+
+mod nodes;
+
+/// With `-control-plane`, it still fits into the value of a label.
+const NAME_BYTES_MAX: usize = 49;
 /// A node's own directories. With a folder of the user's in their place, kactor would write to it or not start.
-const NODE_DIRS: [&str; 12] = [
+const NODE_DIRS: [&str; 13] = [
     "/bin",
     "/dev",
     "/kactor",
@@ -23,7 +29,8 @@ const NODE_DIRS: [&str; 12] = [
     "/usr",
     "/var/lib/kactor",
     "/var/lib/kubelet",
-    "/var/log",
+    "/var/log/containers",
+    "/var/log/pods",
 ];
 
 /// It is safe in a path, and in the name of a Node.
@@ -34,15 +41,17 @@ impl FromStr for ClusterName {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let is_allowed = |it: u8| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'-';
         ensure!(
-            (1..=NAME_BYTES_MAX).contains(&text.len())
-                && text.bytes().all(is_allowed)
-                && text.trim_matches('-') == text,
-            "a cluster's name has at most {NAME_BYTES_MAX} lowercase letters, digits and inner hyphens"
+            text.len() <= NAME_BYTES_MAX && text.split('.').all(is_dns_label),
+            "a cluster's name has at most {NAME_BYTES_MAX} lowercase letters, digits, and inner hyphens and dots"
         );
         Ok(Self(text.to_owned()))
     }
+}
+
+fn is_dns_label(text: &str) -> bool {
+    let is_allowed = |it: u8| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'-';
+    !text.is_empty() && text.bytes().all(is_allowed) && text.trim_matches('-') == text
 }
 
 impl fmt::Display for ClusterName {
@@ -57,7 +66,13 @@ impl fmt::Display for ClusterName {
 pub struct ClusterSpec {
     /// Random, because clusters in separate mount namespaces may have the same path and yet share the cgroup tree.
     pub id: u32,
-    pub nodes: u8,
+    #[serde(with = "nodes")]
+    pub nodes: Vec<NodeSpec>,
+    #[serde(default)]
+    pub naming: Naming,
+    /// Set if the nodes were given with their roles. A node that is added is then a worker with these flags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker_flags: Option<Vec<String>>,
     pub ports: ClusterPorts,
     pub published: Vec<PublishedPort>,
     pub mounts: Vec<HostMount>,
@@ -78,10 +93,12 @@ pub struct ClusterPorts {
 
 impl ClusterSpec {
     /// A cluster with free ports and nothing else.
-    pub fn new(nodes: u8) -> Self {
+    pub fn new(n_nodes: u8) -> Self {
         Self {
             id: 0,
-            nodes,
+            nodes: nodes::numbered(n_nodes),
+            naming: Naming::Kactor,
+            worker_flags: None,
             ports: ClusterPorts::default(),
             published: Vec::new(),
             mounts: Vec::new(),
@@ -90,11 +107,43 @@ impl ClusterSpec {
         }
     }
 
+    /// Checks what the other code relies on, also in a file that was edited by hand.
+    pub fn validate(&self) -> anyhow::Result<()> {
+        ensure!(self.nodes.len() <= NODES_MAX.into(), "a cluster has at most {NODES_MAX} nodes");
+        ensure!(
+            self.nodes
+                .first()
+                .is_some_and(|it| it.number == 1 && it.role == NodeRole::ControlPlane),
+            "the first node must be a control host with the number 1"
+        );
+        let (mut numbers, mut suffixes) = (BTreeSet::new(), BTreeSet::new());
+        for NodeSpec { number, suffix, .. } in &self.nodes {
+            let is_valid = (1..=NODES_MAX).contains(number) && is_dns_label(suffix);
+            let is_unique = numbers.insert(*number) && suffixes.insert(suffix);
+            ensure!(
+                is_valid && is_unique,
+                "node {number} has an invalid or repeated number or name"
+            );
+        }
+        let of_ports = self.published.iter().filter_map(|it| it.only_node);
+        let mut selected = of_ports.chain(self.mounts.iter().filter_map(|it| it.only_node));
+        ensure!(
+            selected.all(|it| numbers.contains(&it)),
+            "a port or a mount names an unknown node"
+        );
+        let mut ports = BTreeSet::new();
+        if let Some(port) = self.host_ports().into_iter().find(|it| *it != 0 && !ports.insert(*it))
+        {
+            bail!("port {port} is given twice");
+        }
+        self.mounts.iter().try_for_each(|it| check_target(&it.target))
+    }
+
     /// The ports that lead to a node.
     pub(crate) fn forwarded_ports(&self) -> Vec<PublishedPort> {
         let ClusterPorts { api, http, https, .. } = self.ports;
         let own = [(api, 6443), (http, 80), (https, 443)];
-        let own = own.into_iter().map(|(host, node)| PublishedPort { host, node });
+        let own = own.into_iter().map(|(host, node)| PublishedPort { host, node, only_node: None });
         own.chain(self.published.iter().copied()).collect()
     }
 
@@ -105,12 +154,10 @@ impl ClusterSpec {
     /// Replaces each port 0 by the first free one of its usual range.
     pub(crate) fn choose_ports(&mut self, is_free: impl Fn(u16) -> bool) -> anyhow::Result<()> {
         let mut taken = self.host_ports();
-        taken.retain(|it| *it != 0);
-        if let Some(port) = taken.iter().find(|it| taken.iter().filter(|x| x == it).count() > 1) {
-            bail!("port {port} is given twice");
-        }
         let ClusterPorts { api, http, https, registry } = &mut self.ports;
-        for (port, first) in [(api, 16443), (http, 18080), (https, 18443), (registry, 15000)] {
+        let own = [(api, 16443), (http, 18080), (https, 18443), (registry, 15000)];
+        let published = self.published.iter_mut().map(|it| (&mut it.host, 20000));
+        for (port, first) in own.into_iter().chain(published) {
             if *port == 0 {
                 let free = (first..first + 300).find(|it| !taken.contains(it) && is_free(*it));
                 *port = free.with_context(|| format!("no port from {first} on is free"))?;
@@ -123,9 +170,13 @@ impl ClusterSpec {
 
 /// `HOST_PORT:NODE_PORT`, for TCP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct PublishedPort {
     pub host: u16,
     pub node: u16,
+    /// The number of the node that it leads to, instead of the first one that is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only_node: Option<u8>,
 }
 
 impl FromStr for PublishedPort {
@@ -134,7 +185,7 @@ impl FromStr for PublishedPort {
     fn from_str(text: &str) -> anyhow::Result<Self> {
         let (host, node) = text.split_once(':').unwrap_or((text, text));
         match (host.parse(), node.parse()) {
-            (Ok(host @ 1..), Ok(node @ 1..)) => Ok(Self { host, node }),
+            (Ok(host @ 1..), Ok(node @ 1..)) => Ok(Self { host, node, only_node: None }),
             _ => {
                 bail!("expected two TCP ports, such as 8080:30080; the address is always 127.0.0.1")
             }
@@ -149,6 +200,9 @@ pub struct HostMount {
     pub source: PathBuf,
     pub target: PathBuf,
     pub read_only: bool,
+    /// The number of the node that has it, instead of all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only_node: Option<u8>,
 }
 
 impl FromStr for HostMount {
@@ -164,18 +218,24 @@ impl FromStr for HostMount {
         let source =
             std::fs::canonicalize(source).map_err(|it| anyhow::anyhow!("{source}: {it}"))?;
         let target = target.map_or_else(|| source.clone(), PathBuf::from);
-        ensure!(
-            target.is_absolute() && target.components().all(|it| it != Component::ParentDir),
-            "the path in the nodes must be absolute, without `..`"
-        );
-        let overlaps = |it: &&str| target.starts_with(it) || Path::new(it).starts_with(&target);
-        if let Some(dir) =
-            NODE_DIRS.into_iter().find(overlaps).or((target == Path::new("/etc")).then_some("/etc"))
-        {
-            bail!("the nodes need {dir} for themselves; choose another path in the nodes");
-        }
-        Ok(Self { source, target, read_only })
+        check_target(&target)?;
+        Ok(Self { source, target, read_only, only_node: None })
     }
+}
+
+/// Checks the path of a mount in the nodes.
+pub fn check_target(target: &Path) -> anyhow::Result<()> {
+    ensure!(
+        target.is_absolute() && target.components().all(|it| it != Component::ParentDir),
+        "the path in the nodes must be absolute, without `..`"
+    );
+    let overlaps = |it: &&str| target.starts_with(it) || Path::new(it).starts_with(target);
+    if let Some(dir) =
+        NODE_DIRS.into_iter().find(overlaps).or((target == Path::new("/etc")).then_some("/etc"))
+    {
+        bail!("the nodes need {dir} for themselves; choose another path in the nodes");
+    }
+    Ok(())
 }
 
 /// Accepts `HOST[:PORT]` as it starts the name of an image.
@@ -191,10 +251,10 @@ mod tests {
 
     #[test]
     fn names_are_safe_in_paths() {
-        for name in ["dev", "a-1", "7"] {
+        for name in ["dev", "a-1", "7", "v1.33"] {
             assert!(name.parse::<ClusterName>().is_ok(), "{name}");
         }
-        for name in ["", "..", "a/b", ".cache", "-a", "a-", "Dev", &"a".repeat(41)] {
+        for name in ["", "..", "a/b", ".cache", "-a", "a-", "Dev", &"a".repeat(50)] {
             assert!(name.parse::<ClusterName>().is_err(), "{name}");
         }
     }
@@ -203,9 +263,9 @@ mod tests {
     fn parses_ports_and_registries() {
         assert_eq!(
             "81:30080".parse::<PublishedPort>().unwrap(),
-            PublishedPort { host: 81, node: 30080 }
+            PublishedPort { host: 81, node: 30080, only_node: None }
         );
-        assert_eq!("81".parse::<PublishedPort>().unwrap(), PublishedPort { host: 81, node: 81 });
+        assert_eq!("81".parse::<PublishedPort>().unwrap().node, 81);
         for text in ["0:1", "0.0.0.0:80:80", "53:53/udp", "70000:1", ""] {
             assert!(text.parse::<PublishedPort>().is_err(), "{text}");
         }
@@ -220,12 +280,28 @@ mod tests {
     #[test]
     fn mounts_stay_out_of_the_nodes_own_directories() {
         let mount = |target: &str| format!("/:{target}").parse::<HostMount>();
-        for target in ["/src", "/root", "/etc/kactor", "/var/lib/data", "/library", "/src:ro"] {
+        for target in [
+            "/src",
+            "/root",
+            "/etc/kactor",
+            "/var/lib/data",
+            "/var/log/audit",
+            "/library",
+            "/src:ro",
+        ] {
             assert_eq!(mount(target).unwrap().read_only, target.ends_with(":ro"));
         }
-        for target in
-            ["/", "/var", "/etc/", "/run/a", "/var//lib/kactor/a", "/a/../run", "a", "/a:z"]
-        {
+        for target in [
+            "/",
+            "/var",
+            "/var/log",
+            "/etc/",
+            "/run/a",
+            "/var//lib/kactor/a",
+            "/a/../run",
+            "a",
+            "/a:z",
+        ] {
             assert!(mount(target).is_err(), "{target}");
         }
         assert!("/no/such/folder:/src".parse::<HostMount>().is_err());
@@ -237,8 +313,8 @@ mod tests {
         spec.ports.https = 18080;
         spec.choose_ports(|it| it != 16443).unwrap();
         assert_eq!(spec.host_ports(), [16444, 18081, 18080, 15000]);
-        spec.published.push(PublishedPort { host: 15000, node: 1 });
-        assert!(spec.choose_ports(|_| true).is_err());
+        spec.published.push("15000:1".parse().unwrap());
+        assert!(spec.validate().is_err());
     }
 
     #[test]
@@ -246,6 +322,18 @@ mod tests {
         let spec: ClusterSpec =
             serde_json::from_str(include_str!("formats/cluster.1.json")).unwrap();
         assert_eq!(spec.host_ports(), [16443, 18080, 18443, 8080, 15000]);
-        assert_eq!((spec.nodes, spec.mounts[0].read_only), (3, true));
+        assert_eq!((spec.nodes.len(), spec.mounts[0].read_only), (3, true));
+        assert_eq!(serde_json::to_value(&spec).unwrap()["nodes"], 3, "0.3 can still read it");
+    }
+
+    #[test]
+    fn reads_and_writes_a_list_of_nodes() {
+        let text = include_str!("formats/cluster.1-nodes.json");
+        let spec: ClusterSpec = serde_json::from_str(text).unwrap();
+        spec.validate().unwrap();
+        let golden: serde_json::Value = serde_json::from_str(text).unwrap();
+        for (key, value) in serde_json::to_value(&spec).unwrap().as_object().unwrap() {
+            assert_eq!(&golden[key], value, "{key}");
+        }
     }
 }

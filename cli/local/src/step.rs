@@ -17,7 +17,10 @@ pub(crate) enum Step {
     /// Maps the IDs of the parent's new user namespace.
     MapIds,
     TryNamespaces,
-    Keeper,
+    Keeper {
+        /// Ports that are not published this time.
+        skipped_ports: Vec<u16>,
+    },
     Switch,
     Uplink,
     /// Makes the switch agree with the nodes' states.
@@ -33,7 +36,8 @@ pub(crate) enum Step {
     Exec {
         node: u8,
     },
-    RemoveNodes,
+    /// Removes the directory that is given in place of the cluster's.
+    RemoveTree,
 }
 
 impl Step {

@@ -96,10 +96,7 @@ pub(super) fn improve(mut error: clap::Error, argv: &[OsString]) -> clap::Error 
 
 fn tip_for_flag_of_kind(flag: &str) -> Option<&'static str> {
     Some(match flag {
-        "--config" => {
-            "kactor does not read kind's or k3d's configuration files yet; give `kactor cluster create` the flags \
-             --nodes N, --port HOST_PORT:NODE_PORT and --mount HOST_PATH:NODE_PATH instead"
-        }
+        "--config" => "only `kactor cluster create` reads kind's configuration file",
         "--name" => "the name needs no flag, as in `kactor cluster create dev`",
         "--image" => "nodes need no image, because they run this kactor",
         "--wait" => "`create` and `start` always wait for the nodes, for at most --timeout SECONDS",
@@ -219,9 +216,7 @@ mod tests {
     #[test]
     fn flags_of_kind_get_their_replacement_and_no_similar_flag() {
         for (flags, tip) in [
-            ("create --config kind.yaml", "configuration files yet; give"),
-            ("create dev --nodes 2 --config=kind.yaml", "--mount HOST_PATH"),
-            ("start --config kind.yaml", "configuration files yet"),
+            ("start --config kind.yaml", "only `kactor cluster create`"),
             ("delete --name dev", "needs no flag"),
             ("create --image kindest/node", "no image"),
             ("create --wait 60s", "--timeout"),

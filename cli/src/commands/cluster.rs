@@ -4,20 +4,26 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::Context;
 use kactor_json::{Value, json};
-use kactor_local::spec::{ClusterName, ClusterPorts, ClusterSpec};
-use kactor_local::{ClusterLock, ClusterStore, LocalCluster, LocalNode, NodeState};
-use kactor_runtime::env::Env;
+use kactor_local::spec::{ClusterSpec, Naming};
+use kactor_local::{ClusterLock, ClusterStore, LocalCluster, LocalNode, NodeState, WhenMissing};
 use kactor_text::format::error_chain;
 use kactor_text::terminal::escape;
 
+pub use self::startup::{
+    OnFailure, admin_kubeconfig, create, requested_files, set_context, start, warn,
+};
 use crate::flags::OutputFormat;
-use crate::flags::cluster::{ClusterCommand, ClusterCreateArgs, ClusterStartArgs, NodeArg};
-use crate::progress::Progress;
-use crate::{kubeconfig_file, print, sudo};
+use crate::flags::cluster::{ClusterCommand, ClusterCreateArgs, DEFAULT_NAME, NodeArg};
+use crate::{kind_config, kubeconfig_file, print, program_link};
+
+mod edit;
+mod startup;
+
+/// Under this name, the binary takes kind's commands.
+pub const KIND_PROGRAM: &str = "kind";
 
 pub fn run(command: &ClusterCommand) -> anyhow::Result<ExitCode> {
     let store = ClusterStore::of_this_user()?;
@@ -28,14 +34,29 @@ pub fn run(command: &ClusterCommand) -> anyhow::Result<ExitCode> {
         anyhow::Ok(())
     };
     match command {
-        ClusterCommand::Create(args) => drop(create(&store, &args.start, requested_spec(args))?),
-        ClusterCommand::Start(args) => start(&store.get(&args.cluster.name)?, args)?,
+        ClusterCommand::Create(args) => create_from_flags(&store, args)?,
+        ClusterCommand::Start { cluster, flags } => {
+            start(&store.get(&cluster.name)?, flags, WhenMissing::Warn)?.print()?;
+        }
         ClusterCommand::List { output } => list(&store, *output)?,
+        ClusterCommand::Edit(args) => edit::run(&store, args)?,
         ClusterCommand::Stop(arg) => {
-            store.get(&arg.name)?.lock()?.stop()?;
+            let cluster = store.find_to_stop(&arg.name)?;
+            cluster.map_or_else(|| store.get(&arg.name), Ok)?.lock()?.stop()?;
             println!("stopped cluster {}", arg.name);
         }
-        ClusterCommand::Delete(arg) => delete(&store, &arg.name)?,
+        ClusterCommand::Delete(arg) => match store.find_to_stop(&arg.name)? {
+            Some(cluster) => {
+                delete(&cluster)?.iter().for_each(|it| println!("{it}"));
+                println!("deleted cluster {}", arg.name);
+            }
+            // As in kind, this is no error, so that a script can always clean up.
+            None => println!("there is no local cluster {}", arg.name),
+        },
+        ClusterCommand::LinkKind { dir } => {
+            let dir = program_link::install(dir, &[KIND_PROGRAM])?;
+            println!("{}", dir.join(KIND_PROGRAM).display());
+        }
         ClusterCommand::Logs(arg) => print_logs(&store.get(&arg.name)?)?,
         ClusterCommand::Kubeconfig { cluster, merge } => {
             super::kubeconfig::print_or_merge(
@@ -47,9 +68,10 @@ pub fn run(command: &ClusterCommand) -> anyhow::Result<ExitCode> {
             change_node(arg, "powered off", |it, node| it.power_off(node))?
         }
         ClusterCommand::CutOff(arg) => change_node(arg, "cut off", |it, node| it.cut_off(node))?,
-        ClusterCommand::BringBack(arg) => {
-            change_node(arg, "brought back", |it, node| it.bring_back(node))?
-        }
+        ClusterCommand::BringBack(arg) => change_node(arg, "brought back", |it, node| {
+            it.cluster().missing_mounts().iter().for_each(|it| warn(it));
+            it.bring_back(node)
+        })?,
         ClusterCommand::Exec { node, command } => {
             let (cluster, number) = store.get_node(&node.node)?;
             return Err(cluster.node(number).exec_command().args(command).exec().into());
@@ -58,97 +80,31 @@ pub fn run(command: &ClusterCommand) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-type NodeChange = fn(&ClusterLock<'_>, LocalNode<'_>) -> anyhow::Result<()>;
+type NodeChange = fn(&ClusterLock, LocalNode<'_>) -> anyhow::Result<()>;
 
-fn requested_spec(args: &ClusterCreateArgs) -> ClusterSpec {
-    let [api, http, https, registry] =
-        [args.api_port, args.http_port, args.https_port, args.registry_port]
-            .map(Option::unwrap_or_default);
-    ClusterSpec {
-        ports: ClusterPorts { api, http, https, registry },
-        published: args.port.clone(),
-        mounts: args.mount.clone(),
-        cached_registries: args.cache_registry.clone(),
-        up_flags: args.up_flags.clone(),
-        ..ClusterSpec::new(args.nodes)
+fn create_from_flags(store: &ClusterStore, args: &ClusterCreateArgs) -> anyhow::Result<()> {
+    let (mut name, mut spec) = (args.name.clone(), ClusterSpec::new(args.nodes));
+    if let Some(file) = &args.config {
+        let config = kind_config::read(Some(file), Naming::Kactor, None)?;
+        config.warnings.iter().for_each(|it| warn(it));
+        (name, spec) = (name.or(config.name), config.spec);
     }
+    spec.ports.api = args.api_port.unwrap_or(spec.ports.api);
+    [spec.ports.http, spec.ports.https, spec.ports.registry] =
+        [args.http_port, args.https_port, args.registry_port].map(Option::unwrap_or_default);
+    spec.published.extend(&args.port);
+    spec.mounts.extend(args.mount.iter().cloned());
+    spec.cached_registries = args.cache_registry.clone();
+    spec.up_flags = args.up_flags.clone();
+    let name = name.map_or_else(|| DEFAULT_NAME.parse(), Ok)?;
+    create(store, &name, spec, &args.start, OnFailure::Delete)?.print()
 }
 
-/// A cluster that does not come up is removed again, so that the command can simply be repeated.
-pub fn create(
-    store: &ClusterStore,
-    args: &ClusterStartArgs,
-    spec: ClusterSpec,
-) -> anyhow::Result<LocalCluster> {
-    kubeconfig_files(args)?.iter().try_for_each(|it| kubeconfig_file::check(it))?;
-    let cluster = store.create(&args.cluster.name, spec)?;
-    if let Err(error) = start(&cluster, args) {
-        if let Err(error) = cluster.lock().and_then(ClusterLock::delete) {
-            kactor_logging::print_error(&error_chain(&error));
-        }
-        return Err(error.context(format!("failed to create the cluster {}", cluster.name)));
-    }
-    Ok(cluster)
-}
-
-fn kubeconfig_files(args: &ClusterStartArgs) -> anyhow::Result<Vec<std::path::PathBuf>> {
-    args.kubeconfig.clone().map_or_else(kubeconfig_file::default_files, |it| Ok(vec![it]))
-}
-
-pub fn start(cluster: &LocalCluster, args: &ClusterStartArgs) -> anyhow::Result<()> {
-    let env = Env::host();
-    let (started_at, mut progress) = (env.monotonic(), Progress::new(&env));
+/// Returns what has become of the kubeconfigs. Nothing is printed, because a closed pipe must not interrupt it.
+pub fn delete(cluster: &LocalCluster) -> anyhow::Result<Vec<String>> {
     let lock = cluster.lock()?;
-    args.kubeconfig.iter().try_for_each(|it| kubeconfig_file::check(it))?;
-    lock.start(Duration::from_secs(args.timeout), &mut |it| progress.show_throttled(it))?;
-    drop(progress);
-    let dir = cluster.files()?;
-    let files = match &args.kubeconfig {
-        Some(file) => vec![file.clone()],
-        None => kubeconfig_file::usual_files(&dir)?,
-    };
-    let admin =
-        kubeconfig_file::parse(&dir.kubeconfig(), &std::fs::read_to_string(dir.kubeconfig())?)?;
-    let merged = kubeconfig_file::add_context(&dir, &files, &admin)?;
-    kubeconfig_file::use_context(&files, &merged)?;
-
-    let (name, ports) = (&cluster.name, cluster.spec.ports);
-    println!("cluster {name} is ready ({:.1} s)", (env.monotonic() - started_at).as_secs_f64());
-    let line = |label: &str, text: String| println!("  {label:<10} {text}");
-    line("nodes", Vec::from_iter(cluster.nodes().map(|it| it.name())).join(", "));
-    line("kubeconfig", format!("{} (context {}, current)", merged.file.display(), merged.context));
-    line("API", format!("https://127.0.0.1:{}", ports.api));
-    line(
-        "Ingress",
-        format!("http://NAME.localhost:{}, https://NAME.localhost:{}", ports.http, ports.https),
-    );
-    line("registry", format!("localhost:{}", ports.registry));
-    for port in &cluster.spec.published {
-        line("port", format!("127.0.0.1:{} leads to the nodes' port {}", port.host, port.node));
-    }
-    if !cluster.node(1).has_cgroups()? {
-        line("note", super::doctor::NO_LIMITS.to_owned());
-    }
-    if sudo::is_foreign(&merged.file) {
-        let merge = format!("{} cluster kubeconfig {name} --merge ~/.kube/config", sudo::kactor());
-        line("note", format!("to use kubectl without sudo, run `{merge}`"));
-    }
-    Ok(())
-}
-
-/// As in kind, a missing cluster is no error, so that a script can always clean up.
-fn delete(store: &ClusterStore, name: &ClusterName) -> anyhow::Result<()> {
-    let Some(cluster) = store.find(name)? else {
-        println!("there is no local cluster {name}");
-        return Ok(());
-    };
-    let lock = cluster.lock()?;
-    // The output's reader may be gone, which must not interrupt the removal.
     let messages = kubeconfig_file::remove_contexts(&cluster.files()?);
-    lock.delete()?;
-    messages.iter().for_each(|it| println!("{it}"));
-    println!("deleted cluster {name}");
-    Ok(())
+    lock.delete().map(|()| messages)
 }
 
 fn list(store: &ClusterStore, output: OutputFormat) -> anyhow::Result<()> {

@@ -17,7 +17,7 @@ use crate::flags::{ImageCommand, OutputFormat};
 use crate::print::table;
 use crate::progress::Progress;
 
-mod import;
+pub(super) mod import;
 mod receivers;
 
 /// Importing may hash several gigabytes and write them to a slow disk.

@@ -12,12 +12,11 @@ use kactor_json::{Value, json};
 use kactor_pki::{PrivateKey, TlsIdentity, TokenPublicKey};
 
 use super::flags::{GoFlags, parse_bool};
+use super::switches::{conflict, is_api_served, is_gate_on};
 use crate::envtest::server::{EnvtestConfig, etcd, read_file};
 use crate::flags::access::AccessFlags;
 use crate::flags::components::parse_port_range;
 
-/// One line for each gate of Kubernetes: its name, its stage and its default, which is what kactor implements.
-const FEATURE_GATES: &str = include_str!("../../../wire/schema/data/feature-gates.txt");
 const CONFIG_VERSION: &str = "apiserver.config.k8s.io/v1";
 
 pub fn read(flags: &GoFlags) -> anyhow::Result<EnvtestConfig> {
@@ -121,42 +120,11 @@ fn check_switches(
 ) -> anyhow::Result<()> {
     for item in flags.list(flag) {
         let (name, value) = item.split_once('=').unwrap_or((item, "true"));
-        let reason = match is_on(name.trim()) {
-            None => "kactor has no such switch",
-            actual if actual == parse_bool(value.trim()) => continue,
-            Some(true) => "it is always on in kactor",
-            Some(false) => "it is always off in kactor",
-        };
-        bail!("--{flag}={item} is not supported: {reason}");
+        if let Some(reason) = conflict(is_on(name.trim()), value) {
+            bail!("--{flag}={item} is not supported: {reason}");
+        }
     }
     Ok(())
-}
-
-fn is_gate_on(name: &str) -> Option<bool> {
-    let name = name.strip_prefix("kube:").unwrap_or(name);
-    if name == "AllAlpha" {
-        return Some(false);
-    }
-    let line = FEATURE_GATES.lines().find(|it| it.split(' ').next() == Some(name))?;
-    Some(line.split(' ').nth(2) == Some("on"))
-}
-
-/// `name` is `GROUP/VERSION`, `GROUP/VERSION/RESOURCE`, or a class such as `api/beta`.
-fn is_api_served(name: &str) -> Option<bool> {
-    let registry = kactor_objects::registry();
-    match name.split('/').collect::<Vec<_>>()[..] {
-        ["v1"] | ["api", "v1" | "ga"] => Some(true),
-        // All stable APIs are on and all others are off, so neither value of `api/all` is true of kactor.
-        ["api", "all"] => None,
-        [group, version] => {
-            Some(registry.group_versions().iter().any(|it| it.0 == group && it.1 == version))
-        }
-        [group, version, resource] => {
-            let group = if group == "api" { "" } else { group };
-            Some(registry.by_resource(group, version, resource).is_some())
-        }
-        _ => None,
-    }
 }
 
 fn authorization(flags: &GoFlags) -> anyhow::Result<AuthorizerChain> {

@@ -2,16 +2,19 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use kactor_local::spec::{ClusterName, HostMount, NODES_MAX, PublishedPort, parse_registry};
 
 use super::OutputFormat;
+
+pub const DEFAULT_NAME: &str = "local";
+pub const TIMEOUT_SECONDS: u64 = 120;
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum ClusterCommand {
     /// Create a cluster, wait until its nodes are Ready, and make it kubectl's current context.
     #[command(
-        after_help = "Examples:\n  kactor cluster create\n  kactor cluster create dev --nodes 3 --port 8080:30080 --mount ./src:/src\n  kactor cluster create ci -- --disable ingress"
+        after_help = "Examples:\n  kactor cluster create\n  kactor cluster create dev --nodes 3 --port 8080:30080 --mount ./src:/src\n  kactor cluster create ci -- --disable ingress\n  kactor cluster create --config kind.yaml"
     )]
     Create(ClusterCreateArgs),
     /// List your clusters with their nodes and ports.
@@ -21,12 +24,23 @@ pub enum ClusterCommand {
         #[arg(short, long, value_enum, default_value = "text")]
         output: OutputFormat,
     },
-    /// Power off all nodes, and keep their data.
+    /// Add or remove ports, mounts and nodes. A change of ports or mounts restarts a running cluster, which keeps its
+    /// data.
+    #[command(
+        after_help = "Examples:\n  kactor cluster edit dev --port 8080:30080 --mount ./src:/src\n  kactor cluster edit dev --add-nodes 2\n  kactor cluster edit dev --remove-node dev-3"
+    )]
+    Edit(ClusterEditArgs),
+    /// Give the pods a few seconds to end, power off all nodes, and keep their data.
     #[command(after_help = "Example: kactor cluster stop dev")]
     Stop(ClusterArg),
     /// Bring up all nodes, wait until they are Ready, and make it kubectl's current context.
     #[command(after_help = "Example: kactor cluster start dev")]
-    Start(ClusterStartArgs),
+    Start {
+        #[command(flatten)]
+        cluster: ClusterArg,
+        #[command(flatten)]
+        flags: StartFlags,
+    },
     /// Remove a cluster with its pods, volumes and kubeconfig entries. Mounted folders are not touched.
     #[command(after_help = "Example: kactor cluster delete dev")]
     Delete(ClusterArg),
@@ -62,12 +76,18 @@ pub enum ClusterCommand {
         #[arg(last = true, required = true)]
         command: Vec<String>,
     },
+    /// Create a link named `kind`, through which kactor takes kind's commands. Prints the link's path.
+    #[command(after_help = "Example: kactor cluster link-kind ~/.local/bin")]
+    LinkKind {
+        /// The directory. It is created if necessary.
+        dir: PathBuf,
+    },
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArg {
     /// The cluster's name.
-    #[arg(default_value = "local")]
+    #[arg(default_value = DEFAULT_NAME)]
     pub name: ClusterName,
 }
 
@@ -78,21 +98,24 @@ pub struct NodeArg {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct ClusterStartArgs {
-    #[command(flatten)]
-    pub cluster: ClusterArg,
+pub struct StartFlags {
     /// Write the context to this file instead of $KUBECONFIG or ~/.kube/config.
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
     /// Give up after this many seconds.
-    #[arg(long, value_name = "SECONDS", default_value = "120")]
+    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS)]
     pub timeout: u64,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct ClusterCreateArgs {
+    /// The cluster's name. Default: that of --config, or `local`.
+    pub name: Option<ClusterName>,
     #[command(flatten)]
-    pub start: ClusterStartArgs,
+    pub start: StartFlags,
+    /// kind's configuration file, or `-` for stdin.
+    #[arg(long, value_name = "FILE", conflicts_with = "nodes")]
+    pub config: Option<PathBuf>,
     /// The number of nodes. Up to three are control hosts, and the others are workers.
     #[arg(long, value_name = "N", default_value = "1")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(NODES_MAX)))]
@@ -121,4 +144,44 @@ pub struct ClusterCreateArgs {
     /// Flags for `kactor up` on every node.
     #[arg(last = true, value_name = "UP_FLAGS")]
     pub up_flags: Vec<String>,
+}
+
+#[derive(Debug, Clone, Args)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true))]
+pub struct ClusterEditArgs {
+    #[command(flatten)]
+    pub cluster: ClusterArg,
+    /// Publish a TCP port of the nodes on 127.0.0.1. Can be repeated.
+    #[arg(short, long, value_name = "HOST_PORT:NODE_PORT", group = "change")]
+    pub port: Vec<PublishedPort>,
+    /// Stop publishing a port. Can be repeated.
+    #[arg(long, value_name = "HOST_PORT", group = "change")]
+    pub remove_port: Vec<u16>,
+    /// Mount a folder or file into every node, in place of any mount at that path. Can be repeated.
+    #[arg(long, value_name = "HOST_PATH[:NODE_PATH[:ro]]", group = "change")]
+    pub mount: Vec<HostMount>,
+    /// Remove a mount. Its files on this machine stay. Can be repeated.
+    #[arg(long, value_name = "NODE_PATH", group = "change")]
+    pub remove_mount: Vec<PathBuf>,
+    /// Add this many nodes: control hosts up to three, and then workers. A cluster from kind's file gets workers.
+    #[arg(long, value_name = "N", group = "change")]
+    pub add_nodes: Option<u8>,
+    /// Drain a node, and delete it with its local volumes. Can be repeated.
+    #[arg(long, value_name = "NODE", group = "change")]
+    pub remove_node: Vec<String>,
+    /// Move the API to this port.
+    #[arg(long, value_name = "PORT", group = "change")]
+    pub api_port: Option<u16>,
+    /// Move the HTTP port of Ingresses.
+    #[arg(long, value_name = "PORT", group = "change")]
+    pub http_port: Option<u16>,
+    /// Move the HTTPS port of Ingresses.
+    #[arg(long, value_name = "PORT", group = "change")]
+    pub https_port: Option<u16>,
+    /// Give up waiting for the nodes after this many seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS)]
+    pub timeout: u64,
+    /// Do not ask before a node is deleted.
+    #[arg(short, long)]
+    pub yes: bool,
 }

@@ -14,8 +14,9 @@ const LOG_BYTES_MAX: u64 = 16 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 pub fn start_task(env: &Env, cluster: &LocalCluster) {
+    // Nodes may be added while the keeper runs.
     let logs: Vec<PathBuf> =
-        cluster.nodes().map(|it| it.log()).chain([cluster.keeper_log()]).collect();
+        cluster.possible_nodes().map(|it| it.log()).chain([cluster.keeper_log()]).collect();
     env.start_task_fn(TASK, async move || {
         let failure = |log: &PathBuf| {
             let error = limit(log, LOG_BYTES_MAX).err()?;

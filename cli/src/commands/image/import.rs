@@ -14,7 +14,7 @@ use kactor_client::ApiClient;
 use kactor_client::blocking::block_on;
 use kactor_data_dir::DataDir;
 use kactor_drivers::Image;
-use kactor_local::{LocalCluster, NodeState};
+use kactor_local::{LocalCluster, LocalNode, NodeState};
 use kactor_model::json;
 use kactor_registries::uploads;
 use kactor_runtime::env::Env;
@@ -49,7 +49,7 @@ pub(super) fn run(
         Box::new(File::open(file).with_context(open_error)?)
     };
     if let Some(cluster) = remote.local_cluster(data_dir) {
-        return into_all_nodes(&cluster, &mut input);
+        return into_nodes(&cluster, &Vec::from_iter(cluster.nodes()), &mut input);
     }
     let client = remote.client(data_dir)?;
     if remote.uses_kubeconfig(data_dir) {
@@ -142,9 +142,13 @@ fn conclude(nodes: &[String], failures: &[String]) -> anyhow::Result<()> {
 }
 
 /// Runs `kactor image import -` in each node, and feeds all at once.
-fn into_all_nodes(cluster: &LocalCluster, input: &mut dyn Read) -> anyhow::Result<Vec<Image>> {
+pub fn into_nodes(
+    cluster: &LocalCluster,
+    nodes: &[LocalNode<'_>],
+    input: &mut dyn Read,
+) -> anyhow::Result<Vec<Image>> {
     let mut imports = Vec::new();
-    for node in cluster.nodes() {
+    for node in nodes {
         if node.state()? == NodeState::Off {
             eprintln!("warning: node {} is off, and does not get the image", node.name());
             continue;

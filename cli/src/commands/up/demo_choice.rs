@@ -10,13 +10,14 @@ use kactor_client::kubeconfig::Kubeconfig;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_local::spec::ClusterSpec;
-use kactor_local::{ClusterStore, LocalCluster};
+use kactor_local::{ClusterStore, LocalCluster, WhenMissing};
 use kactor_runtime::env::Env;
 
 use super::report::print_line;
-use crate::commands::{cluster, doctor};
+use crate::commands::cluster::{self, OnFailure};
+use crate::commands::doctor;
 use crate::flags::UpArgs;
-use crate::flags::cluster::{ClusterArg, ClusterStartArgs};
+use crate::flags::cluster::StartFlags;
 use crate::signals::StopSignals;
 use crate::{container_check, sudo};
 
@@ -27,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) enum DemoChoice {
     AsRequested,
     /// An ordinary user's demo, which is ready.
-    Local(LocalCluster),
+    Local(Box<LocalCluster>),
     Simulated {
         reason: anyhow::Error,
     },
@@ -44,7 +45,7 @@ pub(super) fn choose(args: &UpArgs, dir: &DataDir) -> DemoChoice {
     }
     let choice = match nix::unistd::geteuid().is_root() {
         true => doctor::check_containers_can_run().map(|()| DemoChoice::AsRequested),
-        false => start_local_cluster(args).map(DemoChoice::Local),
+        false => start_local_cluster(args).map(Box::new).map(DemoChoice::Local),
     };
     choice.unwrap_or_else(|reason| DemoChoice::Simulated { reason })
 }
@@ -64,12 +65,19 @@ fn start_local_cluster(args: &UpArgs) -> anyhow::Result<LocalCluster> {
     let (store, name) = (ClusterStore::of_this_user()?, NAME.parse()?);
     let existing = store.find(&name)?;
     let kubeconfig = args.kubeconfig.clone();
-    let start =
-        ClusterStartArgs { cluster: ClusterArg { name }, kubeconfig, timeout: TIMEOUT_SECONDS };
+    let flags = StartFlags { kubeconfig, timeout: TIMEOUT_SECONDS };
     let spec = ClusterSpec { up_flags: vec!["--demo".to_owned()], ..ClusterSpec::new(1) };
-    let Some(existing) = existing else { return cluster::create(&store, &start, spec) };
-    ensure!(existing.spec.up_flags == spec.up_flags, "you have another local cluster named {NAME}");
-    cluster::start(&existing, &start).map(|()| existing)
+    let started = match existing {
+        None => cluster::create(&store, &name, spec, &flags, OnFailure::Delete)?,
+        Some(existing) => {
+            ensure!(
+                existing.spec.up_flags == spec.up_flags,
+                "you have another local cluster named {NAME}"
+            );
+            cluster::start(&existing, &flags, WhenMissing::Warn)?
+        }
+    };
+    started.print().map(|()| started.cluster)
 }
 
 /// Stays in the foreground as `up` does, and stops the cluster on Ctrl-C.
