@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{StreamExt, TryStreamExt};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -26,6 +26,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use self::cache::ImageCache;
 use self::content::ContentStore;
+use self::download::{CHUNK_BYTES, Download};
 use self::route::Route;
 use crate::cluster::LocalCluster;
 use crate::network::REGISTRY_PORT;
@@ -33,6 +34,7 @@ use crate::spec::ClusterSpec;
 
 mod cache;
 mod content;
+mod download;
 mod peer;
 mod push;
 mod route;
@@ -49,7 +51,6 @@ const PUBLIC_REGISTRIES: [&str; 7] = [
 ];
 const PUMP: TaskSpec = TaskSpec::new("local/registry", Executor::Node, "serves images");
 const CONNECTIONS_MAX: usize = 256;
-const CHUNK_BYTES: usize = 256 << 10;
 const IDLE_TIME_MAX: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -87,7 +88,7 @@ pub struct Registry {
     own_names: [String; 2],
     cached_names: Vec<String>,
     pushed: ContentStore,
-    cache: ImageCache,
+    cache: Arc<ImageCache>,
 }
 
 impl Registry {
@@ -97,7 +98,7 @@ impl Registry {
             own_names: own_names(&cluster.spec),
             cached_names: cached_names(&cluster.spec),
             pushed: ContentStore::new(env, cluster.dir.join("registry")),
-            cache: ImageCache::new(ContentStore::new(env, cluster.image_cache_dir())),
+            cache: ImageCache::new(env, ContentStore::new(env, cluster.image_cache_dir())),
         }
     }
 
@@ -157,8 +158,14 @@ impl Registry {
         if client == Client::OtherUser {
             // Without waiting for a request, so that another user cannot occupy the connections.
             let _ = stream.writable().await;
+            let body = error_body(
+                "DENIED",
+                "only root and the user who owns the cluster may use its registry",
+            );
+            let head =
+                "HTTP/1.1 403 Forbidden\r\nconnection: close\r\ncontent-type: application/json";
             let _ = stream.try_write(
-                b"HTTP/1.1 403 Forbidden\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
+                format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes(),
             );
             return;
         }
@@ -200,36 +207,63 @@ impl Registry {
             Route::Version => Ok(reply(StatusCode::OK, &[], Bytes::from_static(b"{}"))),
             Route::Manifest(image) if is_own => manifest_reply(store, &store.resolve(&image)?),
             Route::Manifest(image) => manifest_reply(store, &self.cache.manifest(&image).await?),
-            Route::Blob(image, digest) => {
-                self.blob_reply(store, (!is_own).then_some(&image), &digest).await
+            Route::Blob(_, digest) if is_own => blob_reply(store, &digest),
+            Route::Blob(image, digest) => match self.cache.fetch_blob(&image, &digest)? {
+                Some(download) => download_reply(download, &digest).await,
+                None => blob_reply(store, &digest),
+            },
+            Route::Tags(image) if is_own => tags_reply(&image, store.tags(&image), &request),
+            Route::Tags(_) | Route::NewUpload(_) | Route::Upload(..) => {
+                Err(io::ErrorKind::NotFound.into())
             }
-            Route::NewUpload(_) | Route::Upload(..) => Err(io::ErrorKind::NotFound.into()),
         }
     }
+}
 
-    async fn blob_reply(
-        &self,
-        store: &ContentStore,
-        upstream: Option<&ImageReference>,
-        digest: &Digest,
-    ) -> io::Result<Reply> {
-        if let Some(image) = upstream {
-            self.cache.fetch_blob(image, digest).await?;
-        }
-        let mut file = store.open(digest)?;
-        let length = file.metadata()?.len().to_string();
-        let chunks = std::iter::from_fn(move || {
-            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-            match file.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk) {
-                Ok(0) => None,
-                result => Some(result.map(|_| Frame::data(Bytes::from(chunk)))),
-            }
-        });
-        let headers =
-            [("content-length", length.as_str()), ("docker-content-digest", digest.as_str())];
-        let body = StreamBody::new(futures::stream::iter(chunks)).boxed_unsync();
-        Ok(reply(StatusCode::OK, &headers, Bytes::new()).map(|_| body))
+/// A download that fails at once gives an error status, after which a node asks the image's own registry.
+async fn download_reply(download: Arc<Download>, digest: &Digest) -> io::Result<Reply> {
+    download.read(0).await?;
+    let body = StreamBody::new(download.chunks().map_ok(Frame::data)).boxed_unsync();
+    let headers = [("docker-content-digest", digest.as_str())];
+    Ok(reply(StatusCode::OK, &headers, Bytes::new()).map(|_| body))
+}
+
+/// Returns at most `n` tags after `last`, and links to the next page.
+fn tags_reply(
+    image: &ImageReference,
+    mut tags: Vec<String>,
+    request: &Request<Incoming>,
+) -> io::Result<Reply> {
+    if tags.is_empty() {
+        return Err(io::Error::new(io::ErrorKind::NotFound, "the repository has no tags"));
     }
+    let last = query_value(request, "last").unwrap_or_default();
+    let n_max = query_value(request, "n").and_then(|it| it.parse().ok()).unwrap_or(usize::MAX);
+    tags.retain(|it| *it > last);
+    let has_more = tags.len() > n_max;
+    tags.truncate(n_max);
+    let name = &image.repository;
+    let next = |last| format!("</v2/{name}/tags/list?n={n_max}&last={last}>; rel=\"next\"");
+    let link = tags.last().filter(|_| has_more).map(next);
+    let mut headers = vec![("content-type", "application/json")];
+    headers.extend(link.as_deref().map(|it| ("link", it)));
+    let body = serde_json::json!({ "name": name, "tags": tags });
+    Ok(reply(StatusCode::OK, &headers, body.to_string().into()))
+}
+
+fn blob_reply(store: &ContentStore, digest: &Digest) -> io::Result<Reply> {
+    let mut file = store.open(digest)?;
+    let length = file.metadata()?.len().to_string();
+    let chunks = std::iter::from_fn(move || {
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        match file.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk) {
+            Ok(0) => None,
+            result => Some(result.map(|_| Frame::data(Bytes::from(chunk)))),
+        }
+    });
+    let headers = [("content-length", length.as_str()), ("docker-content-digest", digest.as_str())];
+    let body = StreamBody::new(futures::stream::iter(chunks)).boxed_unsync();
+    Ok(reply(StatusCode::OK, &headers, Bytes::new()).map(|_| body))
 }
 
 fn manifest_reply(store: &ContentStore, digest: &Digest) -> io::Result<Reply> {
@@ -265,8 +299,15 @@ fn error_reply(error: &io::Error) -> Reply {
         io::ErrorKind::InvalidData => (StatusCode::BAD_REQUEST, "DIGEST_INVALID"),
         _ => (StatusCode::INTERNAL_SERVER_ERROR, "UNKNOWN"),
     };
-    let body = json!({ "errors": [{ "code": code, "message": error.to_string() }] });
-    reply(status, &[("content-type", "application/json")], body.to_string().into())
+    reply(
+        status,
+        &[("content-type", "application/json")],
+        error_body(code, &error.to_string()).into(),
+    )
+}
+
+fn error_body(code: &str, message: &str) -> String {
+    json!({ "errors": [{ "code": code, "message": message }] }).to_string()
 }
 
 /// Leaves out a header whose value is not valid.

@@ -1,5 +1,7 @@
 //! The ways of an image into a cluster: an import, a push, and the cache of a registry.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::path::Path;
 
 use kactor_tests::harness::{busybox, skip};
@@ -88,6 +90,15 @@ fn only_the_owner_pushes_to_the_registry() {
     );
     root.ok(&push("$IMAGE", "localhost:15000/team/app:1"));
     run_on(&root, "local-1", "localhost:15000/team/app:1");
+    root.ok(&push("$IMAGE", "localhost:15000/team/app:2"));
+    root.prints(
+        "skopeo --insecure-policy inspect --tls-verify=false docker://localhost:15000/team/app:1",
+        "\"2\"",
+    );
+    let tags = "curl -si localhost:15000/v2/team/app/tags/list";
+    root.prints(&format!("{tags}?n=1"), "list?n=1&last=1>");
+    root.prints(&format!("{tags}?last=1"), r#""tags":["2"]"#);
+    user.prints(&format!("{tags} || true"), "the user who owns the cluster");
 
     let upload = "curl -s -o /dev/null -w '%{http_code}' -X POST";
     let path = "/v2/app/blobs/uploads/";
@@ -116,4 +127,26 @@ fn an_image_is_pulled_once_for_all_nodes_and_kept_for_the_next_cluster() {
     drop(upstream);
     user.ok("kactor cluster delete a; kactor cluster create b --cache-registry localhost:5000");
     run_on(&user, "b-1", "localhost:5000/app:1");
+}
+
+#[test]
+fn the_cache_passes_on_a_slow_layer_as_it_comes_and_outlives_its_client() {
+    let Some(machine) = Machine::new() else { return };
+    let root = machine.root();
+    let upstream = TcpListener::bind("127.0.0.1:5000").unwrap();
+    root.ok("kactor cluster create --cache-registry localhost:5000");
+    let digest = root.ok(r"printf 'first\nsecond\n' | sha256sum | head -c 64");
+    let get = format!("curl -sN 'localhost:15000/v2/app/blobs/sha256:{digest}?ns=localhost:5000'");
+    let mut client = root.start(&format!("exec {get}"));
+    // The cache may try TLS first.
+    let mut connections = upstream.incoming().map(Result::unwrap);
+    let is_http =
+        |it: &std::net::TcpStream| BufReader::new(it).fill_buf().unwrap().starts_with(b"GET");
+    let mut connection = connections.find(is_http).unwrap();
+    connection.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 13\r\n\r\nfirst\n").unwrap();
+    client.wait_for("first");
+    drop((client, upstream));
+    connection.write_all(b"second\n").unwrap();
+    root.soon_prints("ls clusters/_image-cache/blobs", &digest);
+    assert_eq!(root.ok(&get), "first\nsecond\n");
 }

@@ -2,25 +2,35 @@
 //!
 //! It has no credentials. A node whose request fails here asks the image's own registry, with the pod's secrets.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 
 use kactor_images::registry::upstream::UpstreamRepository;
 use kactor_images::{Digest, ImageReference};
+use kactor_runtime::env::{Env, Executor};
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::content::ContentStore;
+use super::download::Download;
 
 const N_LOCKS: usize = 64;
+/// Beyond it, nodes ask the image's own registry.
+const DOWNLOADS_MAX: usize = 64;
 
 pub struct ImageCache {
+    env: Env,
     store: ContentStore,
-    /// Nodes that need the same content wait for one download.
-    downloads: [Mutex<()>; N_LOCKS],
+    /// Nodes that need the same manifest wait for one download.
+    manifest_locks: [Mutex<()>; N_LOCKS],
+    /// The blobs that are being downloaded, by their digest.
+    downloads: parking_lot::Mutex<BTreeMap<String, Arc<Download>>>,
 }
 
 impl ImageCache {
-    pub fn new(store: ContentStore) -> Self {
-        Self { store, downloads: std::array::from_fn(|_| Mutex::new(())) }
+    pub fn new(env: &Env, store: ContentStore) -> Arc<Self> {
+        let manifest_locks = std::array::from_fn(|_| Mutex::new(()));
+        Arc::new(Self { env: env.clone(), store, manifest_locks, downloads: Default::default() })
     }
 
     pub fn store(&self) -> &ContentStore {
@@ -30,7 +40,7 @@ impl ImageCache {
     async fn lock(&self, digest: &Digest) -> MutexGuard<'_, ()> {
         let number =
             usize::from_str_radix(&digest.hex()[..2], 16).expect("a digest is hexadecimal");
-        self.downloads[number % N_LOCKS].lock().await
+        self.manifest_locks[number % N_LOCKS].lock().await
     }
 
     /// A tag is looked up each time, because it may have moved. While its registry fails, it has its last value.
@@ -57,15 +67,43 @@ impl ImageCache {
         Ok(digest)
     }
 
-    pub async fn fetch_blob(&self, image: &ImageReference, digest: &Digest) -> io::Result<()> {
-        let _download = self.lock(digest).await;
-        if self.store.has(digest) {
-            return Ok(());
+    /// Returns `None` if the store has the blob. A download goes on without its clients, for their next attempt.
+    pub fn fetch_blob(
+        self: &Arc<Self>,
+        image: &ImageReference,
+        digest: &Digest,
+    ) -> io::Result<Option<Arc<Download>>> {
+        let mut downloads = self.downloads.lock();
+        let running = downloads.get(digest.as_str()).cloned();
+        if running.is_some() || self.store.has(digest) {
+            return Ok(running);
+        }
+        if downloads.len() >= DOWNLOADS_MAX {
+            return Err(io::Error::other("the cache is busy with other downloads"));
         }
         let id = self.store.begin_upload()?;
-        let mut file = self.store.append_to(id)?;
-        let copied = UpstreamRepository::of(image).copy_blob(digest, &mut file).await;
-        copied.inspect_err(|_| self.store.cancel_upload(id))?;
+        let download = Arc::new(Download::new(self.store.open_upload(id)?));
+        downloads.insert(digest.as_str().to_owned(), download.clone());
+        let (cache, image, digest, running) =
+            (self.clone(), image.clone(), digest.clone(), download.clone());
+        self.env.spawn(Executor::Node, async move {
+            let outcome = cache.copy_blob(&image, &digest, id, &running).await;
+            cache.store.cancel_upload(id);
+            cache.downloads.lock().remove(digest.as_str());
+            running.finish(outcome);
+        });
+        Ok(Some(download))
+    }
+
+    async fn copy_blob(
+        &self,
+        image: &ImageReference,
+        digest: &Digest,
+        id: u64,
+        download: &Download,
+    ) -> io::Result<()> {
+        let mut file = download.writer(self.store.append_to(id)?);
+        UpstreamRepository::of(image).copy_blob(digest, &mut file).await?;
         self.store.finish_upload(id, digest)
     }
 }

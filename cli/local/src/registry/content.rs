@@ -73,8 +73,13 @@ impl ContentStore {
         self.root.join("tags").join(Digest::of(image.to_string().as_bytes()).hex())
     }
 
+    /// Holds the image's name, which the hashed name of its tag's file does not show.
+    fn name_path(&self, image: &ImageReference) -> PathBuf {
+        self.root.join("names").join(Digest::of(image.to_string().as_bytes()).hex())
+    }
+
     pub fn begin_upload(&self) -> io::Result<u64> {
-        for dir in ["uploads", "blobs", "tags"] {
+        for dir in ["uploads", "blobs", "tags", "names"] {
             DirBuilder::new().recursive(true).mode(0o700).create(self.root.join(dir))?;
         }
         let id = self.env.random_u64();
@@ -86,6 +91,10 @@ impl ContentStore {
 
     pub fn append_to(&self, id: u64) -> io::Result<Upload> {
         File::options().append(true).open(self.upload_path(id)).map(Upload)
+    }
+
+    pub fn open_upload(&self, id: u64) -> io::Result<File> {
+        File::open(self.upload_path(id))
     }
 
     pub fn upload_bytes(&self, id: u64) -> io::Result<u64> {
@@ -138,8 +147,23 @@ impl ContentStore {
     pub fn tag(&self, image: &ImageReference, digest: &Digest) -> io::Result<()> {
         let id = self.upload(digest.as_str().as_bytes())?;
         durable::publish_file(&self.upload_path(id), &self.tag_path(image))?;
+        let id = self.upload(image.to_string().as_bytes())?;
+        durable::publish_file(&self.upload_path(id), &self.name_path(image))?;
         self.evict();
         Ok(())
+    }
+
+    /// Returns the sorted tags of the image's repository. Those that 0.3 has stored have no name, and are left out.
+    pub fn tags(&self, repository: &ImageReference) -> Vec<String> {
+        let read =
+            |file: &StoredFile| fs::read_to_string(&file.path).ok()?.parse::<ImageReference>().ok();
+        let mut images = Vec::from_iter(list(&self.root.join("names")).iter().filter_map(read));
+        images.retain(|it| {
+            it.registry == repository.registry && it.repository == repository.repository
+        });
+        let mut tags = Vec::from_iter(images.into_iter().filter_map(|it| it.tag));
+        tags.sort();
+        tags
     }
 
     fn upload(&self, bytes: &[u8]) -> io::Result<u64> {
@@ -165,6 +189,9 @@ impl ContentStore {
             let is_dangling = |tag: &&StoredFile| target(tag).is_ok_and(|it| !self.has(&it));
             list(&tags).iter().filter(is_dangling).for_each(remove);
         }
+        let has_tag =
+            |name: &StoredFile| name.path.file_name().is_some_and(|it| tags.join(it).exists());
+        list(&self.root.join("names")).iter().filter(|it| !has_tag(it)).for_each(remove);
     }
 }
 
@@ -254,5 +281,7 @@ mod tests {
         assert_eq!(store.resolve(&image(1)).unwrap(), new);
         (2..9).for_each(|it| store.tag(&image(it), &new).unwrap());
         assert_eq!(list(&temp.path().join("tags")).len(), 2);
+        assert_eq!(store.tags(&image(0)).len(), 2);
+        assert!(store.tags(&"localhost/b".parse().unwrap()).is_empty());
     }
 }

@@ -7,6 +7,7 @@ pub enum Route {
     Version,
     Manifest(ImageReference),
     Blob(ImageReference, Digest),
+    Tags(ImageReference),
     NewUpload(ImageReference),
     Upload(ImageReference, u64),
 }
@@ -25,6 +26,7 @@ impl Route {
                 let separator = if last.contains(':') { '@' } else { ':' };
                 Self::Manifest(image(&format!("{name}{separator}{last}"))?)
             }
+            (name, "tags") if last == "list" => Self::Tags(image(name)?),
             (name, "blobs") if last == "uploads" => Self::NewUpload(image(name)?),
             (name, "blobs") => Self::Blob(image(name)?, last.parse().ok()?),
             (name, "uploads") => {
@@ -49,13 +51,14 @@ mod tests {
         assert_eq!(parse("/v2/a/blobs/uploads/"), Some(Route::NewUpload(image("a"))));
         assert_eq!(parse("/v2/a/blobs/uploads/7"), Some(Route::Upload(image("a"), 7)));
         assert_eq!(parse(&format!("/v2/a/blobs/{digest}")), Some(Route::Blob(image("a"), digest)));
+        assert_eq!(parse("/v2/a/tags/list"), Some(Route::Tags(image("a"))));
         for path in [
             "/",
             "/v2/a",
             "/v2/../manifests/1",
             "/v2/a/blobs/..",
             "/v2/a/blobs/uploads/..",
-            "/v2/a/tags/list",
+            "/v2/a/tags/other",
         ] {
             assert_eq!(parse(path), None, "{path}");
         }
