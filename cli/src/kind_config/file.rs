@@ -5,8 +5,8 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 
 use kactor_local::spec::NodeRole;
-use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -16,15 +16,21 @@ pub struct KindFile {
     #[serde(rename = "apiVersion")]
     _api_version: IgnoredAny,
     pub name: Option<String>,
+    #[serde(deserialize_with = "or_default")]
     pub nodes: Vec<KindNode>,
+    #[serde(deserialize_with = "or_default")]
     pub networking: Networking,
+    #[serde(deserialize_with = "or_default")]
     pub feature_gates: BTreeMap<String, bool>,
+    #[serde(deserialize_with = "or_default")]
     pub runtime_config: BTreeMap<String, String>,
+    #[serde(deserialize_with = "or_default")]
     pub kubeadm_config_patches: Vec<String>,
-    #[serde(rename = "kubeadmConfigPatchesJSON6902")]
+    #[serde(rename = "kubeadmConfigPatchesJSON6902", deserialize_with = "or_default")]
     pub json_patches: Vec<IgnoredAny>,
+    #[serde(deserialize_with = "or_default")]
     pub containerd_config_patches: Vec<String>,
-    #[serde(rename = "containerdConfigPatchesJSON6902")]
+    #[serde(rename = "containerdConfigPatchesJSON6902", deserialize_with = "or_default")]
     pub containerd_json_patches: Vec<String>,
 }
 
@@ -33,11 +39,15 @@ pub struct KindFile {
 pub struct KindNode {
     pub role: NodeRole,
     pub image: Option<String>,
+    #[serde(deserialize_with = "or_default")]
     pub labels: BTreeMap<String, String>,
+    #[serde(deserialize_with = "or_default")]
     pub extra_mounts: Vec<KindMount>,
+    #[serde(deserialize_with = "or_default")]
     pub extra_port_mappings: Vec<PortMapping>,
+    #[serde(deserialize_with = "or_default")]
     pub kubeadm_config_patches: Vec<String>,
-    #[serde(rename = "kubeadmConfigPatchesJSON6902")]
+    #[serde(rename = "kubeadmConfigPatchesJSON6902", deserialize_with = "or_default")]
     pub json_patches: Vec<IgnoredAny>,
 }
 
@@ -78,4 +88,11 @@ pub struct PortMapping {
     pub listen_address: String,
     #[serde(default)]
     pub protocol: String,
+}
+
+/// Templates leave a key without a value when its list is empty.
+fn or_default<'a, D: Deserializer<'a>, T: Deserialize<'a> + Default>(
+    from: D,
+) -> Result<T, D::Error> {
+    Option::deserialize(from).map(Option::unwrap_or_default)
 }

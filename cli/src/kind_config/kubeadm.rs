@@ -192,7 +192,14 @@ impl Patch<'_> {
             "memorySwap" if has_only("swapBehavior") => {
                 self.set(field, "swap-behavior", &to_text(&value["swapBehavior"], '='));
             }
-            "syncFrequency" => self.findings.warn(field, "nodes apply each change when it happens"),
+            "syncFrequency" => {
+                if !["1m", "1m0s", "60s"].iter().any(|it| value.as_str() == Some(it)) {
+                    self.findings.refuse(
+                        field,
+                        "nodes always refresh mounted ConfigMaps and Secrets once a minute",
+                    );
+                }
+            }
             _ => {
                 let renamed = KUBELET_FLAGS.iter().find(|(name, _)| *name == key);
                 let name =

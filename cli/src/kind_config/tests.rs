@@ -42,7 +42,16 @@ networking: {ipFamily: dual, podSubnet: '10.1.0.0/16,fd00:1::/56', disableDefaul
 "
         .replace("v1.20.1", &format!("v{MAJOR_MINOR}.1"))
         .as_str(),
-        expect![[r#""#]],
+        expect![[r#"
+            control-plane: --disable=service-proxy,ingress,metrics --network=cni --node-taint=node-role.kubernetes.io/control-plane:NoSchedule --pod-cidr=10.1.0.0/16,fd00:1::/56 --service-cidr=10.96.0.0/16,fd00:10:96::/112
+            worker: --disable=service-proxy --network=cni --node-label=skip=true,version=1.10 --pod-cidr=10.1.0.0/16,fd00:1::/56 --service-cidr=10.96.0.0/16,fd00:10:96::/112
+            worker2: --disable=service-proxy --network=cni --pod-cidr=10.1.0.0/16,fd00:1::/56 --service-cidr=10.96.0.0/16,fd00:10:96::/112
+            added: --disable=service-proxy --network=cni --pod-cidr=10.1.0.0/16,fd00:1::/56 --service-cidr=10.96.0.0/16,fd00:10:96::/112
+            PublishedPort { host: 8080, node: 80, only_node: Some(1) }
+            PublishedPort { host: 0, node: 443, only_node: Some(1) }
+            HostMount { source: "/a", target: "/var/log/audit", read_only: true, only_node: Some(2) }
+            nodes[1].extraPortMappings[1].listenAddress has no effect: ports are published on 127.0.0.1 only
+        "#]],
     );
 }
 
@@ -56,7 +65,7 @@ kubeadmConfigPatches:
   kind: KubeletConfiguration
   maxPods: 50
   evictionHard: {nodefs.available: 1%}
-  syncFrequency: 10s
+  syncFrequency: 1m
 - '{kind: JoinConfiguration, nodeRegistration: {kubeletExtraArgs: [{name: node-labels, value: joined=yes}]}}'
 nodes:
 - kubeadmConfigPatches:
@@ -69,7 +78,13 @@ nodes:
   labels: {zone: a}
   kubeadmConfigPatches: ['{kind: InitConfiguration}']
 ",
-        expect![[r#""#]],
+        expect![[r#"
+            control-plane: --disable=ingress,metrics --enable-admission-plugins=AlwaysPullImages --eviction-hard=nodefs.available<1% --max-pods=60 --service-cidr=10.0.0.0/16 --tls-san=a.test
+            worker: --eviction-hard=nodefs.available<1% --max-pods=50 --node-label=joined=yes,zone=a --service-cidr=10.0.0.0/16
+            added: --eviction-hard=nodefs.available<1% --max-pods=50 --node-label=joined=yes --service-cidr=10.0.0.0/16
+            nodes[0].kubeadmConfigPatches[1].apiServer.extraArgs.v has no effect: `verbose: true` or KACTOR_LOG sets the log level
+            nodes[1].kubeadmConfigPatches[0] has no effect: as in kind, this node reads no InitConfiguration
+        "#]],
     );
 }
 
@@ -88,10 +103,32 @@ nodes:
   kubeadmConfigPatches:
   - '{kind: ClusterConfiguration, apiServer: {extraArgs: {enable-admission-plugins: OwnerReferencesPermissionEnforcement}}}'
   - '{kind: ClusterConfiguration, imageRepository: a, dns: {imageTag: b}}'
-  - '{kind: KubeletConfiguration, staticPodURL: a, featureGates: {SidecarContainers: false}}'
+  - '{kind: KubeletConfiguration, syncFrequency: 10s, staticPodURL: a, featureGates: {SidecarContainers: false}}'
   - '{kind: Other}'
 ",
-        expect![[r#""#]],
+        expect![[r#"
+            kactor does not support these settings:
+              featureGates.APIServerIdentity: it is always on in kactor
+              featureGates.Unknown: kactor has no such switch
+              runtimeConfig.api/all: kactor has no such switch
+              containerdConfigPatches: nodes have no containerd; push to the cluster's own registry, or mount a registries file at /etc/kactor/registries.yaml
+              networking.ipFamily: use ipv4 or dual
+              networking.dnsSearch: nodes use the search domains of this machine
+              networking.apiServerAddress: ports are published on 127.0.0.1 only
+              networking.apiServerPort: 70000 is not a port
+              nodes[0].kubeadmConfigPatches[0].apiServer.extraArgs.enable-admission-plugins: invalid value 'OwnerReferencesPermissionEnforcement' for '--enable-admission-plugins <NAME,...>': kactor has no admission plugin "OwnerReferencesPermissionEnforcement"; the optional plugins are AlwaysPullImages, DenyServiceExternalIPs and PodNodeSelector
+              nodes[0].kubeadmConfigPatches[1].dns.imageTag: kactor has no such setting; remove it if you can do without it
+              nodes[0].kubeadmConfigPatches[1].imageRepository: kactor has no such setting; remove it if you can do without it
+              nodes[0].kubeadmConfigPatches[2].featureGates.SidecarContainers: it is always on in kactor
+              nodes[0].kubeadmConfigPatches[2].staticPodURL: kactor has no such setting; remove it if you can do without it
+              nodes[0].kubeadmConfigPatches[2].syncFrequency: nodes always refresh mounted ConfigMaps and Secrets once a minute
+              nodes[0].kubeadmConfigPatches[3]: kubeadm has no document of the kind "Other"
+              nodes[0].labels: invalid value 'a b=c' for '--node-label <KEY=VALUE,...>': invalid key: name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')
+              nodes[0].kubeadmConfigPatchesJSON6902: use kubeadmConfigPatches
+              nodes[0].extraMounts[0]: the nodes need /run for themselves; choose another path in the nodes
+              nodes[0].extraMounts[1]: propagation must be None
+              nodes[0].extraPortMappings[0]: only TCP is published, not UDP
+        "#]],
     );
 }
 

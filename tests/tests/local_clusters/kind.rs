@@ -40,7 +40,7 @@ fn a_script_for_kind_runs_unchanged() {
         "ci\nci-control-plane\nci-worker\nkind-ci\nnode-role.kubernetes.io/control-plane ci-worker 33 10.97.0.1"
     );
     user.fails("kind load docker-image other:1 --name ci", "not present locally");
-    user.fails("kind load image-archive $IMAGE --name ci --nodes a", "unknown node");
+    user.fails("kind load --name ci image-archive $IMAGE --nodes a", "unknown node");
     user.ok(&format!(
         "kind load docker-image busybox:1 --name ci --nodes ci-worker; {DEPLOY_CACHE}"
     ));
