@@ -417,6 +417,8 @@ pub enum ImageCommand {
         /// This host's data directory.
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
+        #[command(flatten)]
+        remote: RemoteArgs,
     },
 }
 

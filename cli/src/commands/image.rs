@@ -9,7 +9,6 @@ use kactor_apiserver::ImageRequest;
 use kactor_client::ApiClient;
 use kactor_client::admin_api::parse;
 use kactor_client::blocking::block_on;
-use kactor_data_dir::DataDir;
 use kactor_drivers::Image;
 use kactor_runtime::env::Env;
 
@@ -19,6 +18,7 @@ use crate::progress::Progress;
 
 pub(super) mod import;
 mod receivers;
+mod remove;
 
 /// Importing may hash several gigabytes and write them to a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(3600);
@@ -59,16 +59,10 @@ fn execute(command: &ImageCommand) -> anyhow::Result<Vec<Image>> {
                 Progress::new(&env).during("listing images", send(&client, &ImageRequest::List)),
             )
         }
-        ImageCommand::Rm { reference, data_dir } => {
-            let client = ApiClient::for_data_dir(&DataDir::find(data_dir.as_deref())?)?;
-            let (client, request) = (
-                client.with_timeout(TIMEOUT),
-                ImageRequest::Remove { reference: reference.clone() },
-            );
-            block_on(
-                Progress::new(&env)
-                    .during(&format!("removing {reference}"), send(&client, &request)),
-            )
+        ImageCommand::Rm { reference, data_dir, remote } => {
+            let removal = remove::run(reference, data_dir.as_deref(), remote);
+            block_on(Progress::new(&env).during(&format!("removing {reference}"), removal))?;
+            Ok(Vec::new())
         }
     }
 }

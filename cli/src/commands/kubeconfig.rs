@@ -9,10 +9,18 @@ use kactor_data_dir::DataDir;
 use kactor_data_dir::host_identity::HostIdentity;
 
 use crate::flags::KubeconfigArgs;
+use crate::flags::remote::RemoteArgs;
 use crate::kubeconfig_file::{add_context, parse};
 
 pub fn run(args: &KubeconfigArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
+    if args.data_dir.is_none()
+        && !dir.kubeconfig().exists()
+        && let Some(cluster) = RemoteArgs::default().local_cluster(None)
+    {
+        print_or_merge(&cluster.files()?, args.merge.as_deref())?;
+        return Ok(ExitCode::SUCCESS);
+    }
     if HostIdentity::read(&dir)?.is_some_and(|it| it.role == HostRole::Worker) {
         bail!(
             "{} belongs to a worker, which has no admin kubeconfig; run `kactor kubeconfig` on a control \

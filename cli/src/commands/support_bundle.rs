@@ -5,10 +5,10 @@
 
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::StreamExt;
@@ -17,6 +17,7 @@ use kactor_client::admin_api::status::{HostStatus, MemberRole};
 use kactor_client::admin_api::{STATUS_PATH, parse};
 use kactor_client::blocking::block_on;
 use kactor_json::Value;
+use kactor_local::{LocalCluster, NodeState};
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply, ROWS_MAX};
 use kactor_protocol::{ActorName, HostId, Timestamp};
 use kactor_runtime::env::Env;
@@ -68,8 +69,15 @@ pub fn run(args: &SupportBundleArgs) -> anyhow::Result<ExitCode> {
     let now = Env::host().wall();
     let default_path = || format!("kactor-support-{}.tar.gz", now.rfc3339().replace(':', ""));
     let path = args.file.clone().unwrap_or_else(|| PathBuf::from(default_path()));
-    let mut archive = BundleArchive::create(&path, now)?;
-    let result = block_on(collect(&client, &mut archive)).and_then(|()| archive.finish());
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+    let file = file.with_context(|| format!("failed to create {}", path.display()))?;
+    let result = match args.remote.local_cluster(args.data_dir.as_deref()) {
+        Some(cluster) => collect_in_node(&cluster, file).map(|()| Vec::new()),
+        None => {
+            let mut archive = BundleArchive::new(file, now);
+            block_on(collect(&client, &mut archive)).and_then(|()| archive.finish())
+        }
+    };
     if result.is_err() {
         let _ = std::fs::remove_file(&path); // Best-effort cleanup; the original error is returned.
     }
@@ -82,6 +90,17 @@ pub fn run(args: &SupportBundleArgs) -> anyhow::Result<ExitCode> {
         "It has no Secrets, keys or tokens, but it has names, addresses and events. Review it before you share it."
     );
     Ok(ExitCode::SUCCESS)
+}
+
+/// The machine does not reach the hosts of a local cluster, so a node writes the bundle. It reports the gaps itself.
+fn collect_in_node(cluster: &LocalCluster, file: File) -> anyhow::Result<()> {
+    const SCRIPT: &str = r#"f=/tmp/kactor-support-$$; trap 'rm -f "$f"' EXIT; kactor support-bundle "$f" >/dev/null && cat "$f""#;
+    let node = cluster.nodes().find(|it| matches!(it.state(), Ok(NodeState::On)));
+    let node =
+        node.context("no node is on and connected; `kactor cluster logs` prints their logs")?;
+    let status = node.exec_command().args(["sh", "-c", SCRIPT]).stdout(file).status()?;
+    ensure!(status.success(), "node {} has failed to collect it", node.name());
+    Ok(())
 }
 
 async fn collect(client: &ApiClient, archive: &mut BundleArchive) -> anyhow::Result<()> {
@@ -238,11 +257,9 @@ struct BundleArchive {
 }
 
 impl BundleArchive {
-    fn create(path: &Path, created_at: Timestamp) -> anyhow::Result<Self> {
-        let file = File::options().write(true).create_new(true).mode(0o600).open(path);
-        let file = file.with_context(|| format!("failed to create {}", path.display()))?;
+    fn new(file: File, created_at: Timestamp) -> Self {
         let tar = tar::Builder::new(GzEncoder::new(file, Compression::default()));
-        Ok(Self { tar, created_at, errors: Vec::new() })
+        Self { tar, created_at, errors: Vec::new() }
     }
 
     fn add(&mut self, (path, content): BundleFile) -> anyhow::Result<()> {

@@ -13,7 +13,7 @@ use kactor_local::{LocalCluster, NodeState};
 use crate::current_context;
 use crate::kubeconfig_file::{self, KubeContext};
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct RemoteArgs {
     /// Connect to the cluster of this kubeconfig instead of the kactor process on this host.
     #[arg(long, value_name = "FILE", conflicts_with = "data_dir")]

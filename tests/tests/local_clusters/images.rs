@@ -75,6 +75,12 @@ fn import_through_the_api_reaches_control_hosts_and_workers() {
     root.fails(&format!("echo nonsense | {import}"), "failed to import the image into dev-1: ");
     root.prints("kactor image import - <$IMAGE", everywhere);
 
+    root.ok("kactor cluster exec dev-2 -- kactor image rm busybox:1");
+    root.prints("kactor image rm busybox:1", "has left dev-1, dev-3, dev-4");
+    root.fails("kactor image rm busybox:1", "no node has this image");
+    root.prints("kactor support-bundle a.tgz; tar tf a.tgz", "hosts/dev-3/metrics.txt");
+    root.prints("kactor kubeconfig", "127.0.0.1:16443");
+
     let proxied = "kubectl create --raw /api/v1/nodes/dev-4/proxy/image-requests -f -";
     root.fails(&format!("echo '\"list\"' | {proxied}"), "use `kactor image import`");
 }
