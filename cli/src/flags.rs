@@ -22,6 +22,7 @@ pub mod history;
 mod images;
 pub mod import;
 mod inspect;
+pub mod kind;
 pub mod kubelet;
 mod memory;
 pub mod monitoring;
@@ -416,6 +417,8 @@ pub enum ImageCommand {
         /// This host's data directory.
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
+        #[command(flatten)]
+        remote: RemoteArgs,
     },
 }
 
