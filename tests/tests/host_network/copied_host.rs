@@ -22,6 +22,8 @@ fn pods_wait_for_a_person_before_they_use_the_volumes_of_a_copy() {
     let path = "jsonpath={.status.containerStatuses[0].state.waiting.message}";
     kubectl.wait_for(&["get", "pod", "tuesday", "-o", path], |it| it.contains("--keep-this-copy"));
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "monday\n");
+    let refused = hosts.all()[0].kactor(&["volume", "backup", "data"]);
+    assert!(refused.combined().contains("--keep-this-copy"), "{}", refused.combined());
 
     let kept = hosts.all()[0].kactor(&["recover", "--keep-this-copy", "--yes"]);
     assert!(kept.is_ok(), "{}", kept.combined());

@@ -1,4 +1,5 @@
-//! Keeps pods away from the local volumes of a data directory that may be a copy, until a person accepts it.
+//! Keeps pods and backups away from the local volumes of a data directory that may be a copy, until a person accepts
+//! it.
 //!
 //! The host still starts and joins its cluster, because a control host that was only moved is needed for the quorum.
 
@@ -26,27 +27,37 @@ const TASK: TaskSpec = TaskSpec::new(
 )
 .with_backoff(CHECK_INTERVAL, CHECK_INTERVAL);
 
+/// Why the volumes are held. The reason is `None` once the directory has been accepted.
+#[derive(Clone)]
+pub(super) struct CopyHold(Arc<Mutex<Option<String>>>);
+
 struct HeldVolumes {
     owner: Arc<dyn LocalVolumeOwner>,
-    /// `None` once the directory has been accepted.
-    reason: Arc<Mutex<Option<String>>>,
+    hold: CopyHold,
 }
 
-/// Returns the owner itself, unless the directory may be a copy.
-pub(super) fn hold_if_copied(
-    env: &Env,
-    dir: &DataDir,
-    owner: Arc<dyn LocalVolumeOwner>,
-) -> Arc<dyn LocalVolumeOwner> {
-    let Some(first_reason) = hold_reason(dir) else { return owner };
-    let reason = Arc::new(Mutex::new(Some(first_reason)));
-    let (dir, shared) = (dir.clone(), reason.clone());
-    env.start_task_fn(TASK, async move || {
-        let reason = hold_reason(&dir);
-        shared.lock().clone_from(&reason);
-        reason.map_or(Ok(Next::Stop), |it| Err(TaskError::new(it)))
-    });
-    Arc::new(HeldVolumes { owner, reason })
+impl CopyHold {
+    pub(super) fn start(env: &Env, dir: &DataDir) -> Self {
+        let hold = Self(Arc::new(Mutex::new(hold_reason(dir))));
+        if hold.reason().is_some() {
+            let (dir, shared) = (dir.clone(), hold.0.clone());
+            env.start_task_fn(TASK, async move || {
+                let reason = hold_reason(&dir);
+                shared.lock().clone_from(&reason);
+                reason.map_or(Ok(Next::Stop), |it| Err(TaskError::new(it)))
+            });
+        }
+        hold
+    }
+
+    pub(super) fn reason(&self) -> Option<String> {
+        self.0.lock().clone()
+    }
+
+    /// Returns the owner itself, unless the directory may be a copy.
+    pub(super) fn guard(self, owner: Arc<dyn LocalVolumeOwner>) -> Arc<dyn LocalVolumeOwner> {
+        if self.reason().is_none() { owner } else { Arc::new(HeldVolumes { owner, hold: self }) }
+    }
 }
 
 fn hold_reason(dir: &DataDir) -> Option<String> {
@@ -67,8 +78,7 @@ impl VolumeRequestHandler for HeldVolumes {
 #[async_trait::async_trait]
 impl LocalVolumeOwner for HeldVolumes {
     async fn admit_pod(&self, pod_uid: &str, volume: &Value) -> Result<(), String> {
-        let reason = self.reason.lock().clone();
-        match reason {
+        match self.hold.reason() {
             Some(reason) => Err(reason),
             None => self.owner.admit_pod(pod_uid, volume).await,
         }

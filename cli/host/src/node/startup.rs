@@ -34,8 +34,9 @@ use kactor_runtime::ActorSystem;
 use kactor_volume_owner::VolumeOwner;
 use kactor_volume_owner::ports::{LadderFn, OwnerSetup};
 
+use super::copy_hold::CopyHold;
 use super::manifests::ManifestDir;
-use super::{copy_hold, host_logs, kubelet, offline};
+use super::{host_logs, kubelet, offline};
 use crate::config::HostConfig;
 use crate::host_facts;
 
@@ -159,8 +160,10 @@ pub fn start_node(
     let name = actor_name(AGENT, context.actor_suffix().as_deref());
     let mut backups = None;
     if !dependencies.driver.is_ephemeral() {
-        let (owner, backend) = start_volume_owner(context, &dependencies, session.clone())?;
-        agent_deps.volume_owner = Some(copy_hold::hold_if_copied(system.env(), &config.dir, owner));
+        let hold = CopyHold::start(system.env(), &config.dir);
+        let (owner, backend) =
+            start_volume_owner(context, &dependencies, session.clone(), hold.clone())?;
+        agent_deps.volume_owner = Some(hold.guard(owner));
         backups = Some(backend);
     }
     let kubelet = kubelet::new_kubelet(
@@ -192,6 +195,7 @@ fn start_volume_owner(
     context: &NodeStartContext<'_>,
     node: &NodeBackends,
     session: Arc<dyn SessionClient>,
+    hold: CopyHold,
 ) -> anyhow::Result<(Arc<VolumeOwner>, Arc<VolumeBackups>)> {
     let (env, config, driver) = (context.system.env(), context.config, node.driver.clone());
     let kubelet_config = config.kubelet_config.clone();
@@ -202,6 +206,7 @@ fn start_volume_owner(
         &config.volume_backups,
         driver.clone(),
         session.clone(),
+        Box::new(move || hold.reason()),
     );
     let setup = OwnerSetup {
         host: config.node_name.clone(),

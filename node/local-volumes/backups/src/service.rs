@@ -54,7 +54,11 @@ pub struct VolumeBackups {
     driver: Arc<dyn Driver>,
     data_dir: DataDir,
     control_plane: Arc<dyn SessionClient>,
+    hold_reason: HoldReason,
 }
+
+/// Returns why the host's data may be outdated. A backup of it would pass for the newest one.
+pub type HoldReason = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 impl VolumeBackups {
     pub fn new(
@@ -63,6 +67,7 @@ impl VolumeBackups {
         config: &VolumeBackupConfig,
         driver: Arc<dyn Driver>,
         control_plane: Arc<dyn SessionClient>,
+        hold_reason: HoldReason,
     ) -> Arc<Self> {
         Arc::new(Self {
             env: env.clone(),
@@ -73,6 +78,7 @@ impl VolumeBackups {
             driver,
             data_dir: data_dir.clone(),
             control_plane,
+            hold_reason,
         })
     }
 
@@ -222,6 +228,11 @@ impl BackupBackend for VolumeBackups {
     }
 
     async fn open(&self, access: StoreAccess) -> anyhow::Result<Box<dyn Repositories>> {
+        if access == StoreAccess::Write
+            && let Some(reason) = (self.hold_reason)()
+        {
+            bail!(reason);
+        }
         let store = match access {
             StoreAccess::Read => self.check_disk().await.and_then(|()| self.store())?,
             StoreAccess::Write => self.writable_store(self.settings.last_known()).await?,
