@@ -4,6 +4,7 @@
 
 mod copies;
 mod databases;
+mod failovers;
 mod moves;
 mod restores;
 mod runbook;

@@ -62,6 +62,8 @@ pub enum ReconcileResult {
     /// Reconcile again at this time.
     RequeueAt(Duration),
     Failed,
+    /// Failed, for a caller with a backoff of its own.
+    RetryAt(Duration),
 }
 
 #[derive(Debug, Default)]
@@ -146,13 +148,17 @@ impl WorkQueue {
         entry.is_running = false;
         self.n_running -= 1;
         let requeued = entry.requeue_at.take();
-        if result != ReconcileResult::Failed {
+        if matches!(result, ReconcileResult::Done | ReconcileResult::RequeueAt(_)) {
             (entry.failures, entry.last_error, entry.due_since) = (0, None, None);
         }
         let due_at = match result {
             ReconcileResult::Done => requeued,
             ReconcileResult::RequeueAt(due_at) => {
                 Some(requeued.map_or(due_at, |it| it.min(due_at)))
+            }
+            ReconcileResult::RetryAt(due_at) => {
+                entry.failures = entry.failures.saturating_add(1);
+                Some(due_at)
             }
             ReconcileResult::Failed => {
                 entry.failures = entry.failures.saturating_add(1);

@@ -24,8 +24,10 @@ use kactor_protocol::node_calls::{
 };
 use kactor_sessions::internal_calls::InternalCallFn;
 use kactor_snapshots::cluster_settings::ClusterBackupSettings;
+use kactor_store::LEVEL_0_4;
 use kactor_text::format::error_chain;
 use kactor_volume_model::backup::{FREEZE_ANNOTATION, FREEZE_LIMIT_DEFAULT, parse_freeze_limit};
+use kactor_volume_model::failover::FailoverPhase;
 use kactor_volume_model::report::HostCopy;
 use kactor_volume_model::survey::SurveyRecord;
 
@@ -190,7 +192,7 @@ impl NodeCalls {
                 let (volume, order) = self.ordered_volume(node, &volume, attempt).await?;
                 ensure!(
                     !self.awaits_leader(&volume, &order).await?,
-                    "{} is up again, and may have newer data",
+                    "the failover is not approved, or {} is up again and may have newer data",
                     host_of(&volume)
                 );
                 let order = RestoreOrder { is_swapping: true, error: None, ..order };
@@ -244,13 +246,23 @@ impl NodeCalls {
         Ok((volume, order))
     }
 
-    /// Whether the order is a failover whose old host is back. Only the leader can let that go on.
+    /// The phase of a failover, if the leader is sure to know about phases. One of 0.3 would never approve it.
+    fn failover_phase(&self, volume: &Value, order: &RestoreOrder) -> Option<FailoverPhase> {
+        let has_phases = self.client.api.store().feature_level() >= LEVEL_0_4;
+        failover::phase_of(order).filter(|_| has_phases && failover::is_pending(volume, order))
+    }
+
+    /// Whether the order is a failover that is not approved, or whose old host is back. Only the leader can let that go
+    /// on.
     async fn awaits_leader(&self, volume: &Value, order: &RestoreOrder) -> anyhow::Result<bool> {
         if !failover::is_pending(volume, order) {
             return Ok(false);
         }
+        if self.failover_phase(volume, order).is_some_and(|it| it != FailoverPhase::Approved) {
+            return Ok(true);
+        }
         let node = self.client.get(core("nodes").named(host_of(volume))).await?;
-        Ok(failover::is_host_back(node.as_ref()))
+        Ok(failover::is_source_back(volume, node.as_ref()))
     }
 
     /// Adds the annotations to `patch`, and applies it unless the PV has changed since it was checked.
@@ -354,6 +366,11 @@ impl NodeCalls {
     async fn stop_pods(&self, node: &str, name: &str, attempt: u64) -> anyhow::Result<BackupReply> {
         let (volume, order) = self.ordered_volume(node, name, attempt).await?;
         self.claim(&volume).await?;
+        if self.failover_phase(&volume, &order) == Some(FailoverPhase::Preparing) {
+            // A host asks this once its copy is complete. After a conflict, its next call notes that.
+            let prepared = failover::in_phase(&order, FailoverPhase::Prepared);
+            let _ = self.save_order(&volume, &RestoreOrder { error: None, ..prepared }).await;
+        }
         if self.awaits_leader(&volume, &order).await? {
             return Ok(BackupReply::PodsLeft(1)); // The host asks again, and keeps its copy meanwhile.
         }

@@ -110,6 +110,12 @@ pub fn select<'a>(candidates: &'a [Candidate], sightings: &[Sighting]) -> Select
 }
 
 impl HostAnswer {
+    /// Whether the host says that the disk with the PV's directory has failed.
+    pub fn has_failed_disk(&self, volume: &Value) -> bool {
+        let Self::Report(report) = self else { return false };
+        report.missing_disks.iter().any(|it| it.has_failed_for(volume_path(volume)))
+    }
+
     pub fn of_response(code: u16, body: &[u8]) -> Self {
         match code {
             200 => serde_json::from_slice(body)
@@ -178,6 +184,11 @@ impl Evidence {
             HostAnswer::Report(report) => Some(report),
             _ => None,
         }
+    }
+
+    /// Whether the PV's host is up, but cannot read its disk.
+    pub fn has_failed_disk(&self, volume: &Value) -> bool {
+        self.hosts.get(host_of(volume)).is_some_and(|it| it.has_failed_disk(volume))
     }
 
     pub fn runs_0_2(&self, host: &str) -> bool {

@@ -39,7 +39,7 @@ pub fn volume(generation: &str) -> Value {
     let annotations = json!({ COPY_ANNOTATION: identity(generation).map(|it| it.to_annotation()) });
     json!({
         "metadata": { "name": "pvc-1", "labels": { LOCAL_PV_NODE_LABEL: "a" }, "annotations": annotations },
-        "spec": { "claimRef": { "namespace": "shop", "name": "db", "uid": "u" } },
+        "spec": { "claimRef": { "namespace": "shop", "name": "db", "uid": "u" }, "local": { "path": "/v/pvc-1" } },
     })
 }
 
@@ -86,9 +86,16 @@ pub fn evidence(words: &str) -> Evidence {
                 );
                 continue;
             }
-            "unmounted" => report
-                .missing_disks
-                .push(MissingDisk { dir: "/v".into(), advice: "mount it".into() }),
+            "unmounted" => report.missing_disks.push(MissingDisk {
+                dir: "/v".into(),
+                advice: "mount it".into(),
+                has_failed: false,
+            }),
+            "failed" => report.missing_disks.push(MissingDisk {
+                dir: "/v".into(),
+                advice: "repair it".into(),
+                has_failed: true,
+            }),
             "sent" => report
                 .departures
                 .push(Departure { identity: identity.unwrap(), target: "b".into() }),

@@ -13,6 +13,7 @@ use kactor_protocol::node_calls::ClaimName;
 use kactor_runtime::env::Env;
 use kactor_volume_model::backup::Backup;
 use kactor_volume_model::choice::Sighting;
+use kactor_volume_model::failover::FailoverState;
 use kactor_volume_model::identity::{CopyIdentity, Extent, GenerationId, Point};
 use kactor_volume_model::records::{HOLD_REASON, NO_BACKUP, RestoreOrder, claim_of, host_of};
 use kactor_volume_model::report::{CopyState, HostCopy, TrashCause};
@@ -25,10 +26,12 @@ use crate::evidence::{Candidate, Evidence, Selection, select};
 use crate::failover;
 use crate::survey::Survey;
 
+mod groups;
 mod new_claim;
 #[cfg(test)]
 mod tests;
 
+pub use self::groups::{GroupPlan, NoCommonInstant, PlannedVolume, companions, coordinate, group};
 pub use self::new_claim::{NewClaim, former_labels};
 
 /// The time and the random number that one decision may use.
@@ -208,6 +211,15 @@ pub fn find_copy(
 
 /// What the user should know before `chosen` is restored. The texts are untrusted.
 pub fn warnings(evidence: &Evidence, chosen: &Candidate) -> Vec<String> {
+    warnings_among(evidence, chosen, &[])
+}
+
+/// Like [`warnings`], for a volume that is restored together with `group`.
+pub fn warnings_among(
+    evidence: &Evidence,
+    chosen: &Candidate,
+    group: &[PlannedVolume],
+) -> Vec<String> {
     let Some(backup) = chosen.as_backup() else { return Vec::new() };
     let lineage = chosen.identity.as_ref().map_or("", |it| it.lineage.as_str());
     let mut warnings = Vec::new();
@@ -226,11 +238,13 @@ pub fn warnings(evidence: &Evidence, chosen: &Candidate) -> Vec<String> {
         ));
     }
     warnings.extend(evidence.backup_gap_after(backup));
-    if !backup.companions().is_empty() {
+    let mut left_out = backup.companions();
+    left_out.retain(|name| !group.iter().any(|it| it.gets_backup_of(name, backup.time)));
+    if !left_out.is_empty() {
         warnings.push(format!(
             "this backup was made together with PVC {}; for data of one instant, keep their pods stopped until \
              each has its backup of {}",
-            backup.companions().join(", "),
+            left_out.join(", "),
             backup.time
         ));
     }
@@ -292,7 +306,8 @@ pub fn replace(
     };
     let mut order = RestoreOrder { next: Some(next), ..order_for(volume, &chosen, host, stamp) };
     let old_host = host_of(volume);
-    let is_old_host_down = evidence.report(old_host).is_none() && !evidence.runs_0_2(old_host);
+    let is_old_host_down = (evidence.report(old_host).is_none() && !evidence.runs_0_2(old_host))
+        || evidence.has_failed_disk(volume);
     order.is_failover = order.local.is_some() && order.host != old_host && is_old_host_down;
     // More of the data that the volume had anyway is no answer to the report of a newer backup.
     let own = evidence.current(volume);
@@ -348,18 +363,36 @@ pub fn restore_lost(
             return Ok(Some(VolumePlan { chosen, order, annotations }));
         }
     }
-    let chosen = chosen.with_context(|| {
-        let cause = match evidence.is_listed && evidence.unreadable.is_empty() {
-            true => "it has no backup and no other copy within reach",
-            false => "no copy is within reach, and backups could not be read; if it has any, repeat this when they can",
-        };
-        format!("{cause}; to start empty, delete the PVC and its pods")
-    })?;
+    let chosen = chosen.with_context(|| explain_no_copy(evidence, volume, host))?;
     let plan = replace(evidence, volume, chosen, host, stamp)?;
     // Pods that wait for a missing directory need no restart.
     let order = plan.order.clone().filter(|it| it.host == host_of(volume) && !has_directory);
     let Some(order) = order else { return Ok(Some(plan)) };
     with_order(volume, plan.chosen, RestoreOrder { only_if_missing: true, ..order }).map(Some)
+}
+
+/// Why `host` finds nothing to restore, and what to do. It advises a deletion only if the PV knows of no other copy.
+pub fn explain_no_copy(evidence: &Evidence, volume: &Value, host: &str) -> String {
+    let old_host = host_of(volume);
+    if let Some(time) = evidence.last_successes.get(meta::name(volume)) {
+        return format!(
+            "its backup of {time} is not in the place for backups that {host} reads; keep the PVC, and start {host} \
+             with the --volume-backup-dir or --s3 flags that made it, or copy the repository to where {host} reads"
+        );
+    }
+    if !evidence.is_listed || !evidence.unreadable.is_empty() {
+        return "no copy is within reach, and backups could not be read; if it has any, repeat this when they can; \
+                only if it has none, delete the PVC and its pods to start empty"
+            .to_owned();
+    }
+    if evidence.hosts.contains_key(old_host) && !evidence.is_known(old_host) {
+        return format!(
+            "it has no backup, so {old_host} may have its only copy; bring that host or its disk back, or remove the \
+             host with `kactor leave` if it is gone for good"
+        );
+    }
+    "it has no backup and no other copy within reach; to start empty, delete the PVC and its pods"
+        .to_owned()
 }
 
 /// Whether [`cancel`] would let pods write to data that another copy may have outdated.
@@ -521,6 +554,7 @@ fn with_order(
     order.is_required |= RestoreOrder::of(volume).is_some_and(|it| {
         it.is_required && (order.host == it.host || order.host == host_of(volume))
     });
+    order.failover = failover::is_pending(volume, &order).then(FailoverState::default);
     let mut annotations = in_use(volume);
     annotations[RESTORE_ANNOTATION] = json!(order.to_annotation());
     if SurveyRecord::of(volume).is_some() || failover::is_pending(volume, &order) {

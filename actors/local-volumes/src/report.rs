@@ -10,6 +10,7 @@ use kactor_protocol::node_calls::ClaimName;
 use kactor_snapshots::schedule::overdue_after;
 use kactor_text::format::format_duration;
 use kactor_text::terminal::escape;
+use kactor_volume_model::failover::StrandedVolume;
 use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::report::HostSummary;
 use kactor_volume_model::survey::{
@@ -161,8 +162,9 @@ pub(crate) struct CopyStatus {
     pub unconfirmed: Vec<(ClaimName, String, String)>,
     /// Not compared with their backups. With the PV's name.
     pub unchecked: Vec<(ClaimName, String)>,
-    /// With the host, which has no Node.
-    pub stranded: Vec<(ClaimName, String)>,
+    pub stranded: Vec<StrandedVolume>,
+    /// For the age of backups.
+    pub now: Timestamp,
     pub hosts: Vec<(String, HostSummary)>,
 }
 
@@ -199,12 +201,9 @@ impl CopyStatus {
                 survey.advice(claim)
             ));
         }
-        for (claim, host) in &self.stranded {
-            problems.push(format!(
-                "the volume of PVC {claim} is on {host}, which has left the cluster; join that host again, or take \
-                 a backup with `kactor volume restore --lost --host NAME`; without one, delete the PVC and its pods \
-                 to start empty"
-            ));
+        for volume in &self.stranded {
+            let age = |time| Some(format_duration(self.now.since(time).as_secs()));
+            problems.push(format!("the volume {}; {}", volume.describe(age), volume.advice()));
         }
         for (claim, volume) in &self.unchecked {
             problems.push(format!(

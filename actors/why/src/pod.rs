@@ -15,7 +15,7 @@ use crate::evidence::describe_duration;
 use crate::finding::{Finding, HealthVerdict};
 use crate::fix::Fix;
 use crate::object::{condition, message, title};
-use crate::{conditions, node};
+use crate::{conditions, node, volume_copies};
 
 mod addresses;
 mod case;
@@ -127,7 +127,8 @@ async fn explain_node_problem(cluster: &Cluster<'_>, pod: &Value, name: &str) ->
     match cluster.get(ApiResourceType::NODES, "", name).await {
         Lookup::Found(node) => {
             let state = node::describe_unavailable_node(pod, &node)?;
-            Some(node::explain_unavailable(&node)?.with_link(pod, state))
+            let finding = node::explain_unavailable(&node)?.with_link(pod, state);
+            Some(volume_copies::add_stranded(cluster, pod, finding).await)
         }
         Lookup::Missing => Some(
             POD_NOT_SCHEDULED

@@ -10,7 +10,7 @@ use crate::finding::{Finding, HealthVerdict};
 use crate::fix::Fix;
 use crate::object::{claim_names, condition, kubectl_name, list_names, message, stub, title};
 use crate::selection::selector_of;
-use crate::volume_copies::{explain_backup, explain_hold};
+use crate::volume_copies::{explain_backup, explain_hold, explain_stranded};
 
 const BUILT_IN_PROVISIONER_PREFIX: &str = "kactor.dev/";
 
@@ -21,8 +21,8 @@ pub(crate) fn undo_advice(claim: &Value) -> Fix {
 
 pub(crate) async fn explain_claim(cluster: &Cluster<'_>, claim: &Value) -> Finding {
     let (this, volume) = (title(claim), json::text(claim, "spec.volumeName"));
-    if let Some(finding) =
-        cluster.get_if_readable("persistentvolumes", volume).await.as_ref().and_then(explain_hold)
+    if let Some(volume) = cluster.get_if_readable("persistentvolumes", volume).await
+        && let Some(finding) = explain_hold(&volume).or(explain_stranded(cluster, &volume).await)
     {
         return finding;
     }

@@ -1,18 +1,28 @@
 //! Explains what kactor records about the copies and backups of local volumes.
 
 use kactor_json::Value;
-use kactor_model::meta;
-use kactor_volume_model::mount::{DISK_MISSING_TEXT, ROLLED_BACK_TEXT, WRONG_COPY_TEXT};
-use kactor_volume_model::records::{BackupRecord, RestoreOrder, claim_of};
+use kactor_model::volume_transfer::volume_path;
+use kactor_model::{json, meta};
+use kactor_volume_model::failover::{StrandedCause, StrandedVolume};
+use kactor_volume_model::mount::{
+    DISK_FAILED_TEXT, DISK_MISSING_TEXT, ROLLED_BACK_TEXT, WRONG_COPY_TEXT,
+};
+use kactor_volume_model::records::{BackupRecord, RestoreOrder, claim_of, host_of};
 use kactor_volume_model::report::{HostSummary, SUMMARY_ANNOTATION};
 use kactor_volume_model::survey::{HOLD_FOR_SURVEY, SurveyRecord};
 
+use crate::cluster::{ApiResourceType, Cluster};
 use crate::code;
+use crate::evidence::describe_duration;
 use crate::finding::Finding;
-use crate::object::title;
+use crate::object::{claim_names, condition, title};
 
 const MOUNT_DISK: &str =
     "Mount the disk on that host. Do not restore or recreate the claim: its data is on that disk.";
+const REPAIR_DISK: &str = "Repair the disk, or fail over to backups on another host with `kactor volume restore \
+                           --lost --host NAME`. Deleting a pod does not move its volume.";
+/// How many claims of a pod are read.
+const CLAIMS_MAX: usize = 8;
 const CHOOSE_COPY: &str =
     "`kactor volume list` shows the copies, and `kactor volume use PVC ID` chooses one.";
 
@@ -29,6 +39,49 @@ pub(crate) fn explain_hold(volume: &Value) -> Option<Finding> {
     Some(finding.with_fix(format!("{}.", survey.advice(&claim_of(volume)))))
 }
 
+/// Returns `None` unless the PV's host is down or its disk has failed, and no restore is under way.
+pub(crate) async fn explain_stranded(cluster: &Cluster<'_>, volume: &Value) -> Option<Finding> {
+    if RestoreOrder::of(volume).is_some() || SurveyRecord::of(volume).is_some() {
+        return None;
+    }
+    let node = cluster.get_if_readable("nodes", host_of(volume)).await?;
+    let summary = HostSummary::parse(meta::annotation(&node, SUMMARY_ANNOTATION));
+    let mut disks = summary.iter().flat_map(|it| &it.missing_disks);
+    let (code, cause) = if condition(&node, "Ready", "Unknown").is_some() {
+        (code::NODE_NOT_READY, StrandedCause::HostDown)
+    } else if disks.any(|it| it.has_failed_for(volume_path(volume))) {
+        (code::NODE_DISK_FAULT, StrandedCause::DiskFailed)
+    } else {
+        return None;
+    };
+    let stranded = StrandedVolume {
+        claim: claim_of(volume),
+        host: host_of(volume).to_owned(),
+        cause,
+        last_backup: BackupRecord::of(volume).and_then(|it| it.last_success),
+    };
+    let state = stranded.describe(|time| cluster.age(time).map(describe_duration));
+    let fix = format!("For that volume, {}.", stranded.advice());
+    Some(code.proved(format!("The volume {state}.")).with_fix(fix))
+}
+
+/// Adds to the finding about a pod's node that a local volume ties the pod to it.
+pub(crate) async fn add_stranded(cluster: &Cluster<'_>, pod: &Value, finding: Finding) -> Finding {
+    for name in claim_names(pod).iter().take(CLAIMS_MAX) {
+        let claim = cluster.get(ApiResourceType::CLAIMS, meta::namespace(pod), name).await;
+        let claim = claim.found().unwrap_or_default();
+        let volume = json::text(&claim, "spec.volumeName");
+        let Some(volume) = cluster.get_if_readable("persistentvolumes", volume).await else {
+            continue;
+        };
+        if let Some(stranded) = explain_stranded(cluster, &volume).await {
+            let cause = format!("{} {}", finding.cause, stranded.cause);
+            return Finding { cause, ..finding }.with_fix(stranded.to_fix());
+        }
+    }
+    finding
+}
+
 pub(crate) fn explain_backup(volume: &Value) -> Option<Finding> {
     let flaw = BackupRecord::of(volume)?.flaw()?;
     let finding =
@@ -41,7 +94,10 @@ pub(crate) fn explain_host(node: &Value) -> Option<Finding> {
         (meta::name(node), HostSummary::parse(meta::annotation(node, SUMMARY_ANNOTATION))?);
     if let Some(disk) = summary.missing_disks.first() {
         let cause = format!("On {name}, {}.", disk.advice);
-        return Some(code::VOLUME_LOST.proved(cause).with_fix(MOUNT_DISK));
+        return Some(match disk.has_failed {
+            true => code::NODE_DISK_FAULT.proved(cause).with_fix(REPAIR_DISK),
+            false => code::VOLUME_LOST.proved(cause).with_fix(MOUNT_DISK),
+        });
     }
     if summary.lost_volumes > 0 || summary.unmounted_volumes > 0 {
         let cause = format!("Node {name} has volumes whose directory or disk is missing.");
@@ -62,6 +118,7 @@ pub(crate) fn mount_fix(message: &str) -> Option<&'static str> {
                 instead, create the directory with mode 777.";
     let fixes = [
         (DISK_MISSING_TEXT, MOUNT_DISK),
+        (DISK_FAILED_TEXT, REPAIR_DISK),
         (WRONG_COPY_TEXT, CHOOSE_COPY),
         (
             ROLLED_BACK_TEXT,

@@ -6,7 +6,9 @@ use crate::flags::volume::VolumeCommand;
 
 mod backup;
 mod backup_hosts;
+mod failover;
 pub(super) mod holdings;
+mod host_paths;
 mod list;
 pub(super) mod move_claim;
 pub(super) mod orders;
@@ -24,10 +26,4 @@ pub fn run(command: &VolumeCommand) -> anyhow::Result<ExitCode> {
         VolumeCommand::Move(args) => move_claim::run(args),
         VolumeCommand::Purge(args) => purge::run(args),
     }
-}
-
-/// The API path of a host's volume operation: a POST with a JSON body. An empty `operation` is the GET of its report.
-fn operation_path(host: &str, operation: &str) -> String {
-    let separator = if operation.is_empty() { "" } else { "/" };
-    format!("/api/v1/nodes/{host}/proxy/volumes{separator}{operation}")
 }

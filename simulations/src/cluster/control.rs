@@ -38,7 +38,6 @@ use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec, LocalDelivery};
 use kactor_sessions::streams::SessionStreams;
 use kactor_state::ClusterState;
 use kactor_store::{CompactionPolicy, MembershipControl, Store, start_maintenance};
-use kactor_volume_ops::leader::HostConnector;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -105,7 +104,6 @@ pub struct SimControlHost {
     /// `None` if the host runs no pods.
     node: Option<Arc<SimNode>>,
     links: Arc<SimLinks>,
-    volume_hosts: Arc<dyn HostConnector>,
     active_faults: Arc<Mutex<ActiveFaults>>,
     snapshot_dir: Arc<Mutex<SimSnapshotDir>>,
     location: RefCell<Rc<ReplicaLocation>>,
@@ -177,7 +175,6 @@ impl SimControlHost {
         Self {
             node: machine.node,
             links: machine.links,
-            volume_hosts: cluster.volumes.connector(),
             active_faults: cluster.active_faults.clone(),
             id,
             observer: cluster.observer(&host),

@@ -150,6 +150,9 @@ impl HostPorts {
 impl PodRuntime for HostPorts {
     async fn users(&self, volume: &str, _: &Path) -> anyhow::Result<Vec<String>> {
         self.model.panic_on(Fault::OwnerPanic);
+        if self.model.has_fault(Fault::SlowHosts) {
+            self.model.sleep_ms(20_000).await;
+        }
         let truth = self.model.truth();
         let users =
             truth.writers.iter().filter(|it| it.1.host == self.host && it.1.volume == volume);

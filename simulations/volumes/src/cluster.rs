@@ -11,13 +11,13 @@ use kactor_json::Value;
 use kactor_model::well_known::{COPY_ANNOTATION, HOLD_ANNOTATION, SURVEY_ANNOTATION};
 use kactor_model::{json, meta};
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply, ROWS_MAX};
-use kactor_protocol::{HostId, Incarnation};
+use kactor_protocol::{ActorName, HostId, Incarnation};
 use kactor_runtime::{ActorSystem, LocalDelivery};
 use kactor_sim_world::{SimHost, SimWorld};
 use kactor_store::{ClusterState, Command, InMemoryLog, LeadershipState};
 use kactor_volume_model::records::host_of;
 use kactor_volume_ops::backups::hold_volumes;
-use kactor_volume_ops::leader::{self, HostConnector};
+use kactor_volume_ops::leader::{self, HostConnector, LEADER_ACTOR, MessageConnector};
 use kactor_volume_owner::VolumeOwner;
 use kactor_volume_owner::ports::OwnerSetup;
 use parking_lot::Mutex;
@@ -26,6 +26,7 @@ use crate::control::{Control, Objects, selection};
 use crate::file_tree::Directory;
 use crate::model::{HostPorts, Model, Process};
 use crate::network::Connector;
+use crate::transport::LeaderTransport;
 use crate::truth::{HOSTS, HostName, Recovery, Truth, volumes_dir};
 
 /// The longest lag of a watch.
@@ -85,7 +86,6 @@ impl Cluster {
         wrappers: Box<dyn Wrappers>,
     ) -> Self {
         let tasks = world.host("control");
-        let control_system = new_system(&tasks, "control");
         let model = Model {
             env: tasks.env().clone(),
             rng: world.rng("models"),
@@ -101,8 +101,16 @@ impl Cluster {
             schedule: None,
             processes: Mutex::default(),
         };
+        let model = Arc::new(model);
+        let control_system = ActorSystem::with_transport(
+            tasks.env().clone(),
+            HostId::new("control").expect("the name is valid"),
+            Incarnation(1),
+            LocalDelivery::ByValue,
+            Arc::new(LeaderTransport::new(model.clone())),
+        );
         let cluster = Self {
-            model: Arc::new(model),
+            model,
             user: RefCell::default(),
             events: RefCell::default(),
             world,
@@ -131,8 +139,10 @@ impl Cluster {
     fn start_leader(&self) {
         let control = self.model.control();
         control.announce_epoch();
-        let hosts = self.wrappers.wrap_leader(Arc::new(self.connector()));
-        leader::start(control.client.api.clone(), &control.store_id, hosts);
+        let system = &self.control_system;
+        let hosts = self.wrappers.wrap_leader(Arc::new(MessageConnector::new(system.clone())));
+        leader::start(system, control.client.api.clone(), &control.store_id, hosts)
+            .expect("no other leader runs");
     }
 
     /// Does nothing if it runs.
@@ -148,7 +158,10 @@ impl Cluster {
         self.wrappers.wrap_owner(&mut setup);
         self.model.truth().machine(host).is_running = true;
         let owner = VolumeOwner::start(&system, setup).expect("the system is new");
-        self.model.processes.lock().insert(host, Process { env: tasks.env().clone(), owner });
+        self.model
+            .processes
+            .lock()
+            .insert(host, Process { env: tasks.env().clone(), system: system.clone(), owner });
         self.hosts.borrow_mut().insert(host, RunningHost { tasks, system, seen: None });
     }
 
@@ -163,7 +176,7 @@ impl Cluster {
                 (false, false, None);
             machine.starting_pods.clear();
         }
-        self.count_restarts(&running.system).await;
+        self.count_restarts(&running.system, "").await;
         running.tasks.kill().await;
     }
 
@@ -172,8 +185,8 @@ impl Cluster {
         self.kill_host(host).await;
     }
 
-    async fn count_restarts(&self, system: &ActorSystem) {
-        let query = InspectionQuery::Actors { prefix: String::new(), limit: ROWS_MAX };
+    async fn count_restarts(&self, system: &ActorSystem, prefix: &str) {
+        let query = InspectionQuery::Actors { prefix: prefix.to_owned(), limit: ROWS_MAX };
         let InspectionReply::Actors { actors } = system.query(query).await else {
             unreachable!("the reply matches the query")
         };
@@ -186,7 +199,7 @@ impl Cluster {
         for host in HOSTS {
             self.kill_host(host).await;
         }
-        self.count_restarts(&self.control_system).await;
+        self.count_restarts(&self.control_system, "").await;
         assert_eq!(
             self.n_restarts.get(),
             self.model.truth().n_injected_panics,
@@ -219,6 +232,8 @@ impl Cluster {
             .await
             .expect("the PVs can be held");
 
+        self.count_restarts(&self.control_system, LEADER_ACTOR).await;
+        self.control_system.stop(&ActorName::new(LEADER_ACTOR).expect("the name is valid")).await;
         self.trace_changes();
         let former = self.model.control();
         *self.model.control.lock() = Some(control);

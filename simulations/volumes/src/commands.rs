@@ -38,7 +38,7 @@ impl Cluster {
 
     async fn request(&self, host: &str, operation: &str, body: Value) -> anyhow::Result<Bytes> {
         let request = VolumeRequest { operation: operation.to_owned(), body, data: Bytes::new() };
-        let (code, body) = self.connector().send(host, request, 0).await?;
+        let (code, body) = self.connector().send(host, request).await?;
         ensure!(code == 200, "{}", String::from_utf8_lossy(&body));
         Ok(body)
     }

@@ -40,6 +40,14 @@ impl HostPorts {
         Ok(truth)
     }
 
+    fn check_device(&self, path: &Path) -> io::Result<()> {
+        const EIO: i32 = 5;
+        match self.begin_read()?.machines[self.host].has_failed_disk && device_of(text(path)) == 1 {
+            true => Err(io::Error::from_raw_os_error(EIO)),
+            false => Ok(()),
+        }
+    }
+
     pub(crate) fn directory(&self, dir: &Path) -> io::Result<Directory> {
         self.begin_read()?.directory(self.host, text(dir))
     }
@@ -83,6 +91,7 @@ impl HostPorts {
 
 impl VolumeDisk for HostPorts {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.check_device(dir)?;
         let dir = text(dir);
         let paths = self.begin_read()?.machines[self.host].tree.walk(dir);
         Ok(paths
@@ -110,6 +119,7 @@ impl VolumeDisk for HostPorts {
     }
 
     fn read(&self, file: &Path) -> io::Result<Option<Vec<u8>>> {
+        self.check_device(file)?;
         match self.begin_read()?.machines[self.host].tree.get(text(file)) {
             Some(Entry::File(contents)) => Ok(Some(contents.clone())),
             Some(Entry::Directory(_)) => Err(io::ErrorKind::IsADirectory.into()),
@@ -118,6 +128,7 @@ impl VolumeDisk for HostPorts {
     }
 
     fn write(&self, file: &Path, contents: &[u8]) -> io::Result<()> {
+        self.check_device(file)?;
         self.begin_change()?.machine(self.host).tree.put(text(file), Entry::File(contents.to_vec()))
     }
 

@@ -19,6 +19,7 @@ pub mod random;
 mod restores;
 pub mod run;
 pub mod step;
+mod transport;
 pub mod truth;
 pub mod whole_cluster;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_disk_budget::{FileSystem, Ladder, Space};
+use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 use kactor_sim_world::SimRng;
 use kactor_volume_owner::VolumeOwner;
@@ -18,6 +19,7 @@ use crate::truth::{Fault, HostName, KUBELET_DIR, Truth};
 #[derive(Clone)]
 pub struct Process {
     pub env: Env,
+    pub system: ActorSystem,
     pub owner: Arc<VolumeOwner>,
 }
 
@@ -87,6 +89,20 @@ impl Model {
         if truth.faults.remove(&fault) {
             truth.n_injected_panics += 1;
             panic!("injected {fault:?}");
+        }
+    }
+
+    /// `transfer` is the PV, if the request was a step of a move or clone.
+    pub(crate) fn note_refusal(&self, host: &str, error: &str, transfer: Option<&str>) {
+        let mut truth = self.truth();
+        truth.log(format_args!("{host} refuses a request: {error}"));
+        for cause in ["former leader", "not enough disk space"] {
+            if error.contains(cause) {
+                truth.cover(cause);
+            }
+        }
+        if let Some(volume) = transfer {
+            truth.transfer_errors.insert(volume.to_owned(), self.env.monotonic());
         }
     }
 

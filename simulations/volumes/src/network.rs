@@ -1,5 +1,4 @@
-//! Requests between the hosts and the control plane. A request or its reply can be lost, and a request to a host
-//! arrives even if its sender is gone.
+//! The commands' requests to hosts, and the hosts' calls to the control plane. A request or its reply can be lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +11,7 @@ use kactor_interfaces::{
     ControlPlaneClient, NoResponseError, SessionClient, VolumeReply, VolumeRequest,
     VolumeRequestHandler,
 };
-use kactor_json::{Value, json};
-use kactor_model::json;
+use kactor_json::json;
 use kactor_protocol::node::{
     ApiReply, ApiVerb, CallApi, Heartbeat, StartNodeWatch, StartNodeWatchReply,
 };
@@ -21,12 +19,10 @@ use kactor_protocol::node_calls::{BackupCall, BackupReply, NodeCallError};
 use kactor_protocol::{Deadline, HostId, TraceId};
 use kactor_runtime::env::Executor;
 use kactor_volume_model::records::BackupRecord;
-use kactor_volume_ops::leader::HostConnector;
 use kactor_volume_owner::VolumeOwner;
 
 use crate::control::Control;
 use crate::model::{HostPorts, Model, Process};
-use crate::truth::Fault;
 
 /// Reaches the hosts until another store is restored.
 #[derive(Clone)]
@@ -36,24 +32,16 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    pub async fn send(
-        &self,
-        host: &str,
-        request: VolumeRequest,
-        delay_ms: u64,
-    ) -> anyhow::Result<(u16, Bytes)> {
-        let Process { env, owner } = self.model.process(host).context("the host is down")?;
+    pub async fn send(&self, host: &str, request: VolumeRequest) -> anyhow::Result<(u16, Bytes)> {
+        let Process { env, owner, .. } = self.model.process(host).context("the host is down")?;
         let (connector, host) = (self.clone(), host.to_owned());
         let (sender, receiver) = tokio::sync::oneshot::channel();
         env.spawn(Executor::Node, async move {
             let Connector { model, store_id } = &connector;
-            if delay_ms > 0 {
-                model.sleep_ms(delay_ms).await;
-            }
             if model.carry(&host, store_id).await {
                 let response = connector.serve(&host, &owner, request).await;
                 if model.carry(&host, store_id).await {
-                    let _ = sender.send(response); // A former leader no longer waits.
+                    let _ = sender.send(response); // The command may have ended.
                 }
             }
         });
@@ -61,7 +49,6 @@ impl Connector {
     }
 
     async fn serve(&self, host: &str, owner: &VolumeOwner, request: VolumeRequest) -> (u16, Bytes) {
-        let body = request.body.clone();
         let error = match owner.handle(request).await {
             Ok(VolumeReply::Json(reply)) => return (200, Bytes::from(reply.to_string())),
             Ok(VolumeReply::Stream(mut parts)) => {
@@ -69,34 +56,8 @@ impl Connector {
             }
             Err(error) => error.to_string(),
         };
-        let mut truth = self.model.truth();
-        truth.log(format_args!("{host} refuses a request: {error}"));
-        for cause in ["former leader", "not enough disk space"] {
-            if error.contains(cause) {
-                truth.cover(cause);
-            }
-        }
-        if let Some(volume) = json::opt_text(&body, "transfer") {
-            truth.transfer_errors.insert(volume.to_owned(), self.model.env.monotonic());
-        }
+        self.model.note_refusal(host, &error, None);
         (500, Bytes::from(error))
-    }
-}
-
-#[async_trait]
-impl HostConnector for Connector {
-    async fn post(
-        &self,
-        host: &str,
-        operation: &str,
-        body: Value,
-        data: Bytes,
-    ) -> anyhow::Result<(u16, Bytes)> {
-        self.model.panic_on(Fault::LeaderPanic);
-        let delay_ms =
-            if self.model.has_fault(Fault::DelayedLeader) { self.model.rng.below(8000) } else { 0 };
-        self.send(host, VolumeRequest { operation: operation.to_owned(), body, data }, delay_ms)
-            .await
     }
 }
 

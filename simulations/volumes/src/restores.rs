@@ -48,6 +48,7 @@ impl Cluster {
             .as_ref()
             .map(host_of)
             .filter(|it| self.model.is_reachable(it))
+            .filter(|it| !self.model.truth().machines[*it].has_failed_disk)
             .unwrap_or(spare)
             .to_owned();
         let (mut visible, claim) = (self.model.truth().copies(), claim_name(claim));

@@ -48,6 +48,8 @@ pub enum Step {
     Wipe(HostName),
     /// Reboots without the disk of the volumes.
     Unmount(HostName),
+    /// The disk of the volumes returns I/O errors, and the host stays up.
+    FailDisk(HostName),
     /// Another program leaves this many MiB above the budget or, with `None`, no block at all.
     Fill(HostName, Option<u64>),
     /// Ends all faults of the host.
@@ -105,6 +107,7 @@ impl Cluster {
                 self.power_off(host).await;
             }
             Step::Unmount(host) => self.unmount(host).await?,
+            Step::FailDisk(host) => self.model.truth().machine(host).has_failed_disk = true,
             Step::Fill(host, spare_mib) => self.fill(host, spare_mib),
             Step::Repair(host) => self.repair(host),
             Step::Begin(fault) => self.model.truth().faults.extend([fault]),
@@ -157,7 +160,7 @@ impl Cluster {
         machine.tree.foreign_bytes[device_of(dir)] += taken;
         machine.last_foreign_write = self.model.env.monotonic();
         // The agent asks for this before it evicts pods.
-        if let Some(Process { env, owner }) = self.model.process(host).filter(|_| left == 0) {
+        if let Some(Process { env, owner, .. }) = self.model.process(host).filter(|_| left == 0) {
             env.spawn(Executor::Node, async move { owner.free_space().await });
         }
     }
@@ -166,6 +169,7 @@ impl Cluster {
         self.start_host(host);
         let mut truth = self.model.truth();
         let machine = truth.machine(host);
+        machine.has_failed_disk = false;
         (machine.is_cut_off, machine.changes_until_kill) = (false, None);
         (machine.tree.is_unmounted, machine.tree.foreign_bytes) = (false, [0; 2]);
     }

@@ -6,6 +6,7 @@ use std::ops::Range;
 use crate::random::random_sequence;
 use crate::run::run;
 
+mod failovers;
 mod injected_bugs;
 mod rollbacks;
 mod scenarios;

@@ -38,6 +38,8 @@ pub struct Machine {
     pub tree: FileTree,
     pub is_running: bool,
     pub is_cut_off: bool,
+    /// The separate disk for volumes returns I/O errors.
+    pub has_failed_disk: bool,
     /// Whether its agent has seen its pods since it was last unreachable.
     pub is_synced: bool,
     /// kactor is killed after this many more changes of the disk.
@@ -120,6 +122,10 @@ pub enum Fault {
     FailingFreezes,
     LostMessages,
     DelayedLeader,
+    /// The first reply to each request of the leader never arrives, and nothing says so.
+    SwallowedReplies,
+    /// The container runtime takes 20 seconds to answer.
+    SlowHosts,
     /// These two strike once, at the actor's next call.
     LeaderPanic,
     OwnerPanic,

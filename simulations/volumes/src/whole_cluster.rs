@@ -20,14 +20,12 @@ use kactor_runtime::env::Env;
 use kactor_runtime::{ActorStartError, ActorSystem};
 use kactor_sim_world::SimWorld;
 use kactor_snapshots::schedule::SnapshotSchedule;
-use kactor_volume_ops::leader::HostConnector;
 use kactor_volume_owner::VolumeOwner;
 use kactor_volume_owner::ports::{BackupSchedule, OwnerSetup};
 use parking_lot::Mutex;
 
 use crate::disk::text;
 use crate::model::{Model, Process};
-use crate::network::Connector;
 use crate::truth::{Fault, HostName, Invariant, KUBELET_DIR, Machine, Truth, Writer};
 
 const VOLUMES_DIR: &str = "/data/kubelet/volumes";
@@ -77,16 +75,11 @@ impl VolumeModels {
         }
         let setup = OwnerSetup { control_plane, ..model.owner_setup(host, VOLUMES_DIR) };
         let owner = VolumeOwner::start(system, setup)?;
-        model
-            .processes
-            .lock()
-            .insert(host, Process { env: system.env().clone(), owner: owner.clone() });
+        model.processes.lock().insert(
+            host,
+            Process { env: system.env().clone(), system: system.clone(), owner: owner.clone() },
+        );
         Ok(Arc::new(WritingPods { model: model.clone(), host, owner }))
-    }
-
-    /// Carries the requests of `volumes/leader`.
-    pub fn connector(&self) -> Arc<dyn HostConnector> {
-        Arc::new(Connector { model: self.0.clone(), store_id: String::new() })
     }
 
     /// The host's pods keep their volumes.
@@ -98,7 +91,7 @@ impl VolumeModels {
         self.0.truth().writers.retain(|_, it| it.host != host);
     }
 
-    /// A host that is cut off reaches neither the leader nor the bucket.
+    /// A host that is cut off does not reach the bucket.
     pub fn set_faults(&self, is_bucket_down: bool, is_cut_off: impl Fn(&str) -> bool) {
         let mut truth = self.0.truth();
         truth.faults = is_bucket_down.then_some(Fault::BucketOutage).into_iter().collect();

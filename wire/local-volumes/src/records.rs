@@ -11,6 +11,7 @@ use kactor_protocol::node_calls::{ClaimName, VolumeAssignment};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::RepositoryProblem;
+use crate::failover::FailoverState;
 use crate::identity::{CopyIdentity, GenerationId, Version};
 use crate::report::CopyRef;
 
@@ -134,6 +135,9 @@ pub struct RestoreOrder {
     /// The user has chosen `local` because the volume's host was down. For a backup, `host` alone shows that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_failover: bool,
+    /// kactor 0.3 leaves it out, and its hosts switch each volume as soon as it is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover: Option<FailoverState>,
 }
 
 /// No backup has this ID, so a host of 0.2 fails an order for a local copy, and does not take the newest backup.
@@ -166,6 +170,7 @@ impl RestoreOrder {
             next: None,
             is_required: false,
             is_failover: false,
+            failover: None,
         }
     }
 

@@ -1,6 +1,7 @@
 //! What a host says about the copies that it holds. Fields may be added with a default, but never changed.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use kactor_protocol::node_calls::ClaimName;
 use serde::{Deserialize, Serialize};
@@ -140,6 +141,16 @@ pub struct MissingDisk {
     pub dir: String,
     /// Says how to go on, with or without the disk.
     pub advice: String,
+    /// The disk is mounted, but returns I/O errors. kactor 0.3 takes it for one that is not mounted.
+    #[serde(default, rename = "hasFailed", skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
+}
+
+impl MissingDisk {
+    /// Whether the disk has failed, and holds the volume with this directory.
+    pub fn has_failed_for(&self, volume_dir: &str) -> bool {
+        self.has_failed && Path::new(volume_dir).starts_with(&self.dir)
+    }
 }
 
 /// It has no names of volumes, for the reason that `kactor_volume_model::trash` gives.

@@ -1,9 +1,10 @@
-//! What the leader asks of a host during a move or clone: the volume operation `transfer` of the kubelet API.
+//! What the leader asks of a host during a move or clone. `requests` has the forms on the wire.
 //!
 //! A step that walks a volume does a bounded amount of work per request, and is repeated until it is done.
 
 use kactor_json::Value;
 use kactor_model::volume_transfer::VolumeTransfer;
+pub use kactor_protocol::volumes::Fence;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{CopyIdentity, Point};
@@ -28,20 +29,6 @@ pub struct TransferRequest {
     /// `None` until the source has been measured, and from a leader of 0.2.
     #[serde(default)]
     pub identities: Option<TransferIdentities>,
-}
-
-/// Names the leader that sends a request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fence {
-    /// The ID of the store. Epochs begin again in a store that was restored.
-    pub store: String,
-    pub epoch: u64,
-}
-
-impl Fence {
-    pub fn is_older_than(&self, other: &Self) -> bool {
-        self.store == other.store && self.epoch < other.epoch
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -29,6 +29,7 @@ pub mod text_encoding;
 pub mod time;
 pub mod upgrade;
 pub mod v0_2;
+pub mod volumes;
 pub mod work;
 
 pub use address::{ActorAddress, ActorName, HostId, Incarnation};

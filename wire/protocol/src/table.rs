@@ -1,9 +1,9 @@
 //! The message table: one entry for every message that can be sent between hosts.
 //!
 //! To add a message, define a struct in the file for its subject and add an entry here with an unused ID (see
-//! README.md). IDs are grouped by hundreds: 1xx store, 2xx nodes, 3xx cluster, 9xx inspection. Entries are never
-//! changed or removed. An entry that ends with `Bulk` uses the bulk connection instead of the low-latency one; all
-//! messages of one exchange use the same priority.
+//! README.md). IDs are grouped by hundreds: 1xx store, 2xx nodes, 3xx cluster, 4xx volumes, 9xx inspection. Entries
+//! are never changed or removed. An entry that ends with `Bulk` uses the bulk connection instead of the low-latency
+//! one; all messages of one exchange use the same priority.
 //!
 //! A message's name appears in `kactor tap` and in the names of its golden files. It is the name of the type, unless
 //! `as "Name"` gives the name under which the message was released.
@@ -17,7 +17,7 @@ use crate::message::{
 };
 use crate::{
     certificates, cluster, health, inspection, node, node_calls, raft, roles, store, upgrade, v0_2,
-    work,
+    volumes, work,
 };
 
 /// Does something for each type in the table, such as deriving its golden files.
@@ -107,6 +107,8 @@ messages! {
     308 roles::AssignRole => Result<roles::RoleProgress, roles::RoleRefusal>, from [Control], Shed;
     310 certificates::SyncCa => certificates::CaSyncStatus, from [Control], Shed;
     321 upgrade::UpgradeRequest => Result<upgrade::UpgradeReply, upgrade::UpgradeError>, from [Control], Shed, Bulk;
+    401 volumes::StartVolumeOperation => Result<volumes::OperationStatus, volumes::VolumeError>, from [Control], Shed, Bulk;
+    402 volumes::PollVolumeOperation => Result<volumes::OperationStatus, volumes::VolumeError>, from [Control], Shed, Bulk;
     901 inspection::InspectionQuery as "Insight" => inspection::InspectionReply, from [Admin], Shed;
     902 inspection::ForwardInspection as "LookInside" => inspection::InspectionReply, from [Control], Shed, Bulk;
     903 work::WorkQuery => work::WorkReport, from [Control], Shed, Bulk;

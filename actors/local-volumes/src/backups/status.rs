@@ -8,6 +8,7 @@ use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Env;
+use kactor_volume_model::failover::{StrandedCause, StrandedVolume};
 use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::report::{HostSummary, SUMMARY_ANNOTATION};
 use kactor_volume_model::survey::{
@@ -73,12 +74,20 @@ pub fn write_metrics(page: &mut MetricsPage, env: &Env, cache: Option<&SharedCac
     copy_status(cache).write_metrics(page);
 }
 
-pub fn copy_problems(cache: Option<&SharedCache>) -> Vec<String> {
-    copy_status(cache).problems()
+pub fn copy_problems(env: &Env, cache: Option<&SharedCache>) -> Vec<String> {
+    CopyStatus { now: env.wall(), ..copy_status(cache) }.problems()
 }
 
 fn copy_status(cache: Option<&SharedCache>) -> CopyStatus {
     cache.map(|it| copy_status_of(&it.snapshot())).unwrap_or_default()
+}
+
+/// A failed disk is reported once for its host.
+fn stranded_cause(cache: &ClusterCache, host: &str) -> Option<StrandedCause> {
+    let Some(node) = cache.nodes().get(&Key::new("", "nodes", "", host).ok()?) else {
+        return Some(StrandedCause::HostRemoved);
+    };
+    (node.ready()?.status == "Unknown").then_some(StrandedCause::HostDown)
 }
 
 fn copy_status_of(cache: &ClusterCache) -> CopyStatus {
@@ -100,9 +109,11 @@ fn copy_status_of(cache: &ClusterCache) -> CopyStatus {
             }
             if let Some(host) = volume.meta.labels.get(LOCAL_PV_NODE_LABEL)
                 && volume.phase == "Bound"
-                && Key::new("", "nodes", "", host).is_ok_and(|it| cache.nodes().get(&it).is_none())
+                && let Some(cause) = stranded_cause(cache, host)
             {
-                status.stranded.push((claim(), host.clone()));
+                let record = BackupRecord::parse(volume.meta.annotation(RECORD_ANNOTATION));
+                let (host, last_backup) = (host.clone(), record.and_then(|it| it.last_success));
+                status.stranded.push(StrandedVolume { claim: claim(), host, cause, last_backup });
             }
         }
         status.surveys.extend(survey.filter(|_| !is_ordered).map(|it| (claim(), it)));
@@ -130,6 +141,26 @@ mod tests {
             ));
             let text = copy_status_of(fixture.cache()).problems().concat();
             assert_eq!(text.contains("has left the cluster"), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn volume_of_a_host_that_is_down_is_reported_with_its_backup_and_the_failover() {
+        let mut fixture = kactor_cache::fixture::parse(
+            "node/n2 ready=Unknown\npv/v label=kactor.dev/node:n2 claim=default/c@u phase=Bound",
+        );
+        let text = copy_status_of(fixture.cache()).problems().concat();
+        assert!(text.contains("the only copy") && !text.contains("delete"), "{text}");
+        let key = kactor_cache::fixture::key_of("pv/v");
+        let mut volume = fixture.body(&key).unwrap().clone();
+        let last_success = Some(kactor_protocol::Timestamp::from_seconds(60));
+        let record = serde_json::to_string(&BackupRecord { last_success, ..Default::default() });
+        volume["metadata"]["annotations"][RECORD_ANNOTATION] = record.unwrap().into();
+        fixture.put(&key, volume);
+        let now = kactor_protocol::Timestamp::from_seconds(5460);
+        let text = CopyStatus { now, ..copy_status_of(fixture.cache()) }.problems().concat();
+        for part in ["default/c is on n2", "1h30m old", "restore -n default c --host NAME"] {
+            assert!(text.contains(part), "{part}: {text}");
         }
     }
 }

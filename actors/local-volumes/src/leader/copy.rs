@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
 use futures::future::try_join;
 use kactor_json::{Value, json};
 use kactor_model::volume_transfer::{
@@ -149,10 +148,8 @@ impl Transfer<'_> {
         let size = quantity::from_json(json::get(&self.volume, "spec.capacity.storage")).ok();
         let quota_bytes = size.and_then(|it| u64::try_from(it.value()).ok()).unwrap_or(0);
         let (needed_bytes, needed_inodes) = (measured.bytes, measured.inodes);
-        target
-            .call(&TransferStep::Prepare { quota_bytes, needed_bytes, needed_inodes }, 0)
-            .await
-            .map(drop)
+        target.call(&TransferStep::Prepare { quota_bytes, needed_bytes, needed_inodes }, 0).await?;
+        Ok(())
     }
 
     /// A clone begins a lineage.
@@ -203,13 +200,15 @@ impl Transfer<'_> {
 
     async fn probe(&self, host: &HostClient<'_>) -> anyhow::Result<()> {
         for _ in 1..PROBES_MAX {
-            if let Ok(response) = host.try_send(&TransferStep::Status, 0, Bytes::new()).await {
-                return response.map(drop);
+            match host.call(&TransferStep::Status, 0).await {
+                Err(error) if error.is_unreachable() => {}
+                result => return Ok(result.map(drop)?),
             }
             self.coordinator.client.api.env().sleep(PROBE_INTERVAL).await;
             self.ensure_current()?;
         }
-        host.call(&TransferStep::Status, 0).await.map(drop)
+        host.call(&TransferStep::Status, 0).await?;
+        Ok(())
     }
 
     async fn repeat(
@@ -259,18 +258,17 @@ impl Transfer<'_> {
             "the copy on host {} differs from the source",
             target.host
         );
-        target.call(&TransferStep::Seal, 0).await.map(|_| after)
+        target.call(&TransferStep::Seal, 0).await?;
+        Ok(after)
     }
 
     /// Reads the next part while the last one is written.
     async fn relay(&self, source: &HostClient<'_>, target: &HostClient<'_>) -> anyhow::Result<()> {
-        let (read, write) = (TransferStep::Read, TransferStep::Write);
-        let mut part = source.send(&read, 0, Bytes::new()).await?;
+        let mut part = source.read(0).await?;
         let mut sequence = 0;
         while !part.is_empty() {
             self.ensure_current()?;
-            let next = source.send(&read, sequence + 1, Bytes::new());
-            part = try_join(next, target.send(&write, sequence, part)).await?.0;
+            (part, ()) = try_join(source.read(sequence + 1), target.write(sequence, part)).await?;
             sequence += 1;
         }
         Ok(())

@@ -13,7 +13,7 @@ use crate::evidence::is_released;
 use crate::failover;
 
 impl Coordinator {
-    /// Returns whether the failover is no longer pending.
+    /// Returns whether the failover has advanced.
     pub(super) async fn check_failover(
         &self,
         volume: &Value,
@@ -21,20 +21,26 @@ impl Coordinator {
     ) -> anyhow::Result<bool> {
         let old_host = host_of(volume);
         let node = self.client.get(core("nodes").named(old_host)).await.map_err(api_error)?;
-        if !failover::is_host_back(node.as_ref()) {
+        if !failover::awaits_approval(order) && !failover::is_source_back(volume, node.as_ref()) {
             return Ok(false);
         }
-        let answer = self.ask_host(old_host).await;
+        let answer = match failover::is_host_up(node.as_ref()) {
+            true => Some(self.ask_host(old_host).await),
+            false => None,
+        };
         // Read last, because a switch of one of them may have begun just before the host's return.
-        let companions = self.companions(volume).await?;
-        self.apply(volume, failover::decide(volume, order, &answer, &companions)?).await?;
+        let companions = self.companions(volume, order).await?;
+        let Some(verdict) = failover::decide(volume, order, answer.as_ref(), &companions)? else {
+            return Ok(false);
+        };
+        self.apply(volume, verdict).await?;
         // A host that does not hear this finds out when it next lists its restores.
-        self.announce_orders(&order.host).await;
+        self.announce_restores(&order.host).await;
         Ok(true)
     }
 
-    /// The local PVs of the other claims that the volume's pods use.
-    async fn companions(&self, volume: &Value) -> anyhow::Result<Vec<Value>> {
+    /// The local PVs that the failover names, and those of the other claims that the volume's pods use.
+    async fn companions(&self, volume: &Value, order: &RestoreOrder) -> anyhow::Result<Vec<Value>> {
         let claim = claim_of(volume);
         let pods = core("pods").in_namespace(&claim.namespace);
         let pods = self.client.list(pods, String::new()).await.map_err(api_error)?;
@@ -44,10 +50,10 @@ impl Coordinator {
         let mut volumes = self.list("persistentvolumes", LOCAL_PV_NODE_LABEL).await?;
         volumes.retain(|it| {
             let other = claim_of(it);
+            let shares_a_pod = other.namespace == claim.namespace && names.contains(&other.name);
             meta::name(it) != meta::name(volume)
                 && !is_released(it)
-                && other.namespace == claim.namespace
-                && names.contains(&other.name)
+                && (shares_a_pod || failover::is_companion(order, it))
         });
         Ok(volumes)
     }

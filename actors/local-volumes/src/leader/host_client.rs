@@ -1,77 +1,81 @@
-//! Sends the leader's requests to hosts.
+//! The leader's requests to hosts, each with its time limit and the type of its reply.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
-use async_trait::async_trait;
 use bytes::Bytes;
 use kactor_json::Value;
-use kactor_runtime::env::Env;
-use kactor_streams::NodeStreams;
+use kactor_protocol::node_calls::ClaimName;
+use kactor_volume_model::commands::BackupListing;
+use kactor_volume_model::requests::{HostReply, HostRequest};
 use kactor_volume_model::transfer::{
-    TRANSFER_OPERATION, TransferIdentities, TransferReply, TransferRequest, TransferStep,
+    TransferIdentities, TransferReply, TransferRequest, TransferStep,
 };
 
 use super::Coordinator;
+use super::connector::HostError;
+use crate::evidence::HostAnswer;
 
-/// A lost host ends a request much sooner. This leaves time to sync a large copy to a slow disk.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1800);
-/// For steps that do a bounded amount of work. A host that restarts at once may not be noticed as lost.
+/// For a host that keeps saying that the step runs. This leaves time to sync a large copy to a slow disk.
+const LONG_STEP_TIMEOUT: Duration = Duration::from_secs(1800);
+/// For steps that do a bounded amount of work.
 const BOUNDED_STEP_TIMEOUT: Duration = Duration::from_secs(300);
-const MESSAGE_CHARS_MAX: usize = 500;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Reaches the volume operations of hosts.
-#[async_trait]
-pub trait HostConnector: Send + Sync {
-    /// Returns the status code and the body of the response. `data` follows the JSON. The caller limits the time.
-    async fn post(
-        &self,
-        host: &str,
-        operation: &str,
-        body: Value,
-        data: Bytes,
-    ) -> anyhow::Result<(u16, Bytes)>;
-}
-
-pub struct KubeletConnector {
-    pub env: Env,
-    pub nodes: Arc<dyn NodeStreams>,
-}
-
-#[async_trait]
-impl HostConnector for KubeletConnector {
-    async fn post(
-        &self,
-        host: &str,
-        operation: &str,
-        body: Value,
-        data: Bytes,
-    ) -> anyhow::Result<(u16, Bytes)> {
-        let mut body = serde_json::to_vec(&body)?;
-        body.push(b'\n');
-        body.extend_from_slice(&data);
-        let path = format!("/volumes/{operation}");
-        let post =
-            kactor_apiserver::post_to_kubelet(&self.env, &*self.nodes, host, &path, body.into());
-        post.await.map_err(|it| anyhow!("{it}"))
-    }
+fn wrong_reply(host: &str) -> HostError {
+    HostError::invalid_reply(host, "it does not match the request")
 }
 
 impl Coordinator {
-    pub(super) async fn post(
+    async fn call(
         &self,
         host: &str,
-        operation: &str,
-        (body, data): (Value, Bytes),
+        request: HostRequest,
         timeout: Duration,
-    ) -> anyhow::Result<(u16, Bytes)> {
-        let response = tokio::select! {
+    ) -> Result<HostReply, HostError> {
+        tokio::select! {
             biased;
-            response = self.hosts.post(host, operation, body, data) => response,
-            () = self.client.api.env().sleep(timeout) => Err(anyhow!("the request timed out")),
-        };
-        response.with_context(|| format!("cannot reach host {host}"))
+            reply = self.hosts.call(host, &request) => reply,
+            () = self.client.api.env().sleep(timeout) => {
+                Err(HostError::no_response(host, "the request timed out"))
+            }
+        }
+    }
+
+    pub(super) async fn ask_host(&self, host: &str) -> HostAnswer {
+        match self.call(host, HostRequest::ListCopies, QUERY_TIMEOUT).await {
+            Ok(HostReply::Copies(report)) => HostAnswer::Report(*report),
+            Ok(_) => HostAnswer::Silent(wrong_reply(host).to_string()),
+            Err(HostError::Unsupported { .. }) => HostAnswer::Unsupported,
+            Err(error) => HostAnswer::Silent(error.to_string()),
+        }
+    }
+
+    pub(super) async fn ask_for_backups(
+        &self,
+        host: &str,
+        claim: ClaimName,
+    ) -> Result<BackupListing, HostError> {
+        match self.call(host, HostRequest::ListBackups(claim), LISTING_TIMEOUT).await? {
+            HostReply::Backups(listing) => Ok(*listing),
+            _ => Err(wrong_reply(host)),
+        }
+    }
+
+    pub(super) async fn ask_for_claims(
+        &self,
+        host: &str,
+        namespace: String,
+    ) -> Result<Vec<ClaimName>, HostError> {
+        match self.call(host, HostRequest::ListClaims { namespace }, QUERY_TIMEOUT).await? {
+            HostReply::Claims(claims) => Ok(claims),
+            _ => Err(wrong_reply(host)),
+        }
+    }
+
+    /// Returns whether the host has heard it.
+    pub(super) async fn announce_restores(&self, host: &str) -> bool {
+        self.call(host, HostRequest::StartRestores, QUERY_TIMEOUT).await.is_ok()
     }
 }
 
@@ -87,14 +91,37 @@ pub(super) struct HostClient<'a> {
 }
 
 impl HostClient<'_> {
-    /// The outer error means that the host did not respond.
-    pub async fn try_send(
+    /// For the steps that carry no data.
+    pub async fn call(
+        &self,
+        step: &TransferStep,
+        sequence: u64,
+    ) -> Result<TransferReply, HostError> {
+        match self.send(step, sequence, Bytes::new()).await? {
+            HostReply::Step(reply) => Ok(*reply),
+            _ => Err(wrong_reply(&self.host)),
+        }
+    }
+
+    /// Returns nothing at the end of the stream.
+    pub async fn read(&self, sequence: u64) -> Result<Bytes, HostError> {
+        match self.send(&TransferStep::Read, sequence, Bytes::new()).await? {
+            HostReply::Data(part) => Ok(part),
+            _ => Err(wrong_reply(&self.host)),
+        }
+    }
+
+    pub async fn write(&self, sequence: u64, part: Bytes) -> Result<(), HostError> {
+        self.send(&TransferStep::Write, sequence, part).await.map(drop)
+    }
+
+    async fn send(
         &self,
         step: &TransferStep,
         sequence: u64,
         data: Bytes,
-    ) -> anyhow::Result<anyhow::Result<Bytes>> {
-        let request = TransferRequest {
+    ) -> Result<HostReply, HostError> {
+        let request = Box::new(TransferRequest {
             transfer: self.transfer.to_owned(),
             attempt: self.attempt,
             volume: self.volume.clone(),
@@ -102,46 +129,15 @@ impl HostClient<'_> {
             sequence,
             fence: self.coordinator.fence.clone(),
             identities: self.identities.clone(),
-        };
-        let host = self.host.as_str();
+        });
         let timeout = match step {
             TransferStep::Status
             | TransferStep::Measure
             | TransferStep::Read
             | TransferStep::Write
             | TransferStep::Digest => BOUNDED_STEP_TIMEOUT,
-            _ => REQUEST_TIMEOUT,
+            _ => LONG_STEP_TIMEOUT,
         };
-        let body = (kactor_json::to_value(&request)?, data);
-        let (code, body) = self.coordinator.post(host, TRANSFER_OPERATION, body, timeout).await?;
-        Ok(check_response(host, code, body))
-    }
-
-    pub async fn send(
-        &self,
-        step: &TransferStep,
-        sequence: u64,
-        data: Bytes,
-    ) -> anyhow::Result<Bytes> {
-        self.try_send(step, sequence, data).await?
-    }
-
-    pub async fn call(&self, step: &TransferStep, sequence: u64) -> anyhow::Result<TransferReply> {
-        let body = self.send(step, sequence, Bytes::new()).await?;
-        serde_json::from_slice(&body).with_context(|| format!("invalid reply of {}", self.host))
-    }
-}
-
-pub(super) fn check_response(host: &str, code: u16, body: Bytes) -> anyhow::Result<Bytes> {
-    match code {
-        200 => Ok(body),
-        404 | 405 => {
-            bail!("host {host} runs a version of kactor that cannot copy volumes; upgrade it first")
-        }
-        _ => {
-            let text = String::from_utf8_lossy(&body);
-            let message: String = text.trim().chars().take(MESSAGE_CHARS_MAX).collect();
-            bail!("host {host}: {message}")
-        }
+        self.coordinator.call(&self.host, HostRequest::Transfer { request, data }, timeout).await
     }
 }

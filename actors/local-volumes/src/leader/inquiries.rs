@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::join_all;
 use kactor_json::{Value, json};
 use kactor_model::hosts::is_kactor_host;
@@ -12,20 +11,20 @@ use kactor_model::well_known::{PROVISIONED_BY_ANNOTATION, SURVEY_ANNOTATION};
 use kactor_model::{json, meta};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
 use kactor_protocol::node_calls::ClaimName;
-use kactor_store::{MirrorEvent, MirrorWatch, StoredObject, WatchClosed, WatchItem};
+use kactor_store::StoredObject;
 use kactor_text::format::error_chain;
 use kactor_volume_model::backup::Backup;
-use kactor_volume_model::commands::{BackupListing, HostCommand, OPERATION};
+use kactor_volume_model::commands::BackupListing;
 use kactor_volume_model::records::{
     KEY_SECRET_NAME, KEY_SECRET_NAMESPACE, RestoreOrder, claim_of, host_of,
 };
-use kactor_volume_model::report::{COPIES_OPERATION, ReportRequest, SUMMARY_ANNOTATION};
+use kactor_volume_model::report::SUMMARY_ANNOTATION;
 use kactor_volume_model::survey::{
     BACKUP_CHECK_ANNOTATION, BackupCheck, REPLACED_NODE, SurveyRecord, UNCONFIRMED_ANNOTATION,
 };
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::Mutex;
 
-use super::host_client::check_response;
+use super::queue::StepOutcome;
 use super::state::{api_error, core};
 use super::{Coordinator, parse_if_annotated};
 use crate::backup_check;
@@ -33,39 +32,35 @@ use crate::evidence::{Candidate, Evidence, HostAnswer, is_released};
 use crate::plan::{Stamp, annotate};
 use crate::survey::{self, Survey, Verdict};
 
-const NODES_PREFIX: &str = "//nodes/";
 const CONCURRENT_HOSTS: usize = 32;
-const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
-const LISTING_TIMEOUT: Duration = Duration::from_secs(120);
 /// The volumes of a survey share the hosts' answers for this long.
 const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(1);
 /// While a volume waits. Each listing costs its host a process.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(60);
-const BACKOFF_AFTER: Duration = Duration::from_secs(30);
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
-const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const CHECK_RETRY: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Inquiries {
-    pub check_wanted: Notify,
     /// By host.
     summaries: parking_lot::Mutex<BTreeMap<String, String>>,
     /// With the time at which it was complete.
     evidence: Mutex<Option<(Duration, Evidence)>>,
     /// Held during a listing.
     listing: Mutex<Option<ListingFailure>>,
+    /// From the last check of the copies.
+    backup_hosts: Mutex<BackupHosts>,
 }
 
 impl Inquiries {
-    fn update(&self, host: &str, summary: Option<String>) {
+    /// Returns whether the host's summary of its copies has changed.
+    pub fn observe_node(&self, host: &str, node: Option<&StoredObject>) -> bool {
+        let summary = node.and_then(summary_of);
         let earlier = match summary.clone() {
             Some(summary) => self.summaries.lock().insert(host.to_owned(), summary),
             None => self.summaries.lock().remove(host),
         };
-        if earlier != summary {
-            self.check_wanted.notify_one();
-        }
+        earlier != summary
     }
 }
 
@@ -80,21 +75,10 @@ struct ListingFailure {
 type BackupHosts = BTreeMap<(String, String), BTreeSet<String>>;
 
 /// What the survey of one volume remembers between its looks.
+#[derive(Default)]
 pub(super) struct SurveyProgress {
-    started: Duration,
     /// With its host and time.
     listing: Option<(String, Duration, BackupListing)>,
-}
-
-impl SurveyProgress {
-    pub fn new(started: Duration) -> Self {
-        Self { started, listing: None }
-    }
-
-    /// Whether hosts may still be connecting, so that a backoff would only delay pods.
-    pub fn is_early(&self, now: Duration) -> bool {
-        now < self.started + BACKOFF_AFTER
-    }
 }
 
 /// The host that lists the volume's backups: if possible, the one that would restore them.
@@ -144,10 +128,6 @@ fn summary_of(node: &StoredObject) -> Option<String> {
 }
 
 impl Coordinator {
-    fn now(&self) -> Duration {
-        self.client.api.env().monotonic()
-    }
-
     /// Returns whether to look at the volume again at once.
     pub(super) async fn survey(
         &self,
@@ -219,7 +199,7 @@ impl Coordinator {
         let mut evidence = self.shared_evidence().await?;
         let record = SurveyRecord { expects_backup: true, ..SurveyRecord::default() };
         let reader = backup_reader(&evidence, volume, &record);
-        let mut progress = SurveyProgress::new(self.now());
+        let mut progress = SurveyProgress::default();
         if let Some(host) = reader.clone()
             && let Ok(listing) = self.list_backups(host, volume, &mut progress).await
         {
@@ -258,8 +238,7 @@ impl Coordinator {
         }
         let Some(host) = reader else { return Ok(Some(false)) };
         // The key may be newer than the snapshot. The names of the repositories need none.
-        let body = self.command(&host, HostCommand::ListClaims { namespace }, REPORT_TIMEOUT).await;
-        let claims = body.ok().and_then(|it| serde_json::from_slice::<Vec<ClaimName>>(&it).ok());
+        let claims = self.ask_for_claims(&host, namespace).await.ok();
         Ok(claims.map(|it| it.iter().any(|it| it.name == name)))
     }
 
@@ -288,7 +267,7 @@ impl Coordinator {
                 ));
                 continue;
             };
-            let mut progress = SurveyProgress::new(self.now());
+            let mut progress = SurveyProgress::default();
             let listing = self.list_backups(order.host.clone(), other, &mut progress).await;
             let theirs = evidence.clone().with_backups(listing.map_err(anyhow::Error::msg)?);
             if !survey::shares_instant(&theirs, other, backup) {
@@ -298,22 +277,6 @@ impl Coordinator {
             break;
         }
         Ok(result)
-    }
-
-    /// Returns whether the host has heard it.
-    pub(super) async fn announce_orders(&self, host: &str) -> bool {
-        self.command(host, HostCommand::StartRestores, REPORT_TIMEOUT).await.is_ok()
-    }
-
-    async fn command(
-        &self,
-        host: &str,
-        command: HostCommand,
-        timeout: Duration,
-    ) -> anyhow::Result<Bytes> {
-        let body = (kactor_json::to_value(&command)?, Bytes::new());
-        let (code, body) = self.post(host, OPERATION, body, timeout).await?;
-        check_response(host, code, body)
     }
 
     async fn list_backups(
@@ -333,10 +296,9 @@ impl Coordinator {
         if let Some(it) = failure.as_ref().filter(|it| it.host == host && it.at > queued) {
             return Err(it.error.clone());
         }
-        let (started, command) = (self.now(), HostCommand::ListBackups { claim: claim_of(volume) });
-        let body = self.command(&host, command, LISTING_TIMEOUT).await;
-        let listing = body.and_then(|it| Ok(serde_json::from_slice::<BackupListing>(&it)?));
-        let (listing, at) = (listing.map_err(|it| error_chain(&it)), self.now());
+        let started = self.now();
+        let listing = self.ask_for_backups(&host, claim_of(volume)).await;
+        let (listing, at) = (listing.map_err(|it| it.to_string()), self.now());
         match &listing {
             Ok(listing) => progress.listing = Some((host, at, listing.clone())),
             Err(_) if at > started + SLOW_FAILURE => {
@@ -405,55 +367,16 @@ impl Coordinator {
         hosts.iter().cloned().zip(answers).collect()
     }
 
-    pub(super) async fn ask_host(&self, host: &str) -> HostAnswer {
-        let body = (json!(ReportRequest::default()), Bytes::new());
-        match self.post(host, COPIES_OPERATION, body, REPORT_TIMEOUT).await {
-            Ok((code, body)) => HostAnswer::of_response(code, &body),
-            Err(error) => HostAnswer::Silent(error_chain(&error)),
-        }
-    }
-
-    /// Asks for a check whenever a host's summary changes, until the watch ends.
-    pub(super) async fn watch_summaries(&self) {
-        let (store, inquiries) = (self.client.api.store(), &self.inquiries);
-        let Ok(mut watch) = store.watch(NODES_PREFIX, store.revision()) else { return };
-        MirrorWatch::new(NODES_PREFIX).drain(store, |event| {
-            if let MirrorEvent::Put(node) = event {
-                inquiries.update(node.key.name(), summary_of(node));
-            }
-        });
-        loop {
-            match watch.next().await {
-                Ok(WatchItem::Change(change)) => {
-                    inquiries
-                        .update(change.key.name(), change.current.as_ref().and_then(summary_of));
-                }
-                Ok(WatchItem::Progress(_)) => {}
-                Err(WatchClosed::Slow) => watch.resume(),
-                Err(_) => return,
-            }
-        }
-    }
-
-    /// Never returns.
-    pub(super) async fn check_copies(&self) {
-        let (env, mut retry) = (self.client.api.env(), None::<Duration>);
-        let mut backup_hosts = BackupHosts::new();
-        loop {
-            let wanted = self.inquiries.check_wanted.notified();
-            match retry {
-                None => wanted.await,
-                Some(delay) => tokio::select! {
-                    biased;
-                    () = wanted => {}
-                    () = env.sleep(delay) => {}
-                },
-            }
-            let result = self.check_once(&mut backup_hosts).await.map_err(|it| error_chain(&it));
-            let longer = retry.map_or(CHECK_INTERVAL_MIN, |it| (it * 2).min(CHECK_RETRY));
-            retry = (result != Ok(true)).then_some(longer);
-            self.report("copies", result.err());
-            env.sleep(CHECK_INTERVAL_MIN).await;
+    /// Compares the idle volumes with the copies that hosts report.
+    pub(super) async fn check_copies(&self) -> StepOutcome {
+        let mut backup_hosts = self.inquiries.backup_hosts.lock().await;
+        match self.check_once(&mut backup_hosts).await {
+            Ok(true) => StepOutcome::Idle,
+            Ok(false) => StepOutcome::Waiting { delay_max: CHECK_RETRY },
+            Err(error) => StepOutcome::Failed {
+                error: format!("failed to check the copies of volumes: {}", error_chain(&error)),
+                delay_max: CHECK_RETRY,
+            },
         }
     }
 
@@ -467,7 +390,7 @@ impl Coordinator {
         if evidence.report(host).is_some_and(|it| !it.has_backup_store) {
             return Some(BTreeSet::new());
         }
-        let mut progress = SurveyProgress::new(self.now());
+        let mut progress = SurveyProgress::default();
         let listing = self.list_backups(host.to_owned(), volume, &mut progress).await.ok()?;
         let (mut backups, lineage) = (listing.backups, evidence.current(volume).lineage);
         backups.retain(|it| it.identity().is_some_and(|it| it.lineage == lineage));

@@ -12,6 +12,7 @@ use kactor_text::format::error_chain;
 use kactor_volume_model::records::host_of;
 use kactor_volume_model::transfer::{TransferIdentities, TransferStep};
 
+use super::next_step::TransferTask;
 use super::state::{Transfer, api_error, core, volume_at};
 use crate::evidence::is_released;
 
@@ -20,18 +21,16 @@ fn without_hold() -> Value {
 }
 
 impl Transfer<'_> {
-    pub async fn advance(mut self) -> anyhow::Result<()> {
-        match self.record.phase {
-            TransferPhase::Copying if is_released(&self.volume) => {
-                self.cancel("the claim was deleted").await
-            }
-            TransferPhase::Copying => match self.copy_and_switch().await {
+    pub async fn perform(mut self, task: TransferTask) -> anyhow::Result<()> {
+        match task {
+            TransferTask::Cancel => self.cancel("the claim was deleted").await,
+            TransferTask::Copy => match self.copy_and_switch().await {
                 Ok(()) => Ok(()),
                 Err(error) => self.handle_failure(error).await,
             },
-            TransferPhase::Switched => self.publish().await,
-            TransferPhase::Reverting => self.revert().await,
-            TransferPhase::Published | TransferPhase::Canceled => self.clean_up().await,
+            TransferTask::Publish => self.publish().await,
+            TransferTask::Revert => self.revert().await,
+            TransferTask::CleanUp => self.clean_up().await,
         }
     }
 
@@ -132,7 +131,8 @@ impl Transfer<'_> {
         let Some(node) = self.node(&self.record.target).await? else { return Ok(()) };
         let Ok(path) = self.target_path(&node) else { return Ok(()) };
         let target = self.host(&self.record.target, volume_at(&self.volume, &path));
-        target.call(&TransferStep::Discard, 0).await.map(drop)
+        target.call(&TransferStep::Discard, 0).await?;
+        Ok(())
     }
 
     async fn clean_up(&mut self) -> anyhow::Result<()> {

@@ -4,14 +4,18 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kactor_json::{Value, json};
 use kactor_model::volume_transfer::{
-    HOLD_FOR_MOVE, MOVE_ERROR_ANNOTATION, TransferPhase, TransferSource, node_affinity, volume_path,
+    HOLD_FOR_MOVE, MOVE_ERROR_ANNOTATION, TransferPhase, TransferSource, VolumeTransfer,
+    node_affinity, volume_path,
 };
-use kactor_model::well_known::{HOLD_ANNOTATION, PROVISIONED_BY_ANNOTATION, RESTORE_ANNOTATION};
+use kactor_model::well_known::{
+    HOLD_ANNOTATION, PROVISIONED_BY_ANNOTATION, RESTORE_ANNOTATION, TRANSFER_ANNOTATION,
+};
 use kactor_model::{json, meta};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_volume_model::identity::CopyIdentity;
-use kactor_volume_model::transfer::{TransferReply, TransferRequest, TransferStep};
+use kactor_volume_model::requests::{HostReply, HostRequest};
+use kactor_volume_model::transfer::{TransferReply, TransferStep};
 use parking_lot::Mutex;
 
 use super::state::core;
@@ -43,14 +47,8 @@ struct FakeHosts {
 
 #[async_trait]
 impl HostConnector for FakeHosts {
-    async fn post(
-        &self,
-        host: &str,
-        _: &str,
-        body: Value,
-        _: Bytes,
-    ) -> anyhow::Result<(u16, Bytes)> {
-        let request: TransferRequest = kactor_json::from_value(body)?;
+    async fn call(&self, host: &str, request: &HostRequest) -> Result<HostReply, HostError> {
+        let HostRequest::Transfer { request, .. } = request else { panic!("{request:?}") };
         let line = format!("{host} {:?}", request.step);
         self.requests.lock().push(line.clone());
         let fault = *self.fault.lock();
@@ -59,7 +57,11 @@ impl HostConnector for FakeHosts {
         match fault {
             Fault::Status(step, code) if line.starts_with(step) => {
                 *self.fault.lock() = Fault::None;
-                return Ok((code, Bytes::from_static(b"No space left on device")));
+                let (host, message) = (host.to_owned(), "No space left on device".to_owned());
+                return Err(match code {
+                    404 => HostError::Unsupported { host },
+                    _ => HostError::Failed { host, message },
+                });
             }
             Fault::LeaderLost(step) if line.starts_with(step) => {
                 *self.fault.lock() = Fault::None;
@@ -70,12 +72,11 @@ impl HostConnector for FakeHosts {
             Fault::DamagedCopy if request.step == TransferStep::Verify => reply.digest = "2".into(),
             _ => {}
         }
-        let body = match (&request.step, request.sequence) {
-            (TransferStep::Read, 0) => b"data".to_vec(),
-            (TransferStep::Read, _) => Vec::new(),
-            _ => serde_json::to_vec(&reply)?,
-        };
-        Ok((200, body.into()))
+        Ok(match (&request.step, request.sequence) {
+            (TransferStep::Read, 0) => HostReply::Data(Bytes::from_static(b"data")),
+            (TransferStep::Read, _) => HostReply::Data(Bytes::new()),
+            _ => HostReply::Step(Box::new(reply)),
+        })
     }
 }
 
@@ -139,12 +140,16 @@ async fn run_move(env: Env, fault: Fault) -> (Value, Vec<String>) {
         _ => {}
     }
     coordinator.client.create(core("persistentvolumes"), volume).await.unwrap();
-    loop {
-        tokio::select! {
+    let mut memory = VolumeMemory::new(env.monotonic());
+    for n_steps in 0.. {
+        assert!(n_steps < 20, "the move does not end: {fault:?}");
+        let outcome = tokio::select! {
             biased;
-            () = hosts.leader_lost.notified() => {}
-            _ = coordinator.drive("pvc-1".to_owned()) => break,
-            () = env.sleep(Duration::from_secs(60)) => panic!("the move does not end: {fault:?}"),
+            () = hosts.leader_lost.notified() => continue,
+            outcome = coordinator.advance("pvc-1", &mut memory) => outcome,
+        };
+        if outcome == StepOutcome::Idle {
+            break;
         }
     }
     let volume = coordinator.client.get(core("persistentvolumes").named("pvc-1")).await.unwrap();

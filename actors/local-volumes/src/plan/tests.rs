@@ -48,6 +48,12 @@ fn lost_volume_gets_its_newest_copy() {
         ("", "a", "no backup"),
         ("a:unlisted", "a", "could not be read"),
         ("a:gone", "b", "delete the PVC"),
+        ("a:silent a:recorded", "b", "not in the place for backups that b reads; keep the PVC"),
+        ("a:gone a:recorded", "b", "keep the PVC"),
+        ("a:silent", "b", "a may have its only copy"),
+        ("a:failed", "b", "a may have its only copy"),
+        ("a:failed a:backup:moved", "a", "repair it"),
+        ("a:failed a:backup:moved", "b", "take 1 on b"),
     ] {
         let found = match restore_lost(&evidence(words), &volume("moved"), host, STAMP) {
             Ok(plan) => plan.map_or_else(|| "intact".to_owned(), |it| describe(&it.order.unwrap())),

@@ -152,7 +152,7 @@ fn restore_of_lost_volumes_goes_on_without_a_silent_host() {
         ("a:backup:first", "pending", "fill 1 on a"),
         ("", "pending", "keep 1"),
         ("", "created", "no other copy"),
-        ("a:silent", "pending", "no other copy"),
+        ("a:silent", "pending", "may have its only copy"),
         ("a:old", "created", "release"),
         ("a:old a:untagged:first", "created", "fill 1 on a"),
     ] {

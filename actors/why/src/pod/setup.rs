@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kactor_json::Value;
 use kactor_model::json;
+use kactor_volume_model::mount::DISK_FAILED_TEXT;
 
 use super::view::{mentions, words};
 use super::{hooks, image_progress, references};
@@ -87,7 +88,10 @@ fn explain_mount(pod: &Value, error: &str, cause: String) -> Finding {
     let mut names = words.windows(2).filter(|it| matches!(it[0], "volume" | "volumes"));
     let volume = names.find_map(|pair| volumes.iter().find(|it| it["name"] == pair[1]));
     let is_remote = volume.is_some_and(|volume| REMOTE.iter().any(|it| volume[*it].is_object()));
-    if let Some(finding) = explain_disk(pod, error, &cause).filter(|_| !is_remote) {
+    let is_local_volume = error.contains(DISK_FAILED_TEXT);
+    if let Some(finding) =
+        explain_disk(pod, error, &cause).filter(|_| !is_remote && !is_local_volume)
+    {
         return finding;
     }
     let node = json::text(pod, "spec.nodeName");

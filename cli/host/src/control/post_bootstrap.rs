@@ -28,7 +28,7 @@ use kactor_sessions::internal_calls::InternalCalls;
 use kactor_sessions::streams::SessionStreams;
 use kactor_store::MembershipControl;
 use kactor_volume_ops::backups::{BackupStartup, SettingsPublisher};
-use kactor_volume_ops::leader::{self, KubeletConnector};
+use kactor_volume_ops::leader::{self, ClusterConnector};
 
 use super::{encryption_setting, scheduler_config};
 use crate::config::HostConfig;
@@ -124,9 +124,10 @@ impl PostBootstrap {
         let _ = sessions.internal_calls.set(calls); // The control plane starts only once.
         let quorum = self.quorum.clone();
         let _ = sessions.has_quorum.set(Box::new(move || quorum.failure().is_none()));
-        let hosts =
-            KubeletConnector { env: self.api.env().clone(), nodes: Arc::new(self.streams.clone()) };
-        leader::start(self.api.clone(), self.endpoints.records.cluster(), Arc::new(hosts));
+        let (store, nodes) = (self.api.store().clone(), Arc::new(self.streams.clone()));
+        let hosts = Arc::new(ClusterConnector::new(self.system.clone(), store, nodes));
+        leader::start(&self.system, self.api.clone(), self.endpoints.records.cluster(), hosts)
+            .context("failed to start the leader of local volumes")?;
         let Some((node_dependencies, kubelet_server)) = self.node.take() else { return Ok(()) };
         let early_node = self.early_node.take();
         let node = self.node_context(&kubelet_server);

@@ -14,10 +14,11 @@ use kactor_runtime::env::Env;
 use kactor_text::format::format_bytes;
 use kactor_text::terminal::escape;
 use kactor_volume_model::commands::{BackupListing, HostCommand, JobResult, JobStatus, OPERATION};
-use kactor_volume_model::records::{RestoreOrder, host_of};
+use kactor_volume_model::failover::FailoverPhase;
+use kactor_volume_model::records::{RestoreOrder, claim_of, host_of};
 use kactor_volume_ops::evidence::is_ready;
 
-use super::operation_path;
+use super::host_paths::operation_path;
 use crate::flags::ConnectArgs;
 use crate::progress::Progress;
 
@@ -150,6 +151,23 @@ impl BackupHosts {
         self.follow(claim, job, Some(volume)).await.map_err(|it| explain_restore_error(claim, it))
     }
 
+    /// Fails if a failover that is prepared waits for another claim whose restore is failing.
+    async fn check_companions(&self, order: &RestoreOrder) -> anyhow::Result<()> {
+        let prepared = order.failover.iter().filter(|it| it.phase == FailoverPhase::Prepared);
+        for name in prepared.flat_map(|it| &it.companions) {
+            let volume = self.get(&format!("{VOLUMES_PATH}/{}", parse_volume_name(name)?)).await?;
+            let volume = volume.unwrap_or_default();
+            if let Some(error) = RestoreOrder::of(&volume).and_then(|it| it.error) {
+                bail!(
+                    "it waits for {}, whose restore is failing: {}",
+                    claim_of(&volume),
+                    escape(&error)
+                );
+            }
+        }
+        Ok(())
+    }
+
     /// Shows a job's progress until it ends. `ordered` is the PV of a restore, which the host may not have started yet.
     pub async fn follow(
         &self,
@@ -167,6 +185,9 @@ impl BackupHosts {
                 None => None,
             };
             let order = volume.as_ref().and_then(RestoreOrder::of);
+            if let Some(order) = &order {
+                self.check_companions(order).await.context(UnknownResult)?;
+            }
             let is_ordered = order.zip(ordered).is_some_and(|(it, name)| it.job(name) == job);
             let status = self.send(host, HostCommand::ReadJob { job: job.to_owned() }).await;
             let status = status.context(UnknownResult)?;

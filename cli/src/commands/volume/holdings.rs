@@ -11,7 +11,7 @@ use kactor_volume_model::report::{COPIES_OPERATION, ReportRequest};
 use kactor_volume_ops::evidence::{Evidence, HostAnswer};
 
 use super::backup_hosts::VOLUMES_PATH;
-use super::operation_path;
+use super::host_paths::operation_path;
 
 const CONCURRENT_HOSTS: usize = 16;
 

@@ -27,7 +27,7 @@ use kactor_volume_ops::evidence::{Evidence, HostAnswer, is_directory_of};
 use serde::Serialize;
 
 use super::holdings::Holdings;
-use super::operation_path;
+use super::host_paths::operation_path;
 use crate::flags::{ConnectArgs, OutputFormat};
 use crate::print::{self, table};
 use crate::progress::Progress;
@@ -200,6 +200,7 @@ fn rows_of(volumes: &[Value], evidence: &Evidence) -> Vec<VolumeRow> {
                 row.notes.extend(is_rolled_back.then_some("rolled back"));
                 row = with_copy(row, copy);
             }
+            (None, _) if evidence.has_failed_disk(volume) => row.notes.push("disk failed"),
             (None, Some(report)) if !report.missing_disks.is_empty() => {
                 row.notes.push("disk missing")
             }

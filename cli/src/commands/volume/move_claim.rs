@@ -162,7 +162,7 @@ impl Mover<'_> {
             fence: None,
             identities: None,
         };
-        let path = super::operation_path(host, TRANSFER_OPERATION);
+        let path = super::host_paths::operation_path(host, TRANSFER_OPERATION);
         let response = self.client.post(&path, &json!(request)).await?;
         // The API server's own errors, such as that there is no such node, are JSON.
         ensure!(

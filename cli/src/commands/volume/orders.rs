@@ -16,7 +16,7 @@ use kactor_volume_model::commands::HostCommand;
 use kactor_volume_model::records::{RestoreOrder, claim_of, host_of, uses_claim};
 use kactor_volume_ops::evidence::{Candidate, Evidence, HostAnswer};
 use kactor_volume_ops::failover;
-use kactor_volume_ops::plan::{self, NewClaim, Stamp, VolumePlan};
+use kactor_volume_ops::plan::{self, NewClaim, PlannedVolume, Stamp, VolumePlan};
 use kactor_volume_ops::settings::BACKUP_LABEL;
 
 use super::backup::{BackupRow, describe, print_json};
@@ -65,8 +65,8 @@ fn describe_losers(evidence: &Evidence, volume: &Value, order: &RestoreOrder) ->
     lines
 }
 
-fn warn(evidence: &Evidence, chosen: &Candidate) {
-    for warning in plan::warnings(evidence, chosen) {
+fn warn(warnings: Vec<String>) {
+    for warning in warnings {
         eprintln!("warning: {}", escape(&warning));
     }
 }
@@ -109,12 +109,13 @@ impl Orders<'_> {
             .with_context(|| format!("failed to restore {}; nothing was changed", order.source))
     }
 
-    /// Checks the plan, and prints what it does.
+    /// Checks the plan, and prints what it does. `group` are the volumes that are restored with this one.
     pub async fn announce(
         &self,
         evidence: &Evidence,
         volume: &Value,
         plan: &VolumePlan,
+        group: &[PlannedVolume],
     ) -> anyhow::Result<()> {
         let claim = claim_of(volume);
         if plan.chosen.is_none() && plan.order.is_none() {
@@ -162,7 +163,7 @@ impl Orders<'_> {
         }
         eprintln!("{claim} gets the data of {} on {}", escape(&what), order.host);
         lines.iter().for_each(|it| eprintln!("  - {}", escape(it)));
-        plan.chosen.iter().for_each(|it| warn(evidence, it));
+        plan.chosen.iter().for_each(|it| warn(plan::warnings_among(evidence, it, group)));
         Ok(())
     }
 
@@ -199,11 +200,24 @@ impl Orders<'_> {
         host: &str,
     ) -> anyhow::Result<OrderedVolume> {
         let stamp = Stamp::new(&self.hosts.env);
-        let plan = plan::replace(evidence, volume, chosen.clone(), host, stamp)?;
-        self.announce(evidence, volume, &plan).await?;
+        let plan = plan::replace(evidence, volume, chosen, host, stamp)?;
+        self.announce(evidence, volume, &plan, &[]).await?;
         self.confirm()?;
+        self.store_and_select(evidence, volume, plan).await
+    }
+
+    /// Like `store`, and keeps the PVC selected for backups.
+    pub async fn store_and_select(
+        &self,
+        evidence: &Evidence,
+        volume: &Value,
+        plan: VolumePlan,
+    ) -> anyhow::Result<OrderedVolume> {
+        let chosen = plan.chosen.clone();
         let ordered = self.store(volume, plan).await?;
-        if let Err(error) = self.continue_backups(evidence, volume, &chosen).await {
+        if let Some(chosen) = chosen
+            && let Err(error) = self.continue_backups(evidence, volume, &chosen).await
+        {
             let (claim, error) = (claim_of(volume), error_chain(&error));
             eprintln!("warning: scheduled backups may skip {claim}: {}", escape(&error));
         }
@@ -281,7 +295,7 @@ impl Orders<'_> {
                 "warning: its former class and labels are unknown; label it again, or scheduled backups may skip it"
             );
         }
-        warn(evidence, chosen);
+        warn(plan::warnings(evidence, chosen));
         self.confirm()?;
         let claims = claims_path(&name.namespace);
         let claim = client.post(&claims, &new.claim()).await?.json();

@@ -8,8 +8,8 @@ use kactor_runtime::env::Env;
 use kactor_text::terminal::escape;
 use kactor_volume_model::report::{CopyState, PURGE_OPERATION, REMOVE_OPERATION, VolumeNames};
 
+use super::host_paths::operation_path;
 use super::list::{HOST_TIMEOUT, MOVED_SUFFIX, TRASH_STATE, VolumeRow, list_all};
-use super::operation_path;
 use crate::flags::OutputFormat;
 use crate::flags::volume::VolumePurgeArgs;
 use crate::progress::Progress;

@@ -15,9 +15,11 @@ use kactor_volume_model::records::{BackupRecord, RestoreOrder, claim_of, host_of
 use kactor_volume_model::report::ReportRequest;
 use kactor_volume_model::survey::SurveyRecord;
 use kactor_volume_ops::evidence::{Evidence, HostAnswer, is_ready};
-use kactor_volume_ops::plan::{self, Stamp};
+use kactor_volume_ops::failover::{is_companion, is_pending, missing_companion};
+use kactor_volume_ops::plan::{self, PlannedVolume, Stamp};
 
-use super::backup_hosts::BackupHosts;
+use super::backup_hosts::{BackupHosts, VOLUMES_PATH};
+use super::failover;
 use super::holdings::{Holdings, ask};
 use super::orders::{OrderedVolume, Orders, WRITE_TRIES_MAX};
 use crate::flags::volume_backup::VolumeRestoreArgs;
@@ -35,7 +37,7 @@ pub fn run(args: &VolumeRestoreArgs) -> anyhow::Result<ExitCode> {
             Some(claim) if args.cancel => cancel(&orders, &claim).await,
             Some(claim) => {
                 let ordered = order_claim(&orders, &claim, args).await?;
-                orders.follow(&[ordered], args.connect.output).await
+                orders.follow(&ordered, args.connect.output).await
             }
             None => restore_lost(&orders, args).await,
         }
@@ -46,7 +48,7 @@ async fn order_claim(
     orders: &Orders<'_>,
     source: &ClaimName,
     args: &VolumeRestoreArgs,
-) -> anyhow::Result<OrderedVolume> {
+) -> anyhow::Result<Vec<OrderedVolume>> {
     let hosts = orders.hosts;
     let volume = match hosts.volume_of(source).await {
         Err(_) if args.to.is_some() => None,
@@ -55,30 +57,41 @@ async fn order_claim(
     let node = hosts.choose_node(args.host.as_deref(), volume.as_ref()).await?;
     let host = meta::name(&node);
     let replaced = volume.as_ref().filter(|_| args.to.is_none());
-    if let Some(old_host) = replaced.map(host_of).filter(|it| *it != host) {
+    let holdings = Holdings::read(&hosts.client, ReportRequest::default()).await?;
+    if let Some(volume) = replaced.filter(|it| host_of(it) != host) {
+        let old_host = host_of(volume);
         ensure!(
             args.host.is_some(),
             "{old_host} is down; name the host that takes over with --host"
         );
         let is_up = hosts.ready_nodes().await?.iter().any(|it| meta::name(it) == old_host);
         ensure!(
-            !is_up,
+            !is_up || holdings.evidence.has_failed_disk(volume),
             "the volume's host {old_host} is up; use --to, or `kactor volume move` first"
         );
     }
     let listing = hosts.list(host, source).await?;
-    ensure!(!listing.backups.is_empty(), "{} has no backups", listing.repository);
-    let evidence = Holdings::read(&hosts.client, ReportRequest::default())
-        .await?
-        .evidence
-        .with_backups(listing);
+    let repository = listing.repository.clone();
+    let evidence = holdings.evidence.clone().with_backups(listing);
+    if evidence.backups.is_empty() {
+        let recorded =
+            volume.as_ref().filter(|it| evidence.last_successes.contains_key(meta::name(it)));
+        let advice = recorded.map(|it| format!("; {}", plan::explain_no_copy(&evidence, it, host)));
+        bail!("{repository} has no backups{}", advice.unwrap_or_default());
+    }
     // With --to, the backups of an earlier PVC will do if this one has none.
     let owner =
         volume.as_ref().filter(|it| replaced.is_some() || !evidence.own_backups(it).is_empty());
     let chosen = plan::choose_backup(&evidence, owner, args.backup.as_deref());
     let chosen = chosen.with_context(|| format!("cannot restore {source}"))?;
     if let Some(volume) = replaced {
-        return orders.replace(&evidence, volume, chosen, host).await;
+        if host_of(volume) == host {
+            return Ok(vec![orders.replace(&evidence, volume, chosen, host).await?]);
+        }
+        let plan = plan::replace(&evidence, volume, chosen, host, Stamp::new(&hosts.env))?;
+        let is_pinned = args.backup.is_some();
+        let named = PlannedVolume { volume: volume.clone(), evidence, plan, is_pinned };
+        return failover::order(orders, &args.connect, &holdings, named, host).await;
     }
     if owner.is_none()
         && args.backup.is_none()
@@ -94,7 +107,7 @@ async fn order_claim(
         is_foreign && (is_interactive() || plan::is_mistaken(&evidence, source, &chosen));
     let orders = Orders { hosts, is_confirmed: args.yes || args.backup.is_some() || !must_ask };
     let name = hosts.claim_name(args.to.as_deref().unwrap_or(&source.name));
-    orders.create(&evidence, (source, &chosen), &name, &node).await
+    Ok(vec![orders.create(&evidence, (source, &chosen), &name, &node).await?])
 }
 
 async fn restore_lost(orders: &Orders<'_>, args: &VolumeRestoreArgs) -> anyhow::Result<ExitCode> {
@@ -107,23 +120,31 @@ async fn restore_lost(orders: &Orders<'_>, args: &VolumeRestoreArgs) -> anyhow::
     }
     let namespace = args.connect.remote.namespace.as_ref();
     let (mut planned, mut ordered, mut is_refused) = (Vec::new(), Vec::new(), false);
+    let is_under_way = |order: RestoreOrder| {
+        !order.only_if_missing
+            && is_up(&order.host)
+            && missing_companion(&order, &volumes).is_none()
+    };
     for volume in &volumes {
         let (claim, survey) = (claim_of(volume), SurveyRecord::of(volume));
         let is_unused = json::text(volume, "status.phase") != "Bound"
             || meta::annotation(volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING);
         if (is_unused && survey.is_none())
             || namespace.is_some_and(|it| *it != claim.namespace)
-            || RestoreOrder::of(volume).is_some_and(|it| !it.only_if_missing && is_up(&it.host))
+            || RestoreOrder::of(volume).is_some_and(is_under_way)
         {
             continue;
         }
         let old_host =
             survey.as_ref().map_or(host_of(volume), |it| it.destination(host_of(volume)));
-        let is_home_up =
-            is_up(old_host) && !is_readiness_stale(&evidence, old_host, survey.is_some());
+        let has_failed_disk = old_host == host_of(volume) && evidence.has_failed_disk(volume);
+        let is_home_up = is_up(old_host)
+            && !has_failed_disk
+            && !is_readiness_stale(&evidence, old_host, survey.is_some());
         let Some(host) = is_home_up.then_some(old_host).or(args.host.as_deref()) else {
+            let state = if has_failed_disk { "has a failed disk" } else { "is down" };
             eprintln!(
-                "skipping {claim}: {old_host} is down; name the host that takes over with --host"
+                "skipping {claim}: {old_host} {state}; name the host that takes over with --host"
             );
             is_refused = true;
             continue;
@@ -133,13 +154,10 @@ async fn restore_lost(orders: &Orders<'_>, args: &VolumeRestoreArgs) -> anyhow::
         });
         match decision {
             Ok((None, _)) => ordered.push((volume.clone(), None)),
-            Ok((Some(plan), evidence)) => match orders.announce(&evidence, volume, &plan).await {
-                Ok(()) => planned.push((volume, plan)),
-                Err(error) => {
-                    eprintln!("kactor: {}", error_chain(&error));
-                    is_refused = true;
-                }
-            },
+            Ok((Some(plan), evidence)) => {
+                let volume = volume.clone();
+                planned.push(PlannedVolume { volume, evidence, plan, is_pinned: false });
+            }
             Err(error) => {
                 eprintln!("skipping {claim}: {}", error_chain(&error));
                 // A host of 0.2 cannot say that its own volume is intact.
@@ -147,8 +165,11 @@ async fn restore_lost(orders: &Orders<'_>, args: &VolumeRestoreArgs) -> anyhow::
             }
         }
     }
+    let n_planned = planned.len();
+    let planned = announce_groups(orders, planned, namespace.map(String::as_str)).await?;
+    is_refused |= planned.len() < n_planned;
     ensure!(!planned.is_empty() || !ordered.is_empty(), "there is no volume to restore");
-    if planned.iter().any(|it| SurveyRecord::of(it.0).is_some()) {
+    if planned.iter().any(|it| SurveyRecord::of(&it.volume).is_some()) {
         for host in evidence.missing_hosts() {
             eprintln!("warning: going on without {host}, which may have newer data");
         }
@@ -156,11 +177,35 @@ async fn restore_lost(orders: &Orders<'_>, args: &VolumeRestoreArgs) -> anyhow::
     if !planned.is_empty() {
         orders.confirm()?;
     }
-    for (volume, plan) in planned {
-        ordered.push(orders.store(volume, plan).await?);
+    for PlannedVolume { volume, plan, .. } in planned {
+        ordered.push(orders.store(&volume, plan).await?);
     }
     let code = orders.follow(&ordered, args.connect.output).await?;
     Ok(if is_refused { ExitCode::FAILURE } else { code })
+}
+
+/// Returns the volumes that can be restored. If one claim of a pod is refused, all are.
+async fn announce_groups(
+    orders: &Orders<'_>,
+    planned: Vec<PlannedVolume>,
+    namespace: Option<&str>,
+) -> anyhow::Result<Vec<PlannedVolume>> {
+    let pods = match planned.len() {
+        0 | 1 => Vec::new(),
+        _ => failover::list_pods(orders.hosts, namespace).await?,
+    };
+    let mut accepted = Vec::new();
+    for group in plan::group(planned, &pods) {
+        let announced = async {
+            let group = plan::coordinate(group, Stamp::new(&orders.hosts.env))?;
+            failover::announce(orders, &group).await.map(|()| group.volumes)
+        };
+        match announced.await {
+            Ok(volumes) => accepted.extend(volumes),
+            Err(error) => eprintln!("kactor: {}", error_chain(&error)),
+        }
+    }
+    Ok(accepted)
 }
 
 /// While a volume waits after a restore, its Node's Ready condition may still be the snapshot's.
@@ -195,7 +240,23 @@ async fn with_backups(
     }
 }
 
+/// A failover is canceled for all claims of the pod.
 async fn cancel(orders: &Orders<'_>, claim: &ClaimName) -> anyhow::Result<ExitCode> {
+    let order = orders.hosts.volume_of(claim).await?.as_ref().and_then(RestoreOrder::of);
+    cancel_claim(orders, claim).await?;
+    let Some(order) = order.filter(|it| it.failover.is_some()) else {
+        return Ok(ExitCode::SUCCESS);
+    };
+    let volumes = orders.hosts.client.get(VOLUMES_PATH).await?.json()?;
+    for volume in json::list(&volumes, "items").iter().filter(|it| is_companion(&order, it)) {
+        if RestoreOrder::of(volume).is_some_and(|it| is_pending(volume, &it)) {
+            cancel_claim(orders, &claim_of(volume)).await?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn cancel_claim(orders: &Orders<'_>, claim: &ClaimName) -> anyhow::Result<()> {
     let hosts = orders.hosts;
     for _ in 0..WRITE_TRIES_MAX {
         let volume =
@@ -216,7 +277,7 @@ async fn cancel(orders: &Orders<'_>, claim: &ClaimName) -> anyhow::Result<ExitCo
             eprintln!(
                 "canceled the restore of {claim}; it keeps the data that it has, and without any its pods wait"
             );
-            return Ok(ExitCode::SUCCESS);
+            return Ok(());
         }
     }
     bail!("the volume of {claim} keeps changing; try again")

@@ -21,6 +21,8 @@ pub(crate) enum Work {
     /// Post hooks and local copies that a backup has left.
     Leftovers,
     LapsedTransfers,
+    /// Forgets the results of the leader's operations.
+    OldResults,
     Sweep,
     Publish,
     /// Notices that the data of a volume has gone or is back.

@@ -111,7 +111,9 @@ impl Owner {
         let Err(error) = self.check_directory(pv, Caller::Watch).await else { return Ok(None) };
         // A refusal is reported to the pods that it concerns.
         match error.downcast_ref::<MountRefusal>() {
-            Some(MountRefusal::DiskMissing { .. }) => Ok(Some(MISSING_DISK_INTERVAL)),
+            Some(MountRefusal::DiskMissing { .. } | MountRefusal::DiskFailed { .. }) => {
+                Ok(Some(MISSING_DISK_INTERVAL))
+            }
             None if !error.is::<ClaimTooSmall>() => Err(error),
             _ => Ok(None),
         }

@@ -12,6 +12,7 @@ mod backup;
 mod control_plane;
 mod gate;
 mod jobs;
+mod operations;
 mod orders;
 mod owner;
 mod owner_actor;

@@ -32,6 +32,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The watch does not show that an order for another host's volume was canceled.
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// The pods of a failover stop only when the copies of all their claims are complete.
+const COMPANIONS_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// An order, with the directories that it concerns.
 #[derive(Clone)]
@@ -311,10 +313,14 @@ impl Owner {
         // Pods that wait for a missing directory need no restart.
         let stops_pods = own.is_none() || !(order.only_if_missing || restore.is_in_place());
         if stops_pods {
-            self.jobs
-                .update(&restore.job, JobStatus::Waiting("the volume's pods to stop".to_owned()));
-            let stop =
-                self.within(STOP_TIMEOUT, "the volume's pods to stop", self.stop_pods(restore));
+            let (limit, awaited) = match &order.failover {
+                Some(failover) if !failover.companions.is_empty() => {
+                    (COMPANIONS_TIMEOUT, "the other claims of the volume's pods")
+                }
+                _ => (STOP_TIMEOUT, "the volume's pods to stop"),
+            };
+            self.jobs.update(&restore.job, JobStatus::Waiting(awaited.to_owned()));
+            let stop = self.within(limit, awaited, self.stop_pods(restore));
             let stopped = permit.run(stop).await;
             if stopped.is_err() && !order.is_swapping {
                 self.discard_staged(&target.name, None).await?;

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 
 use crate::agenda::{Agenda, Work, WorkResult};
 use crate::jobs::{BackupQueue, Jobs};
+use crate::operations::Operations;
 use crate::ports::OwnerSetup;
 use crate::states::{Activity, Ticket, VolumeStates};
 use crate::store::{Store, Volume};
@@ -119,6 +120,7 @@ pub(crate) struct Owner {
     pub jobs: Jobs,
     pub backups: BackupQueue,
     pub transfers: Transfers,
+    pub operations: watch::Sender<Operations>,
     /// Each restore takes a process with its memory.
     pub restore_turn: tokio::sync::Mutex<()>,
     /// Keeps an older summary from overwriting a newer one.
@@ -146,6 +148,7 @@ impl Owner {
             orders: Mutex::default(),
             jobs: Jobs::default(),
             transfers: Transfers::default(),
+            operations: watch::Sender::new(Operations::default()),
             restore_turn: tokio::sync::Mutex::new(()),
             publish_turn: tokio::sync::Mutex::new(()),
         }
@@ -165,6 +168,9 @@ impl Owner {
             Work::UnsavedRecords => Box::pin(self.retry_records()).await,
             Work::Leftovers => self.clear_leftovers().await,
             Work::LapsedTransfers => self.end_lapsed_transfers().await,
+            Work::OldResults => {
+                Ok(self.change_operations(|it| it.expire(self.host.env.monotonic())))
+            }
             Work::Sweep => self.sweep().await.context("failed to sweep the volume trash"),
             Work::Publish => self.publish().await.context("failed to report this host's volumes"),
             Work::Directories => {

@@ -14,6 +14,9 @@ use kactor_interfaces::{
 use kactor_json::{Value, json};
 use kactor_model::meta;
 use kactor_mounts::local_dir::LocalVolume;
+use kactor_protocol::volumes::{
+    OperationId, PollVolumeOperation, StartVolumeOperation, VOLUMES_ACTOR,
+};
 use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
@@ -24,11 +27,11 @@ use kactor_volume_model::trash::TRASH_ANNOTATION;
 
 use crate::agenda::Work;
 use crate::gate::has_had_directory;
+use crate::operations::{Admission, OperationReply};
 use crate::owner::{Host, Owner};
 use crate::ports::OwnerSetup;
 use crate::report::PUBLISH_DELAY;
 
-const NAME: &str = "volumes";
 const GATE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Removing or syncing a large volume takes long. Callers have shorter limits of their own.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -47,12 +50,15 @@ impl VolumeOwner {
         if let Err(error) = host.store.note_first_start() {
             tracing::warn!(error = %error_chain(&error), "failed to prepare the notes about local volumes");
         }
-        let spec = ChildSpec::new(NAME, Executor::Node).restart(SupervisionPolicy::PERSISTENT);
+        let spec =
+            ChildSpec::new(VOLUMES_ACTOR, Executor::Node).restart(SupervisionPolicy::PERSISTENT);
         let shared = host.clone();
         let actor = system.start(spec, move || OwnerActor {
             owner: Rc::new(Owner::new(shared.clone())),
             n_requests: 0,
         })?;
+        actor.accept_remote_asks::<StartVolumeOperation>();
+        actor.accept_remote_asks::<PollVolumeOperation>();
         Ok(Arc::new(Self { host, system: system.clone(), actor }))
     }
 
@@ -166,6 +172,16 @@ struct OwnerActor {
 }
 
 impl OwnerActor {
+    fn reply_with_status(
+        &mut self,
+        id: OperationId,
+        send: impl FnOnce(OperationReply) + 'static,
+        ctx: &mut Context<Self>,
+    ) {
+        let owner = self.owner.clone();
+        ctx.spawn(async move { send(owner.operation_status(id).await) }.into_actor(self));
+    }
+
     fn start_due_work(&mut self, ctx: &mut Context<Self>) {
         let host = self.owner.host.clone();
         let (due, next) = host.agenda.lock().start_due(host.env.monotonic());
@@ -228,6 +244,33 @@ impl Handler<Ask<ServeRequest>> for OwnerActor {
         let owner = self.owner.clone();
         let serve = trace_context.propagate(async move { reply.reply(owner.serve(request).await) });
         ctx.spawn(serve.into_actor(self).map(|(), actor, _| actor.n_requests -= 1));
+    }
+}
+
+impl Handler<Ask<StartVolumeOperation>> for OwnerActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<StartVolumeOperation>, ctx: &mut Context<Self>) {
+        let Ask { body: StartVolumeOperation { id, operation }, reply, trace_context, .. } = ask;
+        match self.owner.change_operations(|it| it.admit(id)) {
+            Err(error) => return reply.reply(Err(error)),
+            Ok(Admission::Repeated) => {}
+            Ok(Admission::New) => {
+                let owner = self.owner.clone();
+                let run = async move { owner.run_operation(id, operation).await };
+                ctx.spawn(trace_context.propagate(run).into_actor(self));
+            }
+        }
+        self.reply_with_status(id, |status| reply.reply(status), ctx);
+    }
+}
+
+impl Handler<Ask<PollVolumeOperation>> for OwnerActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<PollVolumeOperation>, ctx: &mut Context<Self>) {
+        let Ask { body: PollVolumeOperation { id }, reply, .. } = ask;
+        self.reply_with_status(id, |status| reply.reply(status), ctx);
     }
 }
 

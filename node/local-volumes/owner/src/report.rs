@@ -98,8 +98,12 @@ impl Owner {
         let look = self.on_disk(move |store| {
             let (mut n_lost, mut unmounted) = (0_usize, Vec::new());
             for (dir, is_needed) in dirs {
+                if store.find_fault(dir.parent().unwrap_or(&dir)).is_some() {
+                    continue; // The parent has a report of its own.
+                }
                 if let Some(advice) = store.check_own_disk(&dir)? {
-                    unmounted.push(MissingDisk { dir: dir.display().to_string(), advice });
+                    let dir = dir.display().to_string();
+                    unmounted.push(MissingDisk { dir, advice, has_failed: false });
                 } else if is_needed && !store.has_dir(&dir)? {
                     // A parent whose disk is missing has a report of its own.
                     n_lost +=
@@ -122,7 +126,7 @@ impl Owner {
         }
         let look = self.on_disk(move |store| {
             let mut dirs = Vec::new();
-            for volume in volumes {
+            for volume in volumes.into_iter().filter(|it| store.find_fault(it.parent()).is_none()) {
                 let Some(label) = store.label(&volume.dir)? else { continue };
                 let is_outdated = writable_identity(Some(&label.identity), &volume).is_none()
                     && volume.current().outdates(&label.identity);
@@ -133,6 +137,20 @@ impl Owner {
             Ok(dirs)
         });
         look.await
+    }
+
+    /// Whether a disk that has volumes has failed, and the Node's summary does not say so.
+    async fn has_unreported_fault(&self, summary: &HostSummary) -> anyhow::Result<bool> {
+        let dirs = self.assigned_dirs();
+        let mut parents: BTreeSet<PathBuf> =
+            dirs.iter().filter_map(|it| it.parent()).map(Path::to_owned).collect();
+        for disk in &summary.missing_disks {
+            parents.remove(Path::new(&disk.dir)); // `publish` watches that one.
+        }
+        if parents.is_empty() {
+            return Ok(false);
+        }
+        self.on_disk(move |store| Ok(parents.iter().any(|it| store.find_fault(it).is_some()))).await
     }
 
     /// Calls no control host while the Node's summary is right.
@@ -148,7 +166,9 @@ impl Owner {
             )
         };
         let counts = (n_lost, unmounted.len(), n_rolled_back);
-        if counts != (summary.lost_volumes, summary.unmounted_volumes, summary.rolled_back) {
+        if counts != (summary.lost_volumes, summary.unmounted_volumes, summary.rolled_back)
+            || self.has_unreported_fault(&summary).await?
+        {
             self.host.wake(Work::Publish);
         }
         Ok(has_volumes.then_some(if counts == (0, 0, 0) {
@@ -178,9 +198,9 @@ impl Owner {
         let read = move |store: &Store, entries: Vec<TrashRecord>| -> anyhow::Result<HostReport> {
             for parent in parents {
                 if let Some(advice) = store.check_disk(&parent)? {
-                    report
-                        .missing_disks
-                        .push(MissingDisk { dir: parent.display().to_string(), advice });
+                    let has_failed = store.find_fault(&parent).is_some();
+                    let dir = parent.display().to_string();
+                    report.missing_disks.push(MissingDisk { dir, advice, has_failed });
                     continue;
                 }
                 for it in store.directories(&parent)? {

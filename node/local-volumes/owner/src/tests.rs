@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use kactor_disk_budget::{FileSystem, Ladder, Space};
-use kactor_interfaces::{ControlPlaneClient, NoResponseError, SessionClient, VolumeReply};
+use kactor_interfaces::{ControlPlaneClient, NoResponseError, SessionClient};
 use kactor_json::{Value, json};
 use kactor_model::meta;
 use kactor_model::well_known::{COPY_ANNOTATION, DIRECTORY_ANNOTATION, HOLD_ANNOTATION};
@@ -24,6 +24,7 @@ use kactor_text::format::error_chain;
 use kactor_volume_model::backup::SpaceRequest;
 use kactor_volume_model::identity::{CopyIdentity, GenerationId, Point};
 use kactor_volume_model::records::BackupRecord;
+use kactor_volume_model::requests::HostReply;
 use kactor_volume_model::transfer::TransferStep::*;
 use kactor_volume_model::transfer::{Fence, TransferIdentities, TransferRequest, TransferStep};
 use nix::mount::{MsFlags, mount};
@@ -199,8 +200,9 @@ impl Fixture {
             .block_on(host.serve_transfer(request, Bytes::copy_from_slice(data)))
             .unwrap()
         {
-            Ok(VolumeReply::Json(reply)) => Ok(reply["digest"].to_string().into()),
-            Ok(VolumeReply::Stream(mut parts)) => Ok(parts.try_recv().unwrap()),
+            Ok(HostReply::Step(reply)) => Ok(reply.digest.into()),
+            Ok(HostReply::Data(part)) => Ok(part),
+            Ok(other) => panic!("a step has the reply {other:?}"),
             Err(error) => Err(error_chain(&error)),
         }
     }

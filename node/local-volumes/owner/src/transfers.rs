@@ -11,10 +11,9 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use kactor_disk_budget::Space;
-use kactor_interfaces::VolumeReply;
-use kactor_json::json;
 use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
 use kactor_volume_model::report::{Departure, TrashCause};
+use kactor_volume_model::requests::HostReply;
 use kactor_volume_model::transfer::{Fence, TransferReply, TransferRequest, TransferStep};
 
 use crate::agenda::{Work, WorkResult};
@@ -135,7 +134,7 @@ impl Owner {
         &self,
         request: TransferRequest,
         data: Bytes,
-    ) -> anyhow::Result<VolumeReply> {
+    ) -> anyhow::Result<HostReply> {
         let volume = self.volume_of(&request.volume)?;
         let key = (request.transfer.clone(), role_of(&request.step));
         self.check_fence(request.fence.clone()).await?;
@@ -143,7 +142,7 @@ impl Owner {
             let pod_uids = Vec::from_iter(self.users(&volume).await?);
             let last = self.transfers.0.borrow().get(&key).map(|it| it.last_reply.borrow().clone());
             let reply = TransferReply { pod_uids, ..last.unwrap_or_default() };
-            return Ok(VolumeReply::Json(json!(reply)));
+            return Ok(HostReply::Step(Box::new(reply)));
         }
         let side = self.transfers.0.borrow_mut().entry(key.clone()).or_default().clone();
         self.host.wake_after(Work::LapsedTransfers, LAPSE_INTERVAL);
@@ -163,17 +162,13 @@ impl Owner {
             self.on_disk(move |store| Ok(store.disk.inode(&volume.dir)?)).await?.unwrap_or(0);
         side.last_reply.replace(reply.clone());
         match request.step {
-            TransferStep::Read => {
-                let (sender, receiver) = tokio::sync::mpsc::channel(1);
-                let _ = sender.try_send(Bytes::from(output)); // The new channel has room.
-                return Ok(VolumeReply::Stream(receiver));
-            }
+            TransferStep::Read => return Ok(HostReply::Data(output.into())),
             TransferStep::Discard | TransferStep::Close | TransferStep::Retire { .. } => {
                 self.forget_side(&key, &side);
             }
             _ => {}
         }
-        Ok(VolumeReply::Json(json!(reply)))
+        Ok(HostReply::Step(Box::new(reply)))
     }
 
     fn forget_side(&self, key: &(String, Role), side: &Rc<Side>) {

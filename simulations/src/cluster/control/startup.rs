@@ -12,7 +12,7 @@ use kactor_runtime::env::Executor;
 use kactor_sessions::internal_calls::InternalCalls;
 use kactor_snapshots::cluster_settings::ClusterBackupSettings;
 use kactor_volume_ops::backups::SettingsPublisher;
-use kactor_volume_ops::leader;
+use kactor_volume_ops::leader::{self, MessageConnector};
 
 use super::SimControlHost;
 use crate::cluster::inspection::SimInspection;
@@ -61,7 +61,7 @@ impl SimControlHost {
             disabled: Default::default(),
         };
         let failover = self.network.failover(&system, self.has_fast_failover);
-        let (node, volume_hosts) = (self.node.clone(), self.volume_hosts.clone());
+        let node = self.node.clone();
         let ca = self.instruments.ca.clone();
         let start_ingress = crate::cluster::ingress::prepare(ca, &control_plane, &self.network);
         system.env().spawn(Executor::Control, async move {
@@ -72,7 +72,9 @@ impl SimControlHost {
                 control_plane.start_with(failover).expect("a host's actors are started only once");
             let _ = sessions.has_quorum.set(Box::new(move || quorum.failure().is_none()));
             let cluster = control_plane.endpoints.records.cluster();
-            leader::start(control_plane.api.clone(), cluster, volume_hosts);
+            let volume_hosts = Arc::new(MessageConnector::new(control_plane.system.clone()));
+            leader::start(&control_plane.system, control_plane.api.clone(), cluster, volume_hosts)
+                .expect("a host's actors are started only once");
             let ingress_polls =
                 ingress_polls::handler(control_plane.api.store().clone(), start_ingress());
             let _ = sessions.internal_calls.set(InternalCalls { backups, ingress_polls });

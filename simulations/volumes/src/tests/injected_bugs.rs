@@ -5,16 +5,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use kactor_disk_budget::{FileSystem, Ladder, Space};
 use kactor_interfaces::{ControlPlaneClient, NoResponseError, SessionClient};
-use kactor_json::Value;
 use kactor_protocol::HostId;
 use kactor_protocol::node::{ApiReply, CallApi, Heartbeat, StartNodeWatch, StartNodeWatchReply};
 use kactor_protocol::node_calls::{BackupCall, BackupReply, NodeCallError};
 use kactor_volume_model::records::BackupRecord;
-use kactor_volume_model::report::{COPIES_OPERATION, CopyState, HostReport};
-use kactor_volume_ops::leader::HostConnector;
+use kactor_volume_model::report::CopyState;
+use kactor_volume_model::requests::{HostReply, HostRequest};
+use kactor_volume_ops::leader::{HostConnector, HostError};
 use kactor_volume_owner::ports::{OwnerSetup, PassKind, TransferPass, VolumeDisk};
 
 use crate::cluster::Wrappers;
@@ -79,24 +78,15 @@ impl Wrappers for Bug {
 
 #[async_trait]
 impl<T: HostConnector + ?Sized> HostConnector for Buggy<T> {
-    async fn post(
-        &self,
-        host: &str,
-        operation: &str,
-        body: Value,
-        data: Bytes,
-    ) -> anyhow::Result<(u16, Bytes)> {
-        let (code, body) = self.inner.post(host, operation, body, data).await?;
-        if code != 200 || operation != COPIES_OPERATION {
-            return Ok((code, body));
-        }
-        let mut report: HostReport = serde_json::from_slice(&body)?;
+    async fn call(&self, host: &str, request: &HostRequest) -> Result<HostReply, HostError> {
+        let reply = self.inner.call(host, request).await?;
+        let HostReply::Copies(mut report) = reply else { return Ok(reply) };
         report.copies.retain(|it| match self.bug {
             Bug::OrphansAreIgnored => it.state != CopyState::Orphan,
             Bug::TrashIsIgnored => !it.is_in_trash(),
             _ => true,
         });
-        Ok((code, Bytes::from(serde_json::to_vec(&report)?)))
+        Ok(HostReply::Copies(report))
     }
 }
 

@@ -111,9 +111,9 @@ impl OpenHost<'_> {
         registry.register(Needs::Quorum, ProblemKind::Settings, "backup-policy", move || {
             settings.problems()
         });
-        let observer = services.observer.clone();
+        let (env, observer) = (self.env.clone(), services.observer.clone());
         registry.register(Needs::Quorum, ProblemKind::Volume, "volume-copies", move || {
-            backups::copy_problems(observer.cache().as_ref())
+            backups::copy_problems(&env, observer.cache().as_ref())
         });
         let (env, observer) = (self.env.clone(), services.observer.clone());
         registry.register(Needs::Quorum, ProblemKind::VolumeBackup, "volume-backups", move || {

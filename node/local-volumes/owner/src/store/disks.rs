@@ -1,6 +1,7 @@
-//! The parent directories of volumes, and whether their disks are mounted.
+//! The parent directories of volumes, and whether their disks are mounted and can be read.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use kactor_disk_budget::FileSystem;
@@ -13,14 +14,39 @@ use super::staging::STAGING_DIR;
 use super::trash::{DOOMED_DIR, TRASH_DIR};
 use super::{Store, Volume, unless_full};
 
+/// EIO, ENXIO and ENODEV, and EUCLEAN, with which a file system reports its own corruption.
+const DISK_FAULTS: [i32; 4] = [5, 6, 19, 117];
+
+fn is_disk_fault(error: &io::Error) -> bool {
+    error.raw_os_error().is_some_and(|it| DISK_FAULTS.contains(&it))
+}
+
 impl Store {
+    /// Opens the marker, which a file system that has shut down refuses even if the file is cached. It writes nothing,
+    /// so that an idle disk stays idle.
+    pub fn find_fault(&self, parent: &Path) -> Option<MountRefusal> {
+        let error = self.disk.read(&parent.join(self.marker.file_name())).err()?;
+        is_disk_fault(&error).then(|| MountRefusal::DiskFailed {
+            dir: parent.display().to_string(),
+            cause: error.to_string(),
+        })
+    }
+
     /// Notes that a PV has had data in this directory. Does not block.
     pub fn expect_data(&self, dir: &Path) {
         self.named_parents.lock().extend(dir.parent().map(Path::to_owned));
     }
 
-    /// Returns advice if the disk is missing. A directory with data gets its marker here.
+    /// Returns advice if the disk is missing or has failed.
     pub fn check_disk(&self, parent: &Path) -> anyhow::Result<Option<String>> {
+        match self.find_fault(parent) {
+            Some(fault) => Ok(Some(fault.to_string())),
+            None => self.check_marker(parent),
+        }
+    }
+
+    /// Returns advice if the disk is missing. A directory with data gets its marker here.
+    fn check_marker(&self, parent: &Path) -> anyhow::Result<Option<String>> {
         let _lock = self.marker_lock.lock();
         let is_marked = self.with_notes(|it| it.notes.disks.contains(parent))?;
         let marker = parent.join(self.marker.file_name());
@@ -49,7 +75,10 @@ impl Store {
     }
 
     pub fn require_disk(&self, parent: &Path) -> anyhow::Result<()> {
-        match self.check_disk(parent)? {
+        if let Some(fault) = self.find_fault(parent) {
+            return Err(fault.into());
+        }
+        match self.check_marker(parent)? {
             Some(advice) => Err(MountRefusal::DiskMissing { advice }.into()),
             None => Ok(()),
         }
@@ -88,7 +117,8 @@ impl Store {
     }
 
     fn is_empty(&self, parent: &Path) -> anyhow::Result<bool> {
-        Ok(self.directories(parent)?.is_empty()
+        Ok(self.find_fault(parent).is_none()
+            && self.directories(parent)?.is_empty()
             && self.disk.list(&parent.join(TRASH_DIR))?.is_empty()
             && self.disk.list(&parent.join(STAGING_DIR))?.is_empty()
             && self.check_disk(parent)?.is_none())

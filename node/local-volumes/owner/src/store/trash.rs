@@ -194,7 +194,8 @@ impl Store {
     fn entries(&self, volume: Option<&str>) -> anyhow::Result<Vec<TrashRecord>> {
         let mut entries = Vec::new();
         for record in self.records(volume)? {
-            if self.is_entry(&record)? {
+            let has_failed = self.find_fault(parent_of(&self.trash_dir(&record))).is_some();
+            if !has_failed && self.is_entry(&record)? {
                 entries.push(record);
             }
         }

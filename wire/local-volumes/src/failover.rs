@@ -1,0 +1,106 @@
+//! The state of a failover, and what users are told about a volume that needs one.
+
+use kactor_protocol::Timestamp;
+use kactor_protocol::node_calls::ClaimName;
+use serde::{Deserialize, Serialize};
+
+/// Part of the restore request of each volume that leaves its host. `actors/local-volumes` has the transitions.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FailoverState {
+    pub phase: FailoverPhase,
+    /// The PVs of the other claims of its pods. None of them switches before all are prepared.
+    pub companions: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FailoverPhase {
+    /// The new host is getting its copy.
+    #[default]
+    Preparing,
+    /// The copy is complete, and waits for the leader.
+    Prepared,
+    /// The leader has checked the old host and the companions, so the new host may switch.
+    Approved,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StrandedCause {
+    HostDown,
+    HostRemoved,
+    DiskFailed,
+}
+
+/// A volume that no pod can use where it is.
+#[derive(Debug, Clone)]
+pub struct StrandedVolume {
+    pub claim: ClaimName,
+    pub host: String,
+    pub cause: StrandedCause,
+    /// When its last verified backup started.
+    pub last_backup: Option<Timestamp>,
+}
+
+impl StrandedVolume {
+    /// Completes "the volume ...". `format_age` says how long ago a time was.
+    pub fn describe(&self, format_age: impl FnOnce(Timestamp) -> Option<String>) -> String {
+        let state = match self.cause {
+            StrandedCause::HostDown => "which is down",
+            StrandedCause::HostRemoved => "which has left the cluster",
+            StrandedCause::DiskFailed => "whose disk has failed",
+        };
+        let backup = match self.last_backup {
+            None => "no backup of it is recorded".to_owned(),
+            Some(time) => match format_age(time) {
+                Some(age) => format!("its last backup is {age} old"),
+                None => format!("its last backup is of {time}"),
+            },
+        };
+        format!("of PVC {} is on {}, {state}; {backup}", self.claim, self.host)
+    }
+
+    /// Never advises a deletion while the cluster knows of a copy.
+    pub fn advice(&self) -> String {
+        let Self { claim: ClaimName { namespace, name }, host, .. } = self;
+        let repair = match self.cause {
+            StrandedCause::HostDown => format!("start {host}"),
+            StrandedCause::HostRemoved => format!("join {host} again"),
+            StrandedCause::DiskFailed => format!("repair the disk of {host}"),
+        };
+        match (self.last_backup, self.cause) {
+            (Some(_), _) => format!(
+                "{repair} to keep all data, or give up what is newer than the backup and fail over to another host \
+                 with `kactor volume restore -n {namespace} {name} --host NAME`"
+            ),
+            (None, StrandedCause::HostRemoved) => format!(
+                "{repair}, or look for a copy with `kactor volume restore --lost --host NAME`; without one, delete \
+                 the PVC and its pods to start empty"
+            ),
+            (None, _) => format!("{repair}, which may have the only copy"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::RestoreOrder;
+    use crate::report::HostSummary;
+
+    #[test]
+    fn reads_and_writes_the_state_of_a_failover() {
+        let text = include_str!("formats/restore-failover.2.json").trim_end();
+        let order = RestoreOrder::parse(Some(text)).unwrap();
+        assert_eq!(order.failover.as_ref().map(|it| it.phase), Some(FailoverPhase::Prepared));
+        assert_eq!(order.to_annotation(), text);
+    }
+
+    #[test]
+    fn reads_and_writes_a_failed_disk() {
+        let text = include_str!("formats/failed-disk.1.json").trim_end();
+        let summary = HostSummary::parse(Some(text)).unwrap();
+        assert!(summary.missing_disks[0].has_failed_for("/ssd/v/pvc-1"));
+        assert!(!summary.missing_disks[0].has_failed_for("/ssd/v2/pvc-1"));
+        assert_eq!(serde_json::to_string(&summary).unwrap(), text);
+    }
+}
