@@ -4,6 +4,7 @@
 
 mod copies;
 mod databases;
+mod failovers;
 mod hooks;
 mod moves;
 mod restores;
