@@ -11,3 +11,4 @@ mod lifecycle;
 mod machine;
 mod ports;
 mod rootless;
+mod saved;

@@ -13,11 +13,11 @@ use nix::unistd::geteuid;
 use crate::process::LockedProcess;
 use crate::spec::{ClusterName, ClusterSpec, HostMount, NODES_MAX, Naming, NodeRole, NodeSpec};
 
-const SPEC_FILE: &str = "cluster.json";
+pub(crate) const SPEC_FILE: &str = "cluster.json";
 
 /// The directory with one user's clusters.
 pub struct ClusterStore {
-    root: PathBuf,
+    pub(crate) root: PathBuf,
 }
 
 impl ClusterStore {
@@ -47,22 +47,23 @@ impl ClusterStore {
 
     /// Sorted by name, with an error for each cluster that cannot be read.
     pub fn list(&self) -> Vec<anyhow::Result<LocalCluster>> {
-        let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
-        let mut names: Vec<ClusterName> =
-            entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
-        names.sort();
-        names.iter().filter_map(|it| self.find(it).transpose()).collect()
+        names_in(&self.root).iter().filter_map(|it| self.find(it).transpose()).collect()
     }
 
-    /// Finds the cluster and the number of a node such as `dev-2`.
+    /// Finds the cluster and the number of a node such as `dev-2`, or `copy/dev-2` if several clusters have one.
     pub fn get_node(&self, name: &str) -> anyhow::Result<(LocalCluster, u8)> {
-        for cluster in self.list().into_iter().flatten() {
-            let number = cluster.nodes().find(|it| it.name() == name).map(|it| it.number);
-            if let Some(number) = number {
-                return Ok((cluster, number));
-            }
-        }
-        bail!("there is no node {name:?}; `kactor cluster list` shows the names")
+        let full_name = |it: LocalNode<'_>| format!("{}/{}", it.cluster.name, it.name());
+        let find = |cluster: LocalCluster| {
+            let node = cluster.nodes().find(|it| it.name() == name || full_name(*it) == name);
+            let number = node?.number;
+            Some((cluster, number))
+        };
+        let mut found = Vec::from_iter(self.list().into_iter().flatten().filter_map(find));
+        let choices = Vec::from_iter(found.iter().map(|it| full_name(it.0.node(it.1))));
+        ensure!(found.len() < 2, "several clusters have that node; use {}", choices.join(" or "));
+        found.pop().with_context(|| {
+            format!("there is no node {name:?}; `kactor cluster list` shows the names")
+        })
     }
 
     /// Records a new cluster without starting it. Its ports avoid those of stopped clusters too.
@@ -101,11 +102,25 @@ impl ClusterStore {
     }
 
     pub(crate) fn choose_ports(&self, spec: &mut ClusterSpec) -> anyhow::Result<()> {
+        spec.choose_ports(self.port_check())
+    }
+
+    /// Returns a test for a port that neither a cluster nor another program has.
+    pub(crate) fn port_check(&self) -> impl Fn(u16) -> bool {
         let taken: Vec<u16> =
             self.list().into_iter().flatten().flat_map(|it| it.spec.host_ports()).collect();
         let can_bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-        spec.choose_ports(|it| !taken.contains(&it) && can_bind(it))
+        move |it| !taken.contains(&it) && can_bind(it)
     }
+}
+
+/// Returns the entries that can be a cluster or a saved state, sorted.
+pub(crate) fn names_in(dir: &Path) -> Vec<ClusterName> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut names: Vec<ClusterName> =
+        entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
+    names.sort();
+    names
 }
 
 #[derive(Debug, Clone)]
@@ -258,7 +273,8 @@ pub struct LocalNode<'a> {
 
 impl LocalNode<'_> {
     pub fn name(&self) -> String {
-        format!("{}-{}", self.cluster.name, self.spec().suffix)
+        let prefix = self.cluster.spec.node_prefix.as_ref().unwrap_or(&self.cluster.name);
+        format!("{prefix}-{}", self.spec().suffix)
     }
 
     pub(crate) fn spec(&self) -> &NodeSpec {

@@ -7,7 +7,7 @@ use anyhow::Context;
 
 use crate::cluster::LocalCluster;
 use crate::step::Step;
-use crate::{keeper, lifecycle, network, node, process, requirements, user_namespace};
+use crate::{keeper, lifecycle, network, node, process, requirements, saved, user_namespace};
 
 /// The process must have no other thread yet. `start_log` sends the errors of tasks to stderr.
 pub fn step_main(args: &[String], start_log: fn()) -> ExitCode {
@@ -35,6 +35,15 @@ fn dispatch(args: &[String], start_log: fn()) -> anyhow::Result<ExitCode> {
         Step::Boot { node, has_scope } => node::boot(cluster()?.node(node), has_scope)?,
         Step::Init { node, cgroup } => node::init_main(cluster()?.node(node), cgroup.as_deref())?,
         Step::Exec { node } => return node::exec(cluster()?.node(node), rest),
+        Step::Pack { files } => {
+            let cluster = cluster()?;
+            saved::prepare_step()?;
+            saved::pack::pack(&cluster, &files)?;
+        }
+        Step::Unpack { files, id } => {
+            saved::prepare_step()?;
+            saved::unpack::unpack(&files, id, Path::new(dir))?;
+        }
         Step::RemoveTree => lifecycle::remove_tree_as_root(Path::new(dir))?,
     }
     Ok(ExitCode::SUCCESS)

@@ -36,7 +36,11 @@ impl LocalCluster {
         let cluster = cluster.with_context(|| {
             format!("another command has changed or deleted the cluster {}", self.name)
         })?;
-        Ok(ClusterLock { cluster, _dir: dir })
+        let mut lock = ClusterLock { cluster, _dir: dir };
+        if lock.cluster.roll_back_interrupted_reset()? {
+            lock.reload()?;
+        }
+        Ok(lock)
     }
 
     /// Returns a warning for each mount that a booting node leaves out.
@@ -73,6 +77,11 @@ impl LocalNode<'_> {
 impl ClusterLock {
     pub fn cluster(&self) -> &LocalCluster {
         &self.cluster
+    }
+
+    pub(crate) fn reload(&mut self) -> anyhow::Result<()> {
+        self.cluster = self.cluster.store().get(&self.cluster.name)?;
+        Ok(())
     }
 
     /// Brings up every node, and returns when all are Ready or wait for a network plugin.
@@ -249,7 +258,7 @@ impl ClusterLock {
         self.cluster.possible_nodes().filter(|it| it.dir().exists()).collect()
     }
 
-    fn kill(&self) -> anyhow::Result<()> {
+    pub(crate) fn kill(&self) -> anyhow::Result<()> {
         let keeper = LockedProcess::find(&self.cluster.keeper_lock())?;
         keeper.iter().for_each(|it| it.signal(Signal::TERM));
         kill_nodes(&self.nodes_on_disk())?;
@@ -262,17 +271,16 @@ impl ClusterLock {
         self.kill()?;
         let (cluster, dir) = (&self.cluster, &self.cluster.dir);
         let context = || format!("failed to remove {}; is something mounted in it?", dir.display());
-        remove_node_files(&dir.join("nodes")).with_context(context)?;
         // The cluster is listed, and can be deleted again, until all else is gone.
         for entry in fs::read_dir(dir)?.flatten().filter(|it| it.path() != cluster.spec_file()) {
-            tree::remove(&entry.path()).with_context(context)?;
+            remove_node_files(&entry.path()).with_context(context)?;
         }
         tree::remove(dir).with_context(context)
     }
 }
 
 /// An ordinary user's pods leave files that belong to subordinate IDs.
-fn remove_node_files(dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn remove_node_files(dir: &Path) -> anyhow::Result<()> {
     ignore_missing(tree::remove(dir)).or_else(|_| Step::RemoveTree.run(dir))
 }
 
@@ -293,6 +301,6 @@ fn kill_nodes(nodes: &[LocalNode<'_>]) -> anyhow::Result<()> {
     nodes.iter().try_for_each(|it| cgroups::remove(&cgroups::node_path(*it)))
 }
 
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+pub(crate) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|it| if it.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(it) })
 }

@@ -16,7 +16,7 @@ use kactor_json::{Value, json};
 use kactor_runtime::env::Env;
 
 use crate::cluster::{LocalCluster, LocalNode, NodeState};
-use crate::spec::{CONTROL_HOSTS_TARGET, Naming, NodeRole};
+use crate::spec::{CONTROL_HOSTS_TARGET, ClusterSpec, Naming, NodeRole};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -102,7 +102,7 @@ impl<'a> Waiter<'a> {
                 control.count() < CONTROL_HOSTS_TARGET || n_voters >= CONTROL_HOSTS_TARGET,
                 "{n_voters} of {CONTROL_HOSTS_TARGET} control hosts vote"
             );
-            announce_registry(client, cluster.spec.ports.registry).await.map(|()| network)
+            announce_registry(client, &cluster.spec).await.map(|()| network)
         })
     }
 
@@ -211,7 +211,8 @@ fn check_node(node: &Value, boot_id: &str) -> anyhow::Result<PodNetwork> {
 }
 
 /// Tools such as Tilt find the registry through this ConfigMap (Kubernetes enhancement 1755).
-async fn announce_registry(client: &ApiClient, port: u16) -> anyhow::Result<()> {
+async fn announce_registry(client: &ApiClient, spec: &ClusterSpec) -> anyhow::Result<()> {
+    let (port, path) = (spec.ports.registry, "/api/v1/namespaces/kube-public/configmaps");
     client.get("/api/v1/namespaces/default/serviceaccounts/default").await?.json()?;
     let config_map = json!({
         "apiVersion": "v1",
@@ -219,7 +220,12 @@ async fn announce_registry(client: &ApiClient, port: u16) -> anyhow::Result<()> 
         "metadata": { "name": "local-registry-hosting" },
         "data": { "localRegistryHosting.v1": format!("host: \"localhost:{port}\"\n") },
     });
-    let response = client.post("/api/v1/namespaces/kube-public/configmaps", &config_map).await?;
+    let mut response = client.post(path, &config_map).await?;
+    if response.code == 409 && !spec.former_registry_ports.is_empty() {
+        // It has come with a saved state, and names another cluster's registry.
+        response =
+            client.merge_patch(&format!("{path}/local-registry-hosting"), &config_map).await?;
+    }
     if response.code == 409 { Ok(()) } else { response.json().map(drop) }
 }
 

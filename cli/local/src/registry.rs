@@ -75,8 +75,9 @@ pub fn mirrors(spec: &ClusterSpec) -> String {
     format!("mirrors:\n{}", String::from_iter(entries))
 }
 
-fn own_names(spec: &ClusterSpec) -> [String; 2] {
-    ["localhost", "127.0.0.1"].map(|it| format!("{it}:{}", spec.ports.registry))
+fn own_names(spec: &ClusterSpec) -> Vec<String> {
+    let ports = std::iter::once(&spec.ports.registry).chain(&spec.former_registry_ports);
+    ports.flat_map(|port| ["localhost", "127.0.0.1"].map(|it| format!("{it}:{port}"))).collect()
 }
 
 fn cached_names(spec: &ClusterSpec) -> Vec<String> {
@@ -85,7 +86,7 @@ fn cached_names(spec: &ClusterSpec) -> Vec<String> {
 
 pub struct Registry {
     env: Env,
-    own_names: [String; 2],
+    own_names: Vec<String>,
     cached_names: Vec<String>,
     pushed: ContentStore,
     cache: Arc<ImageCache>,

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 pub use kactor_lan::HOSTS_MAX as NODES_MAX;
 
 pub use self::nodes::{CONTROL_HOSTS_TARGET, Naming, NodeRole, NodeSpec};
+use crate::saved::StateLocation;
 
 mod nodes;
 
@@ -34,8 +35,17 @@ const NODE_DIRS: [&str; 13] = [
 ];
 
 /// It is safe in a path, and in the name of a Node.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String")]
 pub struct ClusterName(String);
+
+impl TryFrom<String> for ClusterName {
+    type Error = anyhow::Error;
+
+    fn try_from(text: String) -> anyhow::Result<Self> {
+        text.parse()
+    }
+}
 
 impl FromStr for ClusterName {
     type Err = anyhow::Error;
@@ -80,6 +90,16 @@ pub struct ClusterSpec {
     pub cached_registries: Vec<String>,
     /// Further flags of each node's `kactor up`.
     pub up_flags: Vec<String>,
+    /// What `reset` returns to: the state that the cluster was last saved as, reset to or created from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub saved_state: Option<StateLocation>,
+    /// Starts the nodes' names in place of the cluster's name. Certificates and volumes name the nodes of a saved
+    /// state, so a copy keeps those names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_prefix: Option<ClusterName>,
+    /// The registry's ports in the clusters that this is a copy of. Saved pods have them in their images' names.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_registry_ports: BTreeSet<u16>,
 }
 
 /// Ports of 127.0.0.1. In a request for a new cluster, 0 stands for any free one.
@@ -104,6 +124,9 @@ impl ClusterSpec {
             mounts: Vec::new(),
             cached_registries: Vec::new(),
             up_flags: Vec::new(),
+            saved_state: None,
+            node_prefix: None,
+            former_registry_ports: BTreeSet::new(),
         }
     }
 
@@ -149,6 +172,14 @@ impl ClusterSpec {
 
     pub(crate) fn host_ports(&self) -> Vec<u16> {
         self.forwarded_ports().iter().map(|it| it.host).chain([self.ports.registry]).collect()
+    }
+
+    /// Replaces each port that is not free by 0.
+    pub(crate) fn release_ports(&mut self, is_free: impl Fn(u16) -> bool) {
+        let ClusterPorts { api, http, https, registry } = &mut self.ports;
+        let published = self.published.iter_mut().map(|it| &mut it.host);
+        let ports = [api, http, https, registry].into_iter().chain(published);
+        ports.filter(|it| !is_free(**it)).for_each(|it| *it = 0);
     }
 
     /// Replaces each port 0 by the first free one of its usual range.

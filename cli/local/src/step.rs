@@ -7,6 +7,7 @@ use std::process::Command;
 use serde::{Deserialize, Serialize};
 
 use crate::process;
+use crate::saved::StateFiles;
 
 /// `kactor local-cluster STEP DIR [ARG...]`, where `STEP` is JSON.
 pub const STEP_COMMAND: &str = "local-cluster";
@@ -35,6 +36,15 @@ pub(crate) enum Step {
     },
     Exec {
         node: u8,
+    },
+    /// Writes the stopped cluster as a saved state.
+    Pack {
+        files: StateFiles,
+    },
+    /// Unpacks a saved state into the directory that is given in place of the cluster's.
+    Unpack {
+        files: StateFiles,
+        id: u64,
     },
     /// Removes the directory that is given in place of the cluster's.
     RemoveTree,

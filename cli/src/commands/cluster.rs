@@ -20,6 +20,7 @@ use crate::flags::cluster::{ClusterCommand, ClusterCreateArgs, DEFAULT_NAME, Nod
 use crate::{kind_config, kubeconfig_file, print, program_link};
 
 mod edit;
+mod saved;
 mod startup;
 
 /// Under this name, the binary takes kind's commands.
@@ -40,6 +41,10 @@ pub fn run(command: &ClusterCommand) -> anyhow::Result<ExitCode> {
         }
         ClusterCommand::List { output } => list(&store, *output)?,
         ClusterCommand::Edit(args) => edit::run(&store, args)?,
+        ClusterCommand::Save(args) => saved::save(&store, args)?,
+        ClusterCommand::Reset(args) => saved::reset(&store, args)?,
+        ClusterCommand::ListSaved { output } => saved::list(&store, *output),
+        ClusterCommand::DeleteSaved { state } => saved::delete(&store, state)?,
         ClusterCommand::Stop(arg) => {
             let cluster = store.find_to_stop(&arg.name)?;
             cluster.map_or_else(|| store.get(&arg.name), Ok)?.lock()?.stop()?;
@@ -89,15 +94,31 @@ fn create_from_flags(store: &ClusterStore, args: &ClusterCreateArgs) -> anyhow::
         config.warnings.iter().for_each(|it| warn(it));
         (name, spec) = (name.or(config.name), config.spec);
     }
-    spec.ports.api = args.api_port.unwrap_or(spec.ports.api);
-    [spec.ports.http, spec.ports.https, spec.ports.registry] =
-        [args.http_port, args.https_port, args.registry_port].map(Option::unwrap_or_default);
+    let state = args.from.as_deref().map(|it| store.find_state(it)).transpose()?;
+    if let Some(state) = &state {
+        (name, spec) = (name.or(Some(state.cluster_name().clone())), store.spec_from(state));
+        // The flags replace what was saved.
+        spec.published
+            .retain(|it| args.port.iter().all(|new| new.host != it.host && new.node != it.node));
+        spec.mounts.retain(|it| args.mount.iter().all(|new| new.target != it.target));
+    }
+    let ports = &mut spec.ports;
+    ports.api = args.api_port.unwrap_or(ports.api);
+    ports.http = args.http_port.unwrap_or(ports.http);
+    ports.https = args.https_port.unwrap_or(ports.https);
+    ports.registry = args.registry_port.unwrap_or(ports.registry);
     spec.published.extend(&args.port);
     spec.mounts.extend(args.mount.iter().cloned());
-    spec.cached_registries = args.cache_registry.clone();
-    spec.up_flags = args.up_flags.clone();
+    spec.cached_registries.extend(args.cache_registry.iter().cloned());
+    spec.up_flags.extend(args.up_flags.iter().cloned());
     let name = name.map_or_else(|| DEFAULT_NAME.parse(), Ok)?;
-    create(store, &name, spec, &args.start, OnFailure::Delete)?.print()
+    match &state {
+        Some(state) => {
+            saved::warn_of_omissions(state, &spec);
+            startup::create_from(store, &name, spec, &args.start, state)?.print()
+        }
+        None => create(store, &name, spec, &args.start, OnFailure::Delete)?.print(),
+    }
 }
 
 /// Returns what has become of the kubeconfigs. Nothing is printed, because a closed pipe must not interrupt it.

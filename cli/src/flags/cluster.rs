@@ -41,6 +41,29 @@ pub enum ClusterCommand {
         #[command(flatten)]
         flags: StartFlags,
     },
+    /// Record a cluster with its objects, images and volumes. A running cluster stops for that, and starts again.
+    #[command(
+        after_help = "Examples:\n  kactor cluster save dev\n  kactor cluster save dev --as with-operators\n  kactor cluster save dev --file ci.state"
+    )]
+    Save(ClusterSaveArgs),
+    /// Return a cluster to a saved state, and wait until its nodes are Ready. All later changes are lost.
+    #[command(
+        after_help = "Examples:\n  kactor cluster reset dev\n  kactor cluster reset dev --to with-operators"
+    )]
+    Reset(ClusterResetArgs),
+    /// List your saved states.
+    #[command(after_help = "Example: kactor cluster list-saved -o json")]
+    ListSaved {
+        /// Output format.
+        #[arg(short, long, value_enum, default_value = "text")]
+        output: OutputFormat,
+    },
+    /// Remove a saved state. Clusters that came from it keep their data.
+    #[command(after_help = "Example: kactor cluster delete-saved with-operators")]
+    DeleteSaved {
+        /// The state's name.
+        state: ClusterName,
+    },
     /// Remove a cluster with its pods, volumes and kubeconfig entries. Mounted folders are not touched.
     #[command(after_help = "Example: kactor cluster delete dev")]
     Delete(ClusterArg),
@@ -93,7 +116,7 @@ pub struct ClusterArg {
 
 #[derive(Debug, Clone, Args)]
 pub struct NodeArg {
-    /// The node's name, as `kubectl get nodes` shows it.
+    /// The node's name, as `kubectl get nodes` shows it, or CLUSTER/NODE.
     pub node: String,
 }
 
@@ -109,13 +132,16 @@ pub struct StartFlags {
 
 #[derive(Debug, Clone, Args)]
 pub struct ClusterCreateArgs {
-    /// The cluster's name. Default: that of --config, or `local`.
+    /// The cluster's name. Default: that of --config or --from, or `local`.
     pub name: Option<ClusterName>,
     #[command(flatten)]
     pub start: StartFlags,
     /// kind's configuration file, or `-` for stdin.
     #[arg(long, value_name = "FILE", conflicts_with = "nodes")]
     pub config: Option<PathBuf>,
+    /// Start from this saved state or file, with its nodes, objects, images and volumes.
+    #[arg(long, value_name = "STATE", conflicts_with_all = ["nodes", "config", "up_flags"])]
+    pub from: Option<PathBuf>,
     /// The number of nodes. Up to three are control hosts, and the others are workers.
     #[arg(long, value_name = "N", default_value = "1")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(NODES_MAX)))]
@@ -144,6 +170,33 @@ pub struct ClusterCreateArgs {
     /// Flags for `kactor up` on every node.
     #[arg(last = true, value_name = "UP_FLAGS")]
     pub up_flags: Vec<String>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct ClusterSaveArgs {
+    #[command(flatten)]
+    pub cluster: ClusterArg,
+    /// The state's name. An earlier state of that name is replaced. Default: the cluster's name.
+    #[arg(long = "as", value_name = "STATE")]
+    pub state: Option<ClusterName>,
+    /// Write the state to this file instead. It holds the cluster's keys and Secrets.
+    #[arg(long, value_name = "FILE", conflicts_with = "state")]
+    pub file: Option<PathBuf>,
+    /// Give up waiting for the nodes after this many seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS)]
+    pub timeout: u64,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct ClusterResetArgs {
+    #[command(flatten)]
+    pub cluster: ClusterArg,
+    /// A saved state or a file. Default: the one that the cluster was last saved as, reset to or created from.
+    #[arg(long, value_name = "STATE")]
+    pub to: Option<PathBuf>,
+    /// Give up waiting for the nodes after this many seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS)]
+    pub timeout: u64,
 }
 
 #[derive(Debug, Clone, Args)]

@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::Context;
 use kactor_local::spec::{ClusterName, ClusterSpec};
 use kactor_local::{
-    ClusterLock, ClusterStore, LocalCluster, PodNetwork, StartEvent, StartOptions, WhenMissing,
+    ClusterLock, ClusterStore, LocalCluster, PodNetwork, SavedState, StartEvent, StartOptions,
+    WhenMissing,
 };
 use kactor_runtime::env::Env;
 use kactor_text::format::error_chain;
@@ -40,14 +41,43 @@ pub fn create(
     flags: &StartFlags,
     on_failure: OnFailure,
 ) -> anyhow::Result<StartedCluster> {
-    requested_files(flags.kubeconfig.clone())?
-        .iter()
-        .try_for_each(|it| kubeconfig_file::check(it))?;
-    let cluster = store.create(name, spec)?;
-    let started = start(&cluster, flags, WhenMissing::Fail);
+    check_kubeconfigs(flags)?;
+    let started = start(&store.create(name, spec)?, flags, WhenMissing::Fail);
+    finish_creation(store, name, started, on_failure)
+}
+
+pub(super) fn create_from(
+    store: &ClusterStore,
+    name: &ClusterName,
+    spec: ClusterSpec,
+    flags: &StartFlags,
+    state: &SavedState,
+) -> anyhow::Result<StartedCluster> {
+    check_kubeconfigs(flags)?;
+    let env = Env::host();
+    let (started_at, cluster) = (env.monotonic(), store.create(name, spec)?);
+    let filled = cluster.lock().and_then(|mut lock| {
+        lock.reset(state)?;
+        lock.finish_reset().map(|()| lock.cluster().clone())
+    });
+    let started = filled.and_then(|it| start(&it, flags, WhenMissing::Fail));
+    let started = started.map(|it| StartedCluster { elapsed: env.monotonic() - started_at, ..it });
+    finish_creation(store, name, started, OnFailure::Delete)
+}
+
+fn check_kubeconfigs(flags: &StartFlags) -> anyhow::Result<()> {
+    requested_files(flags.kubeconfig.clone())?.iter().try_for_each(|it| kubeconfig_file::check(it))
+}
+
+fn finish_creation(
+    store: &ClusterStore,
+    name: &ClusterName,
+    started: anyhow::Result<StartedCluster>,
+    on_failure: OnFailure,
+) -> anyhow::Result<StartedCluster> {
     if started.is_err()
         && on_failure == OnFailure::Delete
-        && let Err(error) = cluster.lock().and_then(ClusterLock::delete)
+        && let Err(error) = store.get(name).and_then(|it| it.lock()?.delete())
     {
         kactor_logging::print_error(&error_chain(&error));
     }
