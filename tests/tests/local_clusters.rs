@@ -5,6 +5,7 @@
 mod build_tools;
 mod changes;
 mod contexts;
+mod dns;
 mod images;
 mod kind;
 mod lifecycle;

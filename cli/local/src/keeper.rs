@@ -1,6 +1,6 @@
 //! The keeper: the process of a running cluster that stays in the machine's namespaces.
 //!
-//! It owns the switch, carries the published ports, restarts pasta, serves the registry and limits the logs. Nodes do
+//! It owns the switch, carries the published ports and DNS, restarts pasta, serves the registry and limits the logs. Nodes do
 //! not depend on it otherwise.
 
 use std::fs::{self, File};
@@ -20,8 +20,9 @@ use crate::process::OwnedChild;
 use crate::registry::Registry;
 use crate::spec::{ClusterSpec, PublishedPort};
 use crate::step::Step;
-use crate::{network, process};
+use crate::{network, process, requirements};
 
+mod dns;
 mod logs;
 mod ports;
 mod relay;
@@ -44,15 +45,17 @@ struct Listeners {
     published: Vec<(PublishedPort, TcpListener)>,
     registry_on_machine: Option<TcpListener>,
     registry_in_switch: TcpListener,
+    dns: dns::DnsSockets,
 }
 
-/// Each executor is a thread, so only the published ports have their own: the registry's files must not delay them.
+/// Each executor is a thread, so only the published ports and DNS have their own: the registry's files must not delay them.
 pub fn main(cluster: LocalCluster, skipped_ports: &[u16]) -> anyhow::Result<()> {
     let (mut keeper, listeners) = process::report_start(start(&cluster, skipped_ports))?;
     let (runtime, cluster) = (HostRuntime::start(), Arc::new(cluster));
     let env = runtime.env();
     ports::start(env, &keeper.lifeline, listeners.published, cluster.spec.ports.api);
     Registry::new(env, &cluster).start(listeners.registry_on_machine, listeners.registry_in_switch);
+    dns::start(env, listeners.dns);
     logs::start_task(env, &cluster);
     uplink::start_task(env, cluster, keeper.pasta.clone());
     let result = runtime.block_on(wait_for_end(&mut keeper.switch));
@@ -92,12 +95,14 @@ fn start(cluster: &LocalCluster, skipped_ports: &[u16]) -> anyhow::Result<(Keepe
     command.stdin(OwnedFd::from(switch_end));
     let switch = OwnedChild(process::start_in_background(&mut command, &cluster.keeper_log())?);
     let registry_in_switch = network::receive_socket(&lifeline)?.into();
+    let udp = network::receive_socket(&lifeline)?.into();
+    let dns = dns::DnsSockets { udp, tcp: network::receive_socket(&lifeline)?.into() };
     let mut pasta = uplink::spawn(cluster)?;
     wait_for_uplink(cluster, &switch, &mut pasta)?;
     let pasta = Arc::new(Some(pasta).into());
     let lifeline = Arc::new(lifeline);
     let keeper = Keeper { pasta, switch, lifeline, _ipv6_port: ipv6_port, _lock: lock };
-    Ok((keeper, Listeners { published, registry_on_machine, registry_in_switch }))
+    Ok((keeper, Listeners { published, registry_on_machine, registry_in_switch, dns }))
 }
 
 /// In the foreground, pasta does not say when it is ready.
@@ -113,7 +118,7 @@ fn wait_for_uplink(
         }
         if let Some(status) = pasta.0.try_wait()? {
             let log = crate::readiness::last_lines(&cluster.keeper_log());
-            bail!("pasta failed ({status}): {log}");
+            bail!("pasta failed ({status}): {log}{}", requirements::pasta_advice());
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -16,7 +16,7 @@ use crate::change::SpecChange;
 use crate::cluster::{LocalCluster, LocalNode, NodeState};
 use crate::process::{self, LockedProcess, RunningCommand};
 use crate::readiness::{self, PodNetwork, StartEvent, StartOptions, Waiter, WhenMissing};
-use crate::requirements::check_requirements;
+use crate::requirements::{check_requirements, proxy_warning};
 use crate::spec::ClusterSpec;
 use crate::step::Step;
 use crate::{cgroups, keeper, registry, shutdown, user_namespace};
@@ -92,6 +92,9 @@ impl ClusterLock {
     ) -> anyhow::Result<PodNetwork> {
         if !self.cluster.is_running()? {
             check_requirements()?;
+            proxy_warning(|it| std::env::var(it).ok())
+                .iter()
+                .for_each(|it| show(StartEvent::Warning(it)));
             self.kill()?; // Nodes that have outlived their switch cannot be connected to a new one.
             let skipped_ports = self.claim_ports(options.when_missing, show)?;
             self.write_shared_files().context("failed to prepare the nodes' files")?;

@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::time::Duration;
@@ -30,8 +30,9 @@ use crate::{process, user_namespace};
 pub const UPLINK: &str = "uplink";
 const UPLINK_ADDRESS: &str = "10.203.1.2";
 const UPLINK_GATEWAY: &str = "10.203.1.1";
-/// pasta passes queries for this address to the machine's first name server.
+/// An address of the switch, at which the keeper passes queries on to the machine's name servers.
 const DNS_FORWARDER: &str = "10.203.1.53";
+pub const DNS_PORT: u16 = 53;
 /// The port of the switch on which nodes reach the registry.
 pub const REGISTRY_PORT: u16 = 5000;
 const SOCKET_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -43,8 +44,8 @@ fn ip(commands: &[String]) -> anyhow::Result<()> {
 
 /// Holds the cluster's user and network namespace until the keeper closes its stdin, which is a socket.
 ///
-/// Through it, the keeper gets the registry's listener, and then new TCP sockets. The switch keeps the socket's buffer
-/// full, so the keeper needs no request.
+/// Through it, the keeper gets the sockets of the registry and of DNS, and then new TCP sockets. The switch keeps the
+/// socket's buffer full, so the keeper needs no request.
 pub fn switch_main(cluster: &LocalCluster) -> anyhow::Result<()> {
     let _lock = process::report_start(set_up_switch(cluster))?;
     let new_socket =
@@ -67,9 +68,12 @@ fn set_up_switch(cluster: &LocalCluster) -> anyhow::Result<File> {
         fs::write(format!("/proc/sys/net/ipv4/{setting}"), "1")
             .with_context(|| format!("failed to set {setting} in the cluster's network"))?;
     }
+    ip(&[format!("addr add {DNS_FORWARDER}/32 dev lo")])?;
+    send_socket(TcpListener::bind((SWITCH_ADDRESS, REGISTRY_PORT))?.into())?;
+    send_socket(UdpSocket::bind((DNS_FORWARDER, DNS_PORT))?.into())?;
+    send_socket(TcpListener::bind((DNS_FORWARDER, DNS_PORT))?.into())?;
     // The smallest buffer holds a few sockets. Those in transit count against the user's limit of open files.
     sockopt::set_socket_send_buffer_size(io::stdin(), 0)?;
-    send_socket(TcpListener::bind((SWITCH_ADDRESS, REGISTRY_PORT))?.into())?;
     // pasta drops most capabilities, and can then open only the namespaces of a process that has no others.
     let none = CapabilitySet::empty();
     set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })?;
@@ -110,7 +114,7 @@ pub fn uplink_main(cluster: &LocalCluster) -> anyhow::Result<()> {
     pasta.args(["--foreground", "--quiet", "--config-net", "--ipv4-only", "--no-netns-quit"]);
     // With everything given, pasta copies nothing from the machine's default route, and works without one.
     pasta.args(["-i", "lo", "-I", UPLINK, "-M", "02:00:0a:cb:01:01", "-n", "24"]);
-    pasta.args(["-a", UPLINK_ADDRESS, "-g", UPLINK_GATEWAY, "--dns-forward", DNS_FORWARDER]);
+    pasta.args(["-a", UPLINK_ADDRESS, "-g", UPLINK_GATEWAY]);
     // Pods must not reach what listens on the machine's loopback.
     pasta.args(["--no-map-gw", "-T", "none", "-U", "none"]);
     pasta.args(["-t", "none", "-u", "none"]);
@@ -181,21 +185,12 @@ fn rules(ports: &[PublishedPort], nodes: &[Ipv4Addr]) -> String {
     )
 }
 
-/// Returns a node's resolv.conf. A name server on the machine's loopback, or with IPv6, is out of the node's reach.
+/// Returns a node's resolv.conf, which has the machine's search domains and options.
 pub fn resolv_conf(of_machine: &str) -> String {
-    let (mut servers, mut others) = (Vec::new(), String::new());
-    for line in of_machine.lines() {
-        match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["nameserver", address, ..] => servers.extend(address.parse::<Ipv4Addr>()),
-            ["search" | "domain" | "options", ..] => others += &format!("{line}\n"),
-            _ => {}
-        }
-    }
-    if servers.first().is_none_or(Ipv4Addr::is_loopback) {
-        return format!("nameserver {DNS_FORWARDER}\n{others}");
-    }
-    servers.retain(|it| !it.is_loopback());
-    servers.iter().map(|it| format!("nameserver {it}\n")).chain([others]).collect()
+    let is_kept =
+        |it: &&str| matches!(it.split_whitespace().next(), Some("search" | "domain" | "options"));
+    let others = of_machine.lines().filter(is_kept).map(|it| format!("{it}\n"));
+    format!("nameserver {DNS_FORWARDER}\n{}", String::from_iter(others))
 }
 
 #[cfg(test)]
@@ -203,16 +198,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_get_name_servers_that_they_can_reach() {
-        for (machine, node) in [
-            ("nameserver 127.0.0.53\nsearch lan\n", "nameserver 10.203.1.53\nsearch lan\n"),
-            (
-                "# a\nnameserver fe80::1\nnameserver 192.0.2.1\nnameserver 127.0.0.1\n",
-                "nameserver 192.0.2.1\n",
-            ),
-            ("", "nameserver 10.203.1.53\n"),
-        ] {
-            assert_eq!(resolv_conf(machine), node);
-        }
+    fn nodes_ask_the_keeper_with_the_machines_options() {
+        let machine = "# a\nnameserver 127.0.0.53\nsearch lan\noptions edns0";
+        assert_eq!(resolv_conf(machine), "nameserver 10.203.1.53\nsearch lan\noptions edns0\n");
     }
 }

@@ -206,7 +206,16 @@ impl Registry {
         let store = if is_own { &self.pushed } else { self.cache.store() };
         match route {
             Route::Version => Ok(reply(StatusCode::OK, &[], Bytes::from_static(b"{}"))),
-            Route::Manifest(image) if is_own => manifest_reply(store, &store.resolve(&image)?),
+            Route::Manifest(image) if is_own => {
+                let digest = store.resolve(&image).map_err(|error| match error.kind() {
+                    io::ErrorKind::NotFound => io::Error::new(
+                        error.kind(),
+                        "the cluster's registry has no such tag; push it first",
+                    ),
+                    _ => error,
+                });
+                manifest_reply(store, &digest?)
+            }
             Route::Manifest(image) => manifest_reply(store, &self.cache.manifest(&image).await?),
             Route::Blob(_, digest) if is_own => blob_reply(store, &digest),
             Route::Blob(image, digest) => match self.cache.fetch_blob(&image, &digest)? {

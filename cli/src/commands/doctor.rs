@@ -28,6 +28,7 @@ use crate::print::table;
 mod disk;
 pub mod features;
 mod kernel;
+mod keys;
 pub mod leftovers;
 mod logs;
 mod security_modules;
@@ -72,6 +73,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     ];
     let has_failed = results.iter().any(|it| it.verdict == CheckVerdict::Fail);
     results.push(features::check(&dir));
+    results.extend(keys::check());
     results.extend((!has_failed).then(check_container));
     results.push(block_on(async { Ok(security_modules::check(&env).await) })?);
     results.extend([
