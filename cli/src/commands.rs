@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use clap::CommandFactory;
 use kactor_cluster::host::HostRole;
 
 use crate::command_line::add_locations;
@@ -11,6 +10,7 @@ use crate::flags::{Cli, CliCommand, ImageCommand, InspectCommand};
 pub mod chaos;
 mod checksum;
 mod cluster;
+mod completion;
 mod config;
 mod demo;
 pub mod doctor;
@@ -111,12 +111,7 @@ pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
         CliCommand::Recover(args) => recover::run(&args),
         CliCommand::Version(args) => version::run(args.output),
         CliCommand::Completion { shell } => {
-            clap_complete::generate(
-                shell,
-                &mut visible_commands(),
-                "kactor",
-                &mut std::io::stdout(),
-            );
+            print!("{}", completion::script(shell));
             Ok(ExitCode::SUCCESS)
         }
         CliCommand::DemoServer(args) => demo::serve(&args),
@@ -130,12 +125,4 @@ fn restore_default_sigpipe() {
     // SAFETY: the default action runs no handler code, and no other thread has been started yet.
     let restored = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
     restored.expect("the SIGPIPE disposition can be changed");
-}
-
-/// The command line without hidden commands, which completion scripts would otherwise offer.
-fn visible_commands() -> clap::Command {
-    let all = Cli::command();
-    clap::Command::new("kactor")
-        .args(all.get_arguments().cloned())
-        .subcommands(all.get_subcommands().filter(|it| !it.is_hide_set()).cloned())
 }

@@ -6,6 +6,7 @@ use clap::{Args, Parser, Subcommand};
 
 use self::remote::RemoteArgs;
 use self::rotate::RotateCommand;
+use self::seconds::parse_seconds;
 use self::sim::SimCommand;
 
 pub mod access;
@@ -32,6 +33,7 @@ mod output;
 mod reference;
 pub mod remote;
 pub mod rotate;
+mod seconds;
 pub mod settings_table;
 mod shutdown;
 pub mod sim;
@@ -317,7 +319,7 @@ pub struct RoleArgs {
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// How long to wait until the host runs in its new role.
-    #[arg(long, value_name = "SECONDS", default_value = "300")]
+    #[arg(long, value_name = "SECONDS", default_value = "300", value_parser = parse_seconds)]
     pub timeout: u64,
     /// Do not ask for confirmation.
     #[arg(short, long)]
@@ -336,7 +338,7 @@ pub struct LeaveArgs {
     #[arg(long, value_name = "NAME")]
     pub move_volumes_to: Option<String>,
     /// How long to wait for pods to terminate and for the other hosts to complete the removal.
-    #[arg(long, value_name = "SECONDS", default_value = "300")]
+    #[arg(long, value_name = "SECONDS", default_value = "300", value_parser = parse_seconds)]
     pub timeout: u64,
     /// Do not ask for confirmation.
     #[arg(short, long)]
@@ -374,7 +376,7 @@ pub struct StatusArgs {
     #[arg(long)]
     pub strict: bool,
     /// With --wait: give up after this many seconds, with exit code 1.
-    #[arg(long, value_name = "SECONDS", default_value = "120")]
+    #[arg(long, value_name = "SECONDS", default_value = "120", value_parser = parse_seconds)]
     pub timeout: u64,
 }
 

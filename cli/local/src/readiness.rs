@@ -1,6 +1,7 @@
 //! Waits for a starting cluster. It asks through the published port, so it also tests the way that kubectl takes.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ use kactor_data_dir::stored_file;
 use kactor_embedded::driver::start_check::PROBLEM_PREFIX;
 use kactor_json::{Value, json};
 use kactor_runtime::env::Env;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::cluster::{LocalCluster, LocalNode, NodeState};
 use crate::spec::{CONTROL_HOSTS_TARGET, ClusterSpec, Naming, NodeRole};
@@ -143,6 +146,21 @@ impl<'a> Waiter<'a> {
         let command = format!("kactor cluster edit {} --remove-node {name}", self.cluster.name);
         (self.show)(StartEvent::Warning(&format!("{problem}; `{command}` removes it")));
         Ok(())
+    }
+}
+
+impl LocalCluster {
+    /// Whether a browser on the machine gets a page from the Ingress for `host`. The caller limits the time.
+    pub async fn ingress_answers(&self, host: &str) -> bool {
+        let mut start = [0; 12];
+        let ask = async {
+            let mut stream =
+                TcpStream::connect((Ipv4Addr::LOCALHOST, self.spec.ports.http)).await?;
+            let request = format!("GET / HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
+            stream.write_all(request.as_bytes()).await?;
+            stream.read_exact(&mut start).await
+        };
+        ask.await.is_ok() && start == *b"HTTP/1.1 200"
     }
 }
 

@@ -6,6 +6,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use kactor_local::spec::{ClusterName, HostMount, NODES_MAX, PublishedPort, parse_registry};
 
 use super::OutputFormat;
+use super::seconds::parse_seconds;
 
 pub const DEFAULT_NAME: &str = "local";
 pub const TIMEOUT_SECONDS: u64 = 120;
@@ -126,7 +127,7 @@ pub struct StartFlags {
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
     /// Give up after this many seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS)]
+    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS, value_parser = parse_seconds)]
     pub timeout: u64,
 }
 
@@ -183,7 +184,7 @@ pub struct ClusterSaveArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "state")]
     pub file: Option<PathBuf>,
     /// Give up waiting for the nodes after this many seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS)]
+    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS, value_parser = parse_seconds)]
     pub timeout: u64,
 }
 
@@ -195,7 +196,7 @@ pub struct ClusterResetArgs {
     #[arg(long, value_name = "STATE")]
     pub to: Option<PathBuf>,
     /// Give up waiting for the nodes after this many seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS)]
+    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS, value_parser = parse_seconds)]
     pub timeout: u64,
 }
 
@@ -232,7 +233,7 @@ pub struct ClusterEditArgs {
     #[arg(long, value_name = "PORT", group = "change")]
     pub https_port: Option<u16>,
     /// Give up waiting for the nodes after this many seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS)]
+    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS, value_parser = parse_seconds)]
     pub timeout: u64,
     /// Do not ask before a node is deleted.
     #[arg(short, long)]

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 use kactor_protocol::upgrade::TRIAL_SECONDS_MAX;
 
+use super::seconds::parse_seconds;
+
 #[derive(Debug, Clone, Args)]
 #[command(
     after_help = "Examples:\n  kactor upgrade ./kactor-0.3.0-linux-amd64              checked against ./SHA256SUMS\n  kactor upgrade ./kactor --sha256 9f86d0… --host n3     only one host\n  kactor upgrade ./kactor-*-linux-{amd64,arm64}         one binary per architecture"
@@ -29,10 +31,10 @@ pub struct UpgradeArgs {
     #[arg(long)]
     pub dry_run: bool,
     /// How long a host may take to become healthy with the new binary before it rolls back.
-    #[arg(long, value_name = "SECONDS", default_value = "120", value_parser = clap::value_parser!(u32).range(1..=i64::from(TRIAL_SECONDS_MAX)))]
+    #[arg(long, value_name = "SECONDS", default_value = "120", value_parser = parse_trial)]
     pub timeout: u32,
     /// How long a host must stay healthy with the new binary before the upgrade is committed.
-    #[arg(long, value_name = "SECONDS", default_value = "10")]
+    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = |it: &str| anyhow::Ok(u32::try_from(parse_seconds(it)?)?))]
     pub min_ready: u32,
     /// Data directory of the control host to send the requests to.
     #[arg(long, value_name = "DIR")]
@@ -45,4 +47,10 @@ fn parse_sha256(text: &str) -> anyhow::Result<String> {
     let is_valid = text.len() == 64 && text.bytes().all(|it| it.is_ascii_hexdigit());
     anyhow::ensure!(is_valid, "expected 64 hex digits");
     Ok(text.to_ascii_lowercase())
+}
+
+fn parse_trial(text: &str) -> anyhow::Result<u32> {
+    let seconds = u32::try_from(parse_seconds(text)?).ok();
+    let seconds = seconds.filter(|it| (1..=TRIAL_SECONDS_MAX).contains(it));
+    seconds.ok_or_else(|| anyhow::anyhow!("expected 1 to {TRIAL_SECONDS_MAX} seconds"))
 }

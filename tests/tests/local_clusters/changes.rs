@@ -57,7 +57,11 @@ fn stop_lets_pods_save_and_nothing_that_is_missing_blocks_a_start() {
 fn nodes_are_added_and_removed_and_a_lost_one_blocks_no_start() {
     let Some(machine) = Machine::new() else { return };
     let root = machine.root();
-    root.ok("kactor cluster create dev");
+    root.ok("kactor cluster create dev --timeout 2m");
+    let complete =
+        "source <(kactor completion bash); COMP_WORDS=(kactor cluster stop d) COMP_CWORD=3
+        _kactor_with_clusters kactor d stop; echo ${COMPREPLY[@]}";
+    assert_eq!(root.ok(complete), "dev\n");
     root.prints("kactor cluster edit dev --add-nodes 3", "dev-1, dev-2, dev-3, dev-4");
     root.fails("kactor cluster edit dev --remove-node dev-2", "pass --yes");
     root.fails("kactor cluster edit dev --remove-node dev-1 --yes", "first node");

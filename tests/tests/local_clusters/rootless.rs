@@ -75,6 +75,8 @@ fn the_demo_runs_real_pods_without_root() {
     let Some(machine) = Machine::new() else { return };
     let user = machine.user();
     let mut up = user.start("exec kactor up --demo");
+    let url = up.wait_for("http://hello.localhost");
+    user.prints(&format!("curl -sf {}", url.trim_start().trim_start_matches("open")), "hello-");
     up.wait_for("its pods are running");
     let [get, request, why] = [(); 3].map(|()| up.wait_for("  "));
     user.prints(&get, "Running");

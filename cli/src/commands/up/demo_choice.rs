@@ -4,11 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::ensure;
+use kactor_client::ApiClient;
 use kactor_client::admin_api::settings::SettingSource;
 use kactor_client::blocking::block_on;
 use kactor_client::kubeconfig::Kubeconfig;
 use kactor_data_dir::DataDir;
 use kactor_data_dir::host_identity::HostIdentity;
+use kactor_json::json;
 use kactor_local::spec::ClusterSpec;
 use kactor_local::{ClusterStore, LocalCluster, WhenMissing};
 use kactor_runtime::env::Env;
@@ -22,6 +24,8 @@ use crate::signals::StopSignals;
 use crate::{container_check, sudo};
 
 const NAME: &str = "demo";
+const HOST: &str = "hello.localhost";
+const INGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT_SECONDS: u64 = 120;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -84,10 +88,14 @@ fn start_local_cluster(args: &UpArgs) -> anyhow::Result<LocalCluster> {
 pub(super) fn attend(cluster: &LocalCluster, args: &UpArgs) -> anyhow::Result<ExitCode> {
     block_on(async {
         let mut signals = StopSignals::install()?;
-        tokio::select! {
+        let published = tokio::select! {
             biased;
             () = signals.recv() => return Ok(()),
-            result = wait_for_pods(cluster) => result?,
+            result = async { anyhow::Ok(publish(cluster, &wait_for_pods(cluster).await?).await) } => result?,
+        };
+        match published {
+            Ok(url) => print_line(&format!("  open       {url}")),
+            Err(error) => cluster::warn(&format!("the demo has no URL: {error:#}")),
         }
         let flag = args.kubeconfig.iter().map(|it| format!(" --kubeconfig {}", it.display()));
         let (flag, kactor) = (String::from_iter(flag), sudo::kactor());
@@ -109,7 +117,35 @@ pub(super) fn attend(cluster: &LocalCluster, args: &UpArgs) -> anyhow::Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-async fn wait_for_pods(cluster: &LocalCluster) -> anyhow::Result<()> {
+/// The machine does not reach a Service's address, so the demo gets an Ingress. Returns its URL once that answers.
+async fn publish(cluster: &LocalCluster, client: &ApiClient) -> anyhow::Result<String> {
+    let backend = json!({ "service": { "name": "hello", "port": { "number": 80 } } });
+    let paths = json!([{ "path": "/", "pathType": "Prefix", "backend": backend }]);
+    let ingress = json!({
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "Ingress",
+        "metadata": { "name": "hello" },
+        "spec": { "rules": [{ "host": HOST, "http": { "paths": paths } }] },
+    });
+    let response =
+        client.post("/apis/networking.k8s.io/v1/namespaces/default/ingresses", &ingress).await?;
+    if response.code != 409 {
+        response.json()?;
+    }
+    let (env, port) = (Env::host(), cluster.spec.ports.http);
+    let answered = async {
+        while !cluster.ingress_answers(HOST).await {
+            env.sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = answered => Ok(format!("http://{HOST}:{port}")),
+        () = env.sleep(INGRESS_TIMEOUT) => anyhow::bail!("its Ingress does not answer on port {port}"),
+    }
+}
+
+async fn wait_for_pods(cluster: &LocalCluster) -> anyhow::Result<ApiClient> {
     let (env, file) = (Env::host(), cluster.files()?.kubeconfig());
     let client = Kubeconfig::read(&file)?.into_client(None)?;
     let deadline = env.monotonic() + Duration::from_secs(TIMEOUT_SECONDS);
@@ -118,7 +154,7 @@ async fn wait_for_pods(cluster: &LocalCluster) -> anyhow::Result<()> {
         let is_ready =
             |it: kactor_json::Value| it["status"]["readyReplicas"] == it["spec"]["replicas"];
         if response.and_then(|it| it.json()).is_ok_and(is_ready) {
-            return Ok(());
+            return Ok(client);
         }
         ensure!(
             env.monotonic() < deadline,
