@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use kactor_cluster::host::HostRole;
 
 use crate::command_line::add_locations;
-use crate::flags::{Cli, CliCommand, ImageCommand, InspectCommand};
+use crate::flags::{CliCommand, ImageCommand, InspectCommand};
 
 pub mod chaos;
 mod checksum;

@@ -37,11 +37,11 @@ fn dispatch(args: &[String], start_log: fn()) -> anyhow::Result<ExitCode> {
         Step::Exec { node } => return node::exec(cluster()?.node(node), rest),
         Step::Pack { files } => {
             let cluster = cluster()?;
-            saved::prepare_step()?;
+            user_namespace::become_root_for_files()?;
             saved::pack::pack(&cluster, &files)?;
         }
         Step::Unpack { files, id } => {
-            saved::prepare_step()?;
+            user_namespace::become_root_for_files()?;
             saved::unpack::unpack(&files, id, Path::new(dir))?;
         }
         Step::RemoveTree => lifecycle::remove_tree_as_root(Path::new(dir))?,

@@ -30,5 +30,5 @@ pub use dispatch::step_main;
 pub use lifecycle::ClusterLock;
 pub use readiness::{PodNetwork, StartEvent, StartOptions, WhenMissing};
 pub use requirements::check_requirements;
-pub use saved::{SavedState, StateLocation};
+pub use saved::SavedState;
 pub use step::STEP_COMMAND;

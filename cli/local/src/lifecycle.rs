@@ -120,6 +120,7 @@ impl ClusterLock {
             self.rewire()?; // A port may lead to one of them.
         }
         let network = waiter.wait_for_cluster()?;
+        waiter.wait_for_pod_statuses();
         cluster.nodes().try_for_each(|it| ignore_missing(fs::remove_file(token_file(it))))?;
         Ok(network)
     }
@@ -288,7 +289,7 @@ pub(crate) fn remove_node_files(dir: &Path) -> anyhow::Result<()> {
 }
 
 pub(crate) fn remove_tree_as_root(dir: &Path) -> anyhow::Result<()> {
-    user_namespace::become_root()?;
+    user_namespace::become_root_for_files()?;
     Ok(tree::remove(dir)?)
 }
 

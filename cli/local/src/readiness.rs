@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use kactor_client::{ApiClient, send_cluster_request};
 use kactor_data_dir::stored_file;
 use kactor_embedded::driver::start_check::PROBLEM_PREFIX;
 use kactor_json::{Value, json};
+use kactor_protocol::Timestamp;
 use kactor_runtime::env::Env;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -23,6 +25,8 @@ use crate::spec::{CONTROL_HOSTS_TARGET, ClusterSpec, Naming, NodeRole};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const POD_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POD_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 const TOKEN_TTL_SECONDS: u64 = 3600;
 const LOG_LINES: usize = 5;
 
@@ -107,6 +111,34 @@ impl<'a> Waiter<'a> {
             );
             announce_registry(client, &cluster.spec).await.map(|()| network)
         })
+    }
+
+    /// Pods are still Ready from before a stop or a save, so `kubectl wait` would return before they run again.
+    ///
+    /// It gives up with a warning, because a pod must not keep a cluster from starting.
+    pub fn wait_for_pod_statuses(&mut self) {
+        let boot = |node: LocalNode<'_>| {
+            node.init().ok()??;
+            let seconds = node.boot_id_file().metadata().ok()?.mtime();
+            Some((node.name(), Timestamp::from_seconds(seconds.try_into().ok()?)))
+        };
+        let boots = Vec::from_iter(self.cluster.nodes().filter_map(boot));
+        let deadline = self.env.monotonic() + POD_STATUS_TIMEOUT;
+        let is_current = |pods: Value| {
+            let mut pods = pods["items"].as_array().into_iter().flatten();
+            !pods.any(|pod| boots.iter().any(|(node, boot)| is_ready_from_before(pod, node, *boot)))
+        };
+        while !block_on(async { client(self.cluster)?.get("/api/v1/pods").await?.json() })
+            .is_ok_and(is_current)
+        {
+            if self.env.monotonic() >= deadline {
+                return (self.show)(StartEvent::Warning(
+                    "some pods may still show their status from before the start",
+                ));
+            }
+            (self.show)(StartEvent::WaitingFor("the nodes report their pods"));
+            std::thread::sleep(POD_POLL_INTERVAL);
+        }
     }
 
     /// `attempt` gets those of `nodes` that are still running.
@@ -226,6 +258,15 @@ fn check_node(node: &Value, boot_id: &str) -> anyhow::Result<PodNetwork> {
     };
     ensure!(!taints.any(is_absent), "it does not take pods yet");
     Ok(PodNetwork::Ready)
+}
+
+fn is_ready_from_before(pod: &Value, node: &str, boot: Timestamp) -> bool {
+    let mut containers = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
+    let is_stale = |it: &Value| {
+        let started_at = it["state"]["running"]["startedAt"].as_str().unwrap_or_default();
+        it["ready"] == true && started_at.parse::<Timestamp>().is_ok_and(|it| it < boot)
+    };
+    pod["spec"]["nodeName"] == node && containers.any(is_stale)
 }
 
 /// Tools such as Tilt find the registry through this ConfigMap (Kubernetes enhancement 1755).

@@ -3,28 +3,26 @@
 //! A named state is the directory `_saved/NAME`, with the stream `state` and the images' files in `blobs/`, which are
 //! hard links shared with other states and with clusters. A state in a file is the same stream with those files in it.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::BufReader;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use kactor_runtime::env::tree::handles::sorted_names;
 use kactor_runtime::env::{Env, durable, tree};
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use serde::{Deserialize, Serialize};
 
 use self::stream::{Header, StreamReader};
 use crate::cluster::{ClusterStore, LocalCluster};
 use crate::lifecycle::{ClusterLock, ignore_missing, remove_node_files};
-use crate::spec::{ClusterName, ClusterSpec};
-use crate::step::Step;
+use crate::spec::{ClusterName, ClusterSpec, StateLocation};
+use crate::step::{StateFiles, Step};
 
 mod node_files;
 pub(crate) mod pack;
 pub(crate) mod reset;
 mod stream;
-#[cfg(test)]
-mod tests;
 pub(crate) mod unpack;
 
 const STREAM_FILE: &str = "state";
@@ -33,39 +31,6 @@ const BLOBS_DIR: &str = "blobs";
 const UNFINISHED_DIR: &str = "_unfinished";
 /// In a cluster's directory: what a save or a reset prepares.
 pub(crate) const STAGING_DIR: &str = "staging";
-
-/// Where a state is, as `cluster.json` records it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum StateLocation {
-    Named(ClusterName),
-    File(PathBuf),
-}
-
-impl StateLocation {
-    pub fn file(path: &Path) -> anyhow::Result<Self> {
-        let path = std::path::absolute(path)?;
-        ensure!(path.to_str().is_some(), "the path {} is not UTF-8", path.display());
-        Ok(Self::File(path))
-    }
-}
-
-impl std::fmt::Display for StateLocation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Named(name) => name.fmt(f),
-            Self::File(path) => path.display().fmt(f),
-        }
-    }
-}
-
-/// The paths of a state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StateFiles {
-    stream: PathBuf,
-    /// `None` if the blobs are in the stream.
-    blobs: Option<PathBuf>,
-}
 
 impl StateFiles {
     fn in_dir(dir: &Path) -> Self {
@@ -238,11 +203,7 @@ impl ClusterLock {
         let publish = || {
             fs::create_dir_all(unfinished.join(BLOBS_DIR))?;
             self.pack(StateFiles::in_dir(&unfinished))?;
-            durable::sync_file_system(&unfinished)?;
-            let dir = store.state_dir(name);
-            let flags = if dir.exists() { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
-            renameat_with(CWD, &unfinished, CWD, &dir, flags)?;
-            anyhow::Ok(durable::sync_dir(&store.states_dir())?)
+            anyhow::Ok(publish_state(&unfinished, &store.state_dir(name))?)
         };
         let result = publish();
         let _ = tree::remove(&unfinished); // Otherwise the next save removes it.
@@ -266,13 +227,23 @@ impl ClusterLock {
     }
 }
 
-/// Gives a step access to all of the nodes' files, with the owners that the nodes see. So a state does not depend on
-/// the user's subordinate IDs.
-pub(crate) fn prepare_step() -> anyhow::Result<()> {
-    let parent = rustix::process::getppid();
-    crate::user_namespace::become_root()?;
-    // It must not go on writing when its command has lost the cluster's lock.
-    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
-    ensure!(rustix::process::getppid() == parent, "the command has ended");
-    Ok(())
+/// An earlier state stays whole until its stream is replaced, because its blobs are removed only afterward.
+fn publish_state(unfinished: &Path, dir: &Path) -> std::io::Result<()> {
+    if !dir.exists() {
+        return durable::publish_tree(unfinished, dir);
+    }
+    let (new_blobs, blobs) = (unfinished.join(BLOBS_DIR), dir.join(BLOBS_DIR));
+    fs::create_dir_all(&blobs)?;
+    let names = |dir: &Path| sorted_names(&File::open(dir)?);
+    let needed = BTreeSet::from_iter(names(&new_blobs)?);
+    durable::sync_file_system(unfinished)?;
+    needed
+        .iter()
+        .try_for_each(|it| durable::rename_synced(&new_blobs.join(it), &blobs.join(it)))?;
+    durable::rename_synced(&unfinished.join(STREAM_FILE), &dir.join(STREAM_FILE))?;
+    let mut unused = names(&blobs)?.into_iter().filter(|it| !needed.contains(it));
+    unused.try_for_each(|it| fs::remove_file(blobs.join(it)))
 }
+
+#[cfg(test)]
+mod tests;

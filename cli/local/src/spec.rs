@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 pub use kactor_lan::HOSTS_MAX as NODES_MAX;
 
 pub use self::nodes::{CONTROL_HOSTS_TARGET, Naming, NodeRole, NodeSpec};
-use crate::saved::StateLocation;
+pub use self::state_location::StateLocation;
 
 mod nodes;
+mod state_location;
 
 /// With `-control-plane`, it still fits into the value of a label.
 const NAME_BYTES_MAX: usize = 49;

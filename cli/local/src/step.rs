@@ -7,7 +7,6 @@ use std::process::Command;
 use serde::{Deserialize, Serialize};
 
 use crate::process;
-use crate::saved::StateFiles;
 
 /// `kactor local-cluster STEP DIR [ARG...]`, where `STEP` is JSON.
 pub const STEP_COMMAND: &str = "local-cluster";
@@ -48,6 +47,14 @@ pub(crate) enum Step {
     },
     /// Removes the directory that is given in place of the cluster's.
     RemoveTree,
+}
+
+/// The paths of a saved state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StateFiles {
+    pub stream: PathBuf,
+    /// `None` if the blobs are in the stream.
+    pub blobs: Option<PathBuf>,
 }
 
 impl Step {

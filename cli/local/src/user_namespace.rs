@@ -37,6 +37,16 @@ pub fn become_root() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Gives a step access to all of the nodes' files, with the owners that the nodes see. It ends with its command, so
+/// that it changes no file when that has lost the cluster's lock.
+pub(crate) fn become_root_for_files() -> anyhow::Result<()> {
+    let parent = getppid();
+    become_root()?;
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
+    ensure!(getppid() == parent, "the command has ended");
+    Ok(())
+}
+
 pub(crate) fn map_ids_of_parent() -> anyhow::Result<()> {
     let parent = getppid().to_string();
     std::io::stdin().read_to_end(&mut Vec::new())?;

@@ -25,16 +25,17 @@ fn a_saved_cluster_is_reset_and_copied_with_its_volumes() {
     user.fails("kactor cluster reset dev", "has not been saved");
     user.soon_prints("kubectl exec db -- sh -c 'echo saved >/data/rows; echo done'", "done");
     user.fails("echo mine >notes; kactor cluster save dev --file notes", "not a saved state");
-    user.prints("kactor cluster save dev; kactor cluster list-saved", "dev");
+    user.prints("kactor cluster save dev; kactor cluster list-saved", "NODES\ndev ");
     user.soon_prints("kubectl exec db -- sh -c 'echo later >/data/rows; echo done'", "done");
     user.ok("kubectl create configmap later");
 
     // A state that does not start, here for lack of time, costs the cluster nothing.
     user.fails("kactor cluster reset dev --timeout 0", "the reset is undone");
     user.ok("kactor cluster start dev; kubectl get configmap later");
-    user.prints("kactor cluster reset dev", "is reset to dev");
+    // The saved status, which says Ready, must not end the wait.
+    let wait = "kubectl wait --for condition=Ready pod/db";
+    user.prints(&format!("kactor cluster reset dev; {wait}; {READ}"), "999\nsaved");
     user.fails("kubectl get configmap later", "NotFound");
-    user.soon_prints(READ, "999\nsaved");
 
     user.prints("kactor cluster create copy --from dev", "dev-1, dev-2");
     user.soon_prints(READ, "999\nsaved");

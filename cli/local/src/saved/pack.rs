@@ -11,14 +11,14 @@ use kactor_data_dir::stored_file;
 use kactor_images::Digest;
 use kactor_images::digest::HashingStream;
 use kactor_mounts::transfer::TransferJob;
-use kactor_runtime::env::Env;
-use kactor_runtime::env::tree;
 use kactor_runtime::env::tree::handles::{path_of, sorted_names};
+use kactor_runtime::env::{Env, durable, tree};
 
 use super::node_files::{self, LAYERS, REGISTRY_DIRS};
 use super::stream::{BlobDir, Entry, Header, StreamWriter};
-use super::{BLOBS_DIR, STAGING_DIR, StateFiles};
+use super::{BLOBS_DIR, STAGING_DIR};
 use crate::cluster::LocalCluster;
+use crate::step::StateFiles;
 
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -121,13 +121,13 @@ fn copy_without_layers(cluster_dir: &Path, staging: &Path, node: u8) -> io::Resu
     fs::create_dir_all(&copy)?;
     let images = node_files::open_images(cluster_dir, node).ok();
     let layers = images.as_ref().map(|it| path_of(it).join(LAYERS));
-    let moved = layers.filter(|it| fs::rename(it, &aside).is_ok());
+    let moved = layers.filter(|it| durable::rename_disposable(it, &aside).is_ok());
     let result =
         TransferJob::copy(&node_files::root(cluster_dir, node), &copy).and_then(|mut job| {
             while !job.step(&[])?.is_done {}
             Ok(())
         });
-    result.and(moved.map_or(Ok(()), |it| fs::rename(&aside, it)))
+    result.and(moved.map_or(Ok(()), |it| durable::rename_disposable(&aside, &it)))
 }
 
 /// Returns the regular files that are named like a digest. Their paths are valid while `dir` is open.

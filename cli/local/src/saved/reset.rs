@@ -118,5 +118,5 @@ impl LocalCluster {
 fn take_over_layers(dir: &Path, node: u8) -> std::io::Result<()> {
     let from = node_files::open_images(&dir.join(REPLACED_DIR), node)?;
     let to = node_files::open_images(dir, node)?;
-    fs::rename(path_of(&from).join(LAYERS), path_of(&to).join(LAYERS))
+    durable::rename_disposable(&path_of(&from).join(LAYERS), &path_of(&to).join(LAYERS))
 }

@@ -1,3 +1,5 @@
+//! Saved states survive a round trip, and bad ones do no harm.
+
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 use kactor_data_dir::stored_file;
@@ -158,6 +160,19 @@ fn named_states_and_their_clusters_share_blobs() {
         target.join(blob_path()).metadata().unwrap().ino()
     });
     assert_eq!(inodes[0], inodes[1]);
+}
+
+#[test]
+fn a_replaced_state_keeps_only_the_new_blobs() {
+    let temp = tempfile::tempdir().unwrap();
+    let (unfinished, dir) = (temp.path().join("new"), temp.path().join("dev"));
+    for (text, blobs) in [("first", ["b", "a"]), ("second", ["c", "b"])] {
+        write(&unfinished.join(STREAM_FILE), text);
+        blobs.iter().for_each(|it| write(&unfinished.join(BLOBS_DIR).join(it), it));
+        publish_state(&unfinished, &dir).unwrap();
+        assert_eq!(fs::read_to_string(dir.join(STREAM_FILE)).unwrap(), text);
+        assert_eq!(sorted_names(&File::open(dir.join(BLOBS_DIR)).unwrap()).unwrap(), blobs);
+    }
 }
 
 #[test]

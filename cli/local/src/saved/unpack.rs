@@ -13,7 +13,8 @@ use kactor_runtime::env::tree;
 use kactor_runtime::env::tree::handles::path_of;
 
 use super::stream::Entry;
-use super::{BLOBS_DIR, StateFiles, node_files};
+use super::{BLOBS_DIR, node_files};
+use crate::step::StateFiles;
 
 /// `id` is that of the header which the caller has read.
 pub(crate) fn unpack(files: &StateFiles, id: u64, staging: &Path) -> anyhow::Result<()> {

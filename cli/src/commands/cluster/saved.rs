@@ -2,10 +2,8 @@
 
 use anyhow::{Context, ensure};
 use kactor_json::{Value, json};
-use kactor_local::spec::{ClusterName, ClusterSpec};
-use kactor_local::{
-    ClusterLock, ClusterStore, NodeState, PodNetwork, SavedState, StateLocation, WhenMissing,
-};
+use kactor_local::spec::{ClusterName, ClusterSpec, StateLocation};
+use kactor_local::{ClusterLock, ClusterStore, NodeState, PodNetwork, SavedState, WhenMissing};
 use kactor_runtime::env::Env;
 use kactor_text::format::error_chain;
 use kactor_text::terminal::escape;
