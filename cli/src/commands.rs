@@ -2,16 +2,16 @@
 
 use std::process::ExitCode;
 
-use clap::CommandFactory;
 use kactor_cluster::host::HostRole;
 
 use crate::command_line::add_locations;
-use crate::flags::{Cli, CliCommand, ImageCommand, InspectCommand};
+use crate::flags::{CliCommand, ImageCommand, InspectCommand};
 use crate::signals;
 
 pub mod chaos;
 mod checksum;
 mod cluster;
+mod completion;
 mod config;
 mod demo;
 pub mod doctor;
@@ -107,23 +107,10 @@ pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
         CliCommand::Recover(args) => recover::run(&args),
         CliCommand::Version(args) => version::run(args.output),
         CliCommand::Completion { shell } => {
-            clap_complete::generate(
-                shell,
-                &mut visible_commands(),
-                "kactor",
-                &mut std::io::stdout(),
-            );
+            print!("{}", completion::script(shell));
             Ok(ExitCode::SUCCESS)
         }
         CliCommand::DemoServer(args) => demo::serve(&args),
         CliCommand::DemoClient(args) => demo::run_client(&args),
     }
-}
-
-/// The command line without hidden commands, which completion scripts would otherwise offer.
-fn visible_commands() -> clap::Command {
-    let all = Cli::command();
-    clap::Command::new("kactor")
-        .args(all.get_arguments().cloned())
-        .subcommands(all.get_subcommands().filter(|it| !it.is_hide_set()).cloned())
 }

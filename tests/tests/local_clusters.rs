@@ -5,9 +5,11 @@
 mod build_tools;
 mod changes;
 mod contexts;
+mod dns;
 mod images;
 mod kind;
 mod lifecycle;
 mod machine;
 mod ports;
 mod rootless;
+mod saved;

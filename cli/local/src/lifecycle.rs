@@ -16,7 +16,7 @@ use crate::change::SpecChange;
 use crate::cluster::{LocalCluster, LocalNode, NodeState};
 use crate::process::{self, LockedProcess, RunningCommand};
 use crate::readiness::{self, PodNetwork, StartEvent, StartOptions, Waiter, WhenMissing};
-use crate::requirements::check_requirements;
+use crate::requirements::{check_requirements, proxy_warning};
 use crate::spec::ClusterSpec;
 use crate::step::Step;
 use crate::{cgroups, keeper, registry, shutdown, user_namespace};
@@ -36,7 +36,11 @@ impl LocalCluster {
         let cluster = cluster.with_context(|| {
             format!("another command has changed or deleted the cluster {}", self.name)
         })?;
-        Ok(ClusterLock { cluster, _dir: dir })
+        let mut lock = ClusterLock { cluster, _dir: dir };
+        if lock.cluster.roll_back_interrupted_reset()? {
+            lock.reload()?;
+        }
+        Ok(lock)
     }
 
     /// Returns a warning for each mount that a booting node leaves out.
@@ -75,6 +79,11 @@ impl ClusterLock {
         &self.cluster
     }
 
+    pub(crate) fn reload(&mut self) -> anyhow::Result<()> {
+        self.cluster = self.cluster.store().get(&self.cluster.name)?;
+        Ok(())
+    }
+
     /// Brings up every node, and returns when all are Ready or wait for a network plugin.
     pub fn start(
         &mut self,
@@ -83,6 +92,9 @@ impl ClusterLock {
     ) -> anyhow::Result<PodNetwork> {
         if !self.cluster.is_running()? {
             check_requirements()?;
+            proxy_warning(|it| std::env::var(it).ok())
+                .iter()
+                .for_each(|it| show(StartEvent::Warning(it)));
             self.kill()?; // Nodes that have outlived their switch cannot be connected to a new one.
             let skipped_ports = self.claim_ports(options.when_missing, show)?;
             self.write_shared_files().context("failed to prepare the nodes' files")?;
@@ -108,6 +120,7 @@ impl ClusterLock {
             self.rewire()?; // A port may lead to one of them.
         }
         let network = waiter.wait_for_cluster()?;
+        waiter.wait_for_pod_statuses();
         cluster.nodes().try_for_each(|it| ignore_missing(fs::remove_file(token_file(it))))?;
         Ok(network)
     }
@@ -249,7 +262,7 @@ impl ClusterLock {
         self.cluster.possible_nodes().filter(|it| it.dir().exists()).collect()
     }
 
-    fn kill(&self) -> anyhow::Result<()> {
+    pub(crate) fn kill(&self) -> anyhow::Result<()> {
         let keeper = LockedProcess::find(&self.cluster.keeper_lock())?;
         keeper.iter().for_each(|it| it.signal(Signal::TERM));
         kill_nodes(&self.nodes_on_disk())?;
@@ -262,22 +275,21 @@ impl ClusterLock {
         self.kill()?;
         let (cluster, dir) = (&self.cluster, &self.cluster.dir);
         let context = || format!("failed to remove {}; is something mounted in it?", dir.display());
-        remove_node_files(&dir.join("nodes")).with_context(context)?;
         // The cluster is listed, and can be deleted again, until all else is gone.
         for entry in fs::read_dir(dir)?.flatten().filter(|it| it.path() != cluster.spec_file()) {
-            tree::remove(&entry.path()).with_context(context)?;
+            remove_node_files(&entry.path()).with_context(context)?;
         }
         tree::remove(dir).with_context(context)
     }
 }
 
 /// An ordinary user's pods leave files that belong to subordinate IDs.
-fn remove_node_files(dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn remove_node_files(dir: &Path) -> anyhow::Result<()> {
     ignore_missing(tree::remove(dir)).or_else(|_| Step::RemoveTree.run(dir))
 }
 
 pub(crate) fn remove_tree_as_root(dir: &Path) -> anyhow::Result<()> {
-    user_namespace::become_root()?;
+    user_namespace::become_root_for_files()?;
     Ok(tree::remove(dir)?)
 }
 
@@ -293,6 +305,6 @@ fn kill_nodes(nodes: &[LocalNode<'_>]) -> anyhow::Result<()> {
     nodes.iter().try_for_each(|it| cgroups::remove(&cgroups::node_path(*it)))
 }
 
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+pub(crate) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|it| if it.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(it) })
 }

@@ -1,6 +1,8 @@
 //! Waits for a starting cluster. It asks through the published port, so it also tests the way that kubectl takes.
 
 use std::fs;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,13 +15,18 @@ use kactor_client::{ApiClient, send_cluster_request};
 use kactor_data_dir::stored_file;
 use kactor_embedded::driver::start_check::PROBLEM_PREFIX;
 use kactor_json::{Value, json};
+use kactor_protocol::Timestamp;
 use kactor_runtime::env::Env;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::cluster::{LocalCluster, LocalNode, NodeState};
-use crate::spec::{CONTROL_HOSTS_TARGET, Naming, NodeRole};
+use crate::spec::{CONTROL_HOSTS_TARGET, ClusterSpec, Naming, NodeRole};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const POD_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POD_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 const TOKEN_TTL_SECONDS: u64 = 3600;
 const LOG_LINES: usize = 5;
 
@@ -102,8 +109,36 @@ impl<'a> Waiter<'a> {
                 control.count() < CONTROL_HOSTS_TARGET || n_voters >= CONTROL_HOSTS_TARGET,
                 "{n_voters} of {CONTROL_HOSTS_TARGET} control hosts vote"
             );
-            announce_registry(client, cluster.spec.ports.registry).await.map(|()| network)
+            announce_registry(client, &cluster.spec).await.map(|()| network)
         })
+    }
+
+    /// Pods are still Ready from before a stop or a save, so `kubectl wait` would return before they run again.
+    ///
+    /// It gives up with a warning, because a pod must not keep a cluster from starting.
+    pub fn wait_for_pod_statuses(&mut self) {
+        let boot = |node: LocalNode<'_>| {
+            node.init().ok()??;
+            let seconds = node.boot_id_file().metadata().ok()?.mtime();
+            Some((node.name(), Timestamp::from_seconds(seconds.try_into().ok()?)))
+        };
+        let boots = Vec::from_iter(self.cluster.nodes().filter_map(boot));
+        let deadline = self.env.monotonic() + POD_STATUS_TIMEOUT;
+        let is_current = |pods: Value| {
+            let mut pods = pods["items"].as_array().into_iter().flatten();
+            !pods.any(|pod| boots.iter().any(|(node, boot)| is_ready_from_before(pod, node, *boot)))
+        };
+        while !block_on(async { client(self.cluster)?.get("/api/v1/pods").await?.json() })
+            .is_ok_and(is_current)
+        {
+            if self.env.monotonic() >= deadline {
+                return (self.show)(StartEvent::Warning(
+                    "some pods may still show their status from before the start",
+                ));
+            }
+            (self.show)(StartEvent::WaitingFor("the nodes report their pods"));
+            std::thread::sleep(POD_POLL_INTERVAL);
+        }
     }
 
     /// `attempt` gets those of `nodes` that are still running.
@@ -143,6 +178,21 @@ impl<'a> Waiter<'a> {
         let command = format!("kactor cluster edit {} --remove-node {name}", self.cluster.name);
         (self.show)(StartEvent::Warning(&format!("{problem}; `{command}` removes it")));
         Ok(())
+    }
+}
+
+impl LocalCluster {
+    /// Whether a browser on the machine gets a page from the Ingress for `host`. The caller limits the time.
+    pub async fn ingress_answers(&self, host: &str) -> bool {
+        let mut start = [0; 12];
+        let ask = async {
+            let mut stream =
+                TcpStream::connect((Ipv4Addr::LOCALHOST, self.spec.ports.http)).await?;
+            let request = format!("GET / HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
+            stream.write_all(request.as_bytes()).await?;
+            stream.read_exact(&mut start).await
+        };
+        ask.await.is_ok() && start == *b"HTTP/1.1 200"
     }
 }
 
@@ -210,8 +260,18 @@ fn check_node(node: &Value, boot_id: &str) -> anyhow::Result<PodNetwork> {
     Ok(PodNetwork::Ready)
 }
 
+fn is_ready_from_before(pod: &Value, node: &str, boot: Timestamp) -> bool {
+    let mut containers = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
+    let is_stale = |it: &Value| {
+        let started_at = it["state"]["running"]["startedAt"].as_str().unwrap_or_default();
+        it["ready"] == true && started_at.parse::<Timestamp>().is_ok_and(|it| it < boot)
+    };
+    pod["spec"]["nodeName"] == node && containers.any(is_stale)
+}
+
 /// Tools such as Tilt find the registry through this ConfigMap (Kubernetes enhancement 1755).
-async fn announce_registry(client: &ApiClient, port: u16) -> anyhow::Result<()> {
+async fn announce_registry(client: &ApiClient, spec: &ClusterSpec) -> anyhow::Result<()> {
+    let (port, path) = (spec.ports.registry, "/api/v1/namespaces/kube-public/configmaps");
     client.get("/api/v1/namespaces/default/serviceaccounts/default").await?.json()?;
     let config_map = json!({
         "apiVersion": "v1",
@@ -219,7 +279,12 @@ async fn announce_registry(client: &ApiClient, port: u16) -> anyhow::Result<()> 
         "metadata": { "name": "local-registry-hosting" },
         "data": { "localRegistryHosting.v1": format!("host: \"localhost:{port}\"\n") },
     });
-    let response = client.post("/api/v1/namespaces/kube-public/configmaps", &config_map).await?;
+    let mut response = client.post(path, &config_map).await?;
+    if response.code == 409 && !spec.former_registry_ports.is_empty() {
+        // It has come with a saved state, and names another cluster's registry.
+        response =
+            client.merge_patch(&format!("{path}/local-registry-hosting"), &config_map).await?;
+    }
     if response.code == 409 { Ok(()) } else { response.json().map(drop) }
 }
 

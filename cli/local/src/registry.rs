@@ -75,8 +75,9 @@ pub fn mirrors(spec: &ClusterSpec) -> String {
     format!("mirrors:\n{}", String::from_iter(entries))
 }
 
-fn own_names(spec: &ClusterSpec) -> [String; 2] {
-    ["localhost", "127.0.0.1"].map(|it| format!("{it}:{}", spec.ports.registry))
+fn own_names(spec: &ClusterSpec) -> Vec<String> {
+    let ports = std::iter::once(&spec.ports.registry).chain(&spec.former_registry_ports);
+    ports.flat_map(|port| ["localhost", "127.0.0.1"].map(|it| format!("{it}:{port}"))).collect()
 }
 
 fn cached_names(spec: &ClusterSpec) -> Vec<String> {
@@ -85,7 +86,7 @@ fn cached_names(spec: &ClusterSpec) -> Vec<String> {
 
 pub struct Registry {
     env: Env,
-    own_names: [String; 2],
+    own_names: Vec<String>,
     cached_names: Vec<String>,
     pushed: ContentStore,
     cache: Arc<ImageCache>,
@@ -205,7 +206,16 @@ impl Registry {
         let store = if is_own { &self.pushed } else { self.cache.store() };
         match route {
             Route::Version => Ok(reply(StatusCode::OK, &[], Bytes::from_static(b"{}"))),
-            Route::Manifest(image) if is_own => manifest_reply(store, &store.resolve(&image)?),
+            Route::Manifest(image) if is_own => {
+                let digest = store.resolve(&image).map_err(|error| match error.kind() {
+                    io::ErrorKind::NotFound => io::Error::new(
+                        error.kind(),
+                        "the cluster's registry has no such tag; push it first",
+                    ),
+                    _ => error,
+                });
+                manifest_reply(store, &digest?)
+            }
             Route::Manifest(image) => manifest_reply(store, &self.cache.manifest(&image).await?),
             Route::Blob(_, digest) if is_own => blob_reply(store, &digest),
             Route::Blob(image, digest) => match self.cache.fetch_blob(&image, &digest)? {

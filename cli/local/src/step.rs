@@ -36,8 +36,25 @@ pub(crate) enum Step {
     Exec {
         node: u8,
     },
+    /// Writes the stopped cluster as a saved state.
+    Pack {
+        files: StateFiles,
+    },
+    /// Unpacks a saved state into the directory that is given in place of the cluster's.
+    Unpack {
+        files: StateFiles,
+        id: u64,
+    },
     /// Removes the directory that is given in place of the cluster's.
     RemoveTree,
+}
+
+/// The paths of a saved state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StateFiles {
+    pub stream: PathBuf,
+    /// `None` if the blobs are in the stream.
+    pub blobs: Option<PathBuf>,
 }
 
 impl Step {
