@@ -150,6 +150,11 @@ pub fn voter_count(n_control_hosts: usize) -> usize {
 pub fn decide_membership_change(input: MembershipInput<'_>) -> Option<MembershipChange> {
     let voters = match input.members.voters.as_slice() {
         [voters] if input.members.is_committed => voters,
+        // The leader that began the change was interrupted, and Raft does not take the second step by itself.
+        [_, new] if input.members.is_committed => {
+            let reason = "an earlier change was interrupted".to_owned();
+            return Some(MembershipChange::SetVoters { voters: new.clone(), reason });
+        }
         _ => return None, // A change is in progress.
     };
     input

@@ -182,10 +182,16 @@ fn replaces_one_voter_at_a_time() {
     let mut cluster = parse_cluster("1 a voter\n2 b voter silent=900s\n3 c voter\n4 d learner");
     cluster.members.is_committed = false;
     assert_eq!(cluster.decide(3600), None, "a change is in progress");
-    cluster.members.is_committed = true;
-    let joint = cluster.members.voters[0].clone();
-    cluster.members.voters.push(joint);
-    assert_eq!(cluster.decide(3600), None, "joint consensus: a change is in progress");
+}
+
+#[test]
+fn interrupted_joint_consensus_is_completed() {
+    let mut cluster = parse_cluster("1 a voter\n2 b learner\n3 c learner");
+    cluster.members.voters.push([1, 2, 3].map(ReplicaId).into());
+    let step = cluster.decide(0).unwrap().to_string();
+    assert_eq!(step, "changing voters to 1, 2, 3: an earlier change was interrupted");
+    cluster.members.is_committed = false;
+    assert_eq!(cluster.decide(0), None, "its first step is in progress");
 }
 
 #[test]

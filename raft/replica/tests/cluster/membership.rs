@@ -39,6 +39,31 @@ fn promotes_two_learners_in_one_change() {
     });
 }
 
+/// `actors/cluster` relies on this.
+#[test]
+fn interrupted_change_stays_joint_until_it_is_repeated() {
+    run(1, |cluster| async move {
+        cluster.bootstrap(1, BootstrapMode::NewCluster).await;
+        cluster.wait_until("replica 1 is the leader", || cluster.is_leader(1)).await;
+        cluster.write(1, "a", b"1").await.unwrap();
+        let members = cluster.replica(1).members();
+        for id in [2, 3] {
+            cluster.bootstrap(id, BootstrapMode::Joining).await;
+            members.add_learner(ReplicaId(id), &host_of(id)).await.unwrap();
+        }
+        let voters: BTreeSet<_> = [1, 2, 3].map(ReplicaId).into();
+        let mut change = members.set_voters(voters.clone());
+        assert!(futures::poll!(&mut change).is_pending());
+        let is_joint = || members.state().voters.len() == 2 && members.state().is_committed;
+        cluster.wait_until("the first step is committed", is_joint).await;
+        drop(change);
+        cluster.write(1, "b", b"1").await.unwrap();
+        assert_eq!(members.state().voters, [[ReplicaId(1)].into(), voters.clone()]);
+        members.set_voters(voters.clone()).await.unwrap();
+        assert_eq!(members.state().voters, [voters]);
+    });
+}
+
 #[test]
 fn only_leader_changes_membership() {
     run(2, |cluster| async move {
