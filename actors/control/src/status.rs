@@ -127,8 +127,14 @@ impl<'a> ClusterStatus<'a> {
         let condition_problems = others.flat_map(|node| {
             node.conditions.iter().filter_map(move |it| {
                 let (kind, status, message) = (&it.kind, &it.status, &it.message);
-                NodeCondition { kind, status, message, since: it.last_transition }
-                    .problem(node.meta.name())
+                NodeCondition {
+                    kind,
+                    status,
+                    reason: &it.reason,
+                    message,
+                    since: it.last_transition,
+                }
+                .problem(node.meta.name())
             })
         });
         problems.push_findings(ProblemKind::NodeCondition, condition_problems);

@@ -30,7 +30,7 @@ pub use host_transport::{
 };
 pub use kactor_protocol::cluster::ProvedAddress;
 pub use kactor_protocol::message::Priority;
-pub use kactor_quic::{DuplicateHost, PeerConnectionStatus};
+pub use kactor_quic::{DuplicateHost, LinkError, LinkErrorKind, PeerConnectionStatus};
 pub use peer_discovery_actor::{PEER_DISCOVERY, PeerDiscoveryActor, PeerHints};
 pub use remote_inspection::{InspectTarget, merge_inspections};
 pub use renewal_actor::{

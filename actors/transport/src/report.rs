@@ -61,7 +61,7 @@ impl HostTransport {
             is_connected: it.is_live,
             address: it.address.map(|it| it.to_string()),
             round_trip_us: it.round_trip.and_then(|it| u64::try_from(it.as_micros()).ok()),
-            last_error: it.last_error,
+            last_error: it.last_error.map(|it| it.message),
             certificate_not_after: it.certificate_expiry.map(|it| it.rfc3339()),
             sent_frames: it.sent_frames,
             sent_bytes: it.sent_bytes,

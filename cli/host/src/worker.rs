@@ -23,7 +23,6 @@ use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_cluster::hosts_actor::HostInfo;
 use kactor_cluster::role_actor::{RoleActor, RunningRole};
 use kactor_control::directory_entries;
-use kactor_control::status::links::is_refusal_as_non_member;
 use kactor_data_dir::copies::ProtectedFile;
 use kactor_data_dir::host_identity::HostIdentity;
 use kactor_data_dir::runtime_kind::RuntimeKind;
@@ -132,8 +131,8 @@ impl WorkerMembership {
         if links.iter().any(|it| it.is_live) {
             return 0;
         }
-        let errors = links.iter().filter_map(|it| it.last_error.as_deref());
-        errors.filter(|it| is_refusal_as_non_member(it)).count()
+        let errors = links.iter().filter_map(|it| it.last_error.as_ref());
+        errors.filter(|it| it.kind == kactor_transport::LinkErrorKind::NotAMember).count()
     }
 
     /// The pods that started offline are killed only if the removal is certain.

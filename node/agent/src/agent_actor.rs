@@ -143,7 +143,7 @@ impl AgentActor {
             network,
             machine_info,
             node_state: NodeState {
-                not_ready_reason: Some(kactor_model::hosts::STARTING_MESSAGE.to_owned()),
+                not_ready_reason: Some(node_object::NotReady::Starting),
                 n_reserved_cpus,
                 options,
                 ..NodeState::default()

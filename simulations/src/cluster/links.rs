@@ -159,7 +159,7 @@ impl HostLinks for SimLinks {
                 is_live,
                 round_trip: None,
                 certificate_expiry: certificate.filter(|_| is_live).map(|it| it.1),
-                last_error: (!is_live).then(|| "timed out".to_owned()),
+                last_error: (!is_live).then(|| kactor_transport::LinkError::other("timed out")),
                 sent_frames: 0,
                 sent_bytes: 0,
                 received_frames: 0,

@@ -8,8 +8,8 @@ use kactor_json::Value;
 
 use crate::json;
 
-/// The message of the condition `Ready` until the node has its pod CIDR.
-pub const STARTING_MESSAGE: &str = "the pod network is not set up yet";
+/// The reason of the condition `Ready` until the node has its pod CIDR.
+pub const STARTING_REASON: &str = "NodeStarting";
 
 /// Whether a Node's `status.nodeInfo.kubeletVersion` is that of a kactor host.
 pub fn is_kactor_version(kubelet_version: &str) -> bool {

@@ -29,6 +29,7 @@ const READ_BYTES: usize = 256 << 10;
 pub(crate) const CLOSE_SHUTDOWN: VarInt = VarInt::from_u32(0);
 pub(crate) const CLOSE_REJECTED: VarInt = VarInt::from_u32(1);
 pub(crate) const CLOSE_SUPERSEDED: VarInt = VarInt::from_u32(2);
+pub(crate) const CLOSE_NOT_A_MEMBER: VarInt = VarInt::from_u32(3);
 
 /// Traffic counters for one priority, shown by the `links` inspection command.
 #[derive(Debug, Default)]

@@ -60,7 +60,7 @@ pub(crate) async fn maintain_connection(
         let is_renewal = state.is_live;
         match connections.dial(&peer, priority, address).await {
             Ok(()) => completed_renewal = state.renewal,
-            Err(error) => connections.record_error(&peer, priority, &error.to_string()),
+            Err(error) => connections.record_error(&peer, priority, &error),
         }
         if is_renewal && completed_renewal == state.renewal {
             continue;

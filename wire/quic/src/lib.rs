@@ -19,6 +19,7 @@ mod duplicate_hosts;
 mod env_runtime;
 mod hello;
 mod identity;
+mod link_error;
 mod manager;
 mod peer;
 mod priority;
@@ -30,6 +31,7 @@ pub use duplicate_hosts::DuplicateHost;
 pub use env_runtime::{TransportRuntime, quinn_runtime};
 pub use identity::{CertifiedIdentity, Credentials, CredentialsError, IdentityError};
 pub use kactor_protocol::message::Priority;
+pub use link_error::{LinkError, LinkErrorKind};
 pub use manager::{
     ConnectionManager, ConnectionManagerConfig, ConnectionSetupError, PeerHandler, PeerSendError,
     Sighting,

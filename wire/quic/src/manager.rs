@@ -37,6 +37,7 @@ use crate::dial::{self, DialState};
 use crate::duplicate_hosts::HostNameOwners;
 use crate::hello::{Hello, Predecessor};
 use crate::identity::{CertifiedIdentity, Credentials, IdentityError};
+use crate::link_error::LinkError;
 use crate::peer::{PeerConnectionState, PeerConnectionStatus, PeerState, PendingAsk, status};
 use crate::priority::index;
 use crate::rejections::{AdmitError, RejectionTracker};
@@ -276,7 +277,7 @@ impl ConnectionManager {
     pub fn recheck_admission(&self) {
         for channel in self.live_channels() {
             if let Err(reason) = self.0.handler.admit(&channel.identity) {
-                channel.connection.close(CLOSE_REJECTED, reason.to_string().as_bytes());
+                reason.close(&channel.connection);
             }
         }
     }
@@ -314,9 +315,12 @@ impl ConnectionManager {
         &self.0.runtime
     }
 
-    pub(crate) fn record_error(&self, peer: &HostId, priority: Priority, error: &str) {
+    pub(crate) fn record_error(&self, peer: &HostId, priority: Priority, error: &DialError) {
         if let Some(peer) = self.peers().get_mut(peer) {
-            peer.connections[index(priority)].last_error = Some(error.to_owned());
+            peer.connections[index(priority)].last_error = Some(match error {
+                DialError::Connection(error) => error.into(),
+                other => LinkError::other(other),
+            });
         }
     }
 
@@ -507,7 +511,8 @@ impl ConnectionManager {
                 }
             });
         }
-        let reason = connection.close_reason().map_or_else(String::new, |it| it.to_string());
+        let reason =
+            connection.close_reason().map_or_else(|| LinkError::other(""), |it| (&it).into());
         self.on_connection_closed(&connection, &identity.host, priority, &reason);
     }
 
@@ -553,7 +558,7 @@ impl ConnectionManager {
         connection: &Connection,
         peer: &HostId,
         priority: Priority,
-        reason: &str,
+        reason: &LinkError,
     ) {
         let mut failed = Vec::new();
         let is_disconnected = {
@@ -573,7 +578,7 @@ impl ConnectionManager {
                 let generation = state.generation;
                 (state.current, state.is_admitted) = (None, false);
                 state.predecessor = Predecessor::Abandoned;
-                state.last_error = Some(reason.to_owned());
+                state.last_error = Some(reason.clone());
                 let pending = std::mem::take(&mut state.pending);
                 let (lost, remaining) =
                     pending.into_iter().partition(|(_, it)| it.generation <= generation);
@@ -588,10 +593,10 @@ impl ConnectionManager {
             is_disconnected
         };
         for (_, it) in failed {
-            let _ = it.reply.send(Err(reason.to_owned()));
+            let _ = it.reply.send(Err(reason.to_string()));
         }
         if is_disconnected {
-            self.0.handler.on_disconnected(peer, reason);
+            self.0.handler.on_disconnected(peer, &reason.message);
         }
     }
 
@@ -605,7 +610,7 @@ impl ConnectionManager {
         let peers = self.peers();
         let error =
             peers.get(host).and_then(|it| it.connections[index(priority)].last_error.clone());
-        let reason = error.unwrap_or_else(|| match peers.contains_key(host) {
+        let reason = error.map(|it| it.message).unwrap_or_else(|| match peers.contains_key(host) {
             true => "not connected yet".to_owned(),
             false => "its address is unknown".to_owned(),
         });

@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use crate::connection::{SendChannel, TrafficCounters};
 use crate::dial::DialState;
 use crate::hello::Predecessor;
+use crate::link_error::LinkError;
 use crate::stream_order::StreamSequencer;
 
 /// Maximum number of asks from one host that are handled concurrently, per priority. Further asks get `Overloaded`.
@@ -35,7 +36,7 @@ pub struct PeerConnectionStatus {
     pub round_trip: Option<Duration>,
     /// When the peer's certificate on the live connection expires.
     pub certificate_expiry: Option<Timestamp>,
-    pub last_error: Option<String>,
+    pub last_error: Option<LinkError>,
     pub sent_frames: u64,
     pub sent_bytes: u64,
     pub received_frames: u64,
@@ -87,7 +88,7 @@ pub(crate) struct PeerConnectionState {
     pub generation: u64,
     /// How the previous outgoing stream ended. The next stream reports this in its `Hello` header.
     pub predecessor: Predecessor,
-    pub last_error: Option<String>,
+    pub last_error: Option<LinkError>,
     /// Present while this host dials the peer.
     pub dial_state: Option<watch::Sender<DialState>>,
     pub pending: BTreeMap<EnvelopeId, PendingAsk>,

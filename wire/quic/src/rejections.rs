@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use kactor_protocol::HostId;
 use parking_lot::Mutex;
-use quinn::{ConnectionError, TransportErrorCode};
-use rustls::AlertDescription as Alert;
+use quinn::Connection;
+
+use crate::connection::{CLOSE_NOT_A_MEMBER, CLOSE_REJECTED};
 
 /// Rejections that last this long cannot be due to a host that is still joining.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -37,6 +38,16 @@ pub enum AdmitError {
     NotAMember { host: HostId },
     #[error("the name {host} is bound to another host's key")]
     WrongKey { host: HostId },
+}
+
+impl AdmitError {
+    pub(crate) fn close(&self, connection: &Connection) {
+        let code = match self {
+            Self::NotAMember { .. } => CLOSE_NOT_A_MEMBER,
+            Self::NotRunning | Self::WrongKey { .. } => CLOSE_REJECTED,
+        };
+        connection.close(code, self.to_string().as_bytes());
+    }
 }
 
 /// Peers are identified by their name or, if their handshake failed, by their address.
@@ -80,19 +91,6 @@ impl<K: Ord + Clone, V: Copy> RejectionTracker<K, V> {
     }
 }
 
-/// Whether a handshake failed because one side does not accept the other's certificate.
-pub(crate) fn is_certificate_error(error: &ConnectionError) -> bool {
-    let code = match error {
-        ConnectionError::TransportError(local) => local.code,
-        ConnectionError::ConnectionClosed(remote) => remote.error_code,
-        _ => return false,
-    };
-    // An unknown CA with the subject of a trusted one shows as a bad signature (`DecryptError`).
-    [Alert::UnknownCA, Alert::BadCertificate, Alert::DecryptError, Alert::CertificateUnknown]
-        .into_iter()
-        .any(|it| code == TransportErrorCode::crypto(u8::from(it)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -120,14 +118,5 @@ mod tests {
         let one_more = HostId::new("b").unwrap();
         assert!(tracker.record(&one_more, (), start + Duration::from_secs(121)));
         assert_eq!(tracker.0.lock().len(), HOSTS_MAX);
-    }
-
-    #[test]
-    fn only_certificate_alerts_are_certificate_errors() {
-        let alert = |code| ConnectionError::TransportError(TransportErrorCode::crypto(code).into());
-        let (unknown_ca, no_application_protocol) = (48, 120);
-        assert!(is_certificate_error(&alert(unknown_ca)));
-        assert!(!is_certificate_error(&alert(no_application_protocol)));
-        assert!(!is_certificate_error(&ConnectionError::TimedOut));
     }
 }

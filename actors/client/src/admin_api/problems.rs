@@ -7,6 +7,7 @@
 //! The overall health status, the JSON fields `problems` (the list) and `wrong` (its
 //! one-line summary), and the exit code of `--strict` are all derived from the list.
 
+use kactor_model::hosts::STARTING_REASON;
 use kactor_protocol::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -213,6 +214,7 @@ pub fn summarize<'a>(messages: impl Iterator<Item = &'a str>) -> Option<String> 
 pub struct NodeCondition<'a> {
     pub kind: &'a str,
     pub status: &'a str,
+    pub reason: &'a str,
     pub message: &'a str,
     pub since: Option<Timestamp>,
 }
@@ -230,7 +232,8 @@ impl NodeCondition<'_> {
         let message: String = self.message.chars().take(CONDITION_MESSAGE_CHARS_MAX).collect();
         let colon = if message.is_empty() { "" } else { ": " };
         let message = format!("node {node} {state}{since}{colon}{message}");
-        Some(Finding { cause: Cause::on_host(self.kind, node), message })
+        let name = if self.reason == STARTING_REASON { STARTING_REASON } else { self.kind };
+        Some(Finding { cause: Cause::on_host(name, node), message })
     }
 }
 
@@ -253,7 +256,8 @@ mod tests {
             ("EtcdIsVoter", "True", None),
         ] {
             let since = Some(Timestamp(0));
-            let problem = NodeCondition { kind, status, message: "why", since }.problem("n1");
+            let problem =
+                NodeCondition { kind, status, reason: "", message: "why", since }.problem("n1");
             let expected =
                 expected.map(|it| format!("node n1 {it} since 1970-01-01T00:00:00Z: why"));
             assert_eq!(problem.map(|it| it.message), expected, "{kind}={status}");

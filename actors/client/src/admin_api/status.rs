@@ -5,12 +5,12 @@
 
 use std::fmt;
 
-use kactor_model::hosts::STARTING_MESSAGE;
+use kactor_model::hosts::STARTING_REASON;
 use kactor_replica::StoreReport;
 use kactor_transport::ConnectionsReport;
 use serde::{Deserialize, Serialize};
 
-use super::problems::{Problem, ProblemKind};
+use super::problems::{Cause, Problem, ProblemKind};
 use super::settings::Setting;
 
 /// A node that has not started this long after its host is stuck, for example because no pod CIDR is left.
@@ -52,10 +52,8 @@ impl HostStatus {
     /// Whether this host's node is expected to become Ready in a moment. The problems come from a cache or from the
     /// leader, so they may still name the node after it has started.
     pub fn expects_node_start(&self) -> bool {
-        let prefix = format!("node {} ", self.host.node);
-        let mut messages = self.problems.iter().flatten().map(|it| &it.message);
-        let is_listed =
-            messages.any(|it| it.starts_with(&prefix) && it.ends_with(STARTING_MESSAGE));
+        let cause = Some(Cause::on_host(STARTING_REASON, &self.host.node));
+        let is_listed = self.problems.iter().flatten().any(|it| it.cause == cause);
         self.uptime_seconds < NODE_START_SECONDS_MAX && (self.is_node_starting || is_listed)
     }
 
@@ -286,14 +284,25 @@ mod tests {
     fn node_start_is_expected_only_shortly_after_the_hosts() {
         for (uptime_seconds, is_node_starting, reason, expected) in [
             (0, true, None, true),
-            (0, false, Some(STARTING_MESSAGE), true),
-            (0, false, Some("no CNI configuration"), false),
+            (0, false, Some(STARTING_REASON), true),
+            (0, false, Some("KubeletNotReady"), false),
             (0, false, None, false),
-            (NODE_START_SECONDS_MAX, true, Some(STARTING_MESSAGE), false),
+            (NODE_START_SECONDS_MAX, true, Some(STARTING_REASON), false),
         ] {
             let problems = reason.map(|it| {
-                let message = format!("node n1 is NotReady: {it}");
-                vec![Problem { kind: ProblemKind::NodeCondition, cause: None, message }]
+                let ready = crate::admin_api::problems::NodeCondition {
+                    kind: "Ready",
+                    status: "False",
+                    reason: it,
+                    message: "",
+                    since: None,
+                };
+                let found = ready.problem("n1").unwrap();
+                vec![Problem {
+                    kind: ProblemKind::NodeCondition,
+                    cause: Some(found.cause),
+                    message: found.message,
+                }]
             });
             let mut status =
                 HostStatus { uptime_seconds, is_node_starting, problems, ..Default::default() };

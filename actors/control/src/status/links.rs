@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kactor_protocol::{HostId, Timestamp};
 use kactor_text::format::format_duration;
-use kactor_transport::{HostLinks, Priority};
+use kactor_transport::{HostLinks, LinkError, LinkErrorKind, Priority};
 
 /// Maximum number of hosts listed with their connection error.
 const DISCONNECTED_HOSTS_MAX: usize = 8;
@@ -13,48 +13,44 @@ const DISCONNECTED_HOSTS_MAX: usize = 8;
 /// Lists the disconnected hosts with their connection errors (for example, that a host no longer recognizes this one).
 /// The result is a suffix for another message, and is empty if all hosts are connected.
 pub fn describe_disconnected(connections: &dyn HostLinks) -> String {
-    let disconnected =
-        disconnected_hosts(connections).map(|(host, error)| format!("{host} ({error})"));
-    let descriptions: Vec<String> = disconnected.take(DISCONNECTED_HOSTS_MAX).collect();
-    list_with_advice(&descriptions, connections.status().iter().all(|it| !it.is_live))
+    let errors = Vec::from_iter(disconnected_hosts(connections).take(DISCONNECTED_HOSTS_MAX));
+    list_with_advice(&errors, connections.status().iter().all(|it| !it.is_live))
 }
 
 /// Whether every host that this one dials refuses it as no member. Their error then says all that helps.
 pub fn is_refused_by_all(connections: &dyn HostLinks) -> bool {
-    let errors: Vec<String> = disconnected_hosts(connections).map(|it| it.1).collect();
-    connections.connected().is_empty() && are_all_refusals(&errors)
+    let errors = Vec::from_iter(disconnected_hosts(connections));
+    connections.connected().is_empty() && are_all(&errors, LinkErrorKind::NotAMember)
 }
 
-fn are_all_refusals(errors: &[String]) -> bool {
-    !errors.is_empty() && errors.iter().all(|it| is_refusal_as_non_member(it))
-}
-
-/// `AdmitError::NotAMember` arrives only as the text of a QUIC close, whose code released hosts use for all refusals,
-/// so there is nothing to derive a type from. The transport's tests pin the phrase.
-pub fn is_refusal_as_non_member(error: &str) -> bool {
-    error.contains("is not a member of the cluster")
+fn are_all(errors: &[(HostId, LinkError)], kind: LinkErrorKind) -> bool {
+    !errors.is_empty() && errors.iter().all(|(_, it)| it.kind == kind)
 }
 
 /// Returns each host whose connection has ended or failed, with the error.
-pub fn disconnected_hosts(connections: &dyn HostLinks) -> impl Iterator<Item = (HostId, String)> {
+pub fn disconnected_hosts(
+    connections: &dyn HostLinks,
+) -> impl Iterator<Item = (HostId, LinkError)> {
     let status = connections.status().into_iter();
     status
         .filter(|it| !it.is_live && it.priority == Priority::Latency)
         .filter_map(|it| Some((it.host, it.last_error?)))
 }
 
-fn list_with_advice(descriptions: &[String], is_alone: bool) -> String {
-    if descriptions.is_empty() {
+fn list_with_advice(errors: &[(HostId, LinkError)], is_alone: bool) -> String {
+    if errors.is_empty() {
         return String::new();
     }
-    if is_alone && are_all_refusals(descriptions) {
+    let descriptions =
+        Vec::from_iter(errors.iter().map(|(host, error)| format!("{host} ({error})")));
+    if is_alone && are_all(errors, LinkErrorKind::NotAMember) {
         return format!("; refused by every host, such as {}", descriptions[0]);
     }
     let advice = match is_alone {
-        _ if descriptions.iter().any(|it| it.contains("certificate expired")) => {
+        _ if errors.iter().any(|(_, it)| it.kind == LinkErrorKind::ExpiredCertificate) => {
             "; compare `date` on the hosts, because a clock that is far ahead takes valid certificates for expired"
         }
-        true if descriptions.iter().all(|it| it.contains("invalid peer certificate")) => {
+        true if are_all(errors, LinkErrorKind::UntrustedCertificate) => {
             "; the certificate there is not from this cluster's CA, so another cluster may have that address now, as \
              after a reinstall; to join that one, run `kactor down && kactor recover --join-again`, which keeps this \
              host's volumes, and then its join command"
@@ -121,31 +117,26 @@ pub fn certificate_expiry(
 
 #[cfg(test)]
 mod tests {
+    use super::LinkErrorKind::*;
     use super::*;
 
     #[test]
-    fn removed_host_gets_no_advice_about_addresses() {
-        let refusal = |host| format!("{host} (host n3 is not a member of the cluster)");
-        let text = list_with_advice(&[refusal("n1"), refusal("n2")], true);
-        assert_eq!(text, format!("; refused by every host, such as {}", refusal("n1")));
-        let text = list_with_advice(&[refusal("n1"), "n2 (timed out)".to_owned()], true);
-        assert!(text.contains("--peer"), "{text}");
-    }
-
-    #[test]
-    fn unknown_ca_points_to_another_cluster() {
-        let text =
-            list_with_advice(&["n1 (invalid peer certificate: BadSignature)".to_owned()], true);
-        assert!(text.contains("another cluster") && !text.contains("--peer"), "{text}");
-    }
-
-    #[test]
-    fn expired_certificate_points_to_the_clocks() {
-        for (error, is_clock) in
-            [("invalid peer certificate: certificate expired", true), ("timed out", false)]
-        {
-            let text = list_with_advice(&[format!("n1 ({error})")], true);
-            assert_eq!((text.contains("clock"), text.contains("--peer")), (is_clock, !is_clock));
+    fn advice_follows_the_kinds_of_the_errors() {
+        let advice = ["refused by every host", "--peer", "another cluster", "clock"];
+        for (kinds, is_alone, expected) in [
+            (&[NotAMember, NotAMember][..], true, Some("refused by every host")),
+            (&[NotAMember, Other], true, Some("--peer")),
+            (&[UntrustedCertificate], true, Some("another cluster")),
+            (&[ExpiredCertificate, Other], false, Some("clock")),
+            (&[Other], true, Some("--peer")),
+            (&[NotAMember], false, None),
+        ] {
+            let error =
+                |&kind| (HostId::new("n1").unwrap(), LinkError { kind, message: "no".into() });
+            let text = list_with_advice(&Vec::from_iter(kinds.iter().map(error)), is_alone);
+            assert!(text.contains("n1 (no)"), "{text}");
+            let given = Vec::from_iter(advice.into_iter().filter(|it| text.contains(it)));
+            assert_eq!(given, Vec::from_iter(expected), "{text}");
         }
     }
 }

@@ -137,6 +137,8 @@ fn rejects_unknown_host_until_added_to_directory() {
             a.wait_for_error("this host is starting").await;
             set_peers(&b, &[]);
             a.wait_for_error("host a is not a member of the cluster").await;
+            let mut errors = a.transport.status().into_iter().filter_map(|it| it.last_error);
+            assert!(errors.any(|it| it.kind == kactor_transport::LinkErrorKind::NotAMember));
             assert!(b.connected_hosts().is_empty());
             set_peers(&b, &[(&a, &[PeerRole::Control])]);
             a.wait_connected("b").await;

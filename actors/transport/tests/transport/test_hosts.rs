@@ -276,7 +276,7 @@ impl TestHost {
             let status = self.transport.status();
             status
                 .iter()
-                .any(|it| it.last_error.as_deref().is_some_and(|it| it.contains(substring)))
+                .any(|it| it.last_error.as_ref().is_some_and(|it| it.message.contains(substring)))
         };
         wait_until(substring, async || has_error()).await;
     }

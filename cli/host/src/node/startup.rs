@@ -249,7 +249,7 @@ pub fn is_node_ready(node: &[u8]) -> bool {
 pub(crate) fn is_node_starting(node: &Value) -> bool {
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     conditions.find(|it| it["type"] == "Ready").is_none_or(|it| {
-        it["status"] == "Unknown" || it["message"] == kactor_model::hosts::STARTING_MESSAGE
+        it["status"] == "Unknown" || it["reason"] == kactor_model::hosts::STARTING_REASON
     })
 }
 

@@ -258,6 +258,7 @@ fn condition_problems(node: &Value) -> impl Iterator<Item = Finding> {
         let condition = NodeCondition {
             kind: json::text(it, "type"),
             status: json::text(it, "status"),
+            reason: json::text(it, "reason"),
             message: json::text(it, "message"),
             since: meta::time(it, "lastTransitionTime"),
         };

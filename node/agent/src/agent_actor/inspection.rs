@@ -28,7 +28,7 @@ impl Inspect for AgentActor {
             "registered": self.registered,
             // Why the Node could not be registered.
             "unregistered": self.registration_error,
-            "not_ready": self.node_state.not_ready_reason,
+            "not_ready": self.node_state.not_ready_reason.as_ref().map(|it| it.message()),
             "pods": self.pods.values().map(|it| it.full_name()).collect::<Vec<_>>(),
             // Pods that wait for an older pod with the same name to be removed.
             "waiting_for_their_name": self.waiting_for_name.len(),

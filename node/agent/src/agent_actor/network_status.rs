@@ -7,6 +7,7 @@ use kactor_runtime::prelude::*;
 
 use super::AgentActor;
 use crate::dependencies::AgentDependencies;
+use crate::node::node_object::NotReady;
 
 impl AgentActor {
     pub(super) fn set_up_network(&mut self, pod_cidr: &str) {
@@ -44,17 +45,18 @@ impl AgentActor {
         }
     }
 
-    fn not_ready_reason(&self) -> Option<String> {
-        match &self.housekeeping.network_setup {
+    fn not_ready_reason(&self) -> Option<NotReady> {
+        let cause = match &self.housekeeping.network_setup {
             _ if self.housekeeping.shutdown.is_some() => {
                 Some(crate::shutdown::periods::SHUTDOWN_NOT_READY_MESSAGE.to_owned())
             }
-            None => self.node_state.not_ready_reason.clone(),
+            None => return self.node_state.not_ready_reason.clone(),
             Some(Err(error)) => Some(ErrorChain(error).to_string()),
             Some(Ok(())) => {
                 self.deps.driver.not_ready_reason().or(self.deps.pod_network.not_ready_reason())
             }
-        }
+        };
+        cause.map(NotReady::Because)
     }
 }
 

@@ -13,6 +13,7 @@ use kactor_drivers::Features;
 use kactor_drivers::image::Image;
 use kactor_interfaces::{HOST_NETWORK_PROBLEM_CONDITION, ProtectionGap, ProtectionGapKind};
 use kactor_json::{Value, json};
+use kactor_model::hosts::STARTING_REASON;
 use kactor_model::quantity::{Format, Quantity};
 use kactor_model::well_known::{self, ARCH_LABEL, HOSTNAME_LABEL, OS_LABEL};
 use kactor_pod::huge_pages;
@@ -64,11 +65,27 @@ pub struct MachineInfo {
     pub is_in_user_namespace: bool,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NotReady {
+    /// The node waits for its pod CIDR, which needs no administrator.
+    Starting,
+    Because(String),
+}
+
+impl NotReady {
+    pub fn message(&self) -> &str {
+        match self {
+            Self::Starting => "the pod network is not set up yet",
+            Self::Because(cause) => cause,
+        }
+    }
+}
+
 /// The parts of the node status that change at run time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeState {
     /// Why the node is not ready; `None` if it is.
-    pub not_ready_reason: Option<String>,
+    pub not_ready_reason: Option<NotReady>,
     /// A host problem that breaks pod networking although the node is ready.
     pub network_problem: Option<String>,
     /// The pods that the node keeps failing to start or stop, with the errors.
@@ -292,7 +309,10 @@ fn conditions(
         };
     let ready = match &node_state.not_ready_reason {
         None => (true, "KubeletReady".to_owned(), "kactor is posting ready status".to_owned()),
-        Some(cause) => (false, "KubeletNotReady".to_owned(), cause.clone()),
+        Some(it @ NotReady::Starting) => {
+            (false, STARTING_REASON.to_owned(), it.message().to_owned())
+        }
+        Some(NotReady::Because(cause)) => (false, "KubeletNotReady".to_owned(), cause.clone()),
     };
     let pressure_conditions = [
         (
@@ -583,8 +603,10 @@ mod tests {
         let first = status(&machine_info(), &NodeState::default(), &Value::Null, Timestamp(1000));
         let second = status(&machine_info(), &NodeState::default(), &first, Timestamp(99_000));
         assert_eq!(first, second);
-        let node_state =
-            NodeState { not_ready_reason: Some("no network".to_owned()), ..NodeState::default() };
+        let node_state = NodeState {
+            not_ready_reason: Some(NotReady::Because("no network".to_owned())),
+            ..NodeState::default()
+        };
         let changed = status(&machine_info(), &node_state, &first, Timestamp(99_000));
         assert_eq!(condition(&changed, "Ready")["lastTransitionTime"], "1970-01-01T00:01:39Z");
         assert_eq!(

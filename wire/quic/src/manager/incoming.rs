@@ -16,8 +16,8 @@ use crate::dial;
 use crate::duplicate_hosts::DuplicateHost;
 use crate::hello::Hello;
 use crate::identity::CertifiedIdentity;
+use crate::link_error::LinkErrorKind;
 use crate::priority::from_alpn_protocol;
-use crate::rejections::is_certificate_error;
 
 /// Limits on concurrent handshakes. Above the first limit, a client must validate its address (QUIC Retry); above the
 /// second, it is ignored.
@@ -65,7 +65,7 @@ impl ConnectionManager {
                         Ok(connection) => manager.admit_incoming(&connection),
                         Err(error) => {
                             tracing::debug!(%error, %address, "QUIC handshake failed");
-                            if is_certificate_error(&error) {
+                            if LinkErrorKind::of(&error) == LinkErrorKind::UntrustedCertificate {
                                 manager.0.failed_handshakes.record(&address, (), manager.0.runtime.now());
                             }
                             if matches!(error, quinn::ConnectionError::ConnectionClosed(_)) {
@@ -98,7 +98,7 @@ impl ConnectionManager {
         let Some(priority) = negotiated_priority(connection) else {
             return reject("no ALPN protocol was negotiated");
         };
-        match self.0.handler.admit(&identity).map_err(|it| it.to_string()) {
+        match self.0.handler.admit(&identity) {
             Ok(()) => {
                 self.0.rejections.remove(&identity.host);
                 let (manager, connection) = (self.clone(), connection.clone());
@@ -106,18 +106,14 @@ impl ConnectionManager {
                     async move { manager.adopt_incoming(connection, identity, priority).await },
                 );
             }
-            Err(reason)
-                if self.0.rejections.record(
-                    &identity.host,
-                    identity.key_hash,
-                    self.0.runtime.now(),
-                ) =>
-            {
-                reject(&reason);
-            }
             Err(reason) => {
-                tracing::debug!(host = %identity.host, reason, "rejected incoming peer connection; the peer's host record may not have arrived yet");
-                connection.close(CLOSE_REJECTED, reason.as_bytes());
+                let (host, address) = (&identity.host, connection.remote_address());
+                if self.0.rejections.record(host, identity.key_hash, self.0.runtime.now()) {
+                    tracing::warn!(%address, %reason, "rejected incoming peer connection");
+                } else {
+                    tracing::debug!(%host, %reason, "rejected incoming peer connection; the peer's host record may not have arrived yet");
+                }
+                reason.close(connection);
             }
         }
     }

@@ -37,7 +37,7 @@ impl ConnectionManager {
             });
         }
         if let Err(reason) = self.0.handler.admit(&identity) {
-            connection.close(CLOSE_REJECTED, reason.to_string().as_bytes());
+            reason.close(&connection);
             return Err(DialError::Rejected { reason });
         }
         self.adopt(&connection, identity, priority, (self.0.local_host.clone(), None));

@@ -262,9 +262,16 @@ impl TestHost {
 
     pub async fn wait_for_error(&self, substring: &str) {
         let condition = |status: &[PeerConnectionStatus]| {
-            status.iter().flat_map(|it| &it.last_error).any(|it| it.contains(substring))
+            status.iter().flat_map(|it| &it.last_error).any(|it| it.message.contains(substring))
         };
         self.wait_for_status(&format!("an error contains {substring:?}"), condition).await;
+    }
+
+    pub async fn wait_for_error_kind(&self, kind: kactor_quic::LinkErrorKind) {
+        let condition = |status: &[PeerConnectionStatus]| {
+            status.iter().flat_map(|it| &it.last_error).any(|it| it.kind == kind)
+        };
+        self.wait_for_status(&format!("an error is {kind:?}"), condition).await;
     }
 
     pub async fn wait_for_status(

@@ -284,7 +284,7 @@ async fn rejects_host_from_another_cluster_with_reason() {
     let (ours, theirs) = (Ca::new(), Ca::new());
     let (a, b) = (new_host("a", &ours), new_host("b", &theirs));
     a.dial("b", b.address);
-    a.wait_for_error("certificate").await;
+    a.wait_for_error_kind(kactor_quic::LinkErrorKind::UntrustedCertificate).await;
     assert!(a.handler.events().connected.is_empty() && b.handler.events().connected.is_empty());
 }
 
@@ -419,5 +419,5 @@ async fn accepts_not_yet_valid_certificate_and_rejects_expired_one() {
     let c = start_host("c", 1, ca.credentials_between("c", expired), "127.0.0.1:0");
     let d = new_host("d", &ca);
     d.dial("c", c.address);
-    d.wait_for_error("xpired").await;
+    d.wait_for_error_kind(kactor_quic::LinkErrorKind::ExpiredCertificate).await;
 }
