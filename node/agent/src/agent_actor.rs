@@ -35,6 +35,7 @@ use crate::agent_actor::watch_state::{BatchOutcome, NodeWatchState};
 use crate::api::ApiCallError;
 use crate::dependencies::AgentDependencies;
 use crate::node::node_object::{self, MachineInfo, NodeState};
+use crate::periodic::run_every;
 use crate::pod_actor::{PodActor, PodFinished, SyncPod, UpdatePod};
 use crate::status_json::StatusJson;
 use crate::volumes::local_volumes;
@@ -510,7 +511,7 @@ impl Actor for AgentActor {
         self.node_state.protection_gaps = Vec::from_iter(self.unsafe_shim_gap());
         self.register(ctx);
         self.schedule_offline_start(ctx);
-        ctx.run_interval(HEARTBEAT_INTERVAL, |actor, ctx| {
+        run_every(ctx, &self.deps.env, HEARTBEAT_INTERVAL, |actor, ctx| {
             actor.sync_node_addresses(ctx);
             actor.check_network(ctx);
             actor.check_problems(ctx);
@@ -525,10 +526,10 @@ impl Actor for AgentActor {
                 actor.report_node_status(ctx);
             }
         });
-        ctx.run_interval(STATUS_REPORT_INTERVAL, |actor, ctx| actor.report_node_status(ctx));
+        run_every(ctx, &self.deps.env, STATUS_REPORT_INTERVAL, Self::report_node_status);
         self.check_pressure(true, ctx);
         self.poll_runtime(ctx);
-        ctx.run_interval(RUNTIME_POLL_INTERVAL, |actor, ctx| actor.poll_runtime(ctx));
+        run_every(ctx, &self.deps.env, RUNTIME_POLL_INTERVAL, Self::poll_runtime);
         let mut events = self.deps.driver.events();
         let self_ref = self.self_ref.clone();
         let forward_events = async move {

@@ -21,6 +21,7 @@ mod logs;
 mod node;
 mod object_cache;
 pub mod offline;
+mod periodic;
 pub mod pod_actions;
 pub mod pod_actor;
 mod prepare_error;

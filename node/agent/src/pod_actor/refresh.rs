@@ -18,6 +18,7 @@ use super::PodActor;
 use crate::api::{ApiCallError, get_object};
 use crate::dependencies::AgentDependencies;
 use crate::object_cache::{SlowReadPolicy, restart_targets};
+use crate::periodic::run_every;
 use crate::start_limiter::RefreshPermit;
 use crate::volumes::error::PodVolumeError;
 use crate::volumes::setup::refresh_volumes;
@@ -32,7 +33,7 @@ impl PodActor {
         // A new pod fills the cache as it starts, but a pod from before an agent restart does not.
         self.is_refresh_due |=
             self.starting_since.is_none() && self.pod().is_some_and(|it| self.has_objects(&it));
-        ctx.run_interval(REFRESH_INTERVAL, |actor, ctx| {
+        run_every(ctx, &self.deps.env, REFRESH_INTERVAL, |actor, ctx| {
             actor.is_refresh_due |= actor.refresh_task.is_none();
             actor.refresh_if_due(ctx);
             if actor.recheck_readiness() {
