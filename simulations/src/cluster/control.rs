@@ -170,7 +170,7 @@ impl SimControlHost {
         replica: ReplicaId,
         machine: SimMachine,
     ) -> Self {
-        let host = cluster.world.host(name);
+        let host = cluster.world.host_like(&machine.host);
         let id = HostId::new(name).expect("simulated host names are valid");
         Self {
             node: machine.node,
@@ -204,6 +204,7 @@ impl SimControlHost {
 
     pub(super) fn machine(&self) -> SimMachine {
         SimMachine {
+            host: self.host.clone(),
             node: self.node.clone(),
             links: self.links.clone(),
             n_starts: self.n_starts.get(),

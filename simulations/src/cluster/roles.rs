@@ -16,9 +16,12 @@ use super::links::SimLinks;
 use super::node::SimNode;
 use super::{SimCluster, SimControlHost, SimWorkerHost, WaitTimeout};
 use crate::faults::FaultInjectable;
+use crate::world::SimHost;
 
 /// What a host keeps when its role changes.
 pub(super) struct SimMachine {
+    /// The next host must share its clocks, because `node` and `links` read them.
+    pub host: Rc<SimHost>,
     /// `None` if it runs no pods.
     pub node: Option<Arc<SimNode>>,
     pub links: Arc<SimLinks>,
@@ -33,6 +36,7 @@ impl SimMachine {
         Self {
             node: has_node.then(|| Arc::new(SimNode::new(cluster, &host))),
             links: SimLinks::new(cluster, &id, host.env()),
+            host,
             n_starts: 0,
         }
     }

@@ -43,7 +43,7 @@ pub struct SimWorkerHost {
 
 impl SimWorkerHost {
     pub(super) fn new(cluster: &SimCluster, name: &str, machine: SimMachine) -> Self {
-        let host = cluster.world.host(name);
+        let host = cluster.world.host_like(&machine.host);
         let observer = cluster.observer(&host);
         let id = HostId::new(name).expect("simulated host names are valid");
         Self {
@@ -62,8 +62,8 @@ impl SimWorkerHost {
     }
 
     pub(super) fn machine(&self) -> SimMachine {
-        let node = Some(self.node.clone());
-        SimMachine { node, links: self.links.clone(), n_starts: self.n_starts.get() }
+        let (host, node) = (self.host.clone(), Some(self.node.clone()));
+        SimMachine { host, node, links: self.links.clone(), n_starts: self.n_starts.get() }
     }
 
     pub fn id(&self) -> &HostId {

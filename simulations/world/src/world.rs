@@ -153,7 +153,15 @@ impl SimWorld {
 
     /// Creates a host with an empty disk.
     pub fn host(&self, name: &str) -> Rc<SimHost> {
-        let clock = Arc::new(SimClock::new(self.start));
+        self.host_with_clock(name, Arc::new(SimClock::new(self.start)))
+    }
+
+    /// Creates another host on the machine of `other`: it has an empty disk, but the same name and clocks.
+    pub fn host_like(&self, other: &SimHost) -> Rc<SimHost> {
+        self.host_with_clock(&other.name, other.clock.clone())
+    }
+
+    fn host_with_clock(&self, name: &str, clock: Arc<SimClock>) -> Rc<SimHost> {
         let disk = FaultyDisk::new(self.rng(&format!("disk {name}")), {
             let (trace, start, name) = (self.trace.clone(), self.start, name.to_owned());
             move |event| trace.write(start.elapsed(), format_args!("{name} disk {event}"))
