@@ -200,7 +200,7 @@ fn traffic(facts: &Facts) -> Vec<Debt> {
 }
 
 fn not_ready(facts: &Facts) -> Vec<Debt> {
-    let ready = facts.node_hosts().filter(|it| is_ready(it.2));
+    let ready = facts.node_hosts().filter(|it| it.1.silent_since.is_some() && is_ready(it.2));
     let debts = ready.filter_map(|(host, history, _)| {
         let cause = (history.silent_since?, format!("{host} fell silent"));
         let debt =

@@ -1,6 +1,7 @@
 //! A simulated host's clocks. Both run at the host's own rate; only the wall clock can jump.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
@@ -14,8 +15,45 @@ const PPM_SCALE: i128 = 1_000_000;
 /// Limits the drift, so that a clock never stops or runs backwards.
 const DRIFT_PPM_MAX: i32 = 500_000;
 
+/// Remembers the simulation time, because tokio's clock is slow to read. That clock moves only while the runtime is
+/// parked, so the runtime must call `on_park` and `on_unpark`.
+pub(crate) struct TimeCache {
+    nanos: AtomicU64,
+}
+
+impl TimeCache {
+    const PARKED: u64 = u64::MAX;
+    const UNKNOWN: u64 = u64::MAX - 1;
+
+    pub fn new() -> Self {
+        Self { nanos: AtomicU64::new(Self::UNKNOWN) }
+    }
+
+    pub fn on_park(&self) {
+        self.nanos.store(Self::PARKED, Ordering::Relaxed);
+    }
+
+    pub fn on_unpark(&self) {
+        self.nanos.store(Self::UNKNOWN, Ordering::Relaxed);
+    }
+
+    fn elapsed(&self, start: Instant) -> Duration {
+        match self.nanos.load(Ordering::Relaxed) {
+            Self::PARKED => start.elapsed(),
+            Self::UNKNOWN => {
+                let elapsed = start.elapsed();
+                let nanos = u64::try_from(elapsed.as_nanos()).unwrap_or(Self::UNKNOWN);
+                self.nanos.store(nanos, Ordering::Relaxed);
+                elapsed
+            }
+            nanos => Duration::from_nanos(nanos),
+        }
+    }
+}
+
 pub(crate) struct SimClock {
     start: Instant,
+    time: Arc<TimeCache>,
     state: Arc<Mutex<ClockState>>,
 }
 
@@ -55,19 +93,19 @@ impl ClockState {
 }
 
 impl SimClock {
-    pub fn new(start: Instant) -> Self {
+    pub fn new(start: Instant, time: Arc<TimeCache>) -> Self {
         let state = ClockState {
             world_time: Duration::ZERO,
             monotonic: Duration::ZERO,
             wall_offset_ms: i128::from(WALL_START.0),
             drift_ppm: 0,
         };
-        Self { start, state: Arc::new(Mutex::new(state)) }
+        Self { start, time, state: Arc::new(Mutex::new(state)) }
     }
 
     /// The global simulation time, used for trace timestamps.
     pub fn world_time(&self) -> Duration {
-        self.start.elapsed()
+        self.time.elapsed(self.start)
     }
 
     pub fn set_wall(&self, wall: Timestamp) {
@@ -90,7 +128,8 @@ impl SimClock {
 
 impl Clock for SimClock {
     fn wall(&self) -> Timestamp {
-        let ms = self.monotonic().as_millis() as i128 + self.lock().wall_offset_ms;
+        let state = self.lock();
+        let ms = state.monotonic(self.world_time()).as_millis() as i128 + state.wall_offset_ms;
         Timestamp(u64::try_from(ms).unwrap_or(0))
     }
 

@@ -26,7 +26,7 @@ use tokio::runtime::LocalOptions;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::clock::SimClock;
+use crate::clock::{SimClock, TimeCache};
 use crate::disk::FaultyDisk;
 use crate::livelock::{LivelockDetector, POLLS_MAX};
 use crate::processor::{Admission, Processor};
@@ -40,6 +40,7 @@ pub const WALL_START: Timestamp = Timestamp(1_767_225_600_000);
 pub struct SimWorld {
     seed: u64,
     start: Instant,
+    time: Arc<TimeCache>,
     trace: Trace,
     panics: Arc<Mutex<Vec<String>>>,
     livelock: Arc<LivelockDetector>,
@@ -78,9 +79,14 @@ impl SimWorld {
         F: Future<Output = T>,
     {
         let idle = Arc::new(Notify::new());
-        let on_idle = idle.clone();
+        let time = Arc::new(TimeCache::new());
+        let (on_idle, parked, unparked) = (idle.clone(), time.clone(), time.clone());
         let runtime = tokio::runtime::Builder::new_current_thread()
-            .on_thread_park(move || on_idle.notify_waiters())
+            .on_thread_park(move || {
+                parked.on_park();
+                on_idle.notify_waiters();
+            })
+            .on_thread_unpark(move || unparked.on_unpark())
             .enable_time()
             .start_paused(true)
             .build_local(LocalOptions::default())
@@ -90,6 +96,7 @@ impl SimWorld {
             let world = Rc::new(SimWorld {
                 seed,
                 start,
+                time,
                 trace: trace.clone(),
                 panics: Arc::default(),
                 livelock: Arc::new(LivelockDetector::new(start, polls_max)),
@@ -153,7 +160,7 @@ impl SimWorld {
 
     /// Creates a host with an empty disk.
     pub fn host(&self, name: &str) -> Rc<SimHost> {
-        self.host_with_clock(name, Arc::new(SimClock::new(self.start)))
+        self.host_with_clock(name, Arc::new(SimClock::new(self.start, self.time.clone())))
     }
 
     /// Creates another host on the machine of `other`: it has an empty disk, but the same name and clocks.
