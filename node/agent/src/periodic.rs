@@ -22,3 +22,57 @@ pub(crate) fn run_every<A: Actor<Context = Context<A>>>(
         }
     });
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kactor_protocol::{HostId, Incarnation};
+    use kactor_runtime::LocalDelivery;
+    use kactor_runtime::env::Executor;
+    use kactor_sim_world::SimWorld;
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    #[derive(Clone)]
+    struct Ticker {
+        env: Env,
+        seconds: Arc<Mutex<Vec<u64>>>,
+    }
+
+    impl Actor for Ticker {
+        type Context = Context<Self>;
+
+        fn started(&mut self, ctx: &mut Context<Self>) {
+            run_every(ctx, &self.env, Duration::from_secs(5), |actor, _| {
+                actor.seconds.lock().push(actor.env.monotonic().as_secs());
+            });
+        }
+    }
+
+    impl Inspect for Ticker {
+        const KIND: &'static str = "Ticker";
+
+        fn state(&self) -> kactor_json::Value {
+            kactor_json::Value::Null
+        }
+    }
+
+    #[test]
+    fn work_runs_once_after_a_long_stop_and_keeps_its_rhythm() {
+        SimWorld::run(1, |world| async move {
+            let (host, id) = (world.host("a"), HostId::new("a").unwrap());
+            let (env, seconds) = (host.env().clone(), Arc::default());
+            let ticker = Ticker { env: env.clone(), seconds: Arc::clone(&seconds) };
+            let system = ActorSystem::new(env, id, Incarnation(1), LocalDelivery::Serialized);
+            let spec = ChildSpec::new("ticker", Executor::Control);
+            system.start(spec, move || ticker.clone()).unwrap();
+            for (is_paused, time) in [(false, 12), (true, 3600), (false, 9)] {
+                host.set_paused(is_paused);
+                world.sleep(Duration::from_secs(time)).await;
+            }
+            assert_eq!(*seconds.lock(), [5, 10, 3612, 3615, 3620]);
+        });
+    }
+}
