@@ -8,6 +8,10 @@ use std::process::ExitCode;
 use kactor_simulations::scenario::{RunConfig, Scenario, run};
 use kactor_text::text_file;
 
+/// The same allocator as the kactor binary, so that times and profiles are those of `kactor sim run`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Loads a YAML file, or else a built-in scenario.
 fn load(name: &str) -> Result<Scenario, String> {
     let path = Path::new(name);
