@@ -1,4 +1,4 @@
-# A year of rollouts, CronJobs, backups, reboots and renewals. The cluster is awake for three minutes of each day.
+# A year of rollouts, CronJobs, backups, reboots and renewals. The cluster is awake for 200 seconds of each day.
 name: year
 hosts: 3+1
 controlNodes: true
@@ -6,7 +6,7 @@ manifests: [shop.yaml]
 programs:
   - {image: report, ends: {after: 2s}}
 faults:
-  - at 3m suspend cluster for 1437m every 24h
+  - at 200s suspend cluster for 86200s every 24h
   - at 70s restart deployment/web every 24h
   - at 80s restart statefulset/db every 72h
   - at 90s reboot c1 for 10s every 720h
