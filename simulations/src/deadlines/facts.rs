@@ -58,6 +58,8 @@ impl HostHistory {
 pub(super) struct Facts {
     pub situation: Situation,
     pub hosts: BTreeMap<HostId, HostHistory>,
+    /// The hosts whose record is gone, for example with their Node. They are no longer part of the cluster.
+    pub removed_hosts: BTreeSet<String>,
     /// The last leader that could commit.
     pub last_leader: Option<HostId>,
     pub leaderless_since: Option<Duration>,
@@ -185,6 +187,12 @@ impl Facts {
         let key = change.key();
         match (key.group(), key.resource()) {
             ("", "nodes") => self.on_node_changed(key.name(), change.after(), now),
+            ("kactor.internal", "hosts") => {
+                match change.change.current {
+                    None => self.removed_hosts.insert(key.name().to_owned()),
+                    Some(_) => self.removed_hosts.remove(key.name()),
+                };
+            }
             ("", "services") => store(&mut self.services, key.clone(), change.after()),
             ("", "persistentvolumeclaims") => self.on_claim_changed(change),
             ("", "pods") => store(&mut self.pods, key.clone(), change.after()),

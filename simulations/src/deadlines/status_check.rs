@@ -51,7 +51,8 @@ impl StatusCheck {
         if problem.is_none() {
             self.quiet_at = now;
         }
-        let silent_hosts = facts.hosts.iter().filter_map(|(host, it)| {
+        let members = facts.hosts.iter().filter(|it| !facts.removed_hosts.contains(it.0.as_str()));
+        let silent_hosts = members.filter_map(|(host, it)| {
             Some((it.silent_since?, format!("{host} is not heard"), HOST_SILENCE_MAX))
         });
         let overdue = overdue.iter().filter(|_| !facts.has_obstacles());
