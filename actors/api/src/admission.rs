@@ -37,6 +37,7 @@ mod mountable_secrets;
 mod node_pod_certificates;
 mod node_restriction;
 mod node_taint;
+mod owner_references;
 pub(crate) mod plugin;
 mod pod_certificate_signing;
 mod pod_node_selector;
@@ -84,6 +85,7 @@ static PLUGINS: &[(&str, &dyn AdmissionPlugin)] = &[
     ("DefaultTolerationSeconds", &default_toleration_seconds::DefaultTolerationSeconds),
     ("DefaultStorageClass", &default_storage_class::DefaultStorageClass),
     ("StorageObjectInUseProtection", &storage_in_use_protection::StorageObjectInUseProtection),
+    ("", &owner_references::OwnerReferencesPermissionEnforcement),
     ("", &local_volume_state::LocalVolumeState),
     ("PersistentVolumeClaimResize", &pvc_resize::PersistentVolumeClaimResize),
     ("RuntimeClass", &runtime_class::RuntimeClass),

@@ -46,7 +46,8 @@ pub struct AccessFlags {
     /// Pod Security defaults, node selectors, webhooks and policies: an AdmissionConfiguration (apiserver.config.k8s.io/v1).
     #[arg(long, value_name = "FILE")]
     admission_control_config_file: Option<PathBuf>,
-    /// Optional admission plugins: AlwaysPullImages, DenyServiceExternalIPs, PodNodeSelector.
+    /// Optional admission plugins: AlwaysPullImages, DenyServiceExternalIPs, OwnerReferencesPermissionEnforcement,
+    /// PodNodeSelector.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = parse_plugin_name)]
     enable_admission_plugins: Vec<String>,
     /// Which requests are audited, and at which level: a Policy (audit.k8s.io/v1).

@@ -44,14 +44,15 @@ const ALWAYS_ENABLED: [&str; 24] = [
 pub enum OptionalPlugin {
     AlwaysPullImages,
     DenyServiceExternalIps,
+    OwnerReferencesPermissionEnforcement,
     PodNodeSelector,
 }
 
 /// A name in `--enable-admission-plugins` that kactor does not know.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "kactor has no admission plugin {0:?}; the optional plugins are AlwaysPullImages, DenyServiceExternalIPs and \
-     PodNodeSelector"
+    "kactor has no admission plugin {0:?}; the optional plugins are AlwaysPullImages, DenyServiceExternalIPs, \
+     OwnerReferencesPermissionEnforcement and PodNodeSelector"
 )]
 pub struct UnknownPluginError(String);
 
@@ -61,13 +62,18 @@ pub struct UnknownPluginError(String);
 pub struct FixedPluginError(String);
 
 impl OptionalPlugin {
-    const ALL: [Self; 3] =
-        [Self::AlwaysPullImages, Self::DenyServiceExternalIps, Self::PodNodeSelector];
+    const ALL: [Self; 4] = [
+        Self::AlwaysPullImages,
+        Self::DenyServiceExternalIps,
+        Self::OwnerReferencesPermissionEnforcement,
+        Self::PodNodeSelector,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::AlwaysPullImages => "AlwaysPullImages",
             Self::DenyServiceExternalIps => "DenyServiceExternalIPs",
+            Self::OwnerReferencesPermissionEnforcement => "OwnerReferencesPermissionEnforcement",
             Self::PodNodeSelector => "PodNodeSelector",
         }
     }
