@@ -423,7 +423,7 @@ impl ClusterRecords {
     }
 
     /// Updates a host's record if `change` modifies it. A missing record is an error unless `initial_record` supplies
-    /// one (for the first host). A downgrade below the minimum host level is rejected.
+    /// one (for the first host). A downgrade below the minimum host level is rejected. `change` must be idempotent.
     pub async fn update_host(
         &self,
         host: &HostId,
@@ -455,7 +455,9 @@ impl ClusterRecords {
                 return Err(JoinRejection::TooOld { cluster, ours, version }.into());
             }
             let write = self.put(key.clone(), existing.as_ref(), &record);
-            if self.try_commit(vec![min_level.precondition], vec![write], deadline).await?.is_some()
+            if self
+                .try_commit_repeatable(vec![min_level.precondition], vec![write], deadline)
+                .await?
             {
                 return Ok(record);
             }
@@ -482,7 +484,15 @@ impl ClusterRecords {
         if let Err(error) = self.record_removal(host, deadline).await {
             tracing::warn!(%host, %error, "failed to record the removal of a host");
         }
-        self.update_host(host, |it| it.leaving = true, None, deadline).await.map(drop)
+        match self.update_host(host, |it| it.leaving = true, None, deadline).await {
+            // The leader has acted on a write whose reply was lost.
+            Err(RecordError::Invalid { .. })
+                if hosts.contains_key(host) && self.find_host(host)?.is_none() =>
+            {
+                Ok(())
+            }
+            result => result.map(drop),
+        }
     }
 
     /// Remembers a member of a restored or recovered cluster, unless it may still run the cluster from before.
@@ -596,6 +606,22 @@ impl ClusterRecords {
             Err(error) if error.outcome_is_unknown() => Err(error),
             Err(error) if error.retry() == Retry::AfterReread => Ok(None),
             Err(error) => Err(error),
+        }
+    }
+
+    /// Like `try_commit`, for a caller that sees in the state whether its write is there. So it also reads again if the
+    /// reply is lost, as it can be when the write makes the leader step down. Returns whether the write is committed.
+    async fn try_commit_repeatable(
+        &self,
+        preconditions: Vec<Guard>,
+        writes: Vec<Write>,
+        deadline: Deadline,
+    ) -> Result<bool, ProposeError> {
+        match self.try_commit(preconditions, writes, deadline).await {
+            Err(ProposeError::Timeout) if !deadline.is_past(self.store.env().monotonic()) => {
+                Ok(false)
+            }
+            result => result.map(|it| it.is_some()),
         }
     }
 }

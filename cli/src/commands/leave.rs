@@ -189,7 +189,11 @@ impl HostRemoval<'_> {
         other_control_hosts: &[SocketAddr],
     ) -> anyhow::Result<()> {
         let cordon = json!({ "spec": { "unschedulable": true } });
-        let cordoned = client.merge_patch(&self.node_path(), &cordon).await?;
+        let mut cordoned = client.merge_patch(&self.node_path(), &cordon).await?;
+        // The outcome is unknown if the leader has changed, as it may have for a host that left just before.
+        if cordoned.code == 504 {
+            cordoned = client.merge_patch(&self.node_path(), &cordon).await?;
+        }
         if cordoned.code == 404 {
             return Ok(()); // The host has no Node.
         }

@@ -57,7 +57,7 @@ impl ClusterRecords {
                 self.put(key.clone(), Some(&existing), &record),
                 self.put(next_key.clone(), next.as_ref(), &NextReplica { next: next_id.0 }),
             ];
-            if self.try_commit(Vec::new(), writes, deadline).await?.is_some() {
+            if self.try_commit_repeatable(Vec::new(), writes, deadline).await? {
                 return Ok(());
             }
         }

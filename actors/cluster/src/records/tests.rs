@@ -1,6 +1,9 @@
 //! Tests for the host and join token records on an in-memory store, including concurrent writers.
 
+use std::sync::atomic::Ordering;
+
 use kactor_runtime::env::Env;
+use kactor_store::{Command, CommandOutcome, Log, LogStatus};
 
 use super::*;
 use crate::token::TTL_MAX;
@@ -273,4 +276,68 @@ async fn host_is_pending_until_it_announces_itself() {
     let updated =
         records.update_host(&host, |it| info.write_to(it), None, deadline_at).await.unwrap();
     assert!(!updated.is_pending);
+}
+
+/// What a leader that steps down has done with the write whose reply is lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LostWrite {
+    Dropped,
+    Committed,
+    HostRemoved,
+}
+
+/// Loses the reply to the first write.
+struct SteppingDownLog {
+    inner: ClusterRecords,
+    lost: LostWrite,
+    has_stepped_down: AtomicBool,
+}
+
+#[async_trait::async_trait]
+impl Log for SteppingDownLog {
+    async fn submit(
+        &self,
+        command: Command,
+        deadline: Deadline,
+    ) -> Result<CommandOutcome, ProposeError> {
+        let (records, store) = (&self.inner, &self.inner.store);
+        if self.has_stepped_down.swap(true, Ordering::Relaxed) {
+            return store.submit(command, deadline).await;
+        }
+        if self.lost != LostWrite::Dropped {
+            store.submit(command, deadline).await?;
+        }
+        if self.lost == LostWrite::HostRemoved {
+            let key = HostRecord::key(&HostId::new("b").unwrap()).unwrap();
+            let writes = vec![Write::Delete { key, precondition: Precondition::None }];
+            records.commit(None, Vec::new(), writes, deadline).await?;
+        }
+        Err(ProposeError::Timeout)
+    }
+
+    async fn read_index(&self, _: Deadline) -> Result<u64, ReadError> {
+        Ok(self.inner.store.shared_state().read().applied_index())
+    }
+
+    fn status(&self) -> LogStatus {
+        self.inner.store.status()
+    }
+}
+
+#[tokio::test]
+async fn host_leaves_although_the_leader_steps_down_before_its_reply() {
+    for lost in [LostWrite::Dropped, LostWrite::Committed, LostWrite::HostRemoved] {
+        let inner = records();
+        let token = token(&inner, TokenRole::Control, 2).await;
+        for name in ["b", "c"] {
+            join(&inner, name, &token).await.unwrap();
+        }
+        let (env, state) = (inner.store.env().clone(), inner.store.shared_state().clone());
+        let log = SteppingDownLog { inner, lost, has_stepped_down: AtomicBool::new(false) };
+        let records = ClusterRecords::new(Store::new(env, state, Arc::new(log)), "c".to_owned());
+        let host = HostId::new("b").unwrap();
+        records.leave(&host, deadline(&records)).await.unwrap();
+        let is_leaving = records.find_host(&host).unwrap().map(|it| it.leaving);
+        assert_eq!(is_leaving, (lost != LostWrite::HostRemoved).then_some(true), "{lost:?}");
+    }
 }
