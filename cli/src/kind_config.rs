@@ -45,14 +45,29 @@ pub fn read(
         true => text_file::read_from(std::io::stdin(), path),
         false => text_file::read(path),
     };
-    let cluster = parse(&text.map_err(anyhow::Error::msg)?)
+    let mut cluster = parse(&text.map_err(anyhow::Error::msg)?)
         .and_then(|it| translate(it, naming, image))
         .with_context(|| format!("cannot use {}", path.display()))?;
+    fit_swap_behavior(&mut cluster, kactor_local::nodes_get_cgroup_v2);
     for mount in cluster.spec.mounts.iter().filter(|it| !it.source.exists()) {
         std::fs::create_dir_all(&mount.source)
             .with_context(|| format!("failed to create {}", mount.source.display()))?;
     }
     Ok(cluster)
+}
+
+/// Without cgroup v2, a kubelet starts and leaves this setting out, while `kactor up` refuses it.
+fn fit_swap_behavior(cluster: &mut KindCluster, has_cgroup_v2: fn() -> bool) {
+    let is_swap = |flag: &String| flag.starts_with("--swap-behavior=");
+    if !cluster.spec.nodes.iter().any(|it| it.up_flags.iter().any(is_swap)) || has_cgroup_v2() {
+        return;
+    }
+    let of_nodes = cluster.spec.nodes.iter_mut().map(|it| &mut it.up_flags);
+    of_nodes
+        .chain(&mut cluster.spec.worker_flags)
+        .for_each(|flags| flags.retain(|it| !is_swap(it)));
+    let warning = "memorySwap.swapBehavior has no effect: as in kind, it needs cgroup v2, which the nodes do not get here";
+    cluster.warnings.push(warning.to_owned());
 }
 
 fn parse(text: &str) -> anyhow::Result<KindFile> {

@@ -10,6 +10,7 @@ use kactor_text::terminal;
 use crate::commands::try_change::{self, child};
 use crate::flags::{Cli, CliCommand};
 
+mod color;
 mod command_line;
 mod commands;
 mod container_check;

@@ -2,6 +2,7 @@
 //!
 //! Needs root, kubectl and the Debian packages busybox-static, passt, uidmap, skopeo and docker-registry.
 
+mod addresses;
 mod build_tools;
 mod changes;
 mod contexts;

@@ -5,9 +5,9 @@ set -euo pipefail
 if [ -n "$INPUT_URL" ]; then
   bin=$RUNNER_TEMP/kactor-bin
   mkdir -p "$bin"
-  curl -fsSL -o "$bin/kactor" -- "$INPUT_URL"
-  if ! sha256sum --check --quiet <<<"$INPUT_SHA256  $bin/kactor"; then
-    echo "the input sha256 must be the checksum of the file at url" >&2
+  curl -fsSL -o "$bin/kactor" -- "${INPUT_URL%#sha256=*}"
+  if ! sha256sum --check --quiet <<<"${INPUT_SHA256:-${INPUT_URL##*#sha256=}}  $bin/kactor"; then
+    echo "the input sha256, or what follows #sha256= in url, must be the checksum of the file at url" >&2
     exit 1
   fi
   chmod +x "$bin/kactor"

@@ -5,7 +5,7 @@ inputs:
     description: Where the kactor binary of a release is. Without it, the kactor in PATH is used.
     default: ""
   sha256:
-    description: The checksum of that binary.
+    description: The checksum of that binary, unless url ends with it as "#sha256=CHECKSUM".
     default: ""
   config:
     description: The path of kind's configuration file.

@@ -16,6 +16,7 @@ pub use self::service_addresses::ServiceAddresses;
 pub use self::snapshot::ConfigSnapshot;
 pub use self::update::{ConfigUpdate, UpdateMismatch};
 use crate::encoding;
+use crate::published_ports::PublishedPorts;
 use crate::route_table::{Entrypoint, KeyPair, PassthroughRoute, Route};
 
 pub(crate) mod challenges;
@@ -85,4 +86,7 @@ pub struct ProxySettings {
     /// accepts the configuration.
     #[serde(skip_serializing_if = "TargetPolicy::is_empty")]
     pub auth_targets: TargetPolicy,
+    /// Empty except in a local cluster, whose nodes all have the same version.
+    #[serde(skip_serializing_if = "PublishedPorts::is_empty")]
+    pub published_ports: PublishedPorts,
 }

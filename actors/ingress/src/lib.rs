@@ -34,6 +34,7 @@ mod port_conflicts;
 mod problems;
 mod proxy;
 mod proxy_error;
+mod published_ports;
 mod request_body;
 mod request_line;
 mod requests;
@@ -69,6 +70,7 @@ pub use listeners::{
 pub use listening_sockets::{BindErrors, ListenAddress, ListeningSockets};
 pub use problems::IngressProblems;
 pub use proxy::IngressProxy;
+pub use published_ports::{PUBLISHED_PORTS_CONFIG_MAP, PUBLISHED_PORTS_ENTRY};
 pub use route_table::{Entrypoint, Route};
 pub use routes::{GatewayPreview, IngressPorts, ReferencedData};
 pub use sockets::local_addresses;

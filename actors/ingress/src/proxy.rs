@@ -367,7 +367,7 @@ impl IngressProxy {
         if let Some(status) = route.fixed_status {
             return Err(ProxyError::with_status(status, FailureCause::RouteNotServed));
         }
-        if let Some(redirect) = redirects::to_https(route, request) {
+        if let Some(redirect) = redirects::to_https(route, request, &config.settings) {
             return Ok(redirect);
         }
         access::check_certificate(active, request)?;
@@ -399,7 +399,7 @@ impl IngressProxy {
                 return Ok(refusal);
             }
         }
-        if let Some(mut redirect) = redirects::of_route(route, request)? {
+        if let Some(mut redirect) = redirects::of_route(route, request, &config.settings)? {
             route.response_headers.apply(redirect.headers_mut());
             return Ok(redirect);
         }

@@ -257,6 +257,8 @@ impl SharedInputs {
     fn new(inputs: &RoutingInputs<'_>) -> Self {
         let mut settings = settings::parse(inputs.data.get(&settings::key()));
         settings.proxy.service_addresses = backends::service_addresses(inputs);
+        settings.proxy.published_ports =
+            settings::published_ports(inputs.data.get(&settings::published_ports_key()));
         let tenancy = Tenancy::new(inputs, std::mem::take(&mut settings.tenancy));
         Self { settings: Arc::new(settings), tenancy: Arc::new(tenancy) }
     }
@@ -303,7 +305,7 @@ impl Routing {
     /// Adds the proxy's settings, the dependency on the settings, and their problems.
     fn add_settings(&mut self) {
         self.config.settings = self.settings.proxy.clone();
-        self.data_keys.insert(settings::key());
+        self.data_keys.extend([settings::key(), settings::published_ports_key()]);
         self.problems.extend(self.settings.problems.iter().cloned());
     }
 

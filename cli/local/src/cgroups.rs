@@ -45,6 +45,11 @@ pub fn can_have_scope() -> bool {
         && process::run(scope_command().arg("true"), "").is_ok()
 }
 
+/// Whether a node that boots now gets a cgroup of version 2.
+pub fn nodes_get_cgroup_v2() -> bool {
+    matches!(roots_hierarchy(), Ok(Some(Hierarchy::V2(_)))) || can_have_scope()
+}
+
 /// For root, creates the parent of the nodes' cgroups.
 pub fn create_for_cluster(cluster: &LocalCluster) -> anyhow::Result<()> {
     let Some(hierarchy) = roots_hierarchy()? else { return Ok(()) };

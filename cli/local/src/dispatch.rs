@@ -44,6 +44,7 @@ fn dispatch(args: &[String], start_log: fn()) -> anyhow::Result<ExitCode> {
             user_namespace::become_root_for_files()?;
             saved::unpack::unpack(&files, id, Path::new(dir))?;
         }
+        Step::Spare { files, id } => saved::spare::main(Path::new(dir), &files, id)?,
         Step::RemoveTree => lifecycle::remove_tree_as_root(Path::new(dir))?,
     }
     Ok(ExitCode::SUCCESS)

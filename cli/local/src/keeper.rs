@@ -17,6 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::LocalCluster;
 use crate::process::OwnedChild;
+use crate::proxy::LoopbackProxy;
 use crate::registry::Registry;
 use crate::spec::{ClusterSpec, PublishedPort};
 use crate::step::Step;
@@ -24,7 +25,9 @@ use crate::{network, process, requirements};
 
 mod dns;
 mod logs;
+mod own_names;
 mod ports;
+mod proxy;
 mod relay;
 mod uplink;
 
@@ -46,6 +49,7 @@ struct Listeners {
     registry_on_machine: Option<TcpListener>,
     registry_in_switch: TcpListener,
     dns: dns::DnsSockets,
+    proxies: Vec<(LoopbackProxy, TcpListener)>,
 }
 
 /// Each executor is a thread, so only the published ports and DNS have their own: the registry's files must not delay them.
@@ -56,6 +60,7 @@ pub fn main(cluster: LocalCluster, skipped_ports: &[u16]) -> anyhow::Result<()> 
     ports::start(env, &keeper.lifeline, listeners.published, cluster.spec.ports.api);
     Registry::new(env, &cluster).start(listeners.registry_on_machine, listeners.registry_in_switch);
     dns::start(env, listeners.dns);
+    listeners.proxies.into_iter().for_each(|(it, listener)| proxy::start(env, it, listener));
     logs::start_task(env, &cluster);
     uplink::start_task(env, cluster, keeper.pasta.clone());
     let result = runtime.block_on(wait_for_end(&mut keeper.switch));
@@ -97,12 +102,15 @@ fn start(cluster: &LocalCluster, skipped_ports: &[u16]) -> anyhow::Result<(Keepe
     let registry_in_switch = network::receive_socket(&lifeline)?.into();
     let udp = network::receive_socket(&lifeline)?.into();
     let dns = dns::DnsSockets { udp, tcp: network::receive_socket(&lifeline)?.into() };
+    let with_listener = |proxy| Ok((proxy, network::receive_socket(&lifeline)?.into()));
+    let proxies = LoopbackProxy::of_environment().into_iter().map(with_listener);
+    let proxies = proxies.collect::<anyhow::Result<_>>()?;
     let mut pasta = uplink::spawn(cluster)?;
     wait_for_uplink(cluster, &switch, &mut pasta)?;
     let pasta = Arc::new(Some(pasta).into());
     let lifeline = Arc::new(lifeline);
     let keeper = Keeper { pasta, switch, lifeline, _ipv6_port: ipv6_port, _lock: lock };
-    Ok((keeper, Listeners { published, registry_on_machine, registry_in_switch, dns }))
+    Ok((keeper, Listeners { published, registry_on_machine, registry_in_switch, dns, proxies }))
 }
 
 /// In the foreground, pasta does not say when it is ready.

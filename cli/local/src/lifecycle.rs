@@ -16,7 +16,7 @@ use crate::change::SpecChange;
 use crate::cluster::{LocalCluster, LocalNode, NodeState};
 use crate::process::{self, LockedProcess, RunningCommand};
 use crate::readiness::{self, PodNetwork, StartEvent, StartOptions, Waiter, WhenMissing};
-use crate::requirements::{check_requirements, proxy_warning};
+use crate::requirements::check_requirements;
 use crate::spec::ClusterSpec;
 use crate::step::Step;
 use crate::{cgroups, keeper, registry, shutdown, user_namespace};
@@ -92,9 +92,6 @@ impl ClusterLock {
     ) -> anyhow::Result<PodNetwork> {
         if !self.cluster.is_running()? {
             check_requirements()?;
-            proxy_warning(|it| std::env::var(it).ok())
-                .iter()
-                .for_each(|it| show(StartEvent::Warning(it)));
             self.kill()?; // Nodes that have outlived their switch cannot be connected to a new one.
             let skipped_ports = self.claim_ports(options.when_missing, show)?;
             self.write_shared_files().context("failed to prepare the nodes' files")?;
@@ -254,7 +251,9 @@ impl ClusterLock {
         let nodes = self.nodes_on_disk();
         nodes.iter().try_for_each(|it| cgroups::thaw(&cgroups::node_path(*it)))?;
         shutdown::terminate_pods(&running_inits(&nodes)?);
-        self.kill()
+        self.kill()?;
+        let _ = self.finish_reset(); // This only frees space.
+        Ok(())
     }
 
     /// The description may be damaged, or may have been edited while the cluster ran.
@@ -263,6 +262,7 @@ impl ClusterLock {
     }
 
     pub(crate) fn kill(&self) -> anyhow::Result<()> {
+        self.cluster.kill_spare()?;
         let keeper = LockedProcess::find(&self.cluster.keeper_lock())?;
         keeper.iter().for_each(|it| it.signal(Signal::TERM));
         kill_nodes(&self.nodes_on_disk())?;

@@ -24,6 +24,7 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 
 use crate::cluster::{LocalCluster, LocalNode, NodeState};
+use crate::proxy::{LoopbackProxy, RELAY_ADDRESS};
 use crate::spec::PublishedPort;
 use crate::{process, user_namespace};
 
@@ -44,8 +45,8 @@ fn ip(commands: &[String]) -> anyhow::Result<()> {
 
 /// Holds the cluster's user and network namespace until the keeper closes its stdin, which is a socket.
 ///
-/// Through it, the keeper gets the sockets of the registry and of DNS, and then new TCP sockets. The switch keeps the
-/// socket's buffer full, so the keeper needs no request.
+/// Through it, the keeper gets the sockets of the registry, of DNS and of proxies, and then new TCP sockets. The switch
+/// keeps the socket's buffer full, so the keeper needs no request.
 pub fn switch_main(cluster: &LocalCluster) -> anyhow::Result<()> {
     let _lock = process::report_start(set_up_switch(cluster))?;
     let new_socket =
@@ -68,10 +69,16 @@ fn set_up_switch(cluster: &LocalCluster) -> anyhow::Result<File> {
         fs::write(format!("/proc/sys/net/ipv4/{setting}"), "1")
             .with_context(|| format!("failed to set {setting} in the cluster's network"))?;
     }
-    ip(&[format!("addr add {DNS_FORWARDER}/32 dev lo")])?;
+    ip(&[
+        format!("addr add {DNS_FORWARDER}/32 dev lo"),
+        format!("addr add {RELAY_ADDRESS}/32 dev lo"),
+    ])?;
     send_socket(TcpListener::bind((SWITCH_ADDRESS, REGISTRY_PORT))?.into())?;
     send_socket(UdpSocket::bind((DNS_FORWARDER, DNS_PORT))?.into())?;
     send_socket(TcpListener::bind((DNS_FORWARDER, DNS_PORT))?.into())?;
+    for proxy in LoopbackProxy::of_environment() {
+        send_socket(TcpListener::bind((RELAY_ADDRESS, proxy.port))?.into())?;
+    }
     // The smallest buffer holds a few sockets. Those in transit count against the user's limit of open files.
     sockopt::set_socket_send_buffer_size(io::stdin(), 0)?;
     // pasta drops most capabilities, and can then open only the namespaces of a process that has no others.

@@ -13,14 +13,15 @@ use nix::sched::{CloneFlags, unshare};
 use rustix::process::{WaitOptions, wait};
 
 use crate::cluster::LocalNode;
+use crate::proxy::{self, LoopbackProxy};
 use crate::restarts::Restarts;
 use crate::step::Step;
 use crate::{cgroups, network, node_root, process};
 
 const PATH: &str = "/kactor/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// All that a node gets of the user's environment. `KUBECONFIG`, for one, could lead it into a mounted folder.
-const INHERITED: [&str; 6] =
-    ["HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy", "KACTOR_LOG", "TERM"];
+/// All that a node gets of the user's environment besides the proxy. `KUBECONFIG`, for one, could lead it into a
+/// mounted folder.
+const INHERITED: [&str; 2] = ["KACTOR_LOG", "TERM"];
 
 fn own_namespaces() -> CloneFlags {
     CloneFlags::CLONE_NEWNS
@@ -34,7 +35,16 @@ fn environment() -> Vec<(&'static str, OsString)> {
     let no_proxy = format!("{},{no_proxy}", kactor_lan::CIDR);
     let fixed = [("PATH", PATH), ("HOME", "/root"), ("NO_PROXY", no_proxy.trim_end_matches(','))];
     let inherited = INHERITED.into_iter().filter_map(|it| Some((it, std::env::var_os(it)?)));
-    fixed.into_iter().map(|(name, value)| (name, value.into())).chain(inherited).collect()
+    let proxies = proxy::VARIABLES.into_iter().filter_map(|name| {
+        let url = std::env::var(name).ok()?;
+        Some((name, LoopbackProxy::parse(&url).map_or(url, |it| it.url_in_nodes).into()))
+    });
+    fixed
+        .into_iter()
+        .map(|(name, value)| (name, value.into()))
+        .chain(inherited)
+        .chain(proxies)
+        .collect()
 }
 
 /// Starts the node's init process, and returns when that has its file system.

@@ -14,6 +14,7 @@ use kactor_client::kubeconfig::Kubeconfig;
 use kactor_client::{ApiClient, send_cluster_request};
 use kactor_data_dir::stored_file;
 use kactor_embedded::driver::start_check::PROBLEM_PREFIX;
+use kactor_ingress::{PUBLISHED_PORTS_CONFIG_MAP, PUBLISHED_PORTS_ENTRY};
 use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::Env;
@@ -25,7 +26,7 @@ use crate::spec::{CONTROL_HOSTS_TARGET, ClusterSpec, Naming, NodeRole};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const POD_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POD_POLL_INTERVAL: Duration = Duration::from_millis(30);
 const POD_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 const TOKEN_TTL_SECONDS: u64 = 3600;
 const LOG_LINES: usize = 5;
@@ -109,6 +110,7 @@ impl<'a> Waiter<'a> {
                 control.count() < CONTROL_HOSTS_TARGET || n_voters >= CONTROL_HOSTS_TARGET,
                 "{n_voters} of {CONTROL_HOSTS_TARGET} control hosts vote"
             );
+            announce_ports(client, &cluster.spec).await?;
             announce_registry(client, &cluster.spec).await.map(|()| network)
         })
     }
@@ -267,6 +269,29 @@ fn is_ready_from_before(pod: &Value, node: &str, boot: Timestamp) -> bool {
         it["ready"] == true && started_at.parse::<Timestamp>().is_ok_and(|it| it < boot)
     };
     pod["spec"]["nodeName"] == node && containers.any(is_stale)
+}
+
+/// The Ingress proxy needs them for its redirects.
+async fn announce_ports(client: &ApiClient, spec: &ClusterSpec) -> anyhow::Result<()> {
+    let ports =
+        Vec::from_iter(spec.forwarded_ports().iter().map(|it| format!("{}:{}", it.host, it.node)));
+    let config_map = json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": { "name": PUBLISHED_PORTS_CONFIG_MAP },
+        "data": { PUBLISHED_PORTS_ENTRY: ports.join(",") },
+    });
+    let path = "/api/v1/namespaces/kube-system/configmaps";
+    let own_path = format!("{path}/{PUBLISHED_PORTS_CONFIG_MAP}");
+    let current = client.get(&own_path).await?;
+    let response = match current.code {
+        404 => client.post(path, &config_map).await?,
+        // Without a change, no webhook is called whose pod is still starting.
+        _ if current.json()?["data"] == config_map["data"] => return Ok(()),
+        _ => client.merge_patch(&own_path, &config_map).await?,
+    };
+    // A policy that refuses it must not keep the cluster from starting.
+    if matches!(response.code, 400..500) { Ok(()) } else { response.json().map(drop) }
 }
 
 /// Tools such as Tilt find the registry through this ConfigMap (Kubernetes enhancement 1755).

@@ -1,6 +1,6 @@
 //! A cluster's registry: it takes pushes on the machine's loopback, and is the nodes' mirror for public registries.
 //!
-//! It speaks the part of the OCI distribution API that pushes and pulls use. Nodes can only read.
+//! It speaks the part of the OCI distribution API that pushes, pulls and discovery use. Nodes can only read.
 
 use std::convert::Infallible;
 use std::io::{self, Read};
@@ -37,6 +37,7 @@ mod content;
 mod download;
 mod peer;
 mod push;
+mod referrers;
 mod route;
 
 /// The cache contacts no host that a pod chooses, because it runs outside the cluster's network.
@@ -197,7 +198,8 @@ impl Registry {
         }
         let name = if is_own { "localhost" } else { &registry };
         let route = Route::parse(name, request.uri().path()).ok_or(io::ErrorKind::NotFound)?;
-        if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        if !is_read || matches!(route, Route::Upload(..)) {
             return match client == Client::Owner && is_own {
                 true => push::respond(&self.pushed, route, request).await,
                 false => Err(denied("only the cluster's owner may push, from the machine")),
@@ -210,7 +212,10 @@ impl Registry {
                 let digest = store.resolve(&image).map_err(|error| match error.kind() {
                     io::ErrorKind::NotFound => io::Error::new(
                         error.kind(),
-                        "the cluster's registry has no such tag; push it first",
+                        format!(
+                            "the cluster's registry at {} has no such tag; push it first",
+                            self.own_names[0]
+                        ),
                     ),
                     _ => error,
                 });
@@ -223,7 +228,14 @@ impl Registry {
                 None => blob_reply(store, &digest),
             },
             Route::Tags(image) if is_own => tags_reply(&image, store.tags(&image), &request),
-            Route::Tags(_) | Route::NewUpload(_) | Route::Upload(..) => {
+            Route::Referrers(image, subject) if is_own => {
+                let filter = query_value(&request, "artifactType");
+                let index = referrers::list(store, &image, &subject, filter.as_deref());
+                let mut headers = vec![("content-type", referrers::INDEX_TYPE)];
+                headers.extend(filter.map(|_| ("oci-filters-applied", "artifactType")));
+                Ok(reply(StatusCode::OK, &headers, index.to_string().into()))
+            }
+            Route::Tags(_) | Route::Referrers(..) | Route::NewUpload(_) | Route::Upload(..) => {
                 Err(io::ErrorKind::NotFound.into())
             }
         }
@@ -279,14 +291,9 @@ fn blob_reply(store: &ContentStore, digest: &Digest) -> io::Result<Reply> {
 fn manifest_reply(store: &ContentStore, digest: &Digest) -> io::Result<Reply> {
     let bytes = store.read_manifest(digest)?;
     let manifest: Value = serde_json::from_slice(&bytes)?;
-    let media_type =
-        manifest["mediaType"].as_str().unwrap_or(match manifest["manifests"].is_array() {
-            true => "application/vnd.oci.image.index.v1+json",
-            false => "application/vnd.oci.image.manifest.v1+json",
-        });
     let length = bytes.len().to_string();
     let headers = [
-        ("content-type", media_type),
+        ("content-type", referrers::media_type(&manifest)),
         ("content-length", length.as_str()),
         ("docker-content-digest", digest.as_str()),
     ];
@@ -307,6 +314,8 @@ fn error_reply(error: &io::Error) -> Reply {
         io::ErrorKind::NotFound => (StatusCode::NOT_FOUND, "MANIFEST_UNKNOWN"),
         io::ErrorKind::PermissionDenied => (StatusCode::FORBIDDEN, "DENIED"),
         io::ErrorKind::InvalidData => (StatusCode::BAD_REQUEST, "DIGEST_INVALID"),
+        io::ErrorKind::InvalidInput => (StatusCode::RANGE_NOT_SATISFIABLE, "BLOB_UPLOAD_INVALID"),
+        io::ErrorKind::Unsupported => (StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED"),
         _ => (StatusCode::INTERNAL_SERVER_ERROR, "UNKNOWN"),
     };
     reply(

@@ -79,21 +79,6 @@ fn apparmor_advice(read: impl Fn(&str) -> Option<String>) -> Option<String> {
     ))
 }
 
-/// Returns a warning if the nodes inherit a proxy that they cannot reach. It leaves out the URL's password.
-pub(crate) fn proxy_warning(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
-    ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"].into_iter().find_map(|name| {
-        let url: http::Uri = variable(name)?.parse().ok()?;
-        let host = url.host()?;
-        let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
-        (host == "localhost" || address.is_ok_and(|it| it.is_loopback())).then(|| {
-            format!(
-                "the nodes cannot reach the proxy of {name} on this machine's {host}, so they can pull only public \
-                 images of cached registries; give the proxy another address, or add your registry to NO_PROXY"
-            )
-        })
-    })
-}
-
 /// Under Ubuntu's restriction, a user namespace can be created, but nothing in it.
 pub(crate) fn try_namespaces() -> anyhow::Result<()> {
     user_namespace::become_root()?;
@@ -110,15 +95,6 @@ mod tests {
         let debian_12 = apparmor_advice(|it| (!it.ends_with("pasta")).then(|| "Y\n".to_owned()));
         assert!(debian_12.unwrap().contains("aa-complain /etc/apparmor.d/usr.bin.passt`"));
         assert_eq!(apparmor_advice(|_| Some("N\n".to_owned())), None);
-    }
-
-    #[test]
-    fn warns_of_a_proxy_on_loopback() {
-        let warning = |url: &str| proxy_warning(|_| Some(url.to_owned()));
-        for url in ["http://127.0.0.1:7890", "localhost:3128", "http://me:secret@[::1]:1/"] {
-            assert!(warning(url).is_some_and(|it| !it.contains("secret")), "{url}");
-        }
-        assert_eq!(["", "http://proxy.example:3128"].map(warning), [None, None]);
     }
 
     #[test]

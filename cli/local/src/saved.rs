@@ -22,6 +22,7 @@ use crate::step::{StateFiles, Step};
 mod node_files;
 pub(crate) mod pack;
 pub(crate) mod reset;
+pub(crate) mod spare;
 mod stream;
 pub(crate) mod unpack;
 
@@ -31,6 +32,12 @@ const BLOBS_DIR: &str = "blobs";
 const UNFINISHED_DIR: &str = "_unfinished";
 /// In a cluster's directory: what a save or a reset prepares.
 pub(crate) const STAGING_DIR: &str = "staging";
+/// The data from before a reset.
+const REPLACED_DIR: &str = "replaced";
+/// A state that is unpacked for the next reset.
+const SPARE_DIR: &str = "spare";
+/// What a cluster does not need to run.
+const LEFTOVER_DIRS: [&str; 3] = [STAGING_DIR, REPLACED_DIR, SPARE_DIR];
 
 impl StateFiles {
     fn in_dir(dir: &Path) -> Self {

@@ -164,7 +164,7 @@ impl ClusterSpec {
     }
 
     /// The ports that lead to a node.
-    pub(crate) fn forwarded_ports(&self) -> Vec<PublishedPort> {
+    pub fn forwarded_ports(&self) -> Vec<PublishedPort> {
         let ClusterPorts { api, http, https, .. } = self.ports;
         let own = [(api, 6443), (http, 80), (https, 443)];
         let own = own.into_iter().map(|(host, node)| PublishedPort { host, node, only_node: None });

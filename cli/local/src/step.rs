@@ -45,6 +45,11 @@ pub(crate) enum Step {
         files: StateFiles,
         id: u64,
     },
+    /// Unpacks a saved state for the cluster's next reset.
+    Spare {
+        files: StateFiles,
+        id: u64,
+    },
     /// Removes the directory that is given in place of the cluster's.
     RemoveTree,
 }

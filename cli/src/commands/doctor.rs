@@ -21,6 +21,7 @@ use self::disk::{check_disk_space, check_disk_sync};
 use self::kernel::{
     KERNEL_MIN, check_cgroups, check_device_bpf_programs, check_kernel, kernel_release,
 };
+use crate::color::{Colors, Tone};
 use crate::container_check;
 use crate::flags::{DoctorArgs, OutputFormat, UpArgs};
 use crate::print::table;
@@ -98,22 +99,27 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     ]);
     match args.output {
         OutputFormat::Json => println!("{}", serde_json::to_string_pretty(&results)?),
-        OutputFormat::Text => {
-            let row = |it: &CheckResult| {
-                vec![
-                    format!("{:?}", it.verdict).to_lowercase(),
-                    it.check.to_owned(),
-                    it.message.clone(),
-                ]
-            };
-            print!(
-                "{}",
-                table(&["VERDICT", "CHECK", "FOUND"], &results.iter().map(row).collect::<Vec<_>>())
-            );
-        }
+        OutputFormat::Text => print_table(&results),
     }
     let failed = results.iter().any(|it| it.verdict == CheckVerdict::Fail);
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+fn print_table(results: &[CheckResult]) {
+    let row = |it: &CheckResult| {
+        vec![format!("{:?}", it.verdict).to_lowercase(), it.check.to_owned(), it.message.clone()]
+    };
+    let text = table(&["VERDICT", "CHECK", "FOUND"], &Vec::from_iter(results.iter().map(row)));
+    let tones = results.iter().map(|it| match it.verdict {
+        CheckVerdict::Pass => Tone::Good,
+        CheckVerdict::Warn => Tone::Warning,
+        CheckVerdict::Fail => Tone::Bad,
+    });
+    let colors = Colors::of_stdout();
+    for (line, tone) in text.lines().zip([Tone::Plain].into_iter().chain(tones)) {
+        let (verdict, rest) = line.split_once(' ').unwrap_or((line, ""));
+        println!("{} {rest}", colors.paint(tone, verdict));
+    }
 }
 
 /// Explains why this host cannot run containers, if it cannot. `up` calls this before it creates anything.

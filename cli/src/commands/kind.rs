@@ -28,9 +28,15 @@ mod logs;
 const KIND_VERSION: &str = "0.33.0";
 const DEFAULT_NAME: &str = "kind";
 
+/// Tools that download kind add its version or its platform to the name, as in `kind-v0.33.0`.
+fn is_kind_program(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.split('-').next() == Some(cluster::KIND_PROGRAM)
+}
+
 /// Returns `None` if the binary runs under another name.
 pub fn main() -> Option<ExitCode> {
-    std::env::args_os().next().filter(|it| Path::new(it).ends_with(cluster::KIND_PROGRAM))?;
+    std::env::args_os().next().filter(|it| is_kind_program(Path::new(it)))?;
     let cli = match KindCli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {

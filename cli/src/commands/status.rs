@@ -26,6 +26,7 @@ use kactor_text::terminal::escape;
 
 use super::why::ClientReader;
 use super::{peer_connections, pod_paths, raft};
+use crate::color::{Colors, Tone};
 use crate::flags::{ConnectArgs, OutputFormat, StatusArgs};
 use crate::print;
 use crate::progress::Progress;
@@ -59,7 +60,7 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     })?;
     match args.connect.output {
         OutputFormat::Json => print::json(&report.to_json()),
-        OutputFormat::Text => print!("{}", render(&report)),
+        OutputFormat::Text => print_text(&report),
     }
     let is_healthy = report.status.is_serving && (!args.strict || report.status.summary.is_none());
     Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -70,7 +71,7 @@ pub(super) async fn print_own(client: &ApiClient, output: OutputFormat) -> anyho
     let report = StatusReport::new(client.get(STATUS_PATH).await?.json()?, None)?;
     match output {
         OutputFormat::Json => print::json(&report.to_json()),
-        OutputFormat::Text => print!("{}", render(&report)),
+        OutputFormat::Text => print_text(&report),
     }
     Ok(())
 }
@@ -244,6 +245,23 @@ async fn wait_until_ready(connect: &ConnectArgs, seconds: u64) -> anyhow::Result
 
 async fn is_ready(connect: &ConnectArgs) -> anyhow::Result<bool> {
     Ok(connect.client()?.get("/readyz").await?.code == 200)
+}
+
+fn print_text(report: &StatusReport) {
+    let verdict = match (report.status.is_serving, &report.status.summary) {
+        (true, None) => Tone::Good,
+        (true, Some(_)) => Tone::Warning,
+        (false, _) => Tone::Bad,
+    };
+    let colors = Colors::of_stdout();
+    for line in render(report).lines() {
+        let tone = match line.split(' ').next() {
+            Some("verdict") => verdict,
+            Some("apps") => Tone::Warning,
+            _ => Tone::Plain,
+        };
+        println!("{}", colors.paint(tone, line));
+    }
 }
 
 fn render(report: &StatusReport) -> String {

@@ -22,8 +22,11 @@ use kactor_why::{
 
 use super::insight::{InspectRequest, InspectResponse, object_key, query_work, send};
 use super::pod_paths;
-use crate::flags::{InspectCommand, OutputFormat};
+use crate::color::{Colors, Tone};
+use crate::flags::{ConnectArgs, InspectCommand, OutputFormat};
 use crate::print;
+
+mod local_addresses;
 
 const NAMESPACE_KEY_PREFIX: &str = "//namespaces//";
 const NODE_KEY_PREFIX: &str = "//nodes//";
@@ -116,7 +119,7 @@ pub(super) async fn execute(
     if !has_api {
         return history?.print(connect.output);
     }
-    print_explanation(client, &key, history, verbose, connect.output).await?;
+    print_explanation(client, &key, history, verbose, &connect).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -167,7 +170,9 @@ async fn print_problems(
             let verdict = problems.verdict();
             print::json(&json!({ "Why": { "verdict": verdict, "problems": problems } }));
         }
-        OutputFormat::Text => print!("{}", escape_and_join(&problems.lines(&place(namespace)))),
+        OutputFormat::Text => {
+            print!("{}", render_verdict(problems.verdict(), &problems.lines(&place(namespace))))
+        }
     }
     Ok(())
 }
@@ -183,13 +188,18 @@ async fn print_explanation(
     key: &str,
     history: anyhow::Result<InspectResponse>,
     verbose: bool,
-    output: OutputFormat,
+    connect: &ConnectArgs,
 ) -> anyhow::Result<()> {
     let events = match history.as_ref().map(InspectResponse::reply) {
         Ok(Ok(InspectionReply::Why { trace_events })) => trace_events,
         _ => Vec::new(),
     };
     let mut explanation = explain(client, key, &events).await;
+    if client.simulated_time().is_none()
+        && let Some(cluster) = connect.remote.local_cluster(connect.data_dir.as_deref())
+    {
+        local_addresses::add(client, &cluster, key, &mut explanation).await;
+    }
     let has_own_state =
         matches!(explanation.finding.verdict, HealthVerdict::Problem | HealthVerdict::Waiting);
     let (mut text, mut problems) = (String::new(), Value::Null);
@@ -199,7 +209,8 @@ async fn print_explanation(
         explanation.finding.verdict = list.verdict();
         (explanation.finding.code, explanation.finding.confidence) = list.worst_code();
         explanation.finding.cause = list.summary(&place);
-        (text, problems) = (escape_and_join(&list.lines(&place)), kactor_json::to_value(list)?);
+        (text, problems) =
+            (render_verdict(list.verdict(), &list.lines(&place)), kactor_json::to_value(list)?);
     }
     if let Err(error) = &history {
         let subject = "the history of rejected writes and of the controllers' decisions";
@@ -209,7 +220,7 @@ async fn print_explanation(
         Some(node) => pod_paths::fetch(client, Some(node.to_owned())).await,
         None => None,
     };
-    if output == OutputFormat::Json {
+    if connect.output == OutputFormat::Json {
         let mut json = history.map_or_else(|_| json!({ "Why": { "notes": [] } }), |it| it.json);
         json["Why"]["now"] = current_state(client, key).await;
         json["Why"]["explanation"] = kactor_json::to_value(explanation)?;
@@ -367,13 +378,27 @@ async fn check_traffic(
 }
 
 fn render(explanation: &Explanation) -> String {
-    escape_and_join(&explanation.lines())
+    render_verdict(explanation.finding.verdict, &explanation.lines())
+}
+
+/// The first line has the color of the verdict.
+fn render_verdict(verdict: HealthVerdict, lines: &[String]) -> String {
+    let first = match verdict {
+        HealthVerdict::Healthy => Tone::Good,
+        HealthVerdict::Problem => Tone::Bad,
+        HealthVerdict::Waiting | HealthVerdict::Unknown => Tone::Warning,
+    };
+    let tone = |line: &String| match line.trim_start().split_once(": ").map(|it| it.0) {
+        Some("Problem" | "Problem (likely)") => Tone::Bad,
+        Some("Waiting" | "Unknown" | "Note" | "Recent warning") => Tone::Warning,
+        Some("Fix") => Tone::Emphasis,
+        _ => Tone::Plain,
+    };
+    let (colors, tones) =
+        (Colors::of_stdout(), [first].into_iter().chain(lines.iter().skip(1).map(tone)));
+    lines.iter().zip(tones).map(|(line, tone)| colors.paint(tone, line) + "\n").collect()
 }
 
 fn render_state(state: &Value) -> String {
-    escape_and_join(&kactor_why::state_lines(state))
-}
-
-fn escape_and_join(lines: &[String]) -> String {
-    lines.iter().map(|it| format!("{}\n", escape(it))).collect()
+    kactor_why::state_lines(state).iter().map(|it| format!("{}\n", escape(it))).collect()
 }

@@ -73,13 +73,13 @@ nodes:
   - |
     kind: ClusterConfiguration
     networking: {serviceSubnet: 10.0.0.0/16}
-    apiServer: {certSANs: [a.test], extraArgs: {enable-admission-plugins: AlwaysPullImages, v: 2}}
+    apiServer: {certSANs: [a.test], extraArgs: {enable-admission-plugins: OwnerReferencesPermissionEnforcement, v: 2}}
 - role: worker
   labels: {zone: a}
   kubeadmConfigPatches: ['{kind: InitConfiguration}']
 ",
         expect![[r#"
-            control-plane: --disable=ingress,metrics --enable-admission-plugins=AlwaysPullImages --eviction-hard=nodefs.available<1% --max-pods=60 --service-cidr=10.0.0.0/16 --tls-san=a.test
+            control-plane: --disable=ingress,metrics --enable-admission-plugins=OwnerReferencesPermissionEnforcement --eviction-hard=nodefs.available<1% --max-pods=60 --service-cidr=10.0.0.0/16 --tls-san=a.test
             worker: --eviction-hard=nodefs.available<1% --max-pods=50 --node-label=joined=yes,zone=a --service-cidr=10.0.0.0/16
             added: --eviction-hard=nodefs.available<1% --max-pods=50 --node-label=joined=yes --service-cidr=10.0.0.0/16
             nodes[0].kubeadmConfigPatches[1].apiServer.extraArgs.v has no effect: `verbose: true` or KACTOR_LOG sets the log level
@@ -101,7 +101,7 @@ nodes:
   extraPortMappings: [{containerPort: 53, protocol: UDP}]
   kubeadmConfigPatchesJSON6902: [{kind: a}]
   kubeadmConfigPatches:
-  - '{kind: ClusterConfiguration, apiServer: {extraArgs: {enable-admission-plugins: OwnerReferencesPermissionEnforcement}}}'
+  - '{kind: ClusterConfiguration, apiServer: {extraArgs: {enable-admission-plugins: AlwaysDeny}}}'
   - '{kind: ClusterConfiguration, imageRepository: a, dns: {imageTag: b}}'
   - '{kind: KubeletConfiguration, syncFrequency: 10s, staticPodURL: a, featureGates: {SidecarContainers: false}}'
   - '{kind: Other}'
@@ -116,7 +116,7 @@ nodes:
               networking.dnsSearch: nodes use the search domains of this machine
               networking.apiServerAddress: ports are published on 127.0.0.1 only
               networking.apiServerPort: 70000 is not a port
-              nodes[0].kubeadmConfigPatches[0].apiServer.extraArgs.enable-admission-plugins: invalid value 'OwnerReferencesPermissionEnforcement' for '--enable-admission-plugins <NAME,...>': kactor has no admission plugin "OwnerReferencesPermissionEnforcement"; the optional plugins are AlwaysPullImages, DenyServiceExternalIPs and PodNodeSelector
+              nodes[0].kubeadmConfigPatches[0].apiServer.extraArgs.enable-admission-plugins: invalid value 'AlwaysDeny' for '--enable-admission-plugins <NAME,...>': kactor has no admission plugin "AlwaysDeny"; the optional plugins are AlwaysPullImages, DenyServiceExternalIPs, OwnerReferencesPermissionEnforcement and PodNodeSelector
               nodes[0].kubeadmConfigPatches[1].dns.imageTag: kactor has no such setting; remove it if you can do without it
               nodes[0].kubeadmConfigPatches[1].imageRepository: kactor has no such setting; remove it if you can do without it
               nodes[0].kubeadmConfigPatches[2].featureGates.SidecarContainers: it is always on in kactor
@@ -155,4 +155,15 @@ fn an_image_of_another_version_gives_one_warning() {
         "the image kindest/node:v1.3.0 has no effect: the cluster is Kubernetes {MAJOR_MINOR}"
     );
     assert_eq!(cluster.unwrap().warnings, [warning]);
+}
+
+#[test]
+fn swap_behavior_gets_a_warning_without_cgroup_v2() {
+    let text = "{kind: Cluster, apiVersion: kind.x-k8s.io/v1alpha4,
+        kubeadmConfigPatches: ['{kind: KubeletConfiguration, memorySwap: {swapBehavior: LimitedSwap}}']}";
+    let mut cluster = translate(parse(text).unwrap(), Naming::Kactor, None).unwrap();
+    fit_swap_behavior(&mut cluster, || true);
+    assert_eq!(cluster.spec.nodes[0].up_flags, ["--swap-behavior=LimitedSwap"]);
+    fit_swap_behavior(&mut cluster, || false);
+    assert_eq!((cluster.spec.nodes[0].up_flags.len(), cluster.warnings.len()), (0, 1));
 }

@@ -13,6 +13,8 @@ pub enum PullFailure {
     Denied,
     /// The registry's rate limit was exceeded.
     RateLimited,
+    /// No connection through the proxy of `HTTPS_PROXY` or `HTTP_PROXY`.
+    Proxy,
     UnknownHost,
     ConnectionRefused,
     UntrustedCertificate,
@@ -26,9 +28,13 @@ pub enum PullFailure {
     Other,
 }
 
+/// Precedes the address of a proxy that has failed. Go's errors have the same word.
+pub(crate) const PROXY_PREFIX: &str = "proxyconnect ";
+
 /// Lowercase phrases that identify each failure. The first match wins, because dockerd reports denied access as "does
 /// not exist or may require" a login.
 const MESSAGE_PATTERNS: &[(PullFailure, &[&str])] = &[
+    (PullFailure::Proxy, &[PROXY_PREFIX]),
     (PullFailure::DiskFull, &["no space left on device"]),
     (
         PullFailure::PlatformMismatch,
@@ -109,6 +115,10 @@ impl PullFailure {
                     .to_owned()
             }
             PullFailure::RateLimited => "too many requests: the registry's rate limit was exceeded".to_owned(),
+            PullFailure::Proxy => {
+                "the proxy of HTTPS_PROXY or HTTP_PROXY is not reachable, or does not connect to the registry"
+                    .to_owned()
+            }
             PullFailure::UnknownHost => "no such host: this node cannot resolve the registry's hostname".to_owned(),
             PullFailure::ConnectionRefused => {
                 "connection refused: nothing is listening at the registry's address".to_owned()
@@ -214,6 +224,7 @@ mod tests {
                 "no matching manifest for linux/s390x in the manifest list entries",
                 PlatformMismatch,
             ),
+            (None, "proxyconnect tcp: dial tcp 127.0.0.1:7890: connection refused", Proxy),
             (None, "unexpected EOF", Other),
         ];
         for (status, detail, expected) in cases {

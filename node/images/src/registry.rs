@@ -28,6 +28,7 @@ mod client;
 mod failures;
 pub mod hosts;
 mod redirect;
+mod resume;
 pub mod upstream;
 
 use client::{CONNECT_TIMEOUT, RegistryClient, RegistryRequestError};

@@ -1,6 +1,6 @@
 //! The ways of an image into a cluster: an import, a push, and the cache of a registry.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
 
@@ -109,6 +109,13 @@ fn only_the_owner_pushes_to_the_registry() {
     let upload = "curl -s -o /dev/null -w '%{http_code}' -X POST";
     let path = "/v2/app/blobs/uploads/";
     root.prints(&format!("{upload} localhost:15000{path}"), "202");
+    let chunks = format!(
+        r#"url=localhost:15000$(curl -s -X POST -w '%header{{location}}' localhost:15000{path})
+        send() {{ curl -s -o /dev/null -w '%{{http_code}} %header{{range}},' "$@"; }}
+        for range in 2-3 0-1 0-1; do send -X PATCH -H "content-range: $range" -d ab $url; done
+        send $url; send -X DELETE localhost:15000/v2/team/app/manifests/1"#
+    );
+    assert_eq!(root.ok(&chunks), "416 ,202 0-1,416 ,204 0-1,405 ,");
     user.prints(&format!("{upload} localhost:15000{path} || true"), "403");
     root.prints(&format!("{upload} -H 'Host: page.example:15000' localhost:15000{path}"), "403");
     root.prints(&format!("kactor cluster exec local-1 -- {upload} 10.203.0.254:5000{path}"), "403");
@@ -136,7 +143,7 @@ fn an_image_is_pulled_once_for_all_nodes_and_kept_for_the_next_cluster() {
 }
 
 #[test]
-fn the_cache_passes_on_a_slow_layer_as_it_comes_and_outlives_its_client() {
+fn the_cache_passes_on_a_slow_layer_as_it_comes_resumes_it_and_outlives_its_client() {
     let Some(machine) = Machine::new() else { return };
     let root = machine.root();
     let upstream = TcpListener::bind("127.0.0.1:5000").unwrap();
@@ -145,14 +152,25 @@ fn the_cache_passes_on_a_slow_layer_as_it_comes_and_outlives_its_client() {
     let get = format!("curl -sN 'localhost:15000/v2/app/blobs/sha256:{digest}?ns=localhost:5000'");
     let mut client = root.start(&format!("exec {get}"));
     // The cache may try TLS first.
-    let mut connections = upstream.incoming().map(Result::unwrap);
-    let is_http =
-        |it: &std::net::TcpStream| BufReader::new(it).fill_buf().unwrap().starts_with(b"GET");
-    let mut connection = connections.find(is_http).unwrap();
-    connection.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 13\r\n\r\nfirst\n").unwrap();
+    let answer = |expected: &str, response: &str| {
+        let connections = upstream.incoming().map(|it| BufReader::new(it.unwrap()));
+        let mut plain = connections
+            .filter_map(|mut it| it.fill_buf().unwrap().starts_with(b"GET").then_some(it));
+        let mut connection = plain.next().unwrap();
+        let lines = connection.by_ref().lines().map(Result::unwrap);
+        let head = Vec::from_iter(lines.take_while(|it| !it.is_empty())).join("\n");
+        assert!(head.contains(expected), "{head}");
+        connection.get_mut().write_all(format!("HTTP/1.1 {response}").as_bytes()).unwrap();
+        connection
+    };
+    let connection = answer("GET", "200 OK\r\ncontent-length: 13\r\n\r\nfirst\n");
     client.wait_for("first");
-    drop((client, upstream));
-    connection.write_all(b"second\n").unwrap();
+    drop((client, connection));
+    answer("range: bytes=6-", "206 Partial Content\r\ncontent-length: 7\r\n\r\nse");
+    answer("range: bytes=8-", "503 Service Unavailable\r\ncontent-length: 0\r\n\r\n");
+    // The next download continues, even from a registry that ignores the range.
+    let _client = root.start(&format!("until {get} -f; do sleep 0.1; done"));
+    answer("range: bytes=8-", "200 OK\r\ncontent-length: 13\r\n\r\nfirst\nsecond\n");
     root.soon_prints("ls clusters/_image-cache/blobs", &digest);
     assert_eq!(root.ok(&get), "first\nsecond\n");
 }

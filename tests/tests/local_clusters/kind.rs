@@ -29,6 +29,8 @@ fn a_script_for_kind_runs_unchanged() {
     machine.root().prints("chmod 755 ../bin/docker; kactor cluster link-kind ../bin", "bin/kind");
     assert_eq!(user.ok("kind get clusters 2>/dev/null; kind -q delete cluster; kind crate 2>/dev/null || echo $?"), "1\n");
 
+    user.prints("ln -s ../bin/kactor kind-v0.1.0; ./kind-v0.1.0 --version", "kind version");
+
     let create = "KIND_CLUSTER_NAME=ci kind create cluster --config ../kind.yaml --image kindest/node:v1.2.3 --wait 1m";
     user.prints(&format!("{create} 2>&1 >stdout; test ! -s stdout"), "v1.2.3 has no effect");
     user.fails(create, "node(s) already exist");
@@ -73,4 +75,42 @@ fn the_action_takes_the_inputs_of_kind_action() {
         user.ok("cat output; $(cat path)/kind get clusters"),
         "LOCAL_REGISTRY=localhost:15000\nci\n"
     );
+}
+
+#[test]
+fn a_patch_enables_the_admission_plugin_for_owner_references() {
+    let Some(machine) = Machine::new() else { return };
+    let root = machine.root();
+    root.ok(r#"kactor cluster create --config - <<<'{kind: Cluster, apiVersion: kind.x-k8s.io/v1alpha4,
+        kubeadmConfigPatches: ["{kind: ClusterConfiguration,
+          apiServer: {extraArgs: {enable-admission-plugins: OwnerReferencesPermissionEnforcement}}}"]}'
+        kubectl create deployment owner --image none; kubectl expose deployment owner --port 1"#);
+    let grant = |verbs: &str, rule: &str| {
+        root.ok(&format!(
+            "kubectl create role {verbs} --verb {verbs} --resource {rule}
+            kubectl create rolebinding {verbs} --role {verbs} --user op"
+        ));
+    };
+    let apply = |name: &str, kind: &str, blocks: bool| {
+        format!(
+            "kubectl --as op apply --server-side -f - <<END\n---
+            {{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}, ownerReferences: [{{apiVersion: apps/v1,
+              kind: {kind}, name: owner, uid: $(kubectl get deploy owner -o jsonpath={{.metadata.uid}}),
+              blockOwnerDeletion: {blocks}}}]}}}}\nEND"
+        )
+    };
+    grant("create,patch", "configmaps");
+    root.soon_prints(&apply("a", "Deployment", false), "applied");
+    root.ok(&apply("a", "Deployment", false));
+    root.fails(&apply("b", "Deployment", true), "a resource you can't set finalizers on");
+    root.fails(&apply("b", "Unknown", true), "cannot find RESTMapping");
+    grant("update", "deployments.apps/finalizers --resource-name owner");
+    root.soon_prints(&apply("b", "Deployment", true), "applied");
+    root.fails(&apply("a", "Deployment", true), "on a resource you can't delete");
+    grant("delete", "configmaps");
+    root.soon_prints(&apply("a", "Deployment", true), "applied");
+
+    // The controllers' own roles allow their references.
+    root.soon_prints("kubectl get pods -o name", "pod/owner-");
+    root.soon_prints("kubectl get endpointslices -o name", "/owner-");
 }

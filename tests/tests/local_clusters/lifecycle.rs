@@ -99,6 +99,7 @@ fn pods_reach_the_machines_network_and_name_server_but_not_its_loopback() {
         format!("kubectl exec deploy/web -- busybox timeout 3 wget -qO- {address}:9000")
     };
     root.soon_prints(&get(ADDRESS), "outside");
+    root.prints(&get("host.kactor.internal"), "outside");
     root.fails(&get("10.203.1.1"), "exit code");
 
     let mut lookup = root.start("exec kubectl exec deploy/web -- nslookup -type=a wiki.example.");
@@ -166,4 +167,9 @@ fn the_github_action_checks_its_download_and_creates_a_cluster() {
         "localhost:8080",
     );
     user.prints("kubectl get nodes", "ci-1   Ready");
+    let install =
+        "RUNNER_TEMP=$PWD GITHUB_PATH=path INPUT_SHA256= INPUT_INSTALL_ONLY=true ../create.sh";
+    let url = "INPUT_URL=file://$PWD/release#sha256=";
+    user.fails(&format!("{url}$(sha256sum path | cut -c-64) {install}"), "must be the checksum");
+    user.ok(&format!("{url}$(sha256sum release | cut -c-64) {install}"));
 }

@@ -29,6 +29,14 @@ fn a_saved_cluster_is_reset_and_copied_with_its_volumes() {
     user.soon_prints("kubectl exec db -- sh -c 'echo later >/data/rows; echo done'", "done");
     user.ok("kubectl create configmap later");
 
+    // The copy that was unpacked ahead of time hides no damage.
+    user.soon_prints("ls clusters/dev/spare/*-*", "nodes\n");
+    user.fails(
+        "cd clusters/_saved/dev; cp state ~/whole; truncate -s -9 state; kactor cluster reset dev",
+        "damaged",
+    );
+    user.ok("cp whole clusters/_saved/dev/state");
+
     // A state that does not start, here for lack of time, costs the cluster nothing.
     user.fails("kactor cluster reset dev --timeout 0", "the reset is undone");
     user.ok("kactor cluster start dev; kubectl get configmap later");
@@ -36,6 +44,10 @@ fn a_saved_cluster_is_reset_and_copied_with_its_volumes() {
     let wait = "kubectl wait --for condition=Ready pod/db";
     user.prints(&format!("kactor cluster reset dev; {wait}; {READ}"), "999\nsaved");
     user.fails("kubectl get configmap later", "NotFound");
+    user.ok("kubectl exec db -- sh -c 'echo later >/data/rows'");
+    user.soon_prints("cd clusters/dev/spare/*-*/nodes/1 && touch ahead && echo done", "done");
+    user.prints(&format!("kactor cluster reset dev; {wait}; {READ}"), "999\nsaved");
+    user.ok("test -e clusters/dev/nodes/1/ahead");
 
     user.prints("kactor cluster create copy --from dev", "dev-1, dev-2");
     user.soon_prints(READ, "999\nsaved");
@@ -46,6 +58,7 @@ fn a_saved_cluster_is_reset_and_copied_with_its_volumes() {
         "kactor cluster stop dev; kactor cluster save dev --file ci.state; stat -c %a ci.state",
         "600",
     );
+    user.ok("test ! -e clusters/dev/spare -a ! -e clusters/dev/replaced");
     user.fails(
         "head -c -9 ci.state >cut.state; kactor cluster create cut --from cut.state",
         "damaged",

@@ -5,13 +5,18 @@ use http::{StatusCode, Uri};
 
 use super::request::ProxyRequest;
 use super::response::{ProxyResponse, redirect_response};
+use crate::config::ProxySettings;
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::route_table::{
     ACME_PATH, EXPANSION_BYTES_MAX, Entrypoint, Redirect, Route, canonical_path,
 };
 use crate::url_template::VARIABLES_MAX;
 
-pub(super) fn to_https(route: &Route, request: &ProxyRequest) -> Option<ProxyResponse> {
+pub(super) fn to_https(
+    route: &Route,
+    request: &ProxyRequest,
+    settings: &ProxySettings,
+) -> Option<ProxyResponse> {
     let https_port = route.policies.https_redirect_port?;
     if request.origin.entrypoint == Entrypoint::Https || request.uri.path().starts_with(ACME_PATH) {
         return None;
@@ -21,12 +26,15 @@ pub(super) fn to_https(route: &Route, request: &ProxyRequest) -> Option<ProxyRes
     let port =
         if is_direct && https_port != 443 { format!(":{https_port}") } else { String::new() };
     let location = format!("https://{}{port}{}", request.authority.host(), request.target());
+    let location =
+        settings.published_ports.translate(&request.authority, &location).unwrap_or(location);
     Some(redirect_response(StatusCode::PERMANENT_REDIRECT, &location))
 }
 
 pub(super) fn of_route(
     route: &Route,
     request: &ProxyRequest,
+    settings: &ProxySettings,
 ) -> Result<Option<ProxyResponse>, ProxyError> {
     let scheme = request.origin.entrypoint.scheme();
     let (code, location) = if let Some(redirect) = &route.redirect {
@@ -45,6 +53,8 @@ pub(super) fn of_route(
     } else {
         return Ok(None);
     };
+    let location =
+        settings.published_ports.translate(&request.authority, &location).unwrap_or(location);
     Ok(Some(redirect_response(code, &location)))
 }
 

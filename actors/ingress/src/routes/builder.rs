@@ -125,7 +125,7 @@ impl RouteBuilder {
     /// Records that a Service's endpoints or the content of a Secret or ConfigMap have changed. Returns whether a
     /// route depends on it.
     pub fn invalidate(&mut self, key: &Key) -> bool {
-        self.is_current &= *key != settings::key();
+        self.is_current &= *key != settings::key() && *key != settings::published_ports_key();
         let is_used = self.depends_on(key);
         if is_used {
             self.changes.keys.insert(key.clone());

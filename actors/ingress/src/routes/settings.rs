@@ -10,6 +10,7 @@ use crate::annotations::values::{self, ExpectedFormat, Parsed};
 use crate::config::ProxySettings;
 use crate::gateway_api::{AllowedPorts, PORTS_SETTING};
 use crate::object_data::ReferencedData;
+use crate::published_ports::{PUBLISHED_PORTS_CONFIG_MAP, PUBLISHED_PORTS_ENTRY, PublishedPorts};
 
 #[derive(Debug, Default)]
 pub(super) struct Settings {
@@ -22,6 +23,16 @@ pub(super) struct Settings {
 
 pub(super) fn key() -> Key {
     Key::new("", "configmaps", "kube-system", "ingress-settings").expect("the name is valid")
+}
+
+pub(super) fn published_ports_key() -> Key {
+    Key::new("", "configmaps", "kube-system", PUBLISHED_PORTS_CONFIG_MAP)
+        .expect("the name is valid")
+}
+
+pub(super) fn published_ports(data: Option<&ReferencedData>) -> PublishedPorts {
+    let entry = data.and_then(|it| it.entries().get(PUBLISHED_PORTS_ENTRY));
+    entry.map(|it| PublishedPorts::parse(it)).unwrap_or_default()
 }
 
 /// An invalid entry gets a warning, and is ignored unless it is a restriction. By default, forwarding headers and the

@@ -139,8 +139,8 @@ fn ingress_routes_to_ready_endpoints() {
     assert_eq!(routing.certificates, good);
     assert_eq!(
         routing.data_keys.len(),
-        3,
-        "a missing Secret is still watched, as are the settings"
+        4,
+        "a missing Secret is still watched, as are the settings and the published ports"
     );
     assert!(
         routing.services.contains(&fixture::key_of("svc/none")),

@@ -86,7 +86,9 @@ async fn explain_pull(cluster: &Cluster<'_>, container: &ContainerView<'_>) -> F
     if let Some(finding) = explain_disk(container.pod, error, &cause) {
         return finding;
     }
-    let fix = if mentions(&reason, &DENIALS) {
+    let fix = if mentions(&reason, &["proxyconnect"]) {
+        "Start that proxy, or restart the node with another HTTPS_PROXY or with the registry in NO_PROXY."
+    } else if mentions(&reason, &DENIALS) {
         if let Some(finding) = explain_pull_secret(cluster, container, &symptom).await {
             return finding.with_evidence(error);
         }

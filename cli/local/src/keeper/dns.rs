@@ -15,6 +15,7 @@ use kactor_runtime::report;
 use kactor_runtime::task::TaskSpec;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
+use super::own_names;
 use crate::network::DNS_PORT;
 
 const PUMP: TaskSpec = TaskSpec::new("local/dns", Executor::Http(0), "forwards DNS queries");
@@ -77,7 +78,10 @@ async fn serve(env: &Env, sockets: &DnsSockets) -> io::Result<Infallible> {
 }
 
 async fn forward_query(env: &Env, socket: &UdpSocket, client: SocketAddr, query: Vec<u8>) {
-    let answer = resolve(env, &machine_servers(), query).await;
+    let answer = match own_names::answer(&query, own_names::machine_address) {
+        Some(answer) => answer,
+        None => resolve(env, &machine_servers(), query).await,
+    };
     let _ = socket.send_to(&answer, client).await; // The client repeats a query whose answer is lost.
 }
 

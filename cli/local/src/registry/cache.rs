@@ -81,14 +81,18 @@ impl ImageCache {
         if downloads.len() >= DOWNLOADS_MAX {
             return Err(io::Error::other("the cache is busy with other downloads"));
         }
-        let id = self.store.begin_upload()?;
+        let (id, lock) = self.store.begin_download(digest)?;
         let download = Arc::new(Download::new(self.store.open_upload(id)?));
         downloads.insert(digest.as_str().to_owned(), download.clone());
         let (cache, image, digest, running) =
             (self.clone(), image.clone(), digest.clone(), download.clone());
         self.env.spawn(Executor::Node, async move {
             let outcome = cache.copy_blob(&image, &digest, id, &running).await;
-            cache.store.cancel_upload(id);
+            // What has arrived is kept for the next attempt.
+            if cache.store.upload_bytes(id).is_ok_and(|it| it == 0) {
+                cache.store.cancel_upload(id);
+            }
+            drop(lock);
             cache.downloads.lock().remove(digest.as_str());
             running.finish(outcome);
         });
@@ -102,8 +106,8 @@ impl ImageCache {
         id: u64,
         download: &Download,
     ) -> io::Result<()> {
-        let mut file = download.writer(self.store.append_to(id)?);
-        UpstreamRepository::of(image).copy_blob(digest, &mut file).await?;
+        let (n_bytes, file) = (self.store.upload_bytes(id)?, self.store.append_to(id)?);
+        UpstreamRepository::of(image).copy_blob(digest, n_bytes, download.writer(file)).await?;
         self.store.finish_upload(id, digest)
     }
 }

@@ -89,6 +89,19 @@ impl ContentStore {
         Ok(id)
     }
 
+    /// Returns the upload that an earlier download of the blob has left, and a lock on it. If another cluster is
+    /// downloading the same blob, it is a new one.
+    pub fn begin_download(&self, digest: &Digest) -> io::Result<(u64, File)> {
+        let new_id = self.begin_upload()?;
+        let id = u64::from_str_radix(&digest.hex()[..16], 16).expect("a digest is hexadecimal");
+        let lock = File::options().append(true).create(true).open(self.upload_path(id))?;
+        if lock.try_lock().is_err() {
+            return Ok((new_id, self.open_upload(new_id)?));
+        }
+        self.cancel_upload(new_id);
+        Ok((id, lock))
+    }
+
     pub fn append_to(&self, id: u64) -> io::Result<Upload> {
         File::options().append(true).open(self.upload_path(id)).map(Upload)
     }

@@ -10,7 +10,7 @@ use kactor_images::{Digest, ImageReference};
 
 use super::content::{ContentStore, MANIFEST_BYTES_MAX};
 use super::route::Route;
-use super::{Reply, denied, query_value, reply};
+use super::{Reply, query_value, referrers, reply};
 
 pub async fn respond(
     store: &ContentStore,
@@ -29,6 +29,9 @@ pub async fn respond(
         (Method::PATCH | Method::PUT, Route::Upload(image, id)) => {
             upload(store, &image, id, request).await
         }
+        (Method::GET, Route::Upload(image, id)) => {
+            progress(store, &image, id, StatusCode::NO_CONTENT)
+        }
         (Method::DELETE, Route::Upload(_, id)) => {
             store.cancel_upload(id);
             Ok(reply(StatusCode::NO_CONTENT, &[], Bytes::new()))
@@ -36,9 +39,17 @@ pub async fn respond(
         (Method::PUT, Route::Manifest(image)) => {
             let body = Limited::new(request.into_body(), MANIFEST_BYTES_MAX).collect().await;
             let digest = store.put_manifest(&image, &body.map_err(io::Error::other)?.to_bytes())?;
-            Ok(created(&image, "manifests", &digest))
+            let mut reply = created(&image, "manifests", &digest);
+            if let Some(subject) = referrers::record(store, &image, &digest)? {
+                let value = subject.as_str().parse().expect("a digest is valid in a header");
+                reply.headers_mut().insert("oci-subject", value);
+            }
+            Ok(reply)
         }
-        _ => Err(denied("this registry only takes pushes and pulls")),
+        _ => Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            "this registry only takes pushes and pulls",
+        )),
     }
 }
 
@@ -51,6 +62,7 @@ async fn upload(
 ) -> io::Result<Reply> {
     let digest = query_value(&request, "digest").map(|it| it.parse::<Digest>()).transpose();
     let digest = digest.map_err(|it| io::Error::new(io::ErrorKind::InvalidData, it))?;
+    check_chunk_start(&request, store.upload_bytes(id)?)?;
     let (mut file, mut body) = (store.append_to(id)?, request.into_body());
     while let Some(frame) = body.frame().await {
         let chunk = frame.map_err(io::Error::other).map(|it| it.into_data().unwrap_or_default());
@@ -60,6 +72,27 @@ async fn upload(
         store.finish_upload(id, &digest)?;
         return Ok(created(image, "blobs", &digest));
     }
+    progress(store, image, id, StatusCode::ACCEPTED)
+}
+
+/// A chunk that is repeated or out of order must not be appended.
+fn check_chunk_start(request: &Request<Incoming>, n_bytes: u64) -> io::Result<()> {
+    let Some(range) = request.headers().get(http::header::CONTENT_RANGE) else { return Ok(()) };
+    let range = range.to_str().unwrap_or_default().trim_start_matches("bytes ");
+    if range.split_once('-').is_some_and(|it| it.0.parse() == Ok(n_bytes)) {
+        return Ok(());
+    }
+    let message = format!("the next chunk must start at byte {n_bytes}");
+    Err(io::Error::new(io::ErrorKind::InvalidInput, message))
+}
+
+/// Tells the client where to continue.
+fn progress(
+    store: &ContentStore,
+    image: &ImageReference,
+    id: u64,
+    status: StatusCode,
+) -> io::Result<Reply> {
     let location = format!("/v2/{}/blobs/uploads/{id}", image.repository);
     let (range, id) = (format!("0-{}", store.upload_bytes(id)?.saturating_sub(1)), id.to_string());
     let headers = [
@@ -67,7 +100,7 @@ async fn upload(
         ("range", range.as_str()),
         ("docker-upload-uuid", id.as_str()),
     ];
-    Ok(reply(StatusCode::ACCEPTED, &headers, Bytes::new()))
+    Ok(reply(status, &headers, Bytes::new()))
 }
 
 fn created(image: &ImageReference, collection: &str, digest: &Digest) -> Reply {

@@ -8,6 +8,7 @@ pub enum Route {
     Manifest(ImageReference),
     Blob(ImageReference, Digest),
     Tags(ImageReference),
+    Referrers(ImageReference, Digest),
     NewUpload(ImageReference),
     Upload(ImageReference, u64),
 }
@@ -27,6 +28,7 @@ impl Route {
                 Self::Manifest(image(&format!("{name}{separator}{last}"))?)
             }
             (name, "tags") if last == "list" => Self::Tags(image(name)?),
+            (name, "referrers") => Self::Referrers(image(name)?, last.parse().ok()?),
             (name, "blobs") if last == "uploads" => Self::NewUpload(image(name)?),
             (name, "blobs") => Self::Blob(image(name)?, last.parse().ok()?),
             (name, "uploads") => {

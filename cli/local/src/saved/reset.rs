@@ -13,23 +13,25 @@ use kactor_runtime::env::durable;
 use kactor_runtime::env::tree::handles::path_of;
 
 use super::node_files::{self, LAYERS};
-use super::{STAGING_DIR, SavedState};
+use super::{LEFTOVER_DIRS, REPLACED_DIR, SPARE_DIR, STAGING_DIR, SavedState};
 use crate::cluster::{LocalCluster, SPEC_FILE};
 use crate::lifecycle::{ClusterLock, remove_node_files};
 use crate::step::Step;
 
 const PREVIOUS_DIR: &str = "previous";
-const REPLACED_DIR: &str = "replaced";
 const DATA_DIRS: [&str; 2] = ["nodes", "registry"];
 
 impl ClusterLock {
     /// Leaves the cluster stopped, with the state's data. A state that cannot be unpacked leaves it untouched.
     ///
-    /// The caller starts it, and then calls `finish_reset` or `undo_reset`.
+    /// The caller starts it, and then calls `finish_reset`, `prepare_next_reset` or `undo_reset`.
     pub fn reset(&mut self, state: &SavedState) -> anyhow::Result<()> {
         let dir = self.cluster().dir.clone();
         let staging = dir.join(STAGING_DIR);
-        self.finish_reset()?;
+        self.cluster().kill_spare()?;
+        [STAGING_DIR, REPLACED_DIR]
+            .into_iter()
+            .try_for_each(|it| remove_node_files(&dir.join(it)))?;
         if let Err(error) = self.stage(state, &staging) {
             let _ = remove_node_files(&staging); // Otherwise the next reset removes it.
             return Err(error.context(format!("cannot use the saved state {}", state.location)));
@@ -48,15 +50,24 @@ impl ClusterLock {
         let cluster = self.cluster();
         let spec = state.apply_to(&cluster.name, &cluster.spec);
         spec.validate()?;
-        Step::Unpack { files: state.files.clone(), id: state.header.id }.run(staging)?;
-        stored_file::write(&staging.join(SPEC_FILE), &spec)?;
-        Ok(durable::sync_file_system(staging)?)
+        let is_unpacked = cluster.take_spare(state, staging);
+        remove_node_files(&cluster.dir.join(SPARE_DIR))?;
+        if !is_unpacked {
+            Step::Unpack { files: state.files.clone(), id: state.header.id }.run(staging)?;
+            durable::sync_file_system(staging)?;
+        }
+        stored_file::write(&staging.join(SPEC_FILE), &spec)
     }
 
     /// Deletes the data that the cluster had before.
     pub fn finish_reset(&self) -> anyhow::Result<()> {
         let dir = &self.cluster().dir;
-        [STAGING_DIR, REPLACED_DIR].into_iter().try_for_each(|it| remove_node_files(&dir.join(it)))
+        LEFTOVER_DIRS.into_iter().try_for_each(|it| remove_node_files(&dir.join(it)))
+    }
+
+    /// Like `finish_reset`, but in the background, where it also unpacks `state` if there is room.
+    pub fn prepare_next_reset(&self, state: &SavedState) -> anyhow::Result<()> {
+        if self.cluster().start_spare(state) { Ok(()) } else { self.finish_reset() }
     }
 
     /// Leaves the cluster stopped, with the data that it had before.

@@ -27,7 +27,12 @@ pub fn save(store: &ClusterStore, args: &ClusterSaveArgs) -> anyhow::Result<()> 
     let restarted = if was_running { restart(&mut lock, args.timeout) } else { Ok(()) };
     saved?;
     println!("saved cluster {name} as {}", escape(&location.to_string()));
-    restarted.context("failed to start the cluster again")
+    restarted.context("failed to start the cluster again")?;
+    // A file is mostly for another machine.
+    if was_running && args.file.is_none() {
+        lock.prepare_next_reset(&store.open_state(&location)?)?;
+    }
+    Ok(())
 }
 
 pub fn reset(store: &ClusterStore, args: &ClusterResetArgs) -> anyhow::Result<()> {
@@ -56,8 +61,8 @@ pub fn reset(store: &ClusterStore, args: &ClusterResetArgs) -> anyhow::Result<()
             return Err(error.context("the saved state does not start, so the reset is undone"));
         }
     };
-    lock.finish_reset()?;
     startup::refresh_context(lock.cluster())?;
+    lock.prepare_next_reset(&state)?;
     let outcome = if network == PodNetwork::Ready { "is ready" } else { "has started" };
     let (location, elapsed) = (state.location.to_string(), env.monotonic() - started_at);
     println!(

@@ -1,27 +1,18 @@
-//! Downloads blobs, several at a time, and resumes one with a range request if its connection breaks.
+//! Downloads an image's blobs into the store, several at a time.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::join_all;
-use reqwest::StatusCode;
 
 use super::ImagePuller;
+use super::client::RegistryRequestError;
+use super::resume::{BlobSink, download_remainder};
 use crate::error::ImageError;
 use crate::manifest::Descriptor;
-use crate::pull_failure::PullFailure;
 use crate::store::Download;
 
-/// Maximum number of times that one pull resumes a blob. The pod's next pull attempt continues from the same offset.
-const RESUMES_MAX: u32 = 10;
 /// Maximum number of layers that one pull downloads at a time (containerd's `max_concurrent_downloads`).
 pub(super) const CONCURRENT_DOWNLOADS_MAX: usize = 3;
-const RANGE_NOT_SATISFIABLE: u16 = 416;
-
-/// How one response ended.
-enum TransferOutcome {
-    Complete,
-    Interrupted(ImageError),
-}
 
 impl ImagePuller<'_> {
     /// After a failure no further download starts, but the running ones finish. A registry that rejects concurrent
@@ -61,11 +52,12 @@ impl ImagePuller<'_> {
             return Err(ImageError::TooLarge { name, bytes_max });
         }
         loop {
-            let mut download = store.open_download(&descriptor.digest).await?;
+            let download = store.open_download(&descriptor.digest).await?;
             store.check_space(descriptor.size.saturating_sub(download.n_bytes()))?;
             let is_resumed = download.n_bytes() > 0;
-            self.download_remainder(&mut download, descriptor, &name).await?;
-            match download.finish(&name) {
+            let mut sink = StoreSink { puller: self, download, size: descriptor.size, name: &name };
+            download_remainder(&self.client, &descriptor.digest, &mut sink).await?;
+            match sink.download.finish(&name) {
                 // The partial file may have been corrupt, for example after a power loss. `finish` deleted it, so this
                 // retries only once.
                 Err(ImageError::DigestMismatch { .. }) if is_resumed => {}
@@ -73,63 +65,39 @@ impl ImagePuller<'_> {
             }
         }
     }
+}
 
-    /// Downloads the rest of the blob. Resumes after an interruption, as long as each request makes progress.
-    async fn download_remainder(
-        &self,
-        download: &mut Download<'_>,
-        descriptor: &Descriptor,
-        name: &str,
-    ) -> Result<(), ImageError> {
-        let mut n_resumes = 0;
-        while download.n_bytes() < descriptor.size {
-            let n_before = download.n_bytes();
-            let TransferOutcome::Interrupted(error) =
-                self.transfer(download, descriptor, name).await?
-            else {
-                break;
-            };
-            let is_timeout = matches!(error, ImageError::Pull { cause: PullFailure::Timeout, .. });
-            if is_timeout || download.n_bytes() <= n_before || n_resumes == RESUMES_MAX {
-                return Err(error);
-            }
-            n_resumes += 1;
-        }
-        Ok(())
+struct StoreSink<'a> {
+    puller: &'a ImagePuller<'a>,
+    download: Download<'a>,
+    size: u64,
+    name: &'a str,
+}
+
+impl BlobSink for StoreSink<'_> {
+    type Error = ImageError;
+
+    fn n_bytes(&self) -> u64 {
+        self.download.n_bytes()
     }
 
-    async fn transfer(
-        &self,
-        download: &mut Download<'_>,
-        descriptor: &Descriptor,
-        name: &str,
-    ) -> Result<TransferOutcome, ImageError> {
-        let mut response = self.client.get_blob(&descriptor.digest, download.n_bytes()).await;
-        if response.as_ref().is_err_and(|it| it.status == Some(RANGE_NOT_SATISFIABLE)) {
-            download.restart()?;
-            response = self.client.get_blob(&descriptor.digest, 0).await;
+    fn is_complete(&self) -> bool {
+        self.n_bytes() >= self.size
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), ImageError> {
+        if self.n_bytes() + bytes.len() as u64 > self.size {
+            self.restart()?;
+            return Err(ImageError::TooLarge { name: self.name.to_owned(), bytes_max: self.size });
         }
-        let mut response = response.map_err(|it| self.pull_error(it))?;
-        if response.status() != StatusCode::PARTIAL_CONTENT {
-            download.restart()?; // A registry may ignore the range.
-        }
-        loop {
-            let chunk = match response.chunk().await {
-                Ok(Some(chunk)) => chunk,
-                Ok(None) => return Ok(TransferOutcome::Complete),
-                Err(error) => {
-                    let error = error.with_url(response.url().clone());
-                    return Ok(TransferOutcome::Interrupted(self.pull_error(error.into())));
-                }
-            };
-            if download.n_bytes() + chunk.len() as u64 > descriptor.size {
-                download.restart()?;
-                return Err(ImageError::TooLarge {
-                    name: name.to_owned(),
-                    bytes_max: descriptor.size,
-                });
-            }
-            download.write(&chunk)?;
-        }
+        self.download.write(bytes)
+    }
+
+    fn restart(&mut self) -> Result<(), ImageError> {
+        self.download.restart()
+    }
+
+    fn registry_error(&self, error: RegistryRequestError) -> ImageError {
+        self.puller.pull_error(error)
     }
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Once;
 use std::time::Duration;
 
+use hyper_util::client::proxy::matcher::Matcher;
 use kactor_drivers::RegistryAuth;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::retry;
@@ -24,6 +25,7 @@ use super::redirect::RedirectChain;
 use crate::digest::Digest;
 use crate::go_json;
 use crate::manifest::JSON_BLOB_BYTES_MAX;
+use crate::pull_failure::PROXY_PREFIX;
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const MANIFEST_MEDIA_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, \
@@ -181,6 +183,22 @@ impl<'a> RegistryClient<'a> {
         self.send(Method::GET, ("blobs", digest.as_str()), offset).await
     }
 
+    /// Names the proxy if the connection to it or through it has failed, because the registry was then never reached.
+    fn send_error(&self, error: reqwest::Error) -> RegistryRequestError {
+        let url = error.url().filter(|_| self.endpoint.uses_proxy && error.is_connect()).cloned();
+        let error = RegistryRequestError::from(error);
+        let proxy = url.filter(|it| it.scheme() == "http" || error.detail.contains("tunnel error"));
+        let proxy = proxy.and_then(|it| Matcher::from_env().intercept(&it.as_str().parse().ok()?));
+        // The URI of an interception has no credentials.
+        match proxy.as_ref().and_then(|it| it.uri().authority()) {
+            Some(proxy) => RegistryRequestError::without_status(format!(
+                "{PROXY_PREFIX}{proxy}: {}",
+                error.detail
+            )),
+            None => error,
+        }
+    }
+
     async fn send(
         &self,
         method: Method,
@@ -208,7 +226,7 @@ impl<'a> RegistryClient<'a> {
                 Authorization::Password => with_password(request, auth),
                 Authorization::Token(token) => request.bearer_auth(token),
             };
-            let response = request.send().await?;
+            let response = request.send().await.map_err(|it| self.send_error(it))?;
             if response.status().is_success() {
                 return Ok(response);
             }

@@ -4,6 +4,7 @@ use kactor_protocol::ErrorChain;
 
 use crate::error::ImageError;
 use crate::pull_failure::PullFailure;
+use crate::reference::is_loopback_host;
 
 pub(super) struct EndpointFailure {
     pub url: String,
@@ -22,9 +23,10 @@ impl EndpointFailure {
     fn contact(&self) -> Contact {
         let ImageError::Pull { cause, .. } = &self.error else { return Contact::Answered };
         match cause {
-            PullFailure::UnknownHost | PullFailure::ConnectionRefused | PullFailure::Timeout => {
-                Contact::None
-            }
+            PullFailure::Proxy
+            | PullFailure::UnknownHost
+            | PullFailure::ConnectionRefused
+            | PullFailure::Timeout => Contact::None,
             PullFailure::UntrustedCertificate
             | PullFailure::ClientCertificate
             | PullFailure::PlainHttp
@@ -41,10 +43,22 @@ impl EndpointFailure {
         self.url.split('/').nth(2)
     }
 
-    /// Whether this attempt spoke TLS to a registry that an earlier endpoint already reaches without it.
+    /// Whether this attempt spoke TLS to a registry that an earlier endpoint already reaches without it, or found
+    /// nothing on the node's loopback for a name that a mirror serves, as a local cluster's registry does.
     fn is_redundant(&self, earlier: &[Self]) -> bool {
-        matches!(self.error, ImageError::Pull { cause: PullFailure::PlainHttp, .. })
-            && earlier.iter().any(|it| it.url.starts_with("http://") && it.host() == self.host())
+        match self.error {
+            ImageError::Pull { cause: PullFailure::PlainHttp, .. } => {
+                earlier.iter().any(|it| it.url.starts_with("http://") && it.host() == self.host())
+            }
+            ImageError::Pull { cause: PullFailure::ConnectionRefused, .. } => {
+                self.host().is_some_and(is_loopback_host)
+                    && earlier.iter().any(|it| {
+                        it.contact() == Contact::Answered
+                            && !it.host().is_some_and(is_loopback_host)
+                    })
+            }
+            _ => false,
+        }
     }
 
     fn describe(&self, reference: &str) -> String {
