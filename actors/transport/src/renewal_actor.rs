@@ -56,6 +56,8 @@ enum RenewalError {
     Save(String),
     #[error("the new certificate is not valid yet; this host's clock is behind the control host's")]
     NotYetValid,
+    #[error("the new certificate is already old; this host's clock is ahead of the control host's")]
+    AlreadyDue,
     #[error(
         "the new certificate ends before the current one, which is kept; check the control hosts' clocks"
     )]
@@ -217,10 +219,16 @@ impl RenewalActor {
         }
         self.is_saved = saved.is_ok();
         saved.map_err(RenewalError::Save)?;
-        match self.system.env().wall() < self.validity.0 {
-            true => Err(RenewalError::NotYetValid),
-            false => Ok(()),
-        }
+        check_new(self.system.env().wall(), self.validity)
+    }
+}
+
+/// A new certificate that is already due counts as a failure, so that the next request waits.
+fn check_new(now: Timestamp, validity: Validity) -> Result<(), RenewalError> {
+    match is_due(now, validity) {
+        true if now < validity.0 => Err(RenewalError::NotYetValid),
+        true => Err(RenewalError::AlreadyDue),
+        false => Ok(()),
     }
 }
 
@@ -298,7 +306,15 @@ impl Inspect for RenewalActor {
 mod tests {
     use kactor_protocol::time::Timestamp;
 
-    use super::{is_due, may_replace, next_delay};
+    use super::{check_new, is_due, may_replace, next_delay};
+
+    #[test]
+    fn clock_that_is_behind_or_far_ahead_renews_with_pauses() {
+        let validity = (Timestamp(1_000), Timestamp(4_000));
+        let accepted =
+            [999, 1_000, 2_999, 3_000].map(|it| check_new(Timestamp(it), validity).is_ok());
+        assert_eq!(accepted, [false, true, true, false]);
+    }
 
     #[test]
     fn issuer_with_an_old_clock_cannot_shorten_a_certificate() {
