@@ -7,6 +7,7 @@
 //! outlives pods, `quota` limits their size, and `ownership` applies a pod's fsGroup. `usage` measures volumes. Every
 //! file inside a volume is opened through `confined_dir`.
 
+pub mod capture;
 pub mod certificate_sources;
 pub mod confined_dir;
 pub mod content;

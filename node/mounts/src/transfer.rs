@@ -10,6 +10,7 @@
 //! and so is a stream from another host: no link is followed, and a name is always a single component.
 
 mod digest;
+pub mod mirror;
 mod reader;
 mod record;
 mod session;

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use kactor_mounts::capture::FILE_CLOCK_TICK;
 use kactor_volume_model::backup::{BackupRequest, Consistency, Phase};
 use rustic_core::TreeId;
 
@@ -11,7 +12,7 @@ use crate::blobs::BlobStore;
 use crate::content::{ContentReader, ContentSink};
 use crate::error::{Error, ErrorKind};
 use crate::parent::ParentBackup;
-use crate::scan::{FILE_CLOCK_TICK, Listing, ScanChanges, Scanner};
+use crate::scan::{Listing, ScanChanges, Scanner};
 use crate::scratch::Scratch;
 use crate::status::Status;
 use crate::walk::open_directory;

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
-use ring::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use kactor_mounts::capture::Fingerprinter;
 use rustic_core::repofile::BlobType;
 use rustic_core::{DataId, Id};
 
@@ -70,26 +70,6 @@ impl Content {
     }
 }
 
-/// AES-GCM's tag is much quicker than SHA-256. Neither the key nor a tag leaves the process, so a tenant cannot
-/// find a collision, and the nonce can be fixed.
-struct Fingerprinter {
-    key: LessSafeKey,
-    buffer: Vec<u8>,
-}
-
-impl Fingerprinter {
-    fn of(&mut self, data: &[u8]) -> [u8; 16] {
-        // ring's fast code is for the message, and not for associated data.
-        let copy = buffer_of(&mut self.buffer, data.len());
-        copy.copy_from_slice(data);
-        let nonce = Nonce::assume_unique_for_key([0; 12]);
-        let tag = self.key.seal_in_place_separate_tag(nonce, Aad::empty(), copy);
-        let mut fingerprint = [0; 16];
-        fingerprint.copy_from_slice(tag.expect("a block is not too long").as_ref());
-        fingerprint
-    }
-}
-
 pub(crate) struct ContentReader {
     pub scratch: Scratch,
     /// Set while the pods are frozen.
@@ -102,8 +82,7 @@ pub(crate) struct ContentReader {
 
 impl ContentReader {
     pub fn new(scratch: Scratch, status: Status) -> Self {
-        let key = UnboundKey::new(&AES_128_GCM, &random_bytes()).expect("the key has 16 bytes");
-        let fingerprinter = Fingerprinter { key: LessSafeKey::new(key), buffer: Vec::new() };
+        let fingerprinter = Fingerprinter::new(random_bytes());
         Self { scratch, deadline: None, fingerprinter, buffer: Vec::new(), zeros: None, status }
     }
 

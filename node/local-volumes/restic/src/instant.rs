@@ -9,11 +9,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use kactor_mounts::capture::FILE_CLOCK_TICK;
 use kactor_volume_model::backup::{CaptureFailure, Consistency, Event, Pause};
 
 use crate::capture::Capture;
 use crate::error::Error;
-use crate::scan::FILE_CLOCK_TICK;
 use crate::{btrfs, clock};
 
 const ROUNDS_MAX: u32 = 4;

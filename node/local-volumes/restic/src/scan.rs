@@ -1,7 +1,4 @@
 //! Reads a volume again and again, each time only the files that may have changed.
-//!
-//! A file is *settled* if it cannot change after it was read without getting another change time. All others are read
-//! in each scan, and by the next backup. The README lists the ways in which a file changes unnoticed.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -10,8 +7,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::Duration;
 
+use kactor_mounts::capture::{self, FILE_CLOCK_TICK};
 use kactor_runtime::env::durable;
 use rustic_core::jiff::Timestamp;
 use rustix::fs::{Mode, OFlags, SeekFrom};
@@ -24,15 +21,6 @@ use crate::node::{NodeDetails, Stamp, XATTR_BYTES_MAX, path_of};
 use crate::parent::ParentBackup;
 use crate::status::{Status, add_example};
 use crate::walk::{Entry, Walk};
-
-/// Longer than a tick of the clock that the kernel uses for file times.
-pub(crate) const FILE_CLOCK_TICK: Duration = Duration::from_millis(20);
-/// Covers times in whole seconds, and direct writes in flight, for which no system call waits.
-pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// A time this far in the future dates from when the clock was wrong.
-const FUTURE: Duration = Duration::from_secs(3600);
-/// tmpfs and ramfs, on which a write through a memory map need not update any time.
-const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58F6];
 
 /// A file as one scan has read it.
 pub(crate) struct FileState {
@@ -110,9 +98,7 @@ impl Scanner {
 
     /// Lets the next scan find files settled. A write through a memory map updates the times only if the page is clean.
     pub fn sync(&mut self) {
-        let is_on_disk = rustix::fs::statfs(&self.dir)
-            .is_ok_and(|it| !MEMORY_FILE_SYSTEMS.contains(&(it.f_type as u32)));
-        if !std::mem::take(&mut self.needs_sync) || !is_on_disk {
+        if !std::mem::take(&mut self.needs_sync) || !capture::is_on_disk(&self.dir) {
             return;
         }
         let time = clock::now();
@@ -209,9 +195,11 @@ impl Scanner {
     ) -> io::Result<FileState> {
         let (stamp, now) = (Stamp::of(&entry.stat), clock::now());
         let changed_at = stamp.change_time();
-        let mut is_settled = self
-            .synced_at
-            .is_some_and(|it| changed_at < it.min(now) - SETTLE_TIME || changed_at > now + FUTURE);
+        let mut is_settled = capture::is_settled(
+            changed_at.as_nanosecond(),
+            self.synced_at.map(Timestamp::as_nanosecond),
+            now.as_nanosecond(),
+        );
         let details = NodeDetails::read(entry, &mut self.buffer, &self.status)?;
         let (content, size) = match inherited {
             _ if stamp.size == 0 => (Content::of_blobs(&[]), 0),

@@ -18,7 +18,7 @@ use super::record::{Attributes, FileEntry, Record};
 
 const DATA_BYTES_MAX: u64 = 1 << 20;
 /// Linux's limit for one value, and for the list of names.
-const XATTR_BYTES_MAX: usize = 1 << 16;
+pub(super) const XATTR_BYTES_MAX: usize = 1 << 16;
 const XATTRS_BYTES_MAX: usize = 1 << 20;
 /// Bounds the memory for hard links, and for the names in unfinished directories.
 const REMEMBERED_MAX: usize = 4_000_000;
@@ -213,37 +213,55 @@ impl TreeReader {
     }
 
     fn attributes(&mut self, handle: &File, stat: &Metadata) -> io::Result<Attributes> {
-        let mut attributes = Attributes {
-            mode: stat.mode(),
-            uid: stat.uid(),
-            gid: stat.gid(),
-            mtime: stat.mtime(),
-            mtime_nanos: stat.mtime_nsec() as u32,
-            xattrs: Vec::new(),
-        };
-        if self.mode == ReadMode::Inodes {
-            return Ok(attributes);
+        match self.mode {
+            ReadMode::Inodes => Ok(inode_attributes(stat)),
+            _ => read_attributes(handle, stat, &mut self.buffer),
         }
-        let path = path_of(handle);
-        let list = match rustix::fs::listxattr(path.as_path(), &mut self.buffer[..]) {
-            Err(Errno::NOTSUP) => Vec::new(),
-            len => self.buffer[..len?].to_vec(),
-        };
-        let mut n_bytes = 0;
-        for name in list.split(|it| *it == 0).filter(|it| !it.is_empty()) {
-            if HOST_XATTRS.iter().any(|it| name.starts_with(it)) {
-                continue;
-            }
-            let len = rustix::fs::getxattr(path.as_path(), name, &mut self.buffer[..])?;
-            n_bytes += len;
-            if n_bytes > XATTRS_BYTES_MAX {
-                return Err(io::Error::other("its extended attributes exceed 1 MiB"));
-            }
-            attributes.xattrs.push((name.to_vec(), self.buffer[..len].to_vec()));
-        }
-        attributes.xattrs.sort();
-        Ok(attributes)
     }
+}
+
+fn inode_attributes(stat: &Metadata) -> Attributes {
+    Attributes {
+        mode: stat.mode(),
+        uid: stat.uid(),
+        gid: stat.gid(),
+        mtime: stat.mtime(),
+        mtime_nanos: stat.mtime_nsec() as u32,
+        xattrs: Vec::new(),
+    }
+}
+
+/// The names in the result of `listxattr` that a copy keeps.
+pub(super) fn copied_xattrs(list: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let names = list.split(|it| *it == 0).filter(|it| !it.is_empty());
+    names.filter(|name| !HOST_XATTRS.iter().any(|it| name.starts_with(it)))
+}
+
+/// The buffer must have [`XATTR_BYTES_MAX`].
+pub(super) fn read_attributes(
+    handle: &File,
+    stat: &Metadata,
+    buffer: &mut [u8],
+) -> io::Result<Attributes> {
+    let (mut attributes, path) = (inode_attributes(stat), path_of(handle));
+    let list = match rustix::fs::listxattr(path.as_path(), &mut buffer[..]) {
+        Err(Errno::NOTSUP) => Vec::new(),
+        len => buffer[..len?].to_vec(),
+    };
+    let mut n_bytes = 0;
+    for name in copied_xattrs(&list) {
+        let len = match rustix::fs::getxattr(path.as_path(), name, &mut buffer[..]) {
+            Err(Errno::NODATA) => continue, // The inode's change time records the removal.
+            len => len?,
+        };
+        n_bytes += len;
+        if n_bytes > XATTRS_BYTES_MAX {
+            return Err(io::Error::other("its extended attributes exceed 1 MiB"));
+        }
+        attributes.xattrs.push((name.to_vec(), buffer[..len].to_vec()));
+    }
+    attributes.xattrs.sort();
+    Ok(attributes)
 }
 
 impl OpenFile {

@@ -51,17 +51,24 @@ pub(super) fn invalid(problem: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("invalid stream of files: {problem}"))
 }
 
-fn put_number(out: &mut Vec<u8>, number: u64) {
+pub(super) fn check_name(name: &[u8]) -> io::Result<()> {
+    if matches!(name, b"" | b"." | b"..") || name.contains(&b'/') {
+        return Err(invalid("a name is not a single component"));
+    }
+    Ok(())
+}
+
+pub(super) fn put_number(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(&number.to_le_bytes());
 }
 
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_number(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
 impl Attributes {
-    fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         for number in [self.mode, self.uid, self.gid, self.mtime_nanos] {
             put_number(out, number.into());
         }
@@ -111,7 +118,7 @@ impl Record {
 pub(super) struct Decoder<'a>(pub &'a [u8]);
 
 impl<'a> Decoder<'a> {
-    fn take(&mut self, len: u64) -> io::Result<&'a [u8]> {
+    pub fn take(&mut self, len: u64) -> io::Result<&'a [u8]> {
         let rest: &'a [u8] = self.0;
         let parts = usize::try_from(len).ok().and_then(|it| rest.split_at_checked(it));
         let (head, rest) = parts.ok_or_else(|| invalid("a record is cut off"))?;
@@ -119,7 +126,7 @@ impl<'a> Decoder<'a> {
         Ok(head)
     }
 
-    fn number(&mut self) -> io::Result<u64> {
+    pub fn number(&mut self) -> io::Result<u64> {
         let mut bytes = [0; 8];
         bytes.copy_from_slice(self.take(8)?);
         Ok(u64::from_le_bytes(bytes))
@@ -129,20 +136,18 @@ impl<'a> Decoder<'a> {
         u32::try_from(self.number()?).map_err(|_| invalid("a number is too large"))
     }
 
-    fn bytes(&mut self) -> io::Result<Vec<u8>> {
+    pub fn bytes(&mut self) -> io::Result<Vec<u8>> {
         let len = self.number()?;
         Ok(self.take(len)?.to_vec())
     }
 
-    fn name(&mut self) -> io::Result<OsString> {
+    pub fn name(&mut self) -> io::Result<OsString> {
         let name = self.bytes()?;
-        if matches!(name.as_slice(), b"" | b"." | b"..") || name.contains(&b'/') {
-            return Err(invalid("a name is not a single component"));
-        }
+        check_name(&name)?;
         Ok(OsString::from_vec(name))
     }
 
-    fn attributes(&mut self) -> io::Result<Attributes> {
+    pub fn attributes(&mut self) -> io::Result<Attributes> {
         let mut attributes = Attributes {
             mode: self.small_number()?,
             uid: self.small_number()?,

@@ -15,7 +15,7 @@ use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Timespec, Timestamps, Xat
 
 use super::record::{Attributes, FileEntry, Record, invalid};
 
-const OPEN_DIRECTORY: OFlags =
+pub(super) const OPEN_DIRECTORY: OFlags =
     OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 const CREATE_FILE: OFlags =
     OFlags::WRONLY.union(OFlags::CREATE).union(OFlags::EXCL).union(OFlags::CLOEXEC);
@@ -30,12 +30,16 @@ pub(super) struct TreeWriter {
     links_dir: PathBuf,
 }
 
-fn path_in(dir: &OwnedFd, name: &OsStr) -> PathBuf {
+pub(super) fn path_in(dir: &OwnedFd, name: &OsStr) -> PathBuf {
     Path::new(&format!("/proc/self/fd/{}", dir.as_raw_fd())).join(name)
 }
 
 /// The owner comes first, because changing it clears the setuid bit and file capabilities.
-fn set_attributes(path: &Path, attributes: &Attributes, is_symlink: bool) -> io::Result<()> {
+pub(super) fn set_attributes(
+    path: &Path,
+    attributes: &Attributes,
+    is_symlink: bool,
+) -> io::Result<()> {
     std::os::unix::fs::lchown(path, Some(attributes.uid), Some(attributes.gid))?;
     for (name, value) in &attributes.xattrs {
         rustix::fs::lsetxattr(path, name.as_slice(), value, XattrFlags::empty()).map_err(|it| {

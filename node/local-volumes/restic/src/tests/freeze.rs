@@ -16,7 +16,6 @@ use super::faults::hooked;
 use super::{Fixture, access_to, inventory, noise};
 use crate::cipher::hash;
 use crate::content::BLOCK_BYTES;
-use crate::scan::SETTLE_TIME;
 use crate::{
     BackupGroup, BackupReport, BackupRequest, Caller, CaptureFailure, Consistency, Error, Event,
     Operation, Outcome, Pause, run,
@@ -140,7 +139,7 @@ fn restores_the_frozen_state_of_a_group_after_random_changes() {
             fixture.write(&format!("{dir}/1"), dir.as_bytes());
         }
     }
-    std::thread::sleep(SETTLE_TIME);
+    std::thread::sleep(kactor_mounts::capture::SETTLE_TIME);
     for (seed, fixtures) in &groups {
         let (steps, frozen) =
             (AtomicU32::new(seed * 10_000), Mutex::new(Vec::<BTreeMap<PathBuf, String>>::new()));

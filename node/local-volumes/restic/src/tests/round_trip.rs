@@ -9,7 +9,6 @@ use rustix::fs::{CWD, FileType, Mode};
 
 use super::{Fixture, backup_of, inventory, noise, populate, run_with};
 use crate::node::path_of;
-use crate::scan::SETTLE_TIME;
 use crate::status::Status;
 use crate::walk::{DEPTH_MAX, Walk};
 use crate::{BackupRequest, ErrorKind, Operation, RepositoryAccess, RestoreRequest};
@@ -20,7 +19,7 @@ fn restores_every_kind_of_file_and_stores_only_changes() {
     populate(&fixture.volume);
     rustix::fs::mknodat(CWD, fixture.volume.join("socket"), FileType::Socket, Mode::RUSR, 0)
         .unwrap();
-    std::thread::sleep(SETTLE_TIME);
+    std::thread::sleep(kactor_mounts::capture::SETTLE_TIME);
     let (before, first) = (inventory(&fixture.volume), fixture.back_up());
     assert!(first.consistency.is_crash_consistent(), "{first:?}");
     assert_eq!((first.backup.files, first.n_changed), (9, 0));
