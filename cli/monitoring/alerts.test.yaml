@@ -257,6 +257,19 @@ tests:
     exp_samples:
     - labels: ALERTS{alertname="KactorVolumeDiskMissing",alertstate="firing",severity="critical"}
       value: 1
+- name: KactorVolumeUnprotected
+  interval: 1m
+  input_series:
+  - series: kactor_volumes_unprotected{instance="n1"}
+    values: 0x10 1x100
+  promql_expr_test:
+  - expr: ALERTS{alertname="KactorVolumeUnprotected",alertstate="firing"}
+    eval_time: 18m
+  - expr: ALERTS{alertname="KactorVolumeUnprotected",alertstate="firing"}
+    eval_time: 25m
+    exp_samples:
+    - labels: ALERTS{alertname="KactorVolumeUnprotected",alertstate="firing",severity="warning"}
+      value: 1
 - name: KactorVolumeOrphans
   interval: 1m
   input_series:

@@ -150,6 +150,13 @@ groups:
     annotations:
       summary: "A disk for volumes is not mounted."
       description: "`kactor status` on a control host says where, and what to do."
+  - alert: KactorVolumeUnprotected
+    expr: max by (cluster) (kactor_volumes_unprotected) > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "A volume with a standby would not fail over by itself."
+      description: "`kactor status` on a control host says which, and why."
   - alert: KactorVolumeOrphans
     expr: max by (cluster) (kactor_volume_orphans) > 0
     for: 60m

@@ -49,6 +49,9 @@ fn main() -> ExitCode {
         Some(kactor_backups::freezer::DISK_GUARD_COMMAND) => {
             return kactor_backups::freezer::disk_guard_main(&argv[1..]);
         }
+        Some(kactor_backups::fence::LEASE_GUARD_COMMAND) => {
+            return kactor_backups::fence::lease_guard_main(&argv[1..]);
+        }
         Some(upgrade_trial::COMMAND) => return upgrade_trial::supervisor_main(&argv[1..]),
         Some(child::COMMAND) => return child::launcher_main(&argv[1..]),
         Some(kactor_chaos::WORKER_COMMAND) => return commands::chaos::worker_main(&argv[1..]),

@@ -140,7 +140,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("actors/ui", &["actors/why", "actors/apiserver", "wire"]),
     ("cli/migration", &["actors", "raft", "wire"]),
-    ("node/local-volumes/restic", &["actors/runtime", "wire"]),
+    ("node/local-volumes/restic", &["actors/runtime", "wire", "node/mounts"]),
     ("cli/logging", &["actors/apiserver", "actors/runtime", "wire"]),
     ("cli/host", &["cli/logging", "node", "actors", "raft", "wire"]),
     ("cli", &["cli", "simulations", "node", "actors", "raft", "wire"]),

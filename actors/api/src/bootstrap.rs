@@ -90,7 +90,7 @@ impl Api {
         self.ensure_objects(roles, deadline).await?;
         self.ensure_objects(parse_object_lists(BINDINGS)?, deadline).await?;
         if !self.is_envtest() {
-            self.create_default_storage_class(deadline).await?;
+            self.create_storage_classes(deadline).await?;
         }
         self.repair_ip_addresses(deadline).await?;
         self.publish_endpoints(endpoints, deadline).await

@@ -17,7 +17,7 @@ use kactor_model::components::BuiltInComponent;
 use kactor_model::volume_paths::HOLLOW_VOLUMES_DIR;
 use kactor_model::well_known::{
     DIRECTORY_ANNOTATION, DIRECTORY_PENDING, EXPANDED_ANNOTATION, HOLD_ANNOTATION, HOSTNAME_LABEL,
-    SURVEY_ANNOTATION,
+    MAX_LOSS_PARAMETER, SURVEY_ANNOTATION,
 };
 use kactor_protocol::Timestamp;
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
@@ -35,6 +35,7 @@ use crate::plan::{EventSeverity, ObjectEvent, Plan};
 use crate::{finalizers, pv_protection, trashed_volumes};
 
 mod clones;
+mod max_loss;
 
 /// How long a Node must be gone before its volumes are released, because it may be recreated under the same name.
 const MISSING_NODE_GRACE_PERIOD: Duration = Duration::from_secs(40);
@@ -64,9 +65,11 @@ impl Controller for LocalPathProvisioner {
                 let key =
                     claim.volume.as_deref().map(|it| Key::new("", "persistentvolumes", "", it));
                 let volume = key.and_then(|it| cache.persistent_volumes().get(&it.ok()?));
-                let too_small =
-                    volume.filter(|it| is_local_path_volume(it) && needs_expansion(it, claim));
-                too_small.map(|it| it.meta.key.clone()).into_iter().collect()
+                let outdated = volume.filter(|it| {
+                    is_local_path_volume(it)
+                        && (needs_expansion(it, claim) || max_loss::differs(it, claim, cache))
+                });
+                outdated.map(|it| it.meta.key.clone()).into_iter().collect()
             }
             Some(Object::PersistentVolume(volume)) if is_local_path_volume(volume) => {
                 vec![volume.meta.key.clone()]
@@ -112,7 +115,11 @@ impl Controller for LocalPathProvisioner {
         if let Some(volume) = ctx.cache.persistent_volumes().get(ctx.key)
             && is_local_path_volume(volume)
         {
-            expand(&mut plan, volume, ctx.cache);
+            match claim_of(volume, ctx.cache) {
+                Some(claim) if needs_expansion(volume, claim) => expand(&mut plan, volume, claim),
+                Some(claim) => max_loss::copy_to_volume(&mut plan, volume, claim, ctx.cache),
+                None => {}
+            }
             reclaim(&mut plan, volume, ctx, missing);
         }
         plan
@@ -232,7 +239,14 @@ fn unsupported_reason(claim: &PersistentVolumeClaim, class: &StorageClass) -> Op
             !class.waits_for_first_consumer(),
             "the class's volumeBindingMode must be WaitForFirstConsumer",
         ),
-        (!class.parameters.is_empty(), "parameters are not supported"),
+        (
+            class.parameters.keys().any(|it| it != MAX_LOSS_PARAMETER),
+            "parameters are not supported, except maxLoss",
+        ),
+        (
+            max_loss::has_invalid_parameter(class),
+            "the parameter maxLoss must be a duration from 40s to 24h",
+        ),
         (!class.mount_options.is_empty(), "mountOptions are not supported"),
         (claim.is_block, "volumeMode Block is not supported"),
         (claim.selector.is_some(), "claim Selector is not supported"),
@@ -292,11 +306,18 @@ fn needs_expansion(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> 
         && !volume.meta.is_terminating()
 }
 
-fn expand(plan: &mut Plan, volume: &PersistentVolume, cache: &ClusterCache) {
-    let claim_ref = volume.claim_ref();
-    let key = claim_ref.map(|it| Key::new("", "persistentvolumeclaims", &it.namespace, &it.name));
-    let claim = key.and_then(|it| cache.persistent_volume_claims().get(&it.ok()?));
-    let Some(claim) = claim.filter(|it| needs_expansion(volume, it)) else { return };
+fn claim_of<'a>(
+    volume: &PersistentVolume,
+    cache: &'a ClusterCache,
+) -> Option<&'a PersistentVolumeClaim> {
+    let claim = volume.claim_ref()?;
+    cache
+        .persistent_volume_claims()
+        .get(&Key::new("", "persistentvolumeclaims", &claim.namespace, &claim.name).ok()?)
+        .map(|it| &**it)
+}
+
+fn expand(plan: &mut Plan, volume: &PersistentVolume, claim: &PersistentVolumeClaim) {
     let (object, name, size) = (&claim.meta.key, volume.name(), &claim.requested);
     let patch = json!({
         "metadata": {"annotations": {EXPANDED_ANNOTATION: "true"}},

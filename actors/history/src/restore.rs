@@ -53,7 +53,7 @@ pub(crate) fn without_rollout_revision(key: &Key, mut object: Value) -> Value {
 pub(crate) fn without_volume_operations(key: &Key, mut object: Value) -> Value {
     use kactor_model::well_known::{
         COPY_ANNOTATION, DIRECTORY_ANNOTATION, HOLD_ANNOTATION, RESTORE_ANNOTATION,
-        SURVEY_ANNOTATION, TRANSFER_ANNOTATION,
+        STANDBY_ANNOTATION, SURVEY_ANNOTATION, TRANSFER_ANNOTATION,
     };
     if (key.group(), key.resource()) == ("", "persistentvolumes") {
         for it in [
@@ -65,6 +65,7 @@ pub(crate) fn without_volume_operations(key: &Key, mut object: Value) -> Value {
             DIRECTORY_ANNOTATION,
             HOLD_ANNOTATION,
             RESTORE_ANNOTATION,
+            STANDBY_ANNOTATION,
             TRANSFER_ANNOTATION,
         ] {
             remove_annotation(&mut object, it);

@@ -14,7 +14,7 @@ use kactor_model::volume_paths::{external_path, is_volume_path};
 use kactor_model::volume_transfer::{node_affinity, spec_at, volume_path};
 use kactor_model::well_known::{
     COPY_ANNOTATION, DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING, HOLD_ANNOTATION,
-    RESTORE_ANNOTATION,
+    RESTORE_ANNOTATION, STANDBY_ANNOTATION,
 };
 use kactor_model::{json, meta, quantity};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
@@ -42,6 +42,7 @@ use kactor_volume_model::records::{
 
 mod key;
 mod publisher;
+mod standby_calls;
 mod startup;
 mod status;
 mod trial;
@@ -170,6 +171,9 @@ impl NodeCalls {
                 let uid = meta::uid(&namespace.context("the cluster is starting")?).to_owned();
                 let store = self.settings.records().cluster().to_owned();
                 Ok(BackupReply::Cluster(Some(ClusterIds { uid, store })))
+            }
+            BackupCall::Standby(call) => {
+                self.handle_standby_call(node, call).await.map(BackupReply::Standby)
             }
             BackupCall::FindNeeded { copies } => self.find_needed(&copies).await,
             BackupCall::PrepareBackup { volume } => self.prepare_backup(node, &volume).await,
@@ -417,6 +421,9 @@ impl NodeCalls {
         annotations[DIRECTORY_ANNOTATION] = json!(DIRECTORY_CREATED);
         if let Some(next) = order.next.as_ref().filter(|_| is_labeled || is_takeover) {
             annotations[COPY_ANNOTATION] = json!(next.to_annotation());
+        }
+        if is_takeover {
+            annotations[STANDBY_ANNOTATION] = Value::Null; // It was about the old host.
         }
         let mut patch = json!({});
         let is_elsewhere =

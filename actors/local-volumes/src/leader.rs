@@ -1,4 +1,4 @@
-//! The leader's part in local volumes: it drives moves, clones, failovers and the search for copies.
+//! The leader's part in local volumes: it drives moves, clones, failovers, standbys and the search for copies.
 //!
 //! ```text
 //! PV or Node changed --> queue --> next_step --> Coordinator::perform --> writes of the PV, requests to hosts
@@ -21,14 +21,15 @@ use kactor_store::StoredObject;
 use kactor_text::format::error_chain;
 use kactor_volume_model::records::RestoreOrder;
 use kactor_volume_model::transfer::Fence;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 
 pub use self::connector::{ClusterConnector, HostConnector, HostError, MessageConnector};
 use self::inquiries::{Inquiries, SurveyProgress};
 pub use self::leader_actor::LEADER_ACTOR;
 use self::leader_actor::LeaderSetup;
-use self::next_step::{NextStep, next_step};
+use self::next_step::{NextStep, has_standby, next_step};
 use self::queue::StepOutcome;
+use self::standbys::StandbyMemory;
 use self::state::{Transfer, core};
 use crate::selection;
 
@@ -38,10 +39,12 @@ mod failovers;
 mod host_client;
 mod inquiries;
 mod leader_actor;
+mod mirrored_move;
 mod next_step;
 mod phases;
 mod pods;
 mod queue;
+mod standbys;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -74,6 +77,7 @@ struct Coordinator {
     /// Separate, so that tenants' clones cannot hold up an administrator's move.
     move_slots: Semaphore,
     clone_slots: Semaphore,
+    standby_turn: Mutex<()>,
 }
 
 /// What the steps of one volume remember until it is idle. Losing it only repeats requests.
@@ -82,11 +86,17 @@ struct VolumeMemory {
     /// The attempt of the restore request that its host has heard of.
     announced: Option<u64>,
     search: SurveyProgress,
+    standby: StandbyMemory,
 }
 
 impl VolumeMemory {
     fn new(now: Duration) -> Self {
-        Self { since: now, announced: None, search: SurveyProgress::default() }
+        Self {
+            since: now,
+            announced: None,
+            search: SurveyProgress::default(),
+            standby: StandbyMemory::default(),
+        }
     }
 }
 
@@ -110,6 +120,7 @@ impl Coordinator {
             inquiries: Inquiries::default(),
             move_slots: Semaphore::new(CONCURRENT_COPIES_MAX),
             clone_slots: Semaphore::new(CONCURRENT_COPIES_MAX),
+            standby_turn: Mutex::default(),
         }
     }
 
@@ -125,7 +136,28 @@ impl Coordinator {
         };
         let Some(step) = next_step(&volume) else { return StepOutcome::Idle };
         let action = step.describe();
-        let delay_max = step.delay_max(self.now().saturating_sub(memory.since));
+        let mut delay_max = step.delay_max(self.now().saturating_sub(memory.since));
+        if step.runs_beside_standby() && has_standby(&volume) {
+            let outcome = Box::pin(self.keep_standby(name, &mut memory.standby))
+                .await
+                .unwrap_or_else(|error| {
+                    // The volume's host writes the record too.
+                    if state::is_conflict(&error) {
+                        return StepOutcome::Waiting { delay_max: Duration::from_secs(1) };
+                    }
+                    let error = format!("failed to keep the standby: {}", error_chain(&error));
+                    StepOutcome::Failed { error, delay_max: Duration::from_secs(2) }
+                });
+            match outcome {
+                _ if matches!(step, NextStep::KeepStandby) => return outcome,
+                StepOutcome::Advanced => return outcome,
+                StepOutcome::Waiting { delay_max: own }
+                | StepOutcome::Failed { delay_max: own, .. } => {
+                    delay_max = delay_max.min(own);
+                }
+                StepOutcome::Idle => {}
+            }
+        }
         match Box::pin(self.perform(volume, step, memory)).await {
             Ok(true) => StepOutcome::Advanced,
             Ok(false) => StepOutcome::Waiting { delay_max },
@@ -161,6 +193,7 @@ impl Coordinator {
                 self.survey(&volume, &record, &mut memory.search).await
             }
             NextStep::CheckBackups(check) => self.check_backups(&volume, check).await,
+            NextStep::KeepStandby => unreachable!("`advance` has performed it"),
         }
     }
 

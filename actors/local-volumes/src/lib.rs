@@ -15,4 +15,5 @@ pub mod recovery_marker;
 pub mod report;
 pub mod selection;
 pub mod settings;
+pub mod standby;
 pub mod survey;

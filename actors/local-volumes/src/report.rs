@@ -13,6 +13,7 @@ use kactor_text::terminal::escape;
 use kactor_volume_model::failover::StrandedVolume;
 use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::report::HostSummary;
+use kactor_volume_model::standby::StandbyRecord;
 use kactor_volume_model::survey::{
     BACKUP_CHECK_ANNOTATION, NEWER_BACKUP_ANNOTATION, SurveyRecord, UNCONFIRMED_ANNOTATION,
 };
@@ -163,6 +164,8 @@ pub(crate) struct CopyStatus {
     /// Not compared with their backups. With the PV's name.
     pub unchecked: Vec<(ClaimName, String)>,
     pub stranded: Vec<StrandedVolume>,
+    /// Of the volumes that are not stranded.
+    pub standbys: Vec<(ClaimName, StandbyRecord)>,
     /// For the age of backups.
     pub now: Timestamp,
     pub hosts: Vec<(String, HostSummary)>,
@@ -206,6 +209,11 @@ impl CopyStatus {
         for volume in &self.stranded {
             let age = |time| Some(format_duration(self.now.since(time).as_secs()));
             problems.push(format!("the volume {}; {}", volume.describe(age), volume.advice()));
+        }
+        for (claim, record) in &self.standbys {
+            problems.extend(
+                record.describe_gap(self.now).map(|it| format!("the volume of PVC {claim} {it}")),
+            );
         }
         for (claim, volume) in &self.unchecked {
             problems.push(format!(
@@ -254,6 +262,11 @@ impl CopyStatus {
                 "kactor_volumes_waiting",
                 "Volumes whose newest copy is not known yet.",
                 self.surveys.len() - n_diverged,
+            ),
+            (
+                "kactor_volumes_unprotected",
+                "Volumes with a standby that would not fail over by themselves.",
+                self.standbys.iter().filter(|(_, it)| it.describe_gap(self.now).is_some()).count(),
             ),
             ("kactor_volume_orphans", "Directories of volumes that no PV refers to.", n_orphans),
             (

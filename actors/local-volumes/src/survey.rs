@@ -15,7 +15,7 @@ use kactor_model::volume_transfer::{
 };
 use kactor_model::well_known::{
     COPY_ANNOTATION, DIRECTORY_ANNOTATION, DIRECTORY_PENDING, HOLD_ANNOTATION, RESTORE_ANNOTATION,
-    SURVEY_ANNOTATION, TRANSFER_ANNOTATION,
+    STANDBY_ANNOTATION, SURVEY_ANNOTATION, TRANSFER_ANNOTATION,
 };
 use kactor_model::{json, meta};
 use kactor_volume_model::backup::Backup;
@@ -68,7 +68,7 @@ pub fn begin(
     record.diverged.clear();
     if let Some(order) = RestoreOrder::of(volume) {
         record.replaced_hosts.insert(host_of(volume).to_owned(), order.host.clone());
-        record.unfinished = Some(order).filter(|it| it.local.is_none());
+        record.unfinished = Some(order).filter(|it| it.local.is_none() && it.standby.is_none());
     }
     record.replaced_hosts.retain(|old, _| !replaced_hosts.contains_key(old));
     for host in record.replaced_hosts.values_mut() {
@@ -80,8 +80,9 @@ pub fn begin(
     record.replaced_hosts.retain(|old, new| old.as_str() != new.as_str());
     record.expects_backup |=
         is_selected || BackupRecord::of(volume).is_some_and(|it| it.last_success.is_some());
-    let mut patch =
-        annotate(volume, &json!({ HOLD_ANNOTATION: HOLD_FOR_SURVEY, RESTORE_ANNOTATION: null }));
+    // Its host may have ended the protection since, so the standby must not take over.
+    let held = json!({ HOLD_ANNOTATION: HOLD_FOR_SURVEY, RESTORE_ANNOTATION: null, STANDBY_ANNOTATION: null });
+    let mut patch = annotate(volume, &held);
     if let Some(transfer) = VolumeTransfer::of(volume).filter(VolumeTransfer::is_move) {
         let ends = TransferIdentities::of(&transfer).zip(transfer.source);
         if let Some((ids, source)) = ends.filter(|_| transfer.phase != TransferPhase::Canceled) {

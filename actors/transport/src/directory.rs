@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kactor_protocol::HostId;
+use kactor_protocol::cluster::KnownPeer;
 use kactor_protocol::message::{PeerIdentity, PeerRole};
 use kactor_runtime::watch;
 
@@ -27,6 +28,8 @@ pub struct HostEntry {
 #[derive(Clone)]
 pub struct HostDirectory {
     hosts: watch::Sender<Arc<BTreeMap<HostId, DirectoryHost>>>,
+    /// Apart from the list, because a worker takes every host in that for a control host.
+    partners: watch::Sender<Arc<BTreeMap<HostId, DirectoryHost>>>,
     is_loaded: Arc<AtomicBool>,
 }
 
@@ -46,7 +49,8 @@ impl Default for HostDirectory {
 impl HostDirectory {
     /// Creates an empty directory, which allows no connections.
     pub fn new() -> Self {
-        Self { hosts: watch::channel(Arc::default()).0, is_loaded: Arc::default() }
+        let (hosts, partners) = (watch::Sender::default(), watch::Sender::default());
+        Self { hosts, partners, is_loaded: Arc::default() }
     }
 
     /// Replaces the list. Hosts that were removed or whose key changed are disconnected.
@@ -64,6 +68,30 @@ impl HostDirectory {
             changed
         });
         self.is_loaded.store(true, Ordering::Release);
+    }
+
+    /// Names the hosts that this one exchanges standby copies with. Those that the list lacks are dialed and admitted
+    /// for only that.
+    pub fn set_partners(&self, peers: &[KnownPeer]) {
+        let partner = |it: &KnownPeer| {
+            let roles = vec![PeerRole::Partner];
+            let (key_hash, address) = (Some(it.key_hash), it.address.parse().ok());
+            let entry = HostEntry { key_hash, roles: roles.clone(), address, dial: true };
+            (
+                it.host.clone(),
+                DirectoryHost { entry, peer: PeerIdentity { host: it.host.clone(), roles } },
+            )
+        };
+        let partners = Arc::new(peers.iter().map(partner).collect::<BTreeMap<_, _>>());
+        self.partners.send_if_modified(|it| std::mem::replace(it, partners) != *it);
+    }
+
+    pub(crate) fn partners(&self) -> Arc<BTreeMap<HostId, DirectoryHost>> {
+        self.partners.borrow().clone()
+    }
+
+    pub(crate) fn subscribe_to_partners(&self) -> DirectoryChanges {
+        DirectoryChanges(self.partners.subscribe())
     }
 
     /// Whether a list has been set. Until then, the absence of a host says nothing about its membership.

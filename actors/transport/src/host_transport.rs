@@ -4,7 +4,7 @@
 //! addresses and keys. A host that was removed or bound to another key is disconnected, and any frames that it sends in
 //! the meantime are dropped.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use tokio::sync::oneshot;
 
 use crate::ProvedAddress;
 use crate::address_book::{AddressBook, PeerAddresses, canonical};
-use crate::directory::{DirectoryChanges, DirectoryHost, HostDirectory};
+use crate::directory::{DirectoryChanges, HostDirectory};
 use crate::quic_env::QuicEnv;
 
 const TASK: TaskSpec = TaskSpec::new(
@@ -160,6 +160,7 @@ impl HostTransport {
         let (manager, synced) = (connections.clone(), dispatcher.clone());
         let directory_task = env.start_task(TASK, move || DirectorySync {
             changes: synced.directory.subscribe(),
+            partner_changes: synced.directory.subscribe_to_partners(),
             addresses: synced.addresses.subscribe(),
             connections: manager.clone(),
             dispatcher: synced.clone(),
@@ -306,6 +307,7 @@ struct DirectorySync {
     connections: ConnectionManager,
     dispatcher: Arc<FrameDispatcher>,
     changes: DirectoryChanges,
+    partner_changes: DirectoryChanges,
     addresses: watch::Receiver<PeerAddresses>,
 }
 
@@ -314,7 +316,10 @@ impl Task for DirectorySync {
         let hosts = self.dispatcher.directory.hosts();
         self.dispatcher
             .update_book(|book| book.set_hosts(hosts.iter().map(|(host, it)| (host, &it.entry))));
-        let dialed = self.addresses.borrow_and_update().clone();
+        let mut dialed = self.addresses.borrow_and_update().clone();
+        let partners = self.dispatcher.directory.partners();
+        let unlisted = partners.iter().filter(|(host, _)| !hosts.contains_key(*host));
+        dialed.extend(unlisted.filter_map(|(host, it)| Some((host.clone(), it.entry.address?))));
         self.connections.set_peers(&dialed);
         report::show("dialedHosts", dialed.len());
         self.connections.recheck_admission();
@@ -325,6 +330,7 @@ impl Task for DirectorySync {
         tokio::select! {
             biased;
             true = self.changes.next() => {}
+            true = self.partner_changes.next() => {}
             () = self.addresses.next_change() => {}
         }
     }
@@ -343,10 +349,15 @@ impl FrameDispatcher {
     }
 
     /// Looks up the peer in the directory and checks its key.
-    fn authorize<'a>(
-        hosts: &'a BTreeMap<HostId, DirectoryHost>,
+    fn authorize<T>(
+        &self,
         peer: &CertifiedIdentity,
-    ) -> Result<&'a DirectoryHost, AdmitError> {
+        then: impl FnOnce(&PeerIdentity) -> T,
+    ) -> Result<T, AdmitError> {
+        let mut hosts = self.directory.hosts();
+        if !hosts.contains_key(&peer.host) {
+            hosts = self.directory.partners();
+        }
         let Some(it) = hosts.get(&peer.host) else {
             return Err(AdmitError::NotAMember { host: peer.host.clone() });
         };
@@ -354,7 +365,7 @@ impl FrameDispatcher {
             Some(bound) if bound != peer.key_hash => {
                 Err(AdmitError::WrongKey { host: peer.host.clone() })
             }
-            _ => Ok(it),
+            _ => Ok(then(&it.peer)),
         }
     }
 }
@@ -364,15 +375,19 @@ impl PeerHandler for FrameDispatcher {
         if self.system().is_none() || !self.directory.is_loaded() {
             return Err(AdmitError::NotRunning);
         }
-        Self::authorize(&self.directory.hosts(), peer).map(drop)
+        self.authorize(peer, |_| ())
     }
 
     fn receive(&self, peer: &CertifiedIdentity, frame: Bytes) -> BoxFuture<Option<Bytes>> {
-        let hosts = self.directory.hosts();
-        match (self.system(), Self::authorize(&hosts, peer)) {
-            (Some(system), Ok(it)) => system.receive(&it.peer, frame),
-            _ => Box::pin(std::future::ready(None)), // The connection is being closed, so the sender gets `Lost`.
-        }
+        let reply = self
+            .system()
+            .and_then(|system| self.authorize(peer, |it| system.receive(it, frame)).ok());
+        // Otherwise the connection is being closed, so the sender gets `Lost`.
+        reply.unwrap_or_else(|| Box::pin(std::future::ready(None)))
+    }
+
+    fn is_worker(&self, peer: &HostId) -> bool {
+        !self.directory.hosts().contains_key(peer)
     }
 
     fn on_sighting(&self, address: SocketAddr, sighting: Sighting<'_>) {

@@ -59,6 +59,7 @@ pub(crate) async fn explain_stranded(cluster: &Cluster<'_>, volume: &Value) -> O
         host: host_of(volume).to_owned(),
         cause,
         last_backup: BackupRecord::of(volume).and_then(|it| it.last_success),
+        standby: kactor_volume_model::standby::StandbyRecord::of(volume),
     };
     let state = stranded.describe(|time| cluster.age(time).map(describe_duration));
     let fix = format!("For that volume, {}.", stranded.advice());

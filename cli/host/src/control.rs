@@ -105,6 +105,7 @@ impl ControlHost {
 
     /// Transfers leadership, drains in-flight requests, then stops the actors, the store last. Pods keep running.
     pub async fn stop(self, grace: Duration) {
+        kactor_volume_owner::prepare_stop(&self.system).await;
         self.api_server.drain();
         let env = self.system.env().clone();
         tokio::select! {

@@ -209,6 +209,7 @@ impl WorkerHost {
         let node = NodeStartContext {
             system: &system,
             config,
+            directory: local_host.connections.directory(),
             addresses: &addresses,
             kubelet: kubelet.address(),
             kind: NodeKind::Primary,
@@ -309,6 +310,7 @@ impl WorkerHost {
 
     /// Drains in-flight requests, then stops the actors. Pods keep running.
     pub async fn stop(self, grace: Duration) {
+        kactor_volume_owner::prepare_stop(&self.system).await;
         self.api_proxy.close();
         futures::join!(self.kubelet.drain(grace), self.dataplane.drain(grace));
         self.system.stop_all().await;

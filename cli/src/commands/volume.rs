@@ -14,6 +14,7 @@ pub(super) mod move_claim;
 pub(super) mod orders;
 mod purge;
 mod restore;
+mod standby;
 mod use_copy;
 
 pub fn run(command: &VolumeCommand) -> anyhow::Result<ExitCode> {
@@ -23,6 +24,7 @@ pub fn run(command: &VolumeCommand) -> anyhow::Result<ExitCode> {
         VolumeCommand::Backups(args) => backup::list(args),
         VolumeCommand::Restore(args) => restore::run(args),
         VolumeCommand::Use(args) => use_copy::run(args),
+        VolumeCommand::Failover(args) => standby::run(args),
         VolumeCommand::Move(args) => move_claim::run(args),
         VolumeCommand::Purge(args) => purge::run(args),
     }

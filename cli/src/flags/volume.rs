@@ -23,7 +23,10 @@ pub enum VolumeCommand {
     /// Choose the copy that a PVC uses: a directory, a trash entry or a backup.
     #[command(after_help = "Example: kactor volume use -n shop data-db-0 5c1f0e6d")]
     Use(VolumeUseArgs),
-    /// Move claims to another host. Their pods are stopped while the data is copied.
+    /// Continue from the standby copies of PVCs whose host is off, whatever that loses.
+    #[command(after_help = "Example: kactor volume failover -n shop data-db-0")]
+    Failover(VolumeFailoverArgs),
+    /// Move claims to another host. Their pods are stopped while the last changes are copied.
     #[command(after_help = "Example: kactor volume move -n shop data-db-0 --to host-b")]
     Move(super::volume_move::VolumeMoveArgs),
     /// Delete a trash entry or an orphan now. This cannot be undone.
@@ -35,6 +38,18 @@ pub enum VolumeCommand {
 pub struct VolumePurgeArgs {
     /// The copy's ID, as listed by `kactor volume list`. A volume's name selects all its trash entries.
     pub volume: String,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub connect: ConnectArgs,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct VolumeFailoverArgs {
+    /// The PVC. The other claims of its pods fail over with it.
+    #[arg(value_name = "PVC", value_parser = super::volume_backup::parse_name)]
+    pub claim: String,
     /// Do not ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,

@@ -27,6 +27,7 @@ use kactor_pod::state_machine::{LifecycleStage, ObservedSandbox, PodSyncAction, 
 use kactor_pod::{observe, recursive_read_only};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiVerb, CallApi};
+use kactor_protocol::node_calls::ClaimName;
 
 use self::runtime_class::RuntimeClassError;
 use crate::action::{ActionEventSender, ActionTask, KillDeadline};
@@ -202,6 +203,28 @@ pub(crate) async fn release_resources(
     Ok(devices?)
 }
 
+/// Fails while a standby may take over one of the pod's volumes.
+async fn admit_start(
+    deps: &AgentDependencies,
+    pod: &Pod,
+    events: &mut ActionEventSender,
+) -> Result<(), String> {
+    let (Some(owner), volumes) = (&deps.volume_owner, &pod.spec.volumes) else { return Ok(()) };
+    let claim = |name: &str| {
+        let name = volumes.find(name)?["persistentVolumeClaim"]["claimName"].as_str()?.to_owned();
+        Some(ClaimName { namespace: pod.metadata.namespace.to_string(), name })
+    };
+    let claims: Vec<ClaimName> =
+        volumes.names_of(&["persistentVolumeClaim"]).filter_map(claim).collect();
+    if claims.is_empty() {
+        return Ok(());
+    }
+    let admitted = owner.admit_start(&pod.metadata.uid, claims).await;
+    admitted.inspect_err(|it| {
+        events.push_failure(warning("VolumeFenced", it.clone()), FailureCause::Other)
+    })
+}
+
 async fn create_sandbox(
     deps: &AgentDependencies,
     task: &ActionTask,
@@ -214,6 +237,9 @@ async fn create_sandbox(
         let message = format!("network is not ready: {reason}");
         // The Node's condition `Ready` reports this.
         events.push_failure(warning("NetworkNotReady", message.clone()), FailureCause::Other);
+        return ActionOutcome::SandboxFailed { message };
+    }
+    if let Err(message) = admit_start(deps, &task.pod, events).await {
         return ActionOutcome::SandboxFailed { message };
     }
     match create_and_attach_sandbox(deps, &task.pod).await {
@@ -371,6 +397,10 @@ async fn start_container(
             events.push_failure(warning("Failed", format!("Error: {message}")), cause);
             return create_failed(reason, message);
         }
+    }
+    // Last, because the lease may have ended during a pull.
+    if let Err(message) = admit_start(deps, &task.pod, events).await {
+        return create_failed(CREATE_ERROR, message);
     }
     events.push(normal("Created", format!("Created container: {name}")));
     let started =

@@ -425,7 +425,7 @@ fn enable_subtree_controllers(root: &Path, path: &str) -> io::Result<()> {
     Ok(())
 }
 
-fn pids_below(dir: &Path) -> Vec<i32> {
+pub fn pids_below(dir: &Path) -> Vec<i32> {
     let mut pids = Vec::new();
     let mut pending = vec![dir.to_owned()];
     while let Some(dir) = pending.pop() {

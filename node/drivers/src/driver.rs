@@ -184,6 +184,11 @@ pub trait Driver: Send + Sync {
         Vec::new()
     }
 
+    /// Like `freezer_cgroups`, but they also hold the containers that the pod gets later.
+    fn pod_cgroups(&self, sandbox: &SandboxSpec) -> Vec<PathBuf> {
+        self.freezer_cgroups(sandbox)
+    }
+
     // --- containers
 
     /// Creates the container without starting it.

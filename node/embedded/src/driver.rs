@@ -509,9 +509,13 @@ impl Driver for EmbeddedDriver {
     }
 
     fn freezer_cgroups(&self, sandbox: &SandboxSpec) -> Vec<PathBuf> {
-        let pod = self.inner.hierarchy.dir("freezer", &self.inner.cgroup(sandbox));
+        let pod = self.pod_cgroups(sandbox);
         // Up to kactor 0.3 the shim is in the pod's cgroup, and it must keep answering.
         pod.iter().flat_map(|it| child_dirs(it)).filter(|it| !it.ends_with("shim")).collect()
+    }
+
+    fn pod_cgroups(&self, sandbox: &SandboxSpec) -> Vec<PathBuf> {
+        Vec::from_iter(self.inner.hierarchy.dir("freezer", &self.inner.cgroup(sandbox)))
     }
 
     async fn create_container(&self, spec: &ContainerSpec) -> Result<(), DriverError> {

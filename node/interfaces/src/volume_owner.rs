@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use kactor_json::Value;
+use kactor_protocol::node_calls::ClaimName;
 
 use crate::VolumeRequestHandler;
 
@@ -19,6 +20,9 @@ pub trait LocalVolumeOwner: VolumeRequestHandler {
     /// The mount gate. After a success, the PV's directory stays in place until `release_pod`. The error says why the
     /// pod must wait.
     async fn admit_pod(&self, pod_uid: &str, volume: &Value) -> Result<(), String>;
+    /// Comes before each start of a sandbox or a container of a pod with these PVCs. A volume that another host may
+    /// take over needs a lease.
+    async fn admit_start(&self, pod_uid: &str, claims: Vec<ClaimName>) -> Result<(), String>;
     fn release_pod(&self, pod_uid: &str);
     /// Returns once volume operations and the trash have given up the space that a full disk needs.
     async fn free_space(&self);

@@ -10,13 +10,13 @@ use kactor_json::Value;
 use kactor_model::volume_transfer::volume_path;
 use kactor_model::well_known::RESTORE_ANNOTATION;
 use kactor_model::{json, meta};
-use kactor_protocol::node_calls::Hook;
+use kactor_protocol::node_calls::{ClaimName, Hook};
 use kactor_runtime::env::Executor;
-use kactor_volume_model::records::host_of;
+use kactor_volume_model::records::{claim_of, host_of};
 use kactor_volume_owner::VolumeOwner;
 use kactor_volume_owner::ports::{HookError, PodRuntime};
 
-use crate::control::{Objects, resource};
+use crate::control::{NAMESPACE, Objects, resource};
 use crate::model::{HostPorts, Process};
 use crate::truth::{Fault, Writer};
 
@@ -59,6 +59,16 @@ impl HostPorts {
             }
             stays
         });
+        truth.machine(self.host).killed.retain(|uid, _| {
+            let stays = objects
+                .pods
+                .values()
+                .any(|it| meta::uid(it) == uid.as_str() && !meta::is_terminating(it));
+            if !stays {
+                process.owner.release_pod(uid);
+            }
+            stays
+        });
         for pod in objects.pods.values().filter(|it| json::text(it, "spec.nodeName") == self.host) {
             let (claim, uid) = (meta::name(pod).to_owned(), meta::uid(pod).to_owned());
             let (ports, owner) = (self.clone(), process.owner.clone());
@@ -67,10 +77,42 @@ impl HostPorts {
                     ports.stop_pod(&owner, &claim, &uid).await
                 });
             } else if !truth.writers.contains_key(&uid)
+                && !truth.machines[self.host].killed.contains_key(&uid)
                 && truth.machine(self.host).starting_pods.insert(uid.clone())
             {
                 process.env.spawn(Executor::Node, ports.start_pod(owner, claim, uid));
             }
+        }
+    }
+
+    /// Restarts the containers that the guard has killed, which needs no control host and passes no mount gate.
+    pub(crate) fn restart_containers(&self, process: &Process) {
+        let mut truth = self.model.truth();
+        let machine = truth.machine(self.host);
+        let waiting = Vec::from_iter(
+            machine.killed.iter().filter(|(uid, _)| !machine.starting_pods.contains(*uid)),
+        );
+        let waiting =
+            Vec::from_iter(waiting.into_iter().map(|(uid, it)| (uid.clone(), it.claim.clone())));
+        for (uid, name) in waiting {
+            machine.starting_pods.insert(uid.clone());
+            let (ports, owner) = (self.clone(), process.owner.clone());
+            process.env.spawn(Executor::Node, async move {
+                ports.model.sleep_ms(2000).await;
+                let admitted = owner
+                    .admit_start(&uid, vec![ClaimName { namespace: NAMESPACE.to_owned(), name }])
+                    .await;
+                let mut truth = ports.model.truth();
+                let machine = truth.machine(ports.host);
+                machine.starting_pods.remove(&uid);
+                if admitted.is_ok()
+                    && machine.is_running
+                    && let Some(writer) = machine.killed.remove(&uid)
+                {
+                    truth.cover("restart after a lease");
+                    truth.start_writer(&uid, writer);
+                }
+            });
         }
     }
 
@@ -102,7 +144,10 @@ impl HostPorts {
             let store_id = self.model.control().store_id.clone();
             // The PV can change on its way to the gate.
             if self.model.carry(self.host, &store_id).await {
-                let result = owner.admit_pod(&uid, &volume).await;
+                let mut result = owner.admit_pod(&uid, &volume).await;
+                if result.is_ok() {
+                    result = owner.admit_start(&uid, vec![claim_of(&volume)]).await;
+                }
                 if self.model.is_current(&store_id) && self.mount(&claim, &uid, &volume, result) {
                     break;
                 }
@@ -154,14 +199,19 @@ impl PodRuntime for HostPorts {
             self.model.sleep_ms(20_000).await;
         }
         let truth = self.model.truth();
-        let users =
-            truth.writers.iter().filter(|it| it.1.host == self.host && it.1.volume == volume);
+        let users = truth
+            .writers
+            .iter()
+            .chain(&truth.machines[self.host].killed)
+            .filter(|it| it.1.host == self.host && it.1.volume == volume);
         // In a whole cluster, the name of the volume follows the UID.
         Ok(users.filter_map(|it| it.0.split('/').next()).map(str::to_owned).collect())
     }
 
-    async fn running_containers(&self, _: &str) -> anyhow::Result<Vec<String>> {
-        Ok(Vec::new())
+    async fn running_containers(&self, uid: &str) -> anyhow::Result<Vec<String>> {
+        Ok(Vec::from_iter(
+            self.model.truth().writers.keys().filter(|it| it.starts_with(uid)).cloned(),
+        ))
     }
 
     /// A simulated container runs no commands, so a hook has no effect.

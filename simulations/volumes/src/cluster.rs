@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use kactor_json::Value;
-use kactor_model::well_known::{COPY_ANNOTATION, HOLD_ANNOTATION, SURVEY_ANNOTATION};
+use kactor_model::well_known::{
+    COPY_ANNOTATION, HOLD_ANNOTATION, STANDBY_ANNOTATION, SURVEY_ANNOTATION,
+};
 use kactor_model::{json, meta};
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply, ROWS_MAX};
 use kactor_protocol::{ActorName, HostId, Incarnation};
@@ -26,7 +28,7 @@ use crate::control::{Control, Objects, selection};
 use crate::file_tree::Directory;
 use crate::model::{HostPorts, Model, Process};
 use crate::network::Connector;
-use crate::transport::LeaderTransport;
+use crate::transport::{LeaderTransport, PeerTransport};
 use crate::truth::{HOSTS, HostName, Recovery, Truth, volumes_dir};
 
 /// The longest lag of a watch.
@@ -71,11 +73,6 @@ pub struct Cluster {
     hosts: RefCell<BTreeMap<HostName, RunningHost>>,
     traced: RefCell<Arc<Objects>>,
     n_restarts: Cell<u32>,
-}
-
-fn new_system(tasks: &SimHost, name: &str) -> ActorSystem {
-    let host = HostId::new(name).expect("the name is valid");
-    ActorSystem::new(tasks.env().clone(), host, Incarnation(1), LocalDelivery::ByValue)
 }
 
 impl Cluster {
@@ -153,7 +150,17 @@ impl Cluster {
         let id = self.model.truth().next_id();
         let tasks = self.world.host(&format!("{host}#{id}"));
         tasks.trace_event("starts");
-        let system = new_system(&tasks, host);
+        let (name, transport) = (
+            HostId::new(host).expect("the name is valid"),
+            PeerTransport { model: self.model.clone(), host },
+        );
+        let system = ActorSystem::with_transport(
+            tasks.env().clone(),
+            name,
+            Incarnation(1),
+            LocalDelivery::ByValue,
+            Arc::new(transport),
+        );
         let mut setup = self.model.owner_setup(host, volumes_dir(host));
         self.wrappers.wrap_owner(&mut setup);
         self.model.truth().machine(host).is_running = true;
@@ -181,7 +188,7 @@ impl Cluster {
     }
 
     pub(crate) async fn power_off(&self, host: HostName) {
-        self.model.truth().writers.retain(|_, it| it.host != host);
+        self.model.truth().lose_power(host);
         self.kill_host(host).await;
     }
 
@@ -272,6 +279,9 @@ impl Cluster {
                     self.start_host(host);
                 }
                 self.sync_host(host);
+                if let Some(process) = self.model.process(host) {
+                    HostPorts { model: self.model.clone(), host }.restart_containers(&process);
+                }
             }
             self.model.sleep_ms(TICK_MS).await;
         }
@@ -301,7 +311,7 @@ impl Cluster {
         let mut truth = self.model.truth();
         for (name, volume) in &objects.volumes {
             let old = before.volumes.get(name).cloned().unwrap_or_default();
-            for key in [HOLD_ANNOTATION, COPY_ANNOTATION, SURVEY_ANNOTATION] {
+            for key in [HOLD_ANNOTATION, COPY_ANNOTATION, STANDBY_ANNOTATION, SURVEY_ANNOTATION] {
                 let value = meta::annotation(volume, key);
                 if value != meta::annotation(&old, key) {
                     truth.log(format_args!(
@@ -318,6 +328,12 @@ impl Cluster {
                     ["reason", "involvedObject.name", "message"].map(|it| json::text(event, it));
                 truth.log(format_args!("event {reason} about {object}: {message}"));
                 truth.cover(reason);
+                let seconds = message
+                    .split_once("at most ")
+                    .and_then(|(_, it)| it.split(' ').next()?.parse().ok());
+                if let Some(seconds) = seconds.filter(|_| reason == "VolumeFailedOver") {
+                    truth.stated_losses.insert(object.to_owned(), Duration::from_secs(seconds));
+                }
             }
         }
     }

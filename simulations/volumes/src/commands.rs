@@ -10,10 +10,12 @@ use kactor_model::meta;
 use kactor_model::volume_transfer::{
     HOLD_FOR_CLONE, TRANSFER_FINALIZER, VolumeTransfer, volume_path,
 };
+use kactor_model::well_known::MAX_LOSS_ANNOTATION;
 use kactor_model::well_known::{
     DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING, HOLD_ANNOTATION,
     TRANSFER_ANNOTATION,
 };
+use kactor_store::{Command, LEVEL_0_4};
 use kactor_volume_model::commands::{HostCommand, OPERATION};
 use kactor_volume_model::records::{RestoreOrder, host_of};
 use kactor_volume_model::report::{COPIES_OPERATION, CopyState, REMOVE_OPERATION};
@@ -69,6 +71,28 @@ impl Cluster {
         let mark =
             |it: &mut Value| meta::set_annotation(it, DIRECTORY_ANNOTATION, DIRECTORY_PENDING);
         self.provision(claim, &self.new_volume_name(), host, mark).await
+    }
+
+    pub(crate) async fn protect(&self, claim: &str) -> anyhow::Result<()> {
+        let command = Command::SetFeatureLevel { now: self.model.env.wall(), level: LEVEL_0_4 };
+        let _ = self.model.control().log.append(command);
+        self.annotate(&self.volume(claim)?, &json!({ MAX_LOSS_ANNOTATION: "true" })).await
+    }
+
+    pub(crate) async fn drain(&self, host: &str, is_drained: bool) -> anyhow::Result<()> {
+        let (client, objects) = (&self.model.control().client, self.objects());
+        client
+            .merge_patch(
+                resource("nodes").named(host),
+                json!({ "spec": { "unschedulable": is_drained } }),
+            )
+            .await?;
+        for (name, pod) in
+            objects.pods.iter().filter(|(_, it)| is_drained && it["spec"]["nodeName"] == host)
+        {
+            client.delete(resource("pods").named(name), meta::uid(pod)).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn clone_claim(

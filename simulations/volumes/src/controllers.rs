@@ -13,7 +13,7 @@ use kactor_volume_ops::evidence::is_ready;
 
 use crate::cluster::Cluster;
 use crate::control::{CLAIMS, Control, NAMESPACE, Objects, VOLUMES, resource};
-use crate::truth::volumes_dir;
+use crate::truth::{Fault, volumes_dir};
 
 async fn set_status(
     control: &Control,
@@ -61,9 +61,11 @@ impl Cluster {
         let (control, objects) = (self.model.control(), self.objects());
         for (name, node) in &objects.nodes {
             let is_up = self.model.is_reachable(name);
-            if is_up != is_ready(node) {
+            if is_up != is_ready(node) && !self.model.has_fault(Fault::NoQuorum) {
                 let status = if is_up { "True" } else { "Unknown" };
-                let status = json!({ "conditions": [{ "type": "Ready", "status": status }] });
+                let now = self.model.env.wall().rfc3339();
+                let ready = json!({ "type": "Ready", "status": status, "lastTransitionTime": now });
+                let status = json!({ "conditions": [ready] });
                 set_status(&control, "nodes", name, status).await?;
             }
         }
@@ -93,6 +95,9 @@ impl Cluster {
         let name = meta::name(claim);
         let wants_pod =
             !meta::is_terminating(claim) && !self.user.borrow().scaled_down.contains(name);
+        let is_free = |volume: &Value| meta::annotation(volume, HOLD_ANNOTATION).is_none();
+        let is_cordoned =
+            |volume: &Value| json::is_true(&objects.nodes[host_of(volume)], "spec.unschedulable");
         match (objects.pods.get(name), objects.volume_of(name)) {
             (Some(pod), _) if !wants_pod && !meta::is_terminating(pod) => {
                 control.client.delete(resource("pods").named(name), meta::uid(pod)).await
@@ -100,10 +105,17 @@ impl Cluster {
             (None, _) if meta::is_terminating(claim) => {
                 remove_finalizer(control, CLAIMS, claim, PVC_PROTECTION_FINALIZER).await
             }
-            (None, Some(volume))
-                if wants_pod && meta::annotation(volume, HOLD_ANNOTATION).is_none() =>
+            (None, Some(volume)) if wants_pod && is_free(volume) => {
+                let host = if is_cordoned(volume) { "" } else { host_of(volume) };
+                control.client.create(resource("pods"), new_pod(name, host)).await
+            }
+            // In place of the scheduler, a pod that has waited is created again.
+            (Some(pod), Some(volume))
+                if json::text(pod, "spec.nodeName").is_empty()
+                    && is_free(volume)
+                    && !is_cordoned(volume) =>
             {
-                control.client.create(resource("pods"), new_pod(name, host_of(volume))).await
+                control.client.force_delete(resource("pods").named(name), meta::uid(pod)).await
             }
             _ => Ok(()),
         }

@@ -18,7 +18,7 @@ pub(crate) fn text(path: &Path) -> &str {
 
 impl HostPorts {
     /// A killed process has no effect on anything, although its tasks run until the next tick.
-    fn begin_read(&self) -> io::Result<MutexGuard<'_, Truth>> {
+    pub(crate) fn begin_read(&self) -> io::Result<MutexGuard<'_, Truth>> {
         let truth = self.model.truth();
         if truth.machines[self.host].is_running {
             Ok(truth)
@@ -27,7 +27,7 @@ impl HostPorts {
         }
     }
 
-    fn begin_change(&self) -> io::Result<MutexGuard<'_, Truth>> {
+    pub(crate) fn begin_change(&self) -> io::Result<MutexGuard<'_, Truth>> {
         let mut truth = self.begin_read()?;
         let machine = truth.machine(self.host);
         if machine.changes_until_kill == Some(0) {
@@ -155,6 +155,9 @@ impl VolumeDisk for HostPorts {
         let (mut truth, from, to) = (self.begin_change()?, text(from), text(to));
         truth.log(format_args!("{} renames {from} to {to}", self.host));
         truth.check_unused(self.host, from);
+        if from.contains("/.standby/") && !to.contains("/.") {
+            truth.failed_over.insert(crate::file_tree::split(to).1.to_owned());
+        }
         let now = truth.now;
         truth.machine(self.host).tree.move_tree(from, to, now)
     }

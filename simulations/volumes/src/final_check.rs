@@ -26,6 +26,12 @@ impl Cluster {
         self.model.truth().faults.clear();
         self.user.borrow_mut().scaled_down.clear();
         HOSTS.into_iter().for_each(|it| self.repair(it));
+        for host in HOSTS
+            .into_iter()
+            .filter(|it| self.objects().nodes[*it]["spec"]["unschedulable"] == true)
+        {
+            self.drain(host, false).await.expect("the Node exists");
+        }
         for n_checks in 1..=CHECKS_MAX {
             self.model.sleep_ms(CHECK_INTERVAL_MS).await;
             let objects = self.objects();

@@ -54,6 +54,9 @@ impl Model {
             disk: ports.clone(),
             backups: ports.clone(),
             pods: ports.clone(),
+            mirror: ports.clone(),
+            fence: ports.clone(),
+            set_partners: Arc::new(|_| ()),
             control_plane: ports,
         }
     }
@@ -77,7 +80,7 @@ impl Model {
     }
 
     pub fn is_reachable(&self, host: &str) -> bool {
-        self.truth().machines[host].is_reachable()
+        self.truth().machines[host].is_reachable() && !self.has_fault(Fault::NoQuorum)
     }
 
     pub fn has_fault(&self, fault: Fault) -> bool {

@@ -2,6 +2,7 @@
 //! never a label, a tag or a generation.
 
 use kactor_protocol::Timestamp;
+use kactor_volume_model::standby::MAX_LOSS_DEFAULT;
 
 use crate::file_tree::{Directory, MIB, Row, budget_bytes, split};
 use crate::truth::{DataCopy, Invariant, Truth, UserChoice, Writer};
@@ -88,6 +89,9 @@ impl Truth {
         if let Some(host) = rival.map(|it| it.host) {
             self.violate(Invariant::OneWriter, format!("{subject} while one runs on {host}"));
         }
+        if self.failed_over.remove(&writer.volume) {
+            self.check_loss(&writer, dir, &subject);
+        }
         for copy in self.newer_copies(&writer.volume, dir.files.head()) {
             if !self.is_replaced(copy.place) {
                 self.violate(Invariant::NewestData, format!("{subject} in spite of {copy:?}"));
@@ -108,6 +112,30 @@ impl Truth {
         self.last_writers.insert(writer.volume.clone(), writer.clone());
         self.writers.insert(pod.to_owned(), writer);
         self.write_row(pod);
+    }
+
+    /// A failover may lose the rows of a limited time, and no more than its Event says.
+    fn check_loss(&mut self, writer: &Writer, dir: Directory, subject: &str) {
+        let mut kept = dir.files.head();
+        let mut lost = Vec::new();
+        for (&row, origin) in self.rows.iter().rev() {
+            if row == kept {
+                kept = origin.previous;
+            } else if origin.writer.volume == writer.volume && !origin.writer.is_given_up {
+                lost.push(origin.at);
+            }
+        }
+        let loss =
+            lost.first().zip(lost.last()).map(|(last, first)| *last - *first).unwrap_or_default();
+        let stated = self.stated_losses.remove(&writer.claim).unwrap_or(MAX_LOSS_DEFAULT);
+        if loss > stated.min(MAX_LOSS_DEFAULT) {
+            self.violate(
+                Invariant::BoundedLoss,
+                format!("{subject} and without those of {loss:?}; allowed: {stated:?}"),
+            );
+        }
+        self.cover("start after a failover");
+        self.give_up(&writer.claim, dir);
     }
 
     /// A command that promises the newest of the `visible` copies has picked `choice`.
@@ -134,7 +162,9 @@ impl Truth {
         self.check_unused(host, path);
         let dir = self.directory(host, path).unwrap_or_default();
         let head = dir.files.head();
-        if head == 0 || path.contains("/.staging/") {
+        let is_spare = path.contains("/.standby/")
+            && self.copies().iter().any(|it| it.volume == split(path).1);
+        if head == 0 || path.contains("/.staging/") || is_spare {
             return;
         }
         let subject = format!("{host} removes {path} with row {head}");

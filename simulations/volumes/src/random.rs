@@ -12,7 +12,7 @@ use crate::truth::{HOSTS, HostName};
 const N_THREADS: usize = 5;
 const START_MS_MAX: u64 = 20_000;
 
-fn pick<T: Copy>(rng: &SimRng, items: &[T]) -> T {
+pub(crate) fn pick<T: Copy>(rng: &SimRng, items: &[T]) -> T {
     items[rng.below(items.len() as u64) as usize]
 }
 

@@ -15,6 +15,11 @@ pub type Claim = &'static str;
 #[derive(Debug, Clone, Copy)]
 pub enum Step {
     Create(Claim, HostName),
+    /// Gives the claim a standby with the default maximum loss, in a cluster that supports that from then on.
+    Protect(Claim),
+    /// Cordons the host, and evicts its pods.
+    Drain(HostName),
+    Uncordon(HostName),
     /// Writes rows for three seconds. Pods also write one when they start and when they stop.
     Write(Claim),
     ScaleDown(Claim),
@@ -40,10 +45,16 @@ pub enum Step {
     ChangeLeader,
     /// The pods keep running.
     Kill(HostName),
+    /// Stops kactor in good order. The pods keep running.
+    Stop(HostName),
     /// Kills kactor after this many changes of its disk, and starts it again.
     KillAfter(HostName, u64),
     PowerOff(HostName),
     CutOff(HostName),
+    /// It still reaches the other hosts.
+    CutFromControl(HostName),
+    /// It still reaches the control plane.
+    CutFromPeers(HostName),
     /// The host is off, and its disks are blank.
     Wipe(HostName),
     /// Reboots without the disk of the volumes.
@@ -74,6 +85,14 @@ impl Cluster {
     async fn dispatch(&self, step: Step) -> anyhow::Result<()> {
         match step {
             Step::Create(claim, host) => self.create(claim, host).await?,
+            Step::Protect(claim) => self.protect(claim).await?,
+            Step::Drain(host) => self.drain(host, true).await?,
+            Step::Uncordon(host) => self.drain(host, false).await?,
+            Step::Stop(host) => self.stop_host(host).await,
+            Step::CutFromPeers(host) => {
+                let mut truth = self.model.truth();
+                truth.machine(host).is_cut_in_part = !truth.machines[host].is_cut_off;
+            }
             Step::Write(claim) => self.write_rows(claim).await,
             Step::ScaleDown(claim) => self.user.borrow_mut().scaled_down.extend([claim]),
             Step::BackUp(claim) => self.back_up(claim).await?,
@@ -97,7 +116,9 @@ impl Cluster {
                 self.model.truth().machine(host).changes_until_kill = Some(count)
             }
             Step::PowerOff(host) => self.power_off(host).await,
-            Step::CutOff(host) => {
+            Step::CutOff(host) | Step::CutFromControl(host) => {
+                self.model.truth().machine(host).is_cut_in_part =
+                    matches!(step, Step::CutFromControl(_));
                 self.model.truth().machine(host).is_cut_off = true;
                 self.model.truth().machine(host).is_synced = false;
                 self.end_watch(host);
@@ -125,6 +146,18 @@ impl Cluster {
                 }
             }
             self.model.sleep_ms(375).await;
+        }
+    }
+
+    async fn stop_host(&self, host: HostName) {
+        let Some(Process { env, system, .. }) = self.model.process(host) else { return };
+        let (sender, stopped) = tokio::sync::oneshot::channel();
+        env.spawn(Executor::Node, async move {
+            kactor_volume_owner::prepare_stop(&system).await;
+            let _ = sender.send(());
+        });
+        if stopped.await.is_ok() {
+            self.kill_host(host).await;
         }
     }
 
@@ -169,7 +202,7 @@ impl Cluster {
         self.start_host(host);
         let mut truth = self.model.truth();
         let machine = truth.machine(host);
-        machine.has_failed_disk = false;
+        (machine.has_failed_disk, machine.is_cut_in_part) = (false, false);
         (machine.is_cut_off, machine.changes_until_kill) = (false, None);
         (machine.tree.is_unmounted, machine.tree.foreign_bytes) = (false, [0; 2]);
     }

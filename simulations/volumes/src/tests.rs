@@ -10,6 +10,8 @@ mod failovers;
 mod injected_bugs;
 mod rollbacks;
 mod scenarios;
+mod standby_bugs;
+mod standbys;
 
 const SEED_VARIABLE: &str = "KACTOR_VOLUME_SEED";
 

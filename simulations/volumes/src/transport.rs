@@ -1,5 +1,5 @@
-//! Carries the leader's messages to the hosts as encoded frames. A request or its reply can be lost, and a request
-//! arrives even if its sender is gone.
+//! Carries the messages of the leader and of other hosts to a host as encoded frames. A request or its reply can be
+//! lost, and a request arrives even if its sender is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use kactor_runtime::env::{BoxFuture, Executor};
 use parking_lot::Mutex;
 
 use crate::model::{Model, Process};
-use crate::truth::Fault;
+use crate::truth::{Fault, HostName};
 
 pub(crate) struct LeaderTransport {
     model: Arc<Model>,
@@ -102,5 +102,57 @@ impl Transport for LeaderTransport {
             }
             receiver.await.map_err(|_| lost)
         })
+    }
+}
+
+pub(crate) struct PeerTransport {
+    pub model: Arc<Model>,
+    pub host: HostName,
+}
+
+impl Model {
+    fn are_connected(&self, from: &str, to: &str) -> bool {
+        let truth = self.truth();
+        truth.machines[from].reaches_peers() && truth.machines[to].reaches_peers()
+    }
+
+    /// Takes the time of a message between two hosts. Returns whether it arrives.
+    async fn carry_between(&self, from: &str, to: &str) -> bool {
+        let is_sent = self.are_connected(from, to);
+        let is_delayed = self.has_fault(Fault::DelayedPeers) && self.rng.percent_chance(20);
+        self.sleep_ms(2 + self.rng.below(if is_delayed { 40_000 } else { 40 })).await;
+        is_sent && !(self.has_fault(Fault::LostMessages) && self.rng.percent_chance(10))
+    }
+}
+
+impl Transport for PeerTransport {
+    fn tell(&self, _: &HostId, _: Bytes) -> BoxFuture<Result<(), Rejection>> {
+        unreachable!("a source only asks")
+    }
+
+    fn ask(&self, to: &HostId, frame: Bytes) -> BoxFuture<Result<Bytes, Rejection>> {
+        let (model, from, host) = (self.model.clone(), self.host, to.to_string());
+        let Some(Process { env, system, .. }) =
+            model.process(&host).filter(|_| model.are_connected(from, &host))
+        else {
+            let rejection = Rejection::Unreachable { host, reason: "it is down".to_owned() };
+            return Box::pin(std::future::ready(Err(rejection)));
+        };
+        let lost = Rejection::Lost { host: host.clone(), reason: "it closed".to_owned() };
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        env.spawn(Executor::Node, async move {
+            if !model.carry_between(from, &host).await {
+                return;
+            }
+            let peer = PeerIdentity {
+                host: HostId::new(from).expect("the name is valid"),
+                roles: vec![PeerRole::Partner],
+            };
+            let response = system.receive(&peer, frame).await.expect("an ask has a response");
+            if model.carry_between(&host, from).await {
+                let _ = sender.send(response); // The source may have given up.
+            }
+        });
+        Box::pin(async move { receiver.await.map_err(|_| lost) })
     }
 }

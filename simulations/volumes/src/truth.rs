@@ -31,6 +31,8 @@ pub enum Invariant {
     DiskBudget,
     MountedDisk,
     RunsOrIsReported,
+    BoundedLoss,
+    BackInTime,
 }
 
 #[derive(Default)]
@@ -38,6 +40,12 @@ pub struct Machine {
     pub tree: FileTree,
     pub is_running: bool,
     pub is_cut_off: bool,
+    /// Whether that leaves it the other hosts, or it has lost only those.
+    pub is_cut_in_part: bool,
+    /// By volume.
+    pub leases: BTreeMap<String, Lease>,
+    /// The pods that the guard has killed and whose volumes are still mounted, by UID.
+    pub killed: BTreeMap<String, Writer>,
     /// The separate disk for volumes returns I/O errors.
     pub has_failed_disk: bool,
     /// Whether its agent has seen its pods since it was last unreachable.
@@ -57,6 +65,17 @@ impl Machine {
     pub fn is_reachable(&self) -> bool {
         self.is_running && !self.is_cut_off
     }
+
+    pub fn reaches_peers(&self) -> bool {
+        self.is_running && self.is_cut_off == self.is_cut_in_part
+    }
+}
+
+/// What a host's guard knows of a volume.
+#[derive(Default)]
+pub struct Lease {
+    pub until: Option<Duration>,
+    pub pods: BTreeSet<String>,
 }
 
 /// A running pod.
@@ -75,6 +94,7 @@ pub struct Writer {
 
 pub struct RowOrigin {
     pub previous: Row,
+    pub at: Duration,
     pub writer: Writer,
 }
 
@@ -126,6 +146,12 @@ pub enum Fault {
     SwallowedReplies,
     /// The container runtime takes 20 seconds to answer.
     SlowHosts,
+    /// Pods also write while a standby copy reads their volume.
+    BusyPods,
+    /// No host reaches the control plane, which notices nothing.
+    NoQuorum,
+    /// Some messages between a source and its standby take longer than a lease.
+    DelayedPeers,
     /// These two strike once, at the actor's next call.
     LeaderPanic,
     OwnerPanic,
@@ -142,6 +168,13 @@ pub struct Truth {
     pub rows: BTreeMap<Row, RowOrigin>,
     /// By the pod's UID.
     pub writers: BTreeMap<String, Writer>,
+    pub frozen_pods: BTreeSet<String>,
+    pub is_guard_running: bool,
+    pub n_guard_kills: u32,
+    /// The volumes on which no pod has started since their failover.
+    pub failed_over: BTreeSet<String>,
+    /// By claim, what the Event of its last failover has stated.
+    pub stated_losses: BTreeMap<String, Duration>,
     /// By volume.
     pub last_writers: BTreeMap<String, Writer>,
     pub backups: Vec<StoredBackup>,
@@ -187,6 +220,14 @@ impl Truth {
         self.machines[host].tree.directory(path)
     }
 
+    pub fn lose_power(&mut self, host: &str) {
+        self.writers.retain(|_, it| it.host != host);
+        if let Some(machine) = self.machines.get_mut(host) {
+            machine.leases.clear();
+            machine.killed.clear();
+        }
+    }
+
     pub fn install_blank_machine(&mut self, host: HostName) {
         self.machines.insert(host, Machine::default());
         for dir in [KUBELET_DIR, volumes_dir(host)] {
@@ -224,7 +265,11 @@ impl Truth {
 
     /// Only a volume's first row needs space.
     pub fn write_row(&mut self, pod: &str) {
-        let Some(writer) = self.writers.get(pod).cloned() else { return };
+        let Some(writer) =
+            self.writers.get(pod).filter(|_| !self.frozen_pods.contains(pod)).cloned()
+        else {
+            return;
+        };
         let Ok(old) = self.directory(writer.host, &writer.path) else { return };
         let (row, previous, now) = (self.rows.len() + 1, old.files.head(), self.now);
         let new = Entry::Directory(Directory { files: Files([row; N_FILES]), ..old });
@@ -238,7 +283,7 @@ impl Truth {
             "{} writes row {row} after {previous} to {}",
             writer.host, writer.volume
         ));
-        self.rows.insert(row, RowOrigin { previous, writer });
+        self.rows.insert(row, RowOrigin { previous, at: now, writer });
     }
 
     /// Includes those that nobody can reach now.

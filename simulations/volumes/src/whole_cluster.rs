@@ -88,7 +88,7 @@ impl VolumeModels {
     }
 
     pub fn lose_power(&self, host: &str) {
-        self.0.truth().writers.retain(|_, it| it.host != host);
+        self.0.truth().lose_power(host);
     }
 
     /// A host that is cut off does not reach the bucket.
@@ -190,6 +190,14 @@ impl LocalVolumeOwner for WritingPods {
         Ok(())
     }
 
+    async fn admit_start(
+        &self,
+        pod_uid: &str,
+        claims: Vec<kactor_protocol::node_calls::ClaimName>,
+    ) -> Result<(), String> {
+        self.owner.admit_start(pod_uid, claims).await
+    }
+
     fn release_pod(&self, pod_uid: &str) {
         let mut truth = self.model.truth();
         let ids =
@@ -198,6 +206,7 @@ impl LocalVolumeOwner for WritingPods {
             truth.write_row(&id);
             truth.writers.remove(&id);
         }
+        truth.machine(self.host).killed.retain(|id, _| !id.starts_with(pod_uid));
         drop(truth);
         self.owner.release_pod(pod_uid);
     }

@@ -4,6 +4,8 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::ClaimName;
 use serde::{Deserialize, Serialize};
 
+use crate::standby::{StandbyPhase, StandbyRecord};
+
 /// Part of the restore request of each volume that leaves its host. `actors/local-volumes` has the transitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -39,6 +41,7 @@ pub struct StrandedVolume {
     pub cause: StrandedCause,
     /// When its last verified backup started.
     pub last_backup: Option<Timestamp>,
+    pub standby: Option<StandbyRecord>,
 }
 
 impl StrandedVolume {
@@ -56,7 +59,19 @@ impl StrandedVolume {
                 None => format!("its last backup is of {time}"),
             },
         };
-        format!("of PVC {} is on {}, {state}; {backup}", self.claim, self.host)
+        let standby = self.standby.as_ref().and_then(|it| Some((it.host.as_ref()?, it)));
+        let standby = standby.map_or_else(String::new, |(host, record)| {
+            match (record.obstacle.as_ref().or(record.problem.as_ref()), record.phase) {
+                (Some(cause), _) => {
+                    format!("; it does not fail over to {host} by itself, because {cause}")
+                }
+                (None, StandbyPhase::Unprotected) => {
+                    format!("; its standby copy on {host} was not ready")
+                }
+                (None, _) => format!("; it is failing over to {host}"),
+            }
+        });
+        format!("of PVC {} is on {}, {state}; {backup}{standby}", self.claim, self.host)
     }
 
     /// Never advises a deletion while the cluster knows of a copy.
@@ -67,6 +82,12 @@ impl StrandedVolume {
             StrandedCause::HostRemoved => format!("join {host} again"),
             StrandedCause::DiskFailed => format!("repair the disk of {host}"),
         };
+        if self.standby.as_ref().is_some_and(|it| it.host.is_some()) {
+            return format!(
+                "{repair} to keep all data, or give up what is newer than the standby copy with `kactor volume \
+                 failover -n {namespace} {name}`"
+            );
+        }
         match (self.last_backup, self.cause) {
             (Some(_), _) => format!(
                 "{repair} to keep all data, or give up what is newer than the backup and fail over to another host \

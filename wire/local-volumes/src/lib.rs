@@ -12,6 +12,7 @@ pub mod mount;
 pub mod records;
 pub mod report;
 pub mod requests;
+pub mod standby;
 pub mod survey;
 pub mod tags;
 pub mod transfer;

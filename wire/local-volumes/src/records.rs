@@ -138,6 +138,9 @@ pub struct RestoreOrder {
     /// kactor 0.3 leaves it out, and its hosts switch each volume as soon as it is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<FailoverState>,
+    /// The instant of the standby copy on `host` to use. `backup` is then [`NO_BACKUP`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<u64>,
 }
 
 /// No backup has this ID, so a host of 0.2 fails an order for a local copy, and does not take the newest backup.
@@ -171,6 +174,7 @@ impl RestoreOrder {
             is_required: false,
             is_failover: false,
             failover: None,
+            standby: None,
         }
     }
 
@@ -178,7 +182,7 @@ impl RestoreOrder {
     pub fn for_lost_volume(volume: &Value, host: &str, now: Timestamp) -> Self {
         let order = Self { only_if_missing: true, ..Self::new(volume, host, now) };
         match Self::of(volume) {
-            Some(Self { source, backup, next, local: None, .. }) => {
+            Some(Self { source, backup, next, local: None, standby: None, .. }) => {
                 Self { source, backup, next, ..order }
             }
             _ => order,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::identity::{CopyIdentity, Extent};
+use crate::standby::StandbyCopy;
 
 /// On a Node: a [`HostSummary`].
 pub const SUMMARY_ANNOTATION: &str = "kactor.dev/copies";
@@ -78,6 +79,8 @@ pub struct HostReport {
     pub has_backup_store: bool,
     /// The node only simulates pods, so its volumes have no data.
     pub is_simulated: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<StandbyCopy>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use kactor_json::{Value, json};
 use kactor_protocol::node_calls::ClaimName;
+use kactor_protocol::standby::{StandbyOperation, StandbyOutcome};
 use kactor_protocol::volumes::{
     StepResult, TransferAction, TransferCall, VolumeError, VolumeOperation, VolumeOutput,
 };
@@ -25,11 +26,18 @@ mod tests;
 /// [`VolumeOperation`], with its documents parsed.
 #[derive(Debug, Clone)]
 pub enum HostRequest {
-    Transfer { request: Box<TransferRequest>, data: Bytes },
+    Transfer {
+        request: Box<TransferRequest>,
+        data: Bytes,
+    },
     ListCopies,
     ListBackups(ClaimName),
-    ListClaims { namespace: String },
+    ListClaims {
+        namespace: String,
+    },
     StartRestores,
+    /// It has no form for the kubelet API, because only hosts that take messages keep standby copies.
+    Standby(StandbyOperation),
 }
 
 /// [`VolumeOutput`], with its documents parsed.
@@ -41,6 +49,7 @@ pub enum HostReply {
     Copies(Box<HostReport>),
     Backups(Box<BackupListing>),
     Claims(Vec<ClaimName>),
+    Standby(StandbyOutcome),
 }
 
 /// A POST to `/volumes/OPERATION` of the kubelet API.
@@ -88,6 +97,7 @@ impl HostRequest {
                 VolumeOperation::ListClaims { namespace: namespace.clone() }
             }
             Self::StartRestores => VolumeOperation::StartRestores,
+            Self::Standby(operation) => VolumeOperation::Standby(operation.clone()),
         }
     }
 
@@ -109,13 +119,14 @@ impl HostRequest {
             VolumeOperation::ListBackups { claim } => Self::ListBackups(claim),
             VolumeOperation::ListClaims { namespace } => Self::ListClaims { namespace },
             VolumeOperation::StartRestores => Self::StartRestores,
+            VolumeOperation::Standby(operation) => Self::Standby(operation),
         })
     }
 
-    pub fn to_kubelet(&self) -> KubeletRequest {
+    pub fn to_kubelet(&self) -> Option<KubeletRequest> {
         let without_data = |operation, body| KubeletRequest { operation, body, data: Bytes::new() };
         let command = |command: HostCommand| without_data(commands::OPERATION, json!(command));
-        match self {
+        Some(match self {
             Self::Transfer { request, data } => KubeletRequest {
                 operation: TRANSFER_OPERATION,
                 body: json!(request),
@@ -127,7 +138,8 @@ impl HostRequest {
                 command(HostCommand::ListClaims { namespace: namespace.clone() })
             }
             Self::StartRestores => command(HostCommand::StartRestores),
-        }
+            Self::Standby(_) => return None,
+        })
     }
 
     /// Reads the body of the kubelet API's successful response to this request.
@@ -140,7 +152,7 @@ impl HostRequest {
             Self::ListCopies => HostReply::Copies(decode(&body)?),
             Self::ListBackups(_) => HostReply::Backups(decode(&body)?),
             Self::ListClaims { .. } => HostReply::Claims(decode(&body)?),
-            Self::StartRestores => HostReply::Done,
+            Self::StartRestores | Self::Standby(_) => HostReply::Done,
         })
     }
 }
@@ -165,6 +177,7 @@ impl HostReply {
             Self::Copies(report) => VolumeOutput::Copies(encode(&report)),
             Self::Backups(listing) => VolumeOutput::Backups(encode(&listing)),
             Self::Claims(claims) => VolumeOutput::Claims(claims),
+            Self::Standby(outcome) => VolumeOutput::Standby(outcome),
         }
     }
 
@@ -187,6 +200,7 @@ impl HostReply {
             VolumeOutput::Copies(report) => Self::Copies(decode(&report)?),
             VolumeOutput::Backups(listing) => Self::Backups(decode(&listing)?),
             VolumeOutput::Claims(claims) => Self::Claims(claims),
+            VolumeOutput::Standby(outcome) => Self::Standby(outcome),
         })
     }
 }
@@ -209,6 +223,7 @@ fn action_of(step: TransferStep) -> TransferAction {
         TransferStep::Publish => TransferAction::Publish,
         TransferStep::Discard => TransferAction::Discard,
         TransferStep::Close => TransferAction::Close,
+        TransferStep::SealStandby { instant } => TransferAction::SealStandby { instant },
     }
 }
 
@@ -230,5 +245,6 @@ fn step_of(action: TransferAction) -> Result<TransferStep, InvalidDocument> {
         TransferAction::Publish => TransferStep::Publish,
         TransferAction::Discard => TransferStep::Discard,
         TransferAction::Close => TransferStep::Close,
+        TransferAction::SealStandby { instant } => TransferStep::SealStandby { instant },
     })
 }

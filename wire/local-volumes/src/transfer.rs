@@ -84,6 +84,10 @@ pub enum TransferStep {
     Discard,
     /// Source: closes what this or an earlier attempt has open.
     Close,
+    /// Target: makes the standby copy of this instant the one that `Publish` takes. It stays a standby copy until then.
+    SealStandby {
+        instant: u64,
+    },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

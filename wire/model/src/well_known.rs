@@ -125,6 +125,12 @@ pub const SURVEY_ANNOTATION: &str = "kactor.dev/survey";
 pub const RESTORE_ANNOTATION: &str = "kactor.dev/restore";
 /// On a local PV: the state of the move or clone that copies its data.
 pub const TRANSFER_ANNOTATION: &str = "kactor.dev/transfer";
+/// On a local PV: the state of its standby copy.
+pub const STANDBY_ANNOTATION: &str = "kactor.dev/standby";
+/// On a PVC: how much of its writes a failover may lose. The provisioner copies it, or the class's, to the PV.
+pub const MAX_LOSS_ANNOTATION: &str = "kactor.dev/max-loss";
+/// The same as a parameter of a StorageClass.
+pub const MAX_LOSS_PARAMETER: &str = "maxLoss";
 pub const PV_PROTECTION_FINALIZER: &str = "kubernetes.io/pv-protection";
 pub const PVC_PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
 pub const VAC_PROTECTION_FINALIZER: &str = "kubernetes.io/vac-protection";

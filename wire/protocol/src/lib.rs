@@ -23,6 +23,7 @@ pub mod node_calls;
 pub mod policies;
 pub mod raft;
 pub mod roles;
+pub mod standby;
 pub mod store;
 pub mod table;
 pub mod text_encoding;

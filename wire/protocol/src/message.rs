@@ -33,6 +33,8 @@ pub enum PeerRole {
     Worker,
     /// A user or tool that is authorized for inspection.
     Admin,
+    /// For a worker: another one that has a standby copy of one of its volumes, or the volume of one of its copies.
+    Partner,
 }
 
 /// A class of peers that is permitted to send a message.
@@ -43,6 +45,8 @@ pub enum PermittedSender {
     /// A worker, in a message about itself: the sender's address must be on the worker's own host.
     WorkerSelf,
     Admin,
+    /// Likewise, only about itself.
+    Partner,
 }
 
 /// What happens to a message when the mailbox is full.
@@ -118,6 +122,9 @@ impl MessageDescriptor {
             PermittedSender::Replica => peer.roles.contains(&PeerRole::Replica),
             PermittedSender::Control => peer.roles.contains(&PeerRole::Control),
             PermittedSender::Admin => peer.roles.contains(&PeerRole::Admin),
+            PermittedSender::Partner => {
+                peer.roles.contains(&PeerRole::Partner) && peer.host == *claimed_host
+            }
             PermittedSender::WorkerSelf => {
                 peer.roles.contains(&PeerRole::Worker) && peer.host == *claimed_host
             }

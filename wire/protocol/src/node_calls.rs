@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::standby::{StandbyCall, StandbyList};
 use crate::time::Timestamp;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -63,6 +64,8 @@ pub enum BackupCall {
     ReadCluster,
     /// Returns [`BackupReply::Needed`]. Each is a trash entry that is about to expire, as the JSON of a `HostCopy`.
     FindNeeded { copies: Vec<String> },
+    /// Returns [`BackupReply::Standby`]. Only for a volume that has a standby, which no host of 0.3 knows about.
+    Standby(StandbyCall),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +85,7 @@ pub enum BackupReply {
     Needed {
         paths: Vec<String>,
     },
+    Standby(StandbyList),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,8 +16,8 @@ use crate::message::{
     Message, MessageDescriptor, OverloadPolicy, PermittedSender, Priority, reencode,
 };
 use crate::{
-    certificates, cluster, health, inspection, node, node_calls, raft, roles, store, upgrade, v0_2,
-    volumes, work,
+    certificates, cluster, health, inspection, node, node_calls, raft, roles, standby, store,
+    upgrade, v0_2, volumes, work,
 };
 
 /// Does something for each type in the table, such as deriving its golden files.
@@ -109,6 +109,9 @@ messages! {
     321 upgrade::UpgradeRequest => Result<upgrade::UpgradeReply, upgrade::UpgradeError>, from [Control], Shed, Bulk;
     401 volumes::StartVolumeOperation => Result<volumes::OperationStatus, volumes::VolumeError>, from [Control], Shed, Bulk;
     402 volumes::PollVolumeOperation => Result<volumes::OperationStatus, volumes::VolumeError>, from [Control], Shed, Bulk;
+    403 standby::RenewLease => Result<standby::LeaseGrant, standby::StandbyError>, from [WorkerSelf, Partner], Shed;
+    404 standby::MirrorCall => Result<bytes::Bytes, standby::StandbyError>, from [WorkerSelf, Partner], Shed, Bulk;
+    405 standby::CommitMirror => Result<(), standby::StandbyError>, from [WorkerSelf, Partner], Shed, Bulk;
     901 inspection::InspectionQuery as "Insight" => inspection::InspectionReply, from [Admin], Shed;
     902 inspection::ForwardInspection as "LookInside" => inspection::InspectionReply, from [Control], Shed, Bulk;
     903 work::WorkQuery => work::WorkReport, from [Control], Shed, Bulk;
@@ -165,6 +168,7 @@ mod tests {
                 (PeerRole::Control, PermittedSender::Control),
                 (PeerRole::Worker, PermittedSender::WorkerSelf),
                 (PeerRole::Admin, PermittedSender::Admin),
+                (PeerRole::Partner, PermittedSender::Partner),
             ] {
                 let peer = PeerIdentity { host: peer_host.clone(), roles: vec![role] };
                 let is_listed = descriptor.senders.contains(&sender);
@@ -174,7 +178,8 @@ mod tests {
                     "{} {role:?}",
                     descriptor.name
                 );
-                let may_send_for_other_host = is_listed && role != PeerRole::Worker;
+                let may_send_for_other_host =
+                    is_listed && !matches!(role, PeerRole::Worker | PeerRole::Partner);
                 assert_eq!(
                     descriptor.authorize(&peer, &other_host).is_ok(),
                     may_send_for_other_host,

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::node_calls::ClaimName;
+use crate::standby::{StandbyOperation, StandbyOutcome};
 
 /// The name of the actor that receives these messages.
 pub const VOLUMES_ACTOR: &str = "volumes";
@@ -51,6 +52,8 @@ pub enum VolumeOperation {
     ListClaims { namespace: String },
     /// Makes the host read the restore requests on PVs. Returns [`VolumeOutput::Done`].
     StartRestores,
+    /// Returns [`VolumeOutput::Standby`].
+    Standby(StandbyOperation),
 }
 
 /// One step of a move or clone. `TransferRequest` in `wire/local-volumes` explains the fields and the steps.
@@ -99,6 +102,7 @@ pub enum TransferAction {
     Publish,
     Discard,
     Close,
+    SealStandby { instant: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +123,7 @@ pub enum VolumeOutput {
     Backups(Bytes),
     /// The PVCs that have a repository.
     Claims(Vec<ClaimName>),
+    Standby(StandbyOutcome),
 }
 
 /// `TransferReply` in `wire/local-volumes` explains the fields.

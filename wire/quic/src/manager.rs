@@ -59,6 +59,10 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn on_disconnected(&self, peer: &HostId, reason: &str);
     /// Called with what a handshake has shown about an address.
     fn on_sighting(&self, _address: SocketAddr, _sighting: Sighting<'_>) {}
+    /// Whether a host that is dialed is a worker, whose certificate is not one for servers.
+    fn is_worker(&self, _peer: &HostId) -> bool {
+        false
+    }
 }
 
 /// Evidence of who is at an address.
@@ -110,7 +114,7 @@ struct Inner {
     handler: Arc<dyn PeerHandler>,
     endpoint: Endpoint,
     runtime: Arc<dyn Runtime>,
-    client_configs: Mutex<[quinn::ClientConfig; 2]>,
+    client_configs: Mutex<settings::ClientConfigs>,
     /// The expiry of this host's certificate.
     local_not_after: Mutex<Option<Timestamp>>,
     peers: Mutex<BTreeMap<HostId, PeerState>>,
@@ -132,7 +136,7 @@ impl ConnectionManager {
         let ConnectionManagerConfig { host: local_host, boot_id, credentials, socket, runtime } =
             config;
         let server = settings::server_config(&credentials)?;
-        let clients = settings::client_configs(&credentials)?;
+        let clients = settings::ClientConfigs::new(&credentials)?;
         let endpoint =
             Endpoint::new(EndpointConfig::default(), Some(server), socket, runtime.clone())
                 .map_err(ConnectionSetupError::Socket)?;
@@ -210,7 +214,7 @@ impl ConnectionManager {
     /// Closes those to peers whose CA is no longer trusted, which would otherwise stay open for lack of a replacement.
     pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), ConnectionSetupError> {
         let server = settings::server_config(credentials)?;
-        let clients = settings::client_configs(credentials)?;
+        let clients = settings::ClientConfigs::new(credentials)?;
         let verifier = settings::client_verifier(credentials)?;
         self.0.endpoint.set_server_config(Some(server));
         *self.0.client_configs.lock() = clients;
@@ -342,7 +346,7 @@ impl ConnectionManager {
             if let Ok(current) = self.channel(&identity.host, priority)
                 && let Some(reason) = current.connection.close_reason()
             {
-                let reason = reason.to_string();
+                let reason = LinkError::from(&reason);
                 self.on_connection_closed(&current.connection, &identity.host, priority, &reason);
             }
         }

@@ -22,7 +22,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::identity::Credentials;
 use crate::manager::ConnectionSetupError;
-use crate::priority::alpn_protocol;
+use crate::priority::{alpn_protocol, index};
 
 /// Placeholder server name (SNI). It is never checked.
 pub(crate) const SERVER_NAME: &str = "host.kactor";
@@ -80,25 +80,54 @@ pub(crate) fn server_config(
     Ok(config)
 }
 
-/// Returns one client configuration per priority.
-pub(crate) fn client_configs(
-    credentials: &Credentials,
-) -> Result<[ClientConfig; 2], ConnectionSetupError> {
-    Ok([
-        client_config(credentials, Priority::Latency)?,
-        client_config(credentials, Priority::Bulk)?,
-    ])
+/// Which certificate the host at the other end must have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Listener {
+    ControlHost,
+    /// A worker's certificate is only for clients, so that kubectl never takes it for the API server's.
+    Worker,
 }
 
-pub(crate) fn client_config(
+pub(crate) struct ClientConfigs {
+    /// By priority.
+    control_hosts: [ClientConfig; 2],
+    credentials: Credentials,
+}
+
+impl ClientConfigs {
+    pub fn new(credentials: &Credentials) -> Result<Self, ConnectionSetupError> {
+        let config = |priority| client_config(credentials, priority, Listener::ControlHost);
+        let control_hosts = [config(Priority::Latency)?, config(Priority::Bulk)?];
+        let Credentials { chain, key, roots } = credentials;
+        let credentials =
+            Credentials { chain: chain.clone(), key: key.clone_key(), roots: roots.clone() };
+        Ok(Self { control_hosts, credentials })
+    }
+
+    pub fn get(&self, priority: Priority, listener: Listener) -> ClientConfig {
+        match listener {
+            Listener::ControlHost => self.control_hosts[index(priority)].clone(),
+            Listener::Worker => client_config(&self.credentials, priority, listener)
+                .expect("the same credentials have given a configuration before"),
+        }
+    }
+}
+
+fn client_config(
     credentials: &Credentials,
     priority: Priority,
+    listener: Listener,
 ) -> Result<ClientConfig, ConnectionSetupError> {
     let provider = Arc::new(ring::default_provider());
     let invalid =
         |error: &dyn std::fmt::Display| ConnectionSetupError::Credentials(error.to_string());
-    let verifier =
-        HostServerVerifier { roots: credentials.roots.clone(), provider: provider.clone() };
+    let as_client =
+        (listener == Listener::Worker).then(|| client_verifier(credentials)).transpose()?;
+    let verifier = HostServerVerifier {
+        roots: credentials.roots.clone(),
+        provider: provider.clone(),
+        as_client,
+    };
     let mut tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(|it| invalid(&it))?
@@ -184,6 +213,8 @@ impl ClientCertVerifier for HostClientVerifier {
 struct HostServerVerifier {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
+    /// For a worker.
+    as_client: Option<HostClientVerifier>,
 }
 
 impl ServerCertVerifier for HostServerVerifier {
@@ -195,6 +226,10 @@ impl ServerCertVerifier for HostServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if let Some(verifier) = &self.as_client {
+            verifier.verify_client_cert(end_entity, intermediates, now)?;
+            return Ok(ServerCertVerified::assertion());
+        }
         let leaf = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(

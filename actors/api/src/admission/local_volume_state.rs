@@ -7,8 +7,8 @@ use kactor_json::Value;
 use kactor_model::volume_transfer::affinity_hostname;
 use kactor_model::well_known::{
     COPY_ANNOTATION, DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING, HOLD_ANNOTATION,
-    HOSTNAME_LABEL, PROVISIONED_BY_ANNOTATION, RESTORE_ANNOTATION, SURVEY_ANNOTATION,
-    TRANSFER_ANNOTATION,
+    HOSTNAME_LABEL, PROVISIONED_BY_ANNOTATION, RESTORE_ANNOTATION, STANDBY_ANNOTATION,
+    SURVEY_ANNOTATION, TRANSFER_ANNOTATION,
 };
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
@@ -21,8 +21,14 @@ use crate::store_reader::StoreReader;
 
 const OWN_PREFIX: &str = "kactor.dev/";
 /// These decide which data pods get. kactor changes them only by patches.
-const OPERATION_ANNOTATIONS: [&str; 5] =
-    [COPY_ANNOTATION, HOLD_ANNOTATION, RESTORE_ANNOTATION, SURVEY_ANNOTATION, TRANSFER_ANNOTATION];
+const OPERATION_ANNOTATIONS: [&str; 6] = [
+    COPY_ANNOTATION,
+    HOLD_ANNOTATION,
+    RESTORE_ANNOTATION,
+    STANDBY_ANNOTATION,
+    SURVEY_ANNOTATION,
+    TRANSFER_ANNOTATION,
+];
 
 pub(super) struct LocalVolumeState;
 

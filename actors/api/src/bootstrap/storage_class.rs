@@ -1,9 +1,10 @@
-//! The default StorageClass, backed by directories on the nodes' disks, so that stateful workloads run without setup.
+//! The built-in StorageClasses, backed by directories on the nodes' disks, so that stateful workloads run without setup.
 //!
-//! It is created only once, so later starts do not undo a change or a deletion. An annotation on the kube-system
-//! namespace records that it was created.
+//! Each is created only once, so later starts do not undo a change or a deletion. Annotations on the kube-system
+//! namespace record that they were created.
 
 use kactor_json::{Value, json};
+use kactor_model::well_known::MAX_LOSS_PARAMETER;
 use kactor_objects::meta;
 use kactor_objects::status::Status;
 use kactor_protocol::node::LOCAL_PV_PROVISIONER;
@@ -13,41 +14,54 @@ use crate::api::Api;
 use crate::request::{Operation, PatchType, Resource};
 
 const CREATED_ANNOTATION: &str = "kactor.dev/default-storage-class";
+const STANDBY_CREATED_ANNOTATION: &str = "kactor.dev/standby-storage-class";
+const STANDBY_DESCRIPTION: &str = "Like local, but another host keeps a copy, and starts the pods if theirs fails. A failover \
+     loses at most the last minute of writes.";
 const DESCRIPTION: &str = "Directories on the nodes' disks. A PVC gets a directory on the node of its first pod, and all pods that \
      use the PVC run on that node. Sizes are enforced only if that disk has project quotas.";
 
 impl Api {
-    /// Creates the StorageClass `local`, unless it was created before.
-    pub(super) async fn create_default_storage_class(
-        &self,
-        deadline: Deadline,
-    ) -> Result<(), Status> {
+    /// Creates the StorageClasses `local` and `local-standby`, unless they were created before.
+    pub(super) async fn create_storage_classes(&self, deadline: Deadline) -> Result<(), Status> {
         let namespace = Resource::new("", "v1", "namespaces").named("kube-system");
         let existing =
             self.request_as_api_server(Operation::Get, &namespace, None, deadline).await?;
-        if meta::annotation(&existing.object.to_json(), CREATED_ANNOTATION).is_some() {
+        let (existing, mut created) = (existing.object.to_json(), json!({}));
+        for (annotation, class) in
+            [(CREATED_ANNOTATION, local_class()), (STANDBY_CREATED_ANNOTATION, standby_class())]
+        {
+            if meta::annotation(&existing, annotation).is_none() {
+                self.ensure_object(&class, deadline).await?;
+                meta::set_annotation(&mut created, annotation, meta::name(&class));
+            }
+        }
+        if created["metadata"].is_null() {
             return Ok(());
         }
-        self.ensure_object(&local_class(), deadline).await?;
-        let patch = json!({"metadata": {"annotations": {CREATED_ANNOTATION: "local"}}});
         let merge = Operation::Patch(PatchType::Merge);
-        self.request_as_api_server(merge, &namespace, Some(patch), deadline).await.map(drop)
+        self.request_as_api_server(merge, &namespace, Some(created), deadline).await.map(drop)
     }
 }
 
-fn local_class() -> Value {
+fn class(name: &str, description: &str) -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",
-        "metadata": {
-            "name": "local",
-            "annotations": {
-                "storageclass.kubernetes.io/is-default-class": "true",
-                "kubernetes.io/description": DESCRIPTION,
-            },
-        },
+        "metadata": { "name": name, "annotations": { "kubernetes.io/description": description } },
         "provisioner": LOCAL_PV_PROVISIONER,
         "reclaimPolicy": "Delete",
         "volumeBindingMode": "WaitForFirstConsumer",
     })
+}
+
+fn local_class() -> Value {
+    let mut class = class("local", DESCRIPTION);
+    meta::set_annotation(&mut class, "storageclass.kubernetes.io/is-default-class", "true");
+    class
+}
+
+fn standby_class() -> Value {
+    let mut class = class("local-standby", STANDBY_DESCRIPTION);
+    class["parameters"] = json!({ MAX_LOSS_PARAMETER: "1m" });
+    class
 }

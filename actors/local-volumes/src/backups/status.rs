@@ -3,7 +3,9 @@
 use kactor_cache::ClusterCache;
 use kactor_cache::reflector::SharedCache;
 use kactor_metrics::MetricsPage;
-use kactor_model::well_known::{COPY_ANNOTATION, RESTORE_ANNOTATION, SURVEY_ANNOTATION};
+use kactor_model::well_known::{
+    COPY_ANNOTATION, RESTORE_ANNOTATION, STANDBY_ANNOTATION, SURVEY_ANNOTATION,
+};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::node_calls::ClaimName;
 use kactor_protocol::store::Key;
@@ -11,6 +13,7 @@ use kactor_runtime::env::Env;
 use kactor_volume_model::failover::{StrandedCause, StrandedVolume};
 use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::report::{HostSummary, SUMMARY_ANNOTATION};
+use kactor_volume_model::standby::StandbyRecord;
 use kactor_volume_model::survey::{
     BACKUP_CHECK_ANNOTATION, BackupCheck, NEWER_BACKUP_ANNOTATION, SurveyRecord,
     UNCONFIRMED_ANNOTATION,
@@ -71,7 +74,7 @@ pub fn problems(env: &Env, cache: Option<&SharedCache>) -> Vec<String> {
 
 pub fn write_metrics(page: &mut MetricsPage, env: &Env, cache: Option<&SharedCache>) {
     reporter(env).write_metrics(page, &volume_states(cache));
-    copy_status(cache).write_metrics(page);
+    CopyStatus { now: env.wall(), ..copy_status(cache) }.write_metrics(page);
 }
 
 pub fn copy_problems(env: &Env, cache: Option<&SharedCache>) -> Vec<String> {
@@ -107,13 +110,22 @@ fn copy_status_of(cache: &ClusterCache) -> CopyStatus {
             if check.is_some_and(|it| it.has_failed) {
                 status.unchecked.push((claim(), volume.name().to_owned()));
             }
+            let standby = StandbyRecord::parse(volume.meta.annotation(STANDBY_ANNOTATION));
             if let Some(host) = volume.meta.labels.get(LOCAL_PV_NODE_LABEL)
                 && volume.phase == "Bound"
                 && let Some(cause) = stranded_cause(cache, host)
             {
                 let record = BackupRecord::parse(volume.meta.annotation(RECORD_ANNOTATION));
                 let (host, last_backup) = (host.clone(), record.and_then(|it| it.last_success));
-                status.stranded.push(StrandedVolume { claim: claim(), host, cause, last_backup });
+                status.stranded.push(StrandedVolume {
+                    claim: claim(),
+                    host,
+                    cause,
+                    last_backup,
+                    standby,
+                });
+            } else {
+                status.standbys.extend(standby.map(|it| (claim(), it)));
             }
         }
         status.surveys.extend(survey.filter(|_| !is_ordered).map(|it| (claim(), it)));

@@ -180,7 +180,9 @@ impl ClusterConnector {
     }
 
     async fn post(&self, host: &str, request: &HostRequest) -> Result<HostReply, HostError> {
-        let KubeletRequest { operation, body, data } = request.to_kubelet();
+        let Some(KubeletRequest { operation, body, data }) = request.to_kubelet() else {
+            return Err(HostError::not_delivered(host, "it is not connected"));
+        };
         let body = [body.to_string().as_bytes(), b"\n", &data].concat();
         let (env, path) = (self.messages.system.env(), format!("/volumes/{operation}"));
         let post = kactor_apiserver::post_to_kubelet(env, &*self.nodes, host, &path, body.into());

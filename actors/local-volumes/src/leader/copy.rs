@@ -1,6 +1,6 @@
 //! One attempt to copy a volume: from the checks to the switch.
 //!
-//! Workers have no links to each other, so the leader relays the data, one part at a time.
+//! A move goes from host to host if it can (`mirrored_move`). Otherwise the leader relays the data, one part at a time.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use kactor_model::volume_transfer::{
 };
 use kactor_model::well_known::{
     DIRECTORY_ANNOTATION, DIRECTORY_CREATED, HOLD_ANNOTATION, PROVISIONED_BY_ANNOTATION,
+    STANDBY_ANNOTATION,
 };
 use kactor_model::{json, meta, quantity};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
@@ -58,7 +59,8 @@ impl Transfer<'_> {
         let coordinator = self.coordinator;
         let is_move = self.record.is_move();
         let slots = if is_move { &coordinator.move_slots } else { &coordinator.clone_slots };
-        let _slot = slots.acquire().await?;
+        // The claims of a drained pod must not wait for each other, and have little left to copy.
+        let _slot = if self.is_move_to_standby() { None } else { Some(slots.acquire().await?) };
         let original = self.source_volume().await?;
         let (source_host, target_host) = (local_host(&original)?, self.record.target.clone());
         ensure!(!is_move || source_host != target_host, "the volume is on {target_host} already");
@@ -69,20 +71,43 @@ impl Transfer<'_> {
         let to = volume_at(&self.volume, &path);
 
         // Whatever can be refused is refused before any pod is stopped.
-        let (estimate, identities) = {
-            let (source, mut target) =
+        let mut estimate = {
+            let (source, target) =
                 (self.host(source_host, from.clone()), self.host(&target_host, to.clone()));
             self.probe(&source).await?;
             self.probe(&target).await?;
             if is_move {
                 self.check_pods(&self.pods().await?)?;
             }
-            let estimate = self.repeat(&source, TransferStep::Measure).await?;
-            let identities = self.identities(&original, &estimate);
-            target.identities = Some(identities.clone());
-            self.reserve_space(&target, &estimate).await?;
-            (estimate, identities)
+            self.repeat(&source, TransferStep::Measure).await?
         };
+        let size = format_bytes(estimate.bytes);
+        let reason = if is_move { "VolumeMoving" } else { "Provisioning" };
+        let mut message = format!("copying {size} from host {source_host} to host {target_host}");
+        let mut is_mirrored = self.may_mirror(&node, &estimate);
+        if is_mirrored {
+            self.record_event("Normal", reason, &message).await;
+            if let Some(cause) = self.catch_up(source_host).await? {
+                message = format!("{message} through the leader, with its pods stopped: {cause}");
+                is_mirrored = false;
+            }
+            estimate =
+                self.repeat(&self.host(source_host, from.clone()), TransferStep::Measure).await?;
+        }
+        let identities = self.identities(&original, &estimate);
+        let target = HostClient {
+            identities: Some(identities.clone()),
+            ..self.host(&target_host, to.clone())
+        };
+        // For a mirrored copy this only finds a directory that is in the way.
+        self.reserve_space(
+            &target,
+            &if is_mirrored { TransferReply::default() } else { estimate.clone() },
+        )
+        .await?;
+        if is_mirrored {
+            target.call(&TransferStep::Discard, 0).await?;
+        }
         let mut next = self.record.clone();
         next.identities = Some(kactor_json::to_value(&identities)?);
         next.source = Some(TransferSource {
@@ -93,10 +118,9 @@ impl Transfer<'_> {
             bytes: estimate.bytes,
         });
         self.hold(next).await?;
-        let size = format_bytes(estimate.bytes);
-        let reason = if is_move { "VolumeMoving" } else { "Provisioning" };
-        let message = format!("copying {size} from host {source_host} to host {target_host}");
-        self.record_event("Normal", reason, &message).await;
+        if !is_mirrored {
+            self.record_event("Normal", reason, &message).await;
+        }
 
         let copied = {
             let (source, target) = (self.host(source_host, from), self.host(&target_host, to));
@@ -104,7 +128,10 @@ impl Transfer<'_> {
                 source.call(&TransferStep::Measure, 0).await?; // It ends a backup while its hooks can still run.
                 self.stop_pods(&source).await?;
             }
-            let copied = self.copy(&source, &target, &estimate).await?;
+            let copied = match is_mirrored {
+                true => self.finish_mirror(&source, &target).await?,
+                false => self.copy(&source, &target, &estimate).await?,
+            };
             if let Some(label) = copied.identity.as_ref().filter(|_| is_move) {
                 ensure!(
                     label.is_same_state(&identities.source),
@@ -130,7 +157,7 @@ impl Transfer<'_> {
             true => json!({
                 "metadata": {
                     "labels": { LOCAL_PV_NODE_LABEL: target_host },
-                    "annotations": { DIRECTORY_ANNOTATION: DIRECTORY_CREATED },
+                    "annotations": { DIRECTORY_ANNOTATION: DIRECTORY_CREATED, STANDBY_ANNOTATION: null },
                 },
                 "spec": spec,
             }),
@@ -211,7 +238,7 @@ impl Transfer<'_> {
         Ok(())
     }
 
-    async fn repeat(
+    pub async fn repeat(
         &self,
         host: &HostClient<'_>,
         step: TransferStep,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kactor_json::Value;
 use kactor_protocol::node_calls::ClaimName;
+use kactor_protocol::standby::{StandbyOperation, StandbyOutcome};
 use kactor_volume_model::commands::BackupListing;
 use kactor_volume_model::requests::{HostReply, HostRequest};
 use kactor_volume_model::transfer::{
@@ -69,6 +70,20 @@ impl Coordinator {
     ) -> Result<Vec<ClaimName>, HostError> {
         match self.call(host, HostRequest::ListClaims { namespace }, QUERY_TIMEOUT).await? {
             HostReply::Claims(claims) => Ok(claims),
+            _ => Err(wrong_reply(host)),
+        }
+    }
+
+    pub(super) async fn ask_about_standby(
+        &self,
+        host: &str,
+        operation: StandbyOperation,
+    ) -> Result<StandbyOutcome, HostError> {
+        // A withdrawal waits until the copy's journals are applied.
+        let timeout =
+            if operation == StandbyOperation::Refresh { QUERY_TIMEOUT } else { LONG_STEP_TIMEOUT };
+        match self.call(host, HostRequest::Standby(operation), timeout).await? {
+            HostReply::Standby(outcome) => Ok(outcome),
             _ => Err(wrong_reply(host)),
         }
     }

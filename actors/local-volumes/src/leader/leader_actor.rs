@@ -22,9 +22,10 @@ use kactor_store::{
 };
 use kactor_volume_model::transfer::Fence;
 
-use super::next_step::{NextStep, STEP_ANNOTATIONS, next_step};
+use super::next_step::{NextStep, STEP_ANNOTATIONS, has_standby, next_step};
 use super::queue::{StepOutcome, StepQueue};
 use super::{Coordinator, HostConnector, VolumeMemory, parse_if_annotated};
+use crate::standby::HostState;
 
 pub const LEADER_ACTOR: &str = "volumes/leader";
 const VOLUMES_PREFIX: &str = "//persistentvolumes/";
@@ -62,12 +63,17 @@ struct Term {
     /// The PVs that have a next step.
     volumes: BTreeMap<Key, ActiveVolume>,
     copy_check: CopyCheck,
+    /// Only while a volume has a standby.
+    hosts: BTreeMap<Key, HostState>,
 }
 
 #[derive(Default)]
 struct ActiveVolume {
     step: &'static str,
     is_running: bool,
+    has_standby: bool,
+    /// It has a standby, and the PV or a host has changed while the step ran.
+    is_outdated: bool,
     /// The step takes it while it runs.
     memory: Option<VolumeMemory>,
     /// The PV's revision after the last step. That step's own writes must not end its backoff.
@@ -209,6 +215,7 @@ impl LeaderActor {
             queue: StepQueue::default(),
             volumes: BTreeMap::new(),
             copy_check: CopyCheck::default(),
+            hosts: BTreeMap::new(),
         };
         MirrorWatch::new(VOLUMES_PREFIX).drain(store, |event| {
             if let MirrorEvent::Put(volume) = event {
@@ -251,6 +258,9 @@ impl Term {
             return;
         }
         let volume = self.volumes.entry(stored.key.clone()).or_default();
+        volume.has_standby =
+            parse_if_annotated(stored, &STEP_ANNOTATIONS).is_some_and(|it| has_standby(&it));
+        volume.is_outdated |= volume.has_standby && volume.is_running;
         if !volume.is_running && volume.seen < Some(stored.modified) {
             self.queue.wake(stored.key.clone(), now);
         }
@@ -259,6 +269,23 @@ impl Term {
     fn observe_node(&mut self, key: &Key, node: Option<&StoredObject>, now: Duration) {
         if self.coordinator.inquiries.observe_node(key.name(), node) {
             self.want_copy_check(now);
+        }
+        if !self.volumes.values().any(|it| it.has_standby) {
+            return self.hosts.clear();
+        }
+        let state = node.map(|it| HostState::of(kactor_json::parse(&it.value.body).ok().as_ref()));
+        let before = match state {
+            Some(state) => self.hosts.insert(key.clone(), state),
+            None => self.hosts.remove(key),
+        };
+        if state.is_some() && before == state {
+            return;
+        }
+        for (key, volume) in self.volumes.iter_mut().filter(|(_, it)| it.has_standby) {
+            match volume.is_running {
+                true => volume.is_outdated = true,
+                false => self.queue.wake(key.clone(), now),
+            }
         }
     }
 
@@ -309,6 +336,7 @@ impl Term {
 
     fn end_step(&mut self, key: &Key, memory: VolumeMemory, outcome: StepOutcome, now: Duration) {
         let (stored, is_idle) = (self.coordinator.stored(key.name()), outcome == StepOutcome::Idle);
+        let is_waiting = matches!(outcome, StepOutcome::Waiting { .. });
         self.finish(key, outcome, now);
         if is_idle {
             self.volumes.remove(key);
@@ -321,6 +349,10 @@ impl Term {
             volume.is_running = false;
             volume.memory = Some(memory);
             volume.seen = stored.map(|it| it.modified);
+            // A failed move writes the PV itself, which must not end its backoff.
+            if std::mem::take(&mut volume.is_outdated) && is_waiting {
+                self.queue.wake(key.clone(), now);
+            }
         }
     }
 

@@ -7,16 +7,26 @@ use std::time::Duration;
 
 use kactor_json::Value;
 use kactor_model::volume_transfer::{TransferPhase, VolumeTransfer};
-use kactor_model::well_known::{RESTORE_ANNOTATION, SURVEY_ANNOTATION, TRANSFER_ANNOTATION};
+use kactor_model::well_known::{
+    MAX_LOSS_ANNOTATION, RESTORE_ANNOTATION, STANDBY_ANNOTATION, SURVEY_ANNOTATION,
+    TRANSFER_ANNOTATION,
+};
 use kactor_volume_model::records::RestoreOrder;
+use kactor_volume_model::standby::{StandbyRecord, max_loss_of};
 use kactor_volume_model::survey::{BACKUP_CHECK_ANNOTATION, BackupCheck, SurveyRecord};
 
 use crate::evidence::is_released;
 use crate::failover;
 
 /// A PV without any of these has no next step.
-pub(super) const STEP_ANNOTATIONS: [&str; 4] =
-    [TRANSFER_ANNOTATION, SURVEY_ANNOTATION, RESTORE_ANNOTATION, BACKUP_CHECK_ANNOTATION];
+pub(super) const STEP_ANNOTATIONS: [&str; 6] = [
+    MAX_LOSS_ANNOTATION,
+    STANDBY_ANNOTATION,
+    TRANSFER_ANNOTATION,
+    SURVEY_ANNOTATION,
+    RESTORE_ANNOTATION,
+    BACKUP_CHECK_ANNOTATION,
+];
 
 pub(super) enum NextStep {
     Transfer(TransferTask, Box<VolumeTransfer>),
@@ -26,6 +36,7 @@ pub(super) enum NextStep {
     AnnounceRestore(Box<RestoreOrder>),
     SearchCopies(Box<SurveyRecord>),
     CheckBackups(BackupCheck),
+    KeepStandby,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +47,10 @@ pub(super) enum TransferTask {
     Publish,
     Revert,
     CleanUp,
+}
+
+pub(super) fn has_standby(volume: &Value) -> bool {
+    StandbyRecord::of(volume).is_some() || (max_loss_of(volume).is_some() && !is_released(volume))
 }
 
 /// Returns `None` for a volume that is idle, or waits for the user's choice.
@@ -60,8 +75,11 @@ pub(super) fn next_step(volume: &Value) -> Option<NextStep> {
         });
     }
     match search {
-        None if is_released => None,
-        None => BackupCheck::of(volume).map(NextStep::CheckBackups),
+        None => {
+            let check =
+                BackupCheck::of(volume).filter(|_| !is_released).map(NextStep::CheckBackups);
+            check.or(has_standby(volume).then_some(NextStep::KeepStandby))
+        }
         Some(search) if search.is_diverged() && !is_released => None,
         Some(search) => Some(NextStep::SearchCopies(Box::new(search))),
     }
@@ -81,7 +99,16 @@ impl NextStep {
             Self::AnnounceRestore(_) => "announce the restore",
             Self::SearchCopies(_) => "find the newest copy",
             Self::CheckBackups(_) => "check the backups",
+            Self::KeepStandby => "keep the standby",
         }
+    }
+
+    /// Whether the step can last while pods use the volume, so that its standby must not wait for it.
+    pub fn runs_beside_standby(&self) -> bool {
+        matches!(
+            self,
+            Self::Transfer(TransferTask::CleanUp, _) | Self::CheckBackups(_) | Self::KeepStandby
+        )
     }
 
     /// The longest backoff while the step waits or fails. `age` is the time for which the volume has had work.

@@ -106,7 +106,8 @@ impl Transfer<'_> {
     /// Deletes the pods that were bound to the old host as the hold began, and would wait there forever.
     pub async fn delete_stranded_pods(&self) -> anyhow::Result<()> {
         for pod in self.pods().await? {
-            let is_elsewhere = json::text(&pod, "spec.nodeName") != self.record.target;
+            let is_elsewhere = json::text(&pod, "spec.nodeName")
+                != kactor_volume_model::records::host_of(&self.volume);
             if is_placed(&pod) && is_elsewhere && has_controller(&pod) {
                 let resource = core("pods").in_namespace(self.namespace()).named(meta::name(&pod));
                 let client = &self.coordinator.client;

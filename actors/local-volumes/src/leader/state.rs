@@ -1,6 +1,6 @@
 //! Reads and writes the API objects of one transfer.
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use kactor_api::{Resource, Status, StatusReason};
 use kactor_json::{Value, json};
 use kactor_model::volume_transfer::{TRANSFER_FINALIZER, TransferPhase, VolumeTransfer, spec_at};
@@ -27,7 +27,11 @@ pub(super) fn core(resource: &str) -> Resource {
 }
 
 pub(super) fn api_error(status: Status) -> anyhow::Error {
-    anyhow!("{}", status.message)
+    status.into()
+}
+
+pub(super) fn is_conflict(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Status>().is_some_and(|it| it.reason == StatusReason::Conflict)
 }
 
 /// The fields of a PV that a host needs, with the path that it has there.

@@ -1,4 +1,4 @@
-//! Moves a volume with the real API and hosts that fail at a chosen step.
+//! Relays a move with the real API, and hosts that fail at a chosen step.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use kactor_model::well_known::{
 };
 use kactor_model::{json, meta};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
+use kactor_protocol::standby::StandbyOutcome;
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::requests::{HostReply, HostRequest};
@@ -48,7 +49,14 @@ struct FakeHosts {
 #[async_trait]
 impl HostConnector for FakeHosts {
     async fn call(&self, host: &str, request: &HostRequest) -> Result<HostReply, HostError> {
-        let HostRequest::Transfer { request, .. } = request else { panic!("{request:?}") };
+        let request = match request {
+            HostRequest::Transfer { request, .. } => request,
+            HostRequest::Standby(_) => {
+                let cause = "the hosts do not reach each other".to_owned();
+                return Ok(HostReply::Standby(StandbyOutcome::Unsuitable { cause }));
+            }
+            _ => panic!("{request:?}"),
+        };
         let line = format!("{host} {:?}", request.step);
         self.requests.lock().push(line.clone());
         let fault = *self.fault.lock();

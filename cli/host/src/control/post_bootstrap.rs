@@ -44,6 +44,7 @@ pub(super) struct PostBootstrap {
     pub system: ActorSystem,
     pub api: Api,
     pub config: HostConfig,
+    pub directory: kactor_transport::HostDirectory,
     pub ingress_problems: kactor_ingress::IngressProblems,
     pub admission_files: AdmissionFiles,
     pub addresses: Vec<IpAddr>,
@@ -87,6 +88,7 @@ impl PostBootstrap {
         NodeStartContext {
             system: &self.system,
             config: &self.config,
+            directory: &self.directory,
             addresses: &self.addresses,
             kubelet: server.endpoint.address(),
             kind: NodeKind::Primary,

@@ -104,6 +104,7 @@ impl ControlHost {
             system: system.clone(),
             api: api.clone(),
             config: config.clone(),
+            directory: connections.directory().clone(),
             ingress_problems: services.ingress_problems,
             admission_files: services.admission_files,
             addresses,

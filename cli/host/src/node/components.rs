@@ -259,6 +259,7 @@ pub fn purge(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
     let node_id = data_dir_id(dir);
     if nix::unistd::geteuid().is_root() {
         thaw_leftovers(dir); // Under cgroup v1, a frozen process cannot be killed.
+        kactor_backups::fence::remove_leases(dir);
         let run_path = run_dir(&node_id);
         let runtime_dirs =
             [dir.images(), dir.docker(), dir.cri(), network_choice::network_dir(dir)];

@@ -84,6 +84,14 @@ impl LocalVolumeOwner for HeldVolumes {
         }
     }
 
+    async fn admit_start(
+        &self,
+        pod_uid: &str,
+        claims: Vec<kactor_protocol::node_calls::ClaimName>,
+    ) -> Result<(), String> {
+        self.owner.admit_start(pod_uid, claims).await
+    }
+
     fn observe_volume(&self, name: &str, volume: Option<Value>) {
         self.owner.observe_volume(name, volume);
     }

@@ -18,6 +18,8 @@ use kactor_agent::start::{AGENT, NodeActors, NodeBackends, NodeSetup, actor_name
 use kactor_agent::streams_actor::StreamRoutes;
 use kactor_agent::thresholds::{disk_ladder, hard_threshold};
 use kactor_agent::{NodeConfig, TokenCache};
+use kactor_backups::fence::HostFence;
+use kactor_backups::freezer::PodFreezer;
 use kactor_backups::pods::HostPods;
 use kactor_backups::service::VolumeBackups;
 use kactor_data_dir::data_dir_id;
@@ -31,6 +33,7 @@ use kactor_mounts::volume_disk::HostDisk;
 use kactor_protocol::ActorName;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_runtime::ActorSystem;
+use kactor_transport::HostDirectory;
 use kactor_volume_owner::VolumeOwner;
 use kactor_volume_owner::ports::{LadderFn, OwnerSetup};
 
@@ -52,6 +55,7 @@ pub enum NodeKind {
 pub struct NodeStartContext<'a> {
     pub system: &'a ActorSystem,
     pub config: &'a HostConfig,
+    pub directory: &'a HostDirectory,
     pub addresses: &'a [IpAddr],
     /// The address of the kubelet API.
     pub kubelet: SocketAddr,
@@ -200,11 +204,21 @@ fn start_volume_owner(
     let (env, config, driver) = (context.system.env(), context.config, node.driver.clone());
     let kubelet_config = config.kubelet_config.clone();
     let ladder: LadderFn = Arc::new(move |disk| disk_ladder(&kubelet_config.thresholds, disk));
+    let (freezer, fence_hold) = (PodFreezer::new(env, driver.clone(), &config.dir), hold.clone());
+    let fence = HostFence::new(
+        env,
+        driver.clone(),
+        freezer.clone(),
+        &config.dir,
+        Box::new(move || fence_hold.reason()),
+    );
+    let (disk, directory) =
+        (Arc::new(HostDisk { root: config.dir.kubelet() }), context.directory.clone());
     let backups = VolumeBackups::new(
         env,
         (config.node_name.as_str(), &config.dir),
         &config.volume_backups,
-        driver.clone(),
+        freezer,
         session.clone(),
         Box::new(move || hold.reason()),
     );
@@ -214,7 +228,7 @@ fn start_volume_owner(
         volumes_dir: node.volumes.local_volumes_dir(),
         trash_retention: config.kubelet_config.volume_trash_retention,
         ladder,
-        disk: Arc::new(HostDisk { root: config.dir.kubelet() }),
+        disk: disk.clone(),
         backups: backups.clone(),
         pods: Arc::new(HostPods {
             env: env.clone(),
@@ -222,6 +236,9 @@ fn start_volume_owner(
             kubelet_dir: node.volumes.kubelet_dir(),
         }),
         control_plane: session,
+        mirror: disk,
+        fence: Arc::new(fence),
+        set_partners: Arc::new(move |it| directory.set_partners(it)),
     };
     let owner = VolumeOwner::start(context.system, setup)?;
     backups.start(owner.clone());

@@ -13,7 +13,7 @@ use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_runtime::env::Env;
-use kactor_text::format::{error_chain, format_bytes};
+use kactor_text::format::{error_chain, format_bytes, format_duration};
 use kactor_text::terminal::escape;
 use kactor_volume_model::identity::CopyIdentity;
 use kactor_volume_model::records::{BackupRecord, RestoreOrder, claim_of, host_of};
@@ -21,6 +21,7 @@ use kactor_volume_model::report::{
     CopyState, HostCopy, ReportRequest, SUMMARY_ANNOTATION, TrashCause, TrashReport,
     USAGE_OPERATION, VolumeNames, VolumeUsage,
 };
+use kactor_volume_model::standby::{StandbyPhase, StandbyRecord};
 use kactor_volume_model::survey::SurveyRecord;
 use kactor_volume_model::trash::TRASH_ANNOTATION;
 use kactor_volume_ops::evidence::{Evidence, HostAnswer, is_directory_of};
@@ -56,8 +57,48 @@ pub(super) struct VolumeRow {
     pub id: Option<String>,
     generation: Option<u64>,
     notes: Vec<&'static str>,
+    /// For a volume that has a standby.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    standby: Option<StandbyCell>,
     #[serde(skip)]
     pub copy: Option<HostCopy>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StandbyCell {
+    host: Option<String>,
+    /// Whether the volume would fail over by itself.
+    protected: bool,
+    /// These are `None` until the first copy is complete, and if the standby does not answer.
+    captured_at: Option<String>,
+    age_seconds: Option<u64>,
+    path: Option<String>,
+}
+
+impl StandbyCell {
+    fn of(volume: &Value, evidence: &Evidence, now: Timestamp) -> Option<Self> {
+        let record = StandbyRecord::of(volume).filter(|it| it.max_loss_ms.is_some())?;
+        let copies =
+            record.host.as_deref().and_then(|it| evidence.report(it)).map(|it| &it.standbys);
+        let copy = copies.and_then(|it| it.iter().find(|it| it.volume == meta::name(volume)));
+        let time = copy.and_then(|it| it.captured_at);
+        Some(Self {
+            host: record.host,
+            protected: record.phase != StandbyPhase::Unprotected,
+            captured_at: time.map(Timestamp::rfc3339),
+            age_seconds: time.map(|it| now.since(it).as_secs()),
+            path: copy.map(|it| it.path.clone()),
+        })
+    }
+
+    fn text(&self) -> String {
+        let Some(host) = &self.host else { return "none".to_owned() };
+        let age = self
+            .age_seconds
+            .map_or_else(|| "no copy".to_owned(), |it| format!("{} old", format_duration(it)));
+        format!("{host} ({age}{})", if self.protected { "" } else { ", no failover" })
+    }
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -77,7 +118,7 @@ pub fn run(args: &ConnectArgs) -> anyhow::Result<ExitCode> {
         print::json(&kactor_json::to_value(&list)?);
         return Ok(ExitCode::SUCCESS);
     }
-    let header = [
+    let mut header = vec![
         "NAMESPACE",
         "CLAIM",
         "VOLUME",
@@ -89,7 +130,13 @@ pub fn run(args: &ConnectArgs) -> anyhow::Result<ExitCode> {
         "GENERATION",
         "ID",
     ];
-    let rows: Vec<Vec<String>> = list.volumes.iter().map(cells).collect();
+    let mut rows: Vec<Vec<String>> = list.volumes.iter().map(cells).collect();
+    if list.volumes.iter().any(|it| it.standby.is_some()) {
+        header.push("STANDBY");
+        for (cells, row) in rows.iter_mut().zip(&list.volumes) {
+            cells.push(row.standby.as_ref().map_or_else(|| "-".to_owned(), StandbyCell::text));
+        }
+    }
     print!("{}", table(&header, &rows));
     for warning in &list.warnings {
         eprintln!("warning: {}", escape(warning));
@@ -121,6 +168,11 @@ pub(super) async fn list_all(
     let Holdings { volumes, nodes, evidence } =
         Holdings::read(client, ReportRequest { with_sizes: true }).await?;
     let mut list = VolumeList { volumes: rows_of(&volumes, &evidence), warnings: Vec::new() };
+    let now = Env::host().wall();
+    for volume in &volumes {
+        let row = list.volumes.iter_mut().find(|it| it.volume == meta::name(volume));
+        row.into_iter().for_each(|it| it.standby = StandbyCell::of(volume, &evidence, now));
+    }
     for volume in volumes.iter().filter(|it| RestoreOrder::of(it).is_none()) {
         let claim = claim_of(volume);
         if let Some(survey) = SurveyRecord::of(volume)

@@ -60,7 +60,7 @@ pub fn run(args: &VolumeMoveArgs) -> anyhow::Result<ExitCode> {
             Some(target) => {
                 let pods = mover.check(&volumes, target).await?;
                 if !args.yes && !pods.is_empty() {
-                    eprintln!("these pods are stopped until their data is on {target}:");
+                    eprintln!("these pods are stopped for the end of the copy to {target}:");
                     pods.iter().for_each(|it| eprintln!("  - {}", escape(it)));
                     if !prompt::confirm("`kactor volume move`")? {
                         eprintln!("nothing was changed");

@@ -20,6 +20,7 @@ use kactor_restic::Pause;
 use kactor_runtime::env::Env;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdout};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 pub use self::disk_guard::disk_guard_main;
 pub(crate) use self::disks::DiskGuardProcess;
@@ -28,7 +29,7 @@ pub use self::guard::guard_main;
 
 mod disk_guard;
 mod disks;
-mod guard;
+pub(crate) mod guard;
 
 /// The hidden command of the binary that runs the guard.
 pub const GUARD_COMMAND: &str = "freeze-guard";
@@ -44,7 +45,7 @@ const EXEC_START_TIME: Duration = Duration::from_millis(250);
 const GUARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// It is in memory, so a full disk does not matter, and a reboot empties it.
-fn run_dir(node_id: &str) -> PathBuf {
+pub(crate) fn run_dir(node_id: &str) -> PathBuf {
     Path::new("/run/kactor").join(node_id)
 }
 
@@ -95,20 +96,24 @@ impl Drop for FreezeRecord {
     }
 }
 
+/// Clones take turns, so that a backup and a standby copy never spoil each other's freeze.
+#[derive(Clone)]
 pub struct PodFreezer {
     env: Env,
     driver: Arc<dyn Driver>,
     node_id: String,
+    turn: Arc<Mutex<()>>,
 }
 
 impl PodFreezer {
     pub fn new(env: &Env, driver: Arc<dyn Driver>, dir: &DataDir) -> Self {
-        Self { env: env.clone(), driver, node_id: data_dir_id(dir) }
+        Self { env: env.clone(), driver, node_id: data_dir_id(dir), turn: Arc::default() }
     }
 
     /// Returns once no process of these pods runs, and none can start. Each pod must be named once.
     pub async fn freeze(&self, pods: &[SandboxId], limit: Duration) -> anyhow::Result<FrozenPods> {
         let first = pods.first().context("no pod of this host uses the volume")?;
+        let turn = self.turn.clone().lock_owned().await;
         let gate = self.driver.freeze_gate().context("the container runtime has no freezer")?;
         let gates: Option<Vec<ClosedGate>> = pods.iter().map(|it| gate.close(it)).collect();
         let gates = gates.context("a container is being stopped, or is frozen already")?;
@@ -137,6 +142,7 @@ impl PodFreezer {
             output,
             _record: record,
             gates,
+            _turn: turn,
             env,
             started,
             limit,
@@ -192,6 +198,7 @@ pub struct FrozenPods {
     output: BufReader<ChildStdout>,
     _record: FreezeRecord,
     gates: Vec<ClosedGate>,
+    _turn: OwnedMutexGuard<()>,
     env: Env,
     started: Duration,
     limit: Duration,

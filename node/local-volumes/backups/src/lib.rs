@@ -5,6 +5,7 @@
 
 pub mod config;
 pub mod engine;
+pub mod fence;
 pub mod freezer;
 pub mod pods;
 mod repositories;

@@ -9,7 +9,6 @@ use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
 use kactor_agent::ports::SessionClient;
 use kactor_data_dir::DataDir;
-use kactor_drivers::driver::Driver;
 use kactor_json::Value;
 use kactor_protocol::Timestamp;
 use kactor_protocol::node_calls::{BackupCall, BackupReply, VolumeAssignment};
@@ -51,7 +50,7 @@ pub struct VolumeBackups {
     key_file: Option<PathBuf>,
     settings: Arc<SettingsFeed>,
     dir: Option<Arc<BackupDir>>,
-    driver: Arc<dyn Driver>,
+    freezer: PodFreezer,
     data_dir: DataDir,
     control_plane: Arc<dyn SessionClient>,
     hold_reason: HoldReason,
@@ -65,7 +64,7 @@ impl VolumeBackups {
         env: &Env,
         (host, data_dir): (&str, &DataDir),
         config: &VolumeBackupConfig,
-        driver: Arc<dyn Driver>,
+        freezer: PodFreezer,
         control_plane: Arc<dyn SessionClient>,
         hold_reason: HoldReason,
     ) -> Arc<Self> {
@@ -75,7 +74,7 @@ impl VolumeBackups {
             key_file: config.key_file.clone(),
             settings: SettingsFeed::new(config.flags.clone(), control_plane.clone()),
             dir: config.dir.as_ref().map(|it| Arc::new(BackupDir::of_volumes(it, host, data_dir))),
-            driver,
+            freezer,
             data_dir: data_dir.clone(),
             control_plane,
             hold_reason,
@@ -242,7 +241,7 @@ impl BackupBackend for VolumeBackups {
             Some(path) if access == StoreAccess::Read => read_key(path)?,
             _ => self.cluster_key().await?,
         };
-        let freezer = PodFreezer::new(&self.env, self.driver.clone(), &self.data_dir);
+        let freezer = self.freezer.clone();
         Ok(Box::new(ResticRepositories { store, password, freezer }))
     }
 

@@ -29,6 +29,14 @@ pub(crate) enum Work {
     Directories,
     Events,
     UnsavedRecords,
+    /// Reads which volumes have a standby here or elsewhere.
+    Standbys,
+    /// The next three are for a volume of this host that has a standby.
+    Lease(String),
+    Protection(String),
+    Mirror(String),
+    /// Applies the journals of a standby copy, or removes the copy.
+    StandbyCopy(String),
 }
 
 /// With `Some`, the work runs again after that time.

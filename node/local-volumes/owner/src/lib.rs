@@ -21,11 +21,12 @@ mod reclaim;
 mod report;
 mod requests;
 mod space;
+mod standby;
 mod states;
 mod store;
 mod transfers;
 
-pub use self::owner_actor::VolumeOwner;
+pub use self::owner_actor::{VolumeOwner, prepare_stop};
 
 #[cfg(test)]
 mod tests;

@@ -94,7 +94,8 @@ impl Restore {
             "{} is a mount point; restore with --to instead",
             target.dir.display()
         );
-        let has_copy = order.local.is_some() || state == StagingState::Sealed;
+        let has_copy =
+            order.local.is_some() || order.standby.is_some() || state == StagingState::Sealed;
         Ok(if has_copy { NextStep::Swap } else { NextStep::Fill })
     }
 
@@ -121,6 +122,9 @@ impl Restore {
             store.put_in_trash(&stale, TrashCause::Replaced, extent, now)?;
         }
         match self.local_path() {
+            None if order.standby.is_some() => {
+                store.move_in(&target.standby_dir(), target, Some(&label))
+            }
             None => store.staging(target, order.attempt).publish(Some(&label)),
             Some(path) if path.parent() == Some(target.parent()) => {
                 store.move_in(path, target, Some(&label))?;
@@ -265,6 +269,9 @@ impl Owner {
         }
         if let Some(local) = &order.local {
             self.find_copy(local).await?;
+        }
+        if let Some(instant) = order.standby {
+            self.check_withdrawn_copy(target, instant).await?;
         }
         // On a disk that is short of space, the trash would not keep what the swap displaces.
         for volume in own.iter().chain([target]) {

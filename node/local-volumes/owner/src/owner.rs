@@ -8,7 +8,7 @@ use anyhow::{Context, anyhow, bail};
 use kactor_json::Value;
 use kactor_protocol::node_calls::ClusterIds;
 use kactor_runtime::env::{Env, Executor};
-use kactor_runtime::watch;
+use kactor_runtime::{ActorSystem, watch};
 use kactor_volume_model::records::RestoreOrder;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -17,6 +17,7 @@ use crate::agenda::{Agenda, Work, WorkResult};
 use crate::jobs::{BackupQueue, Jobs};
 use crate::operations::Operations;
 use crate::ports::OwnerSetup;
+use crate::standby::state::Standbys;
 use crate::states::{Activity, Ticket, VolumeStates};
 use crate::store::{Store, Volume};
 use crate::transfers::Transfers;
@@ -120,6 +121,7 @@ pub(crate) struct Owner {
     pub jobs: Jobs,
     pub backups: BackupQueue,
     pub transfers: Transfers,
+    pub standbys: Standbys,
     pub operations: watch::Sender<Operations>,
     /// Each restore takes a process with its memory.
     pub restore_turn: tokio::sync::Mutex<()>,
@@ -128,7 +130,8 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    pub fn new(host: Arc<Host>) -> Self {
+    /// Without `system`, it reaches no standby.
+    pub fn new(host: Arc<Host>, system: Option<ActorSystem>) -> Self {
         *host.agenda.lock() = Agenda::default();
         let volumes = Vec::from_iter(host.observed.lock().volumes.keys().cloned());
         let standing = [
@@ -138,10 +141,12 @@ impl Owner {
             Work::Sweep,
             Work::Publish,
             Work::Events,
+            Work::Standbys,
         ];
         volumes.into_iter().map(Work::Volume).chain(standing).for_each(|it| host.wake(it));
         Self {
             backups: BackupQueue::default(),
+            standbys: Standbys::new(&host.env, system),
             started_at: host.env.monotonic(),
             host,
             cluster: Mutex::default(),
@@ -176,6 +181,15 @@ impl Owner {
             Work::Directories => {
                 self.watch_directories().await.context("failed to check the directories of volumes")
             }
+            Work::Standbys => {
+                Box::pin(self.follow_standbys()).await.context("failed to look for standby copies")
+            }
+            Work::Lease(name) => Box::pin(self.renew_lease(name)).await,
+            Work::Protection(name) => Box::pin(self.keep_protection(name)).await,
+            Work::Mirror(name) => Box::pin(self.keep_mirroring(name)).await,
+            Work::StandbyCopy(name) => Box::pin(self.tend_copy(name))
+                .await
+                .with_context(|| format!("failed to update or remove the standby copy of {name}")),
             Work::Events => self.send_events().await.context("failed to record an Event"),
         }
     }

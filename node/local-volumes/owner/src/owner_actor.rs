@@ -13,13 +13,16 @@ use kactor_interfaces::{
 };
 use kactor_json::{Value, json};
 use kactor_model::meta;
+use kactor_model::well_known::STANDBY_ANNOTATION;
 use kactor_mounts::local_dir::LocalVolume;
+use kactor_protocol::node_calls::ClaimName;
+use kactor_protocol::standby::{CommitMirror, MirrorCall, RenewLease, StandbyError};
 use kactor_protocol::volumes::{
     OperationId, PollVolumeOperation, StartVolumeOperation, VOLUMES_ACTOR,
 };
-use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::{ActorStartError, MessageOrigin};
 use kactor_text::format::error_chain;
 use kactor_volume_model::records::RestoreOrder;
 use kactor_volume_model::report::SUMMARY_ANNOTATION;
@@ -35,6 +38,7 @@ use crate::report::PUBLISH_DELAY;
 const GATE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Removing or syncing a large volume takes long. Callers have shorter limits of their own.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUESTS_MAX: usize = 256;
 
 /// Its entry points are those of [`LocalVolumeOwner`] and [`VolumeRequestHandler`].
@@ -52,18 +56,33 @@ impl VolumeOwner {
         }
         let spec =
             ChildSpec::new(VOLUMES_ACTOR, Executor::Node).restart(SupervisionPolicy::PERSISTENT);
-        let shared = host.clone();
+        let (shared, peers) = (host.clone(), system.clone());
         let actor = system.start(spec, move || OwnerActor {
-            owner: Rc::new(Owner::new(shared.clone())),
+            owner: Rc::new(Owner::new(shared.clone(), Some(peers.clone()))),
             n_requests: 0,
         })?;
         actor.accept_remote_asks::<StartVolumeOperation>();
         actor.accept_remote_asks::<PollVolumeOperation>();
+        actor.accept_remote_asks::<RenewLease>();
+        actor.accept_remote_asks::<MirrorCall>();
+        actor.accept_remote_asks::<CommitMirror>();
         Ok(Arc::new(Self { host, system: system.clone(), actor }))
     }
 
     pub fn settings_changed(&self) {
         let _ = self.actor.try_tell(SettingsChanged); // It coalesces, so the mailbox is never full.
+    }
+}
+
+/// Call it before kactor stops, while it still reaches a control host. Otherwise the pods of volumes with a standby are
+/// killed if it does not return within a lease.
+pub async fn prepare_stop(system: &ActorSystem) {
+    if let Some(actor) = system.find::<OwnerActor>(VOLUMES_ACTOR)
+        && actor.ask(PrepareStop, system.deadline(STOP_TIMEOUT)).await.is_err()
+    {
+        tracing::warn!(
+            "stopping before the standbys know; the pods of their volumes stop unless kactor returns soon"
+        );
     }
 }
 
@@ -80,6 +99,9 @@ impl LocalVolumeOwner for VolumeOwner {
     fn observe_volume(&self, name: &str, volume: Option<Value>) {
         let attempt = |it: Option<&Value>| it.and_then(RestoreOrder::of).map(|it| it.attempt);
         let new_attempt = attempt(volume.as_ref());
+        let standby =
+            |it: Option<&Value>| Some(meta::annotation(it?, STANDBY_ANNOTATION)?.to_owned());
+        let new_standby = standby(volume.as_ref());
         if let Some(pv) = volume.as_ref().filter(|it| has_had_directory(it)) {
             self.host.store.expect_data(&LocalVolume::from_pv(pv).dir(&self.host.setup.root));
         }
@@ -89,6 +111,9 @@ impl LocalVolumeOwner for VolumeOwner {
         };
         if attempt(old.as_ref()) != new_attempt {
             self.host.wake(Work::FindOrders);
+        }
+        if standby(old.as_ref()) != new_standby {
+            self.host.wake(Work::Standbys);
         }
         self.host.wake(Work::Volume(name.to_owned()));
         self.host.wake_after(Work::Publish, PUBLISH_DELAY);
@@ -122,6 +147,12 @@ impl LocalVolumeOwner for VolumeOwner {
         reply.map_err(|it| format!("failed to check the volume: {it}"))?
     }
 
+    async fn admit_start(&self, pod_uid: &str, claims: Vec<ClaimName>) -> Result<(), String> {
+        let message = AdmitStart { pod: pod_uid.to_owned(), claims };
+        let reply = self.actor.ask(message, self.system.deadline(GATE_TIMEOUT)).await;
+        reply.map_err(|it| format!("failed to check the volume's lease: {it}"))?
+    }
+
     fn release_pod(&self, pod_uid: &str) {
         if self.host.observed.lock().pods.remove(pod_uid) {
             self.host.change_states(|it| it.remove_user(pod_uid));
@@ -149,6 +180,23 @@ struct AdmitPod {
 impl ActorMessage for AdmitPod {
     type Reply = Result<(), String>;
     const NAME: &'static str = "AdmitPod";
+}
+
+struct AdmitStart {
+    pod: String,
+    claims: Vec<ClaimName>,
+}
+
+impl ActorMessage for AdmitStart {
+    type Reply = Result<(), String>;
+    const NAME: &'static str = "AdmitStart";
+}
+
+struct PrepareStop;
+
+impl ActorMessage for PrepareStop {
+    type Reply = ();
+    const NAME: &'static str = "PrepareStop";
 }
 
 struct FreeSpace;
@@ -180,6 +228,29 @@ impl OwnerActor {
     ) {
         let owner = self.owner.clone();
         ctx.spawn(async move { send(owner.operation_status(id).await) }.into_actor(self));
+    }
+
+    /// `serve` gets the name of the host that asks, which only a connection proves.
+    fn serve_source<M, T: 'static>(
+        &mut self,
+        ask: Ask<M>,
+        ctx: &mut Context<Self>,
+        serve: impl AsyncFnOnce(&Owner, &str, M) -> Result<T, StandbyError> + 'static,
+    ) where
+        M: ActorMessage<Reply = Result<T, StandbyError>>,
+    {
+        let Ask { body, reply, trace_context, .. } = ask;
+        let MessageOrigin::Peer { host, .. } = trace_context.from else {
+            return reply.reply(Err(StandbyError::NotAssigned));
+        };
+        if self.n_requests == REQUESTS_MAX {
+            let reason = "too many volume requests are running there".to_owned();
+            return reply.reply(Err(StandbyError::Failed { reason }));
+        }
+        self.n_requests += 1;
+        let owner = self.owner.clone();
+        let serve = async move { reply.reply(serve(&owner, host.as_str(), body).await) };
+        ctx.spawn(serve.into_actor(self).map(|(), actor, _| actor.n_requests -= 1));
     }
 
     fn start_due_work(&mut self, ctx: &mut Context<Self>) {
@@ -227,7 +298,11 @@ impl Inspect for OwnerActor {
     fn state(&self) -> Value {
         let count = self.owner.host.observed.lock().volumes.len();
         let busy = self.owner.host.states.borrow().describe();
-        json!({ "volumes": count, "busy": busy })
+        let mut state = json!({ "volumes": count, "busy": busy });
+        if let Some(leases) = self.owner.describe_leases() {
+            state["leases"] = leases;
+        }
+        state
     }
 }
 
@@ -284,6 +359,58 @@ impl Handler<Ask<AdmitPod>> for OwnerActor {
             reply.reply(owner.admit(&pod, volume).await.map_err(|it| error_chain(&it)));
         });
         ctx.spawn(admit.into_actor(self));
+    }
+}
+
+impl Handler<Ask<AdmitStart>> for OwnerActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<AdmitStart>, ctx: &mut Context<Self>) {
+        let (owner, Ask { body: AdmitStart { pod, claims }, reply, .. }) =
+            (self.owner.clone(), ask);
+        let admit = async move {
+            reply.reply(owner.admit_start(&pod, &claims).await.map_err(|it| error_chain(&it)))
+        };
+        ctx.spawn(admit.into_actor(self));
+    }
+}
+
+impl Handler<Ask<PrepareStop>> for OwnerActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<PrepareStop>, ctx: &mut Context<Self>) {
+        let (owner, reply) = (self.owner.clone(), ask.reply);
+        let prepare = async move {
+            owner.prepare_stop().await;
+            reply.reply(());
+        };
+        ctx.spawn(prepare.into_actor(self));
+    }
+}
+
+impl Handler<Ask<RenewLease>> for OwnerActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<RenewLease>, ctx: &mut Context<Self>) {
+        self.serve_source(ask, ctx, async |owner, source, it| owner.grant_lease(source, it).await);
+    }
+}
+
+impl Handler<Ask<MirrorCall>> for OwnerActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<MirrorCall>, ctx: &mut Context<Self>) {
+        self.serve_source(ask, ctx, async |owner, source, it| owner.receive(source, it).await);
+    }
+}
+
+impl Handler<Ask<CommitMirror>> for OwnerActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<CommitMirror>, ctx: &mut Context<Self>) {
+        self.serve_source(ask, ctx, async |owner, source, it| {
+            owner.commit_copies(source, it).await
+        });
     }
 }
 

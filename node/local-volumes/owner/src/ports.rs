@@ -11,8 +11,10 @@ use futures::channel::oneshot;
 use kactor_disk_budget::{FileSystem, Ladder};
 use kactor_interfaces::SessionClient;
 use kactor_json::Value;
+pub use kactor_mounts::transfer::mirror::{Inventory, MirrorDisk, MirrorPart, MirrorSource};
 pub use kactor_mounts::volume_disk::{PassKind, TransferPass, VolumeDisk};
 use kactor_protocol::Timestamp;
+use kactor_protocol::cluster::KnownPeer;
 use kactor_protocol::node_calls::{ClaimName, ClaimSelection, Hook};
 use kactor_volume_model::backup::{
     BackupGroup, BackupReport, Error, Event, RestoreReport, RestoreRequest, RestoreSize,
@@ -37,6 +39,36 @@ pub struct OwnerSetup {
     pub pods: Arc<dyn PodRuntime>,
     /// Only `call` and `call_backups` are used.
     pub control_plane: Arc<dyn SessionClient>,
+    pub mirror: Arc<dyn MirrorDisk>,
+    pub fence: Arc<dyn PodFence>,
+    /// Takes all hosts that this one must be able to exchange standby copies with.
+    pub set_partners: PartnersFn,
+}
+
+pub type PartnersFn = Arc<dyn Fn(&[KnownPeer]) + Send + Sync>;
+
+/// Stops the pods of volumes that have a standby: for a moment to copy them, and for good when their lease ends.
+#[async_trait]
+pub trait PodFence: Send + Sync {
+    /// Goes on while the machine is suspended.
+    fn now(&self) -> Duration;
+    /// From `until` on, no process of the covered pods runs, whatever becomes of kactor.
+    async fn extend(&self, volume: &str, until: Duration) -> anyhow::Result<()>;
+    /// Includes the containers that the pod gets later. A pod without a sandbox is left out.
+    async fn cover(&self, volume: &str, pod_uid: &str) -> anyhow::Result<()>;
+    async fn lift(&self, volume: &str) -> anyhow::Result<()>;
+    /// Returns once no process of these pods runs. They run again after `limit` at the latest.
+    async fn freeze(&self, pod_uids: &[String], limit: Duration)
+    -> anyhow::Result<Box<dyn Freeze>>;
+    /// Why this machine may be a clone of the host, which must not speak for it.
+    fn hold_reason(&self) -> Option<String>;
+}
+
+/// Dropping it thaws the pods too.
+#[async_trait]
+pub trait Freeze: Send {
+    /// Returns whether the pods have stayed frozen until now.
+    async fn thaw(self: Box<Self>) -> bool;
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -193,6 +193,7 @@ impl Owner {
             lost_volumes,
             unmounted_volumes,
             rolled_back: self.find_rolled_back().await?,
+            standbys: self.describe_copies(),
             ..HostReport::default()
         };
         let read = move |store: &Store, entries: Vec<TrashRecord>| -> anyhow::Result<HostReport> {

@@ -43,7 +43,7 @@ fn failed(error: anyhow::Error) -> VolumeRequestError {
 
 fn kubelet_reply(reply: HostReply) -> VolumeReply {
     VolumeReply::Json(match reply {
-        HostReply::Done => Value::Null,
+        HostReply::Done | HostReply::Standby(_) => Value::Null,
         HostReply::Step(reply) => json!(reply),
         HostReply::Copies(report) => json!(report),
         HostReply::Backups(listing) => json!(listing),
@@ -101,6 +101,9 @@ impl Owner {
             HostRequest::StartRestores => {
                 self.host.wake(Work::FindOrders);
                 HostReply::Done
+            }
+            HostRequest::Standby(operation) => {
+                HostReply::Standby(Box::pin(self.serve_standby_operation(operation)).await?)
             }
         })
     }

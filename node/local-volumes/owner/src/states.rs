@@ -15,6 +15,8 @@ pub(crate) enum Activity {
     Restoring,
     /// The source of a clone, or of a move that its target has not accepted yet.
     Cloning,
+    /// A pass for the standby copy.
+    Mirroring,
     /// The source of a move.
     Sending,
     Receiving,
@@ -34,6 +36,7 @@ impl Activity {
             Self::BackingUp => "being backed up",
             Self::Restoring | Self::Swapping => "being restored",
             Self::Cloning => "being cloned",
+            Self::Mirroring => "being copied to its standby",
             Self::Sending => "being moved",
             Self::Receiving | Self::Publishing => "being copied to this host",
             Self::Trashing => "being moved to the trash",
@@ -57,7 +60,9 @@ fn precedence(later: Activity, earlier: Activity) -> Precedence {
         (_, Swapping | Publishing | Trashing)
         | (Checking | Swapping | Publishing | Trashing, Checking) => Precedence::Wait,
         (Swapping | Publishing | Trashing, _) | (Sending, BackingUp) => Precedence::Cancel,
-        (Checking | Cloning, _) | (_, Checking | Cloning) => Precedence::Share,
+        (Checking | Cloning | Mirroring, _) | (_, Checking | Cloning | Mirroring) => {
+            Precedence::Share
+        }
         // The PV has either an order or a transfer, so the leader has forgotten the earlier one.
         (Restoring, Sending | Receiving) => Precedence::Cancel,
         _ => Precedence::Wait,
@@ -240,15 +245,16 @@ mod tests {
     fn later_operation_shares_waits_or_cancels() {
         // The columns are the earlier operation, in the order of the rows.
         let table = [
-            (Checking, "w.....www"),
-            (BackingUp, ".ww.wwwww"),
-            (Restoring, ".ww.ccwww"),
-            (Cloning, "......www"),
-            (Sending, ".cw.wwwww"),
-            (Receiving, ".ww.wwwww"),
-            (Swapping, "wc.cccwww"),
-            (Publishing, "wcccccwww"),
-            (Trashing, "wcccccwww"),
+            (Checking, "w.....www."),
+            (BackingUp, ".ww.wwwww."),
+            (Restoring, ".ww.ccwww."),
+            (Cloning, "......www."),
+            (Sending, ".cw.wwwww."),
+            (Receiving, ".ww.wwwww."),
+            (Swapping, "wc.cccwwwc"),
+            (Publishing, "wcccccwwwc"),
+            (Trashing, "wcccccwwwc"),
+            (Mirroring, "......www."),
         ];
         for (later, row) in table {
             for ((earlier, _), cell) in table.into_iter().zip(row.chars()) {

@@ -4,6 +4,7 @@
 //! PARENT/DIR                   a volume          PARENT/.trash, ROOT/volume-trash    the trash
 //! PARENT/.copies/DIR.json      its label         PARENT/.staging                     unfinished copies
 //! PARENT/.kactor-disk-ID       the disk's marker ROOT/volume-owner                   the host's notes
+//! PARENT/.standby              standby copies
 //! ```
 
 use std::collections::BTreeSet;
@@ -26,6 +27,7 @@ mod disks;
 pub(crate) mod labels;
 pub(crate) mod notes;
 pub(crate) mod staging;
+pub(crate) mod standbys;
 pub(crate) mod trash;
 pub(crate) mod unfinished;
 

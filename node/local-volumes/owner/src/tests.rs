@@ -139,6 +139,37 @@ impl BackupBackend for OneVolume {
     }
 }
 
+#[async_trait]
+impl crate::ports::PodFence for OneVolume {
+    fn now(&self) -> Duration {
+        unreachable!()
+    }
+
+    async fn extend(&self, _: &str, _: Duration) -> anyhow::Result<()> {
+        unreachable!()
+    }
+
+    async fn cover(&self, _: &str, _: &str) -> anyhow::Result<()> {
+        unreachable!()
+    }
+
+    async fn lift(&self, _: &str) -> anyhow::Result<()> {
+        unreachable!()
+    }
+
+    async fn freeze(
+        &self,
+        _: &[String],
+        _: Duration,
+    ) -> anyhow::Result<Box<dyn crate::ports::Freeze>> {
+        unreachable!()
+    }
+
+    fn hold_reason(&self) -> Option<String> {
+        None
+    }
+}
+
 fn pv_on(host: &str) -> Value {
     json!({ "metadata": { "name": "pvc-1", "uid": "u", "labels": { LOCAL_PV_NODE_LABEL: host } } })
 }
@@ -173,6 +204,9 @@ impl Fixture {
             host: host.to_owned(),
             volumes_dir: root.join("volumes"),
             disk: Arc::new(HostDisk { root: root.clone() }),
+            mirror: Arc::new(HostDisk { root: root.clone() }),
+            fence: self.cluster.clone(),
+            set_partners: Arc::new(|_| ()),
             root,
             trash_retention: Duration::from_secs(60),
             ladder: Arc::new(move |_: FileSystem| Ladder { disk, eviction: Space::ZERO }),
@@ -180,7 +214,7 @@ impl Fixture {
             pods: self.cluster.clone(),
             control_plane: self.cluster.clone(),
         };
-        Owner::new(Host::new(self.runtime.env().clone(), setup))
+        Owner::new(Host::new(self.runtime.env().clone(), setup), None)
     }
 
     /// The attempt is also the leader's epoch.

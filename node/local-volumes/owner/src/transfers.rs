@@ -141,7 +141,8 @@ impl Owner {
         if request.step == TransferStep::Status {
             let pod_uids = Vec::from_iter(self.users(&volume).await?);
             let last = self.transfers.0.borrow().get(&key).map(|it| it.last_reply.borrow().clone());
-            let reply = TransferReply { pod_uids, ..last.unwrap_or_default() };
+            let mut reply = TransferReply { pod_uids, ..last.unwrap_or_default() };
+            reply.bytes = reply.bytes.max(self.received_bytes(&volume.name));
             return Ok(HostReply::Step(Box::new(reply)));
         }
         let side = self.transfers.0.borrow_mut().entry(key.clone()).or_default().clone();
@@ -332,9 +333,14 @@ impl Owner {
                 session.incoming = None;
                 Ok(())
             }
+            TransferStep::SealStandby { instant } => {
+                self.clear_place(request, volume, Space::ZERO).await?;
+                self.seal_copy(volume, *instant, attempt).await
+            }
             TransferStep::Publish => {
                 ensure!(session.incoming.is_none(), "the copy is not complete");
                 let _permit = self.take_turn(volume, Activity::Publishing).await?;
+                self.stage_sealed_copy(volume, attempt).await?;
                 let label =
                     request.identities.as_ref().map(|it| Label::new(volume, it.copy.clone()));
                 self.on_volume(volume, move |store, it| {
@@ -344,6 +350,7 @@ impl Owner {
             }
             TransferStep::Discard => {
                 self.abandon(session).await;
+                self.unseal_copy(&volume.name, attempt).await?;
                 self.discard_attempts(volume, attempt).await
             }
             TransferStep::Depart { target } => {

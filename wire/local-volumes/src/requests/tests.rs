@@ -65,7 +65,7 @@ fn host_of_0_3_gets_the_json_that_it_knows() {
             json!({ "ListBackups": { "claim": { "namespace": "shop", "name": "db" } } }),
         ),
     ] {
-        let sent = request.to_kubelet();
+        let sent = request.to_kubelet().unwrap();
         assert_eq!((sent.operation, sent.body), (operation, body));
     }
 }

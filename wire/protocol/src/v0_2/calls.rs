@@ -128,6 +128,7 @@ impl JsonCall for BackupCall {
             BackupReply::Cluster(it) => write(&it),
             BackupReply::Needed { paths } => write(&paths),
             BackupReply::PodsLeft(it) => write(&it),
+            BackupReply::Standby(it) => write(&it),
         }
     }
 
@@ -138,6 +139,7 @@ impl JsonCall for BackupCall {
             Self::ReadSettings => read(&body).map(BackupReply::Settings),
             Self::ReadCluster => read(&body).map(BackupReply::Cluster),
             Self::FindNeeded { .. } => read(&body).map(|paths| BackupReply::Needed { paths }),
+            Self::Standby(_) => read(&body).map(BackupReply::Standby),
             Self::PrepareBackup { .. } => read(&body).map(BackupReply::Context),
             Self::StopPods { .. } => read(&body).map(BackupReply::PodsLeft),
             Self::SaveRecord { .. }

@@ -9,13 +9,13 @@ use quinn::Connection;
 use super::{ConnectionManager, DialError, Sighting, peer_identity};
 use crate::connection::{CLOSE_REJECTED, CLOSE_SUPERSEDED};
 use crate::identity::CertifiedIdentity;
-use crate::priority::index;
+use crate::settings::Listener;
 use crate::{dial, settings};
 
 impl ConnectionManager {
     /// Reports the host at this address as a [`Sighting`]. No stream is opened, so that host keeps its connections.
     pub async fn probe(&self, address: SocketAddr) {
-        match self.handshake(Priority::Bulk, address).await {
+        match self.handshake(Priority::Bulk, Listener::ControlHost, address).await {
             Ok((connection, _)) => connection.close(CLOSE_SUPERSEDED, b"only a probe"),
             Err(error) => tracing::debug!(%address, %error, "found no host"),
         }
@@ -27,7 +27,9 @@ impl ConnectionManager {
         priority: Priority,
         address: SocketAddr,
     ) -> Result<(), DialError> {
-        let (connection, identity) = self.handshake(priority, address).await?;
+        let is_worker = self.0.handler.is_worker(peer);
+        let listener = if is_worker { Listener::Worker } else { Listener::ControlHost };
+        let (connection, identity) = self.handshake(priority, listener, address).await?;
         if identity.host != *peer {
             connection.close(CLOSE_REJECTED, b"another host was expected at this address");
             return Err(DialError::OtherHost {
@@ -47,9 +49,10 @@ impl ConnectionManager {
     async fn handshake(
         &self,
         priority: Priority,
+        listener: Listener,
         address: SocketAddr,
     ) -> Result<(Connection, CertifiedIdentity), DialError> {
-        let config = self.0.client_configs.lock()[index(priority)].clone();
+        let config = self.0.client_configs.lock().get(priority, listener);
         let connecting = self.0.endpoint.connect_with(config, address, settings::SERVER_NAME)?;
         let connection = tokio::select! {
             biased;

@@ -38,7 +38,7 @@ pub fn guard_main(args: &[String]) -> ExitCode {
 }
 
 /// The guard also works where these calls are denied, so errors are ignored.
-pub(super) fn detach(cgroup: &str, name: &str) {
+pub(crate) fn detach(cgroup: &str, name: &str) {
     let _ = SigSet::all().thread_block();
     let _ = rustix::process::setsid();
     // Without "kactor" in its name, it survives `pkill -9 kactor`.

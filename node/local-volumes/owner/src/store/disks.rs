@@ -121,6 +121,7 @@ impl Store {
             && self.directories(parent)?.is_empty()
             && self.disk.list(&parent.join(TRASH_DIR))?.is_empty()
             && self.disk.list(&parent.join(STAGING_DIR))?.is_empty()
+            && self.disk.list(&parent.join(super::standbys::STANDBY_DIR))?.is_empty()
             && self.check_disk(parent)?.is_none())
     }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Store, is_disk_full, unless_full};
 
-const NOTES_DIR: &str = "volume-owner";
+pub(super) const NOTES_DIR: &str = "volume-owner";
 const NOTES_FILE: &str = "notes.json";
 /// Holds blocks that are given up when the notes find the disk full.
 const SPARE_FILE: &str = "spare";

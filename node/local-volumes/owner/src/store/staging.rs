@@ -97,6 +97,14 @@ impl Staging<'_> {
         Ok(())
     }
 
+    /// Makes a complete and durable directory on the same disk the sealed copy.
+    pub fn adopt(&self, dir: &Path) -> anyhow::Result<()> {
+        let disk = &self.store.disk;
+        disk.create_private_dir(&self.volume.parent().join(STAGING_DIR))?;
+        disk.create_private_dir(&self.attempt_dir(SEALED))?;
+        Ok(disk.rename_synced(dir, &self.copy_dir(SEALED))?)
+    }
+
     /// Makes the sealed copy the volume. Fails if the volume has another directory.
     pub fn publish(&self, label: Option<&Label>) -> anyhow::Result<()> {
         match self.state()? {
