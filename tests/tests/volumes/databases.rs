@@ -9,25 +9,25 @@ use serde_json::json;
 use super::site::Site;
 
 const IMAGE: &str = "database:latest";
-const SQLITE_BINARY: &str = "/usr/bin/sqlite3";
+pub const SQLITE_BINARY: &str = "/usr/bin/sqlite3";
 
-struct Database {
+pub struct Database {
     /// Reads SQL from its input.
-    client: &'static str,
+    pub client: &'static str,
     /// An expression for the 1,000 bytes of a row.
-    body: &'static str,
+    pub body: &'static str,
     /// Runs after every 50 transactions, so that more than the log changes.
     flush: &'static str,
-    check: &'static str,
+    pub check: &'static str,
 }
 
-const SQLITE: Database = Database {
-    client: "/usr/bin/sqlite3 -bail /v/db",
+pub const SQLITE: Database = Database {
+    client: "/usr/bin/sqlite3 -bail -cmd '.timeout 60000' /v/db",
     body: "randomblob(1000)",
     flush: "",
-    check: "/usr/bin/sqlite3 /v/db 'pragma integrity_check' >/tmp/result; cat /tmp/result; grep -qx ok /tmp/result",
+    check: r#"result=$(/usr/bin/sqlite3 /v/db 'pragma integrity_check'); echo "$result"; test "$result" = ok"#,
 };
-const POSTGRESQL: Database = Database {
+pub const POSTGRESQL: Database = Database {
     client: "psql -qAt -U postgres -v ON_ERROR_STOP=1",
     body: "repeat('x', 1000)",
     flush: "checkpoint;",
@@ -40,9 +40,7 @@ fn boot(site: &mut Site) {
     site.create_claim("db", "host-1");
 }
 
-fn start_sqlite(disk_mib: u64) -> Option<Site> {
-    let mut site = Site::with_disk(1, &[SQLITE_BINARY], disk_mib)?;
-    boot(&mut site);
+pub fn import_sqlite(site: &Site, image: &str) {
     let program = BTreeSet::from([SQLITE_BINARY.to_owned()]);
     let mut layer = tar::Builder::new(Vec::new());
     for file in program.union(&postgresql::libraries(&program)) {
@@ -50,8 +48,14 @@ fn start_sqlite(disk_mib: u64) -> Option<Site> {
     }
     let (path, layers) =
         (site.dir().join("sqlite.tar"), [busybox::layer(), layer.into_inner().unwrap()]);
-    busybox::write_image(&path, IMAGE, &json!({"Env": ["PATH=/bin"]}), &layers);
+    busybox::write_image(&path, image, &json!({"Env": ["PATH=/bin"]}), &layers);
     site.ok(&format!("image import {}", path.display()));
+}
+
+fn start_sqlite(disk_mib: u64) -> Option<Site> {
+    let mut site = Site::with_disk(1, &[SQLITE_BINARY], disk_mib)?;
+    boot(&mut site);
+    import_sqlite(&site, IMAGE);
     site.start_app_with("db", |spec| spec["containers"][0]["image"] = json!(IMAGE));
     Some(site)
 }

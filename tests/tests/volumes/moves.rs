@@ -8,9 +8,9 @@ use serde_json::json;
 use super::site::{Site, words};
 use crate::backup::assert_fails;
 
-/// Does not stop while the file `busy` exists, which keeps a move between its reservation and its copy.
-const SLOW_TO_STOP: &str =
-    "trap 'while [ -e /v/busy ]; do sleep 0.1; done; exit' TERM; sleep 100000 & wait";
+/// Does not stop while the file `busy` exists, and then leaves a large last change.
+const SLOW_TO_STOP: &str = "trap 'while [ -e /v/busy ]; do sleep 0.1; done; cp /v/big /v/last; exit' TERM; \
+    sleep 100000 & wait";
 const MOVE: &str = "volume move db --to host-1 --yes";
 
 #[test]
