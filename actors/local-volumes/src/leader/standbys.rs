@@ -7,7 +7,7 @@ use kactor_model::{json, meta};
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use kactor_protocol::standby::StandbyOperation;
 use kactor_store::LEVEL_0_4;
-use kactor_volume_model::records::{RestoreOrder, claim_of, host_of};
+use kactor_volume_model::records::{RestoreOrder, claim_of};
 use kactor_volume_model::standby::{StandbyRecord, max_loss_of};
 
 use super::Coordinator;
@@ -25,8 +25,8 @@ const DRAIN_RETRY: Duration = Duration::from_secs(30);
 pub(super) struct StandbyMemory {
     /// What the standby has heard of: its name, the term and the maximum loss.
     announced: Option<(String, u64, Option<u64>)>,
-    /// The host that the volume was last asked to leave, and when.
-    drained: Option<(String, Duration)>,
+    /// When the move of the present drain was last requested.
+    drained_at: Option<Duration>,
 }
 
 impl Coordinator {
@@ -56,16 +56,20 @@ impl Coordinator {
             now: env.wall(),
             random: env.random_u64(),
         };
-        memory
-            .drained
-            .take_if(|(host, at)| host != host_of(volume) || self.now() >= *at + DRAIN_RETRY);
         let delay_max = match facts.decide() {
-            StandbyAction::Wait => LOOK_INTERVAL,
+            StandbyAction::Wait => {
+                memory.drained_at = None;
+                LOOK_INTERVAL
+            }
             StandbyAction::Poll => POLL_INTERVAL,
-            StandbyAction::Move(_) if memory.drained.is_some() => POLL_INTERVAL,
+            StandbyAction::Move(_)
+                if memory.drained_at.is_some_and(|it| self.now() < it + DRAIN_RETRY) =>
+            {
+                POLL_INTERVAL
+            }
             StandbyAction::Move(verdict) => {
                 self.apply(volume, verdict).await?;
-                memory.drained = Some((host_of(volume).to_owned(), self.now()));
+                memory.drained_at = Some(self.now());
                 return Ok(StepOutcome::Advanced);
             }
             StandbyAction::Write(verdict) => {

@@ -1,7 +1,7 @@
 //! Changes a tree at random between and during passes, and compares the copy with it.
 
 use std::fs::{self, OpenOptions};
-use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use kactor_protocol::{Timestamp, fnv};
@@ -173,4 +173,24 @@ fn changes_reach_nothing_outside_the_copy() {
         assert!(pair.disk.apply(&pair.path("copy"), &part).is_err(), "{path} {change:?}");
     }
     assert_eq!(fs::read_to_string(pair.path("secret")).unwrap(), "kept");
+}
+
+#[test]
+fn journal_of_format_1_is_applied() {
+    if !rustix::process::geteuid().is_root() {
+        return kactor_skip::skip("needs root, which owns the journal's files");
+    }
+    let (dir, disk) = (tempfile::tempdir().unwrap(), HostDisk { root: PathBuf::new() });
+    let (journal, copy, mut offset) = (dir.path().join("journal"), dir.path().join("copy"), 0);
+    fs::write(&journal, include_bytes!("journal.1")).unwrap();
+    fs::create_dir_all(copy.join("old/below")).unwrap();
+    while let Some(part) = disk.read_part(&journal, &mut offset).unwrap() {
+        disk.apply(&copy, &part).unwrap();
+    }
+    assert!(!copy.join("old").exists());
+    for name in ["d/f", "d/l", "h"] {
+        let found = fs::metadata(copy.join(name)).unwrap();
+        assert_eq!((found.mode(), found.mtime(), found.nlink()), (0o100640, 1_700_000_000, 2));
+        assert_eq!(fs::read(copy.join(name)).unwrap(), b"ab\0\0e");
+    }
 }
