@@ -214,6 +214,9 @@ fn add_node_resources(
         if mount.selinux_relabel {
             findings.warn(&format!("{field}.selinuxRelabel"), "nodes are not confined by SELinux");
         }
+        if mount.container_path.starts_with("/var/local-path-provisioner") {
+            findings.warn(&field, "volumes are in the node, and `kactor cluster save` keeps them");
+        }
         match to_mount(mount, number) {
             Ok(mount) => spec.mounts.push(mount),
             Err(error) => findings.refuse(&field, error),

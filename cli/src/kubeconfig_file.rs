@@ -210,14 +210,31 @@ fn merged_files(dir: &DataDir) -> anyhow::Result<Vec<PathBuf>> {
     Ok(serde_json::from_slice(&text).unwrap_or_default())
 }
 
+/// Which entries of a kubeconfig belong to a cluster.
+#[derive(Clone, Copy)]
+pub enum Ownership {
+    /// The user may have changed the address.
+    ByCa,
+    /// The copies of a local cluster share its CA.
+    ByCaAndNameOrAddress,
+}
+
+impl Ownership {
+    fn includes(self, own: &Value, entry: &Value) -> bool {
+        let is_same = |field: &str| entry["cluster"][field] == own["cluster"][field];
+        is_same("certificate-authority-data")
+            && (matches!(self, Self::ByCa) || is_same("server") || entry["name"] == own["name"])
+    }
+}
+
 /// Removes our context from every file that it was merged into, and returns one message per file.
 ///
 /// A file that cannot be changed is reported, but does not stop the purge.
-pub fn remove_contexts(dir: &DataDir) -> Vec<String> {
+pub fn remove_contexts(dir: &DataDir, ownership: Ownership) -> Vec<String> {
     let text = std::fs::read_to_string(dir.kubeconfig()).unwrap_or_default();
     let admin_config: Value = serde_saphyr::from_str(&text).unwrap_or_default();
-    let ca = &admin_config["clusters"][0]["cluster"]["certificate-authority-data"];
-    if !ca.is_string() {
+    let own = &admin_config["clusters"][0];
+    if !own["cluster"]["certificate-authority-data"].is_string() {
         return Vec::new();
     }
     let files = match merged_files(dir) {
@@ -234,7 +251,8 @@ pub fn remove_contexts(dir: &DataDir) -> Vec<String> {
         let _lock = EditLock::acquire(&file);
         // The key must also leave a file of another kind, into which 0.3 has merged it.
         let result = read_any_kind(&file).and_then(|kubeconfig| {
-            let Some(remaining) = kubeconfig.and_then(|it| without_cluster(it, ca)) else {
+            let Some(remaining) = kubeconfig.and_then(|it| without_cluster(it, own, ownership))
+            else {
                 return Ok(None);
             };
             // A mount point cannot be removed.
@@ -259,13 +277,13 @@ pub fn remove_contexts(dir: &DataDir) -> Vec<String> {
     messages
 }
 
-/// Removes the entries of the cluster with this CA. Returns `None` if there are none.
-fn without_cluster(mut kubeconfig: Value, ca: &Value) -> Option<Value> {
+/// Removes the entries of the cluster whose own entry is `own`. Returns `None` if there are none.
+fn without_cluster(mut kubeconfig: Value, own: &Value, ownership: Ownership) -> Option<Value> {
     let names = |list: &Value, matches: &dyn Fn(&Value) -> bool, name: &dyn Fn(&Value) -> Value| {
         let entries = list.as_array().into_iter().flatten();
         entries.filter(|it| matches(it)).map(name).collect::<Vec<Value>>()
     };
-    let is_ours = |it: &Value| it["cluster"]["certificate-authority-data"] == *ca;
+    let is_ours = |it: &Value| ownership.includes(own, it);
     let clusters = names(&kubeconfig["clusters"], &is_ours, &|it| it["name"].clone());
     if clusters.is_empty() {
         return None;
@@ -379,7 +397,7 @@ mod tests {
         write(&file, &edited).unwrap();
         fixture.add(&[&file]);
         assert_eq!(read(&file).unwrap().unwrap(), edited);
-        assert_eq!(remove_contexts(&fixture.dir).len(), 1);
+        assert_eq!(remove_contexts(&fixture.dir, Ownership::ByCa).len(), 1);
         assert_eq!(read(&file).unwrap().unwrap(), before);
     }
 
@@ -392,9 +410,9 @@ mod tests {
         let mode = std::fs::metadata(&file).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(fixture.add(&[&file]), merged, "a second start reuses the entries");
-        remove_contexts(&fixture.dir);
+        remove_contexts(&fixture.dir, Ownership::ByCa);
         assert!(!file.exists());
-        assert!(remove_contexts(&fixture.dir).is_empty(), "nothing is left to do");
+        assert!(remove_contexts(&fixture.dir, Ownership::ByCa).is_empty(), "nothing is left to do");
     }
 
     #[test]
@@ -477,7 +495,7 @@ mod tests {
         write(&file, &merge(document, &admin_kubeconfig())).unwrap();
         record_merged_file(&fixture.dir, &file).unwrap();
         assert!(!usual_files(&fixture.dir).unwrap_or_default().contains(&file));
-        remove_contexts(&fixture.dir);
+        remove_contexts(&fixture.dir, Ownership::ByCa);
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.contains("control-plane") && !text.contains("client-key-data"), "{text}");
     }
@@ -516,10 +534,21 @@ mod tests {
             ],
             "current-context": "a",
         });
-        let remaining = without_cluster(kubeconfig, &"Q0E=".into()).unwrap();
+        let remaining =
+            without_cluster(kubeconfig, &admin_kubeconfig()["clusters"][0], Ownership::ByCa)
+                .unwrap();
         assert_eq!(remaining["users"], json!([{ "name": "me" }]));
         assert_eq!(remaining["contexts"].as_array().unwrap().len(), 1);
         assert_eq!(remaining["current-context"], "");
+    }
+
+    #[test]
+    fn deleting_a_local_cluster_keeps_the_entry_of_its_copy() {
+        let entry = |name: &str, server: &str| json!({ "name": name, "cluster": { "server": server, "certificate-authority-data": "Q0E=" } });
+        let clusters = [entry("dev", "old"), entry("renamed", "a"), entry("copy", "b")];
+        let (kubeconfig, own) = (json!({ "clusters": clusters }), entry("dev", "a"));
+        let remaining = without_cluster(kubeconfig, &own, Ownership::ByCaAndNameOrAddress);
+        assert_eq!(remaining.unwrap()["clusters"], json!([entry("copy", "b")]));
     }
 
     #[test]
@@ -550,7 +579,7 @@ mod tests {
         let error = add_context(&fixture.dir, std::slice::from_ref(&second), &admin_kubeconfig())
             .unwrap_err();
         assert!(error.to_string().contains("use kactor 0.9.0"), "{error}");
-        assert!(remove_contexts(&fixture.dir)[0].contains("use kactor 0.9.0"));
+        assert!(remove_contexts(&fixture.dir, Ownership::ByCa)[0].contains("use kactor 0.9.0"));
         assert_eq!(std::fs::read_to_string(&list_file).unwrap(), newer_format);
         assert_eq!(
             std::fs::read_to_string(&second).unwrap(),

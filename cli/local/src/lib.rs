@@ -31,7 +31,7 @@ pub use cluster::{ClusterStore, LocalCluster, LocalNode, NodeState};
 pub use dispatch::step_main;
 pub use lifecycle::ClusterLock;
 pub use proxy::PROXY_NAME;
-pub use readiness::{PodNetwork, StartEvent, StartOptions, WhenMissing};
+pub use readiness::{PodNetwork, StartEvent, StartOptions, WhenMissing, add_standard_class};
 pub use requirements::check_requirements;
 pub use saved::SavedState;
 pub use step::STEP_COMMAND;

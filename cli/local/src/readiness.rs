@@ -205,6 +205,19 @@ pub fn is_member(node: LocalNode<'_>) -> anyhow::Result<bool> {
     Ok(hosts.any(|it| it["name"] == node.name().as_str()))
 }
 
+/// Manifests for kind name its StorageClass.
+pub fn add_standard_class(cluster: &LocalCluster) -> anyhow::Result<()> {
+    let class = json!({
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": { "name": "standard" },
+        "provisioner": kactor_protocol::node::LOCAL_PV_PROVISIONER,
+        "volumeBindingMode": "WaitForFirstConsumer",
+    });
+    let path = "/apis/storage.k8s.io/v1/storageclasses";
+    block_on(async { client(cluster)?.post(path, &class).await?.json().map(drop) })
+}
+
 /// Also updates the cluster's kubeconfig, because the first node issues a new certificate at each start.
 fn client(cluster: &LocalCluster) -> anyhow::Result<ApiClient> {
     let text = fs::read_to_string(cluster.node(1).data_dir()?.kubeconfig());

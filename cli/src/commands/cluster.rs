@@ -124,7 +124,8 @@ fn create_from_flags(store: &ClusterStore, args: &ClusterCreateArgs) -> anyhow::
 /// Returns what has become of the kubeconfigs. Nothing is printed, because a closed pipe must not interrupt it.
 pub fn delete(cluster: &LocalCluster) -> anyhow::Result<Vec<String>> {
     let lock = cluster.lock()?;
-    let messages = kubeconfig_file::remove_contexts(&cluster.files()?);
+    let ownership = kubeconfig_file::Ownership::ByCaAndNameOrAddress;
+    let messages = kubeconfig_file::remove_contexts(&cluster.files()?, ownership);
     lock.delete().map(|()| messages)
 }
 

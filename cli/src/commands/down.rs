@@ -198,7 +198,9 @@ fn purge(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
     if nix::unistd::geteuid().is_root() {
         println!("removed pods, their networks, rules and mounts");
     }
-    kubeconfig_file::remove_contexts(dir).iter().for_each(|it| println!("{it}"));
+    kubeconfig_file::remove_contexts(dir, kubeconfig_file::Ownership::ByCa)
+        .iter()
+        .for_each(|it| println!("{it}"));
     if keep_data {
         println!("kept {}; the next `kactor up` recreates its pods", root.display());
         return Ok(());

@@ -16,7 +16,7 @@ use super::cluster::{self, OnFailure};
 use crate::flags::cluster::{StartFlags, TIMEOUT_SECONDS};
 use crate::flags::kind::{
     CreateArgs, CreateCommand, DeleteCommand, ExportCommand, GetCommand, KindCli, KindCommand,
-    KubeconfigSource, LoadCommand, LoadTarget, NameArg,
+    KubeconfigSource, LoadCommand, LoadTarget, NameArg, command_first,
 };
 use crate::kubeconfig_file::MergeOutcome;
 use crate::{kind_config, logging};
@@ -37,7 +37,7 @@ fn is_kind_program(path: &Path) -> bool {
 /// Returns `None` if the binary runs under another name.
 pub fn main() -> Option<ExitCode> {
     std::env::args_os().next().filter(|it| is_kind_program(Path::new(it)))?;
-    let cli = match KindCli::try_parse() {
+    let cli = match KindCli::try_parse_from(command_first(std::env::args_os())) {
         Ok(cli) => cli,
         Err(error) => {
             let _ = error.print(); // The reader may be gone.
@@ -141,6 +141,8 @@ fn create(store: &ClusterStore, args: &CreateArgs) -> anyhow::Result<()> {
     let flags = StartFlags { kubeconfig: args.kubeconfig.file(), timeout };
     let on_failure = if args.retain == Some(true) { OnFailure::Keep } else { OnFailure::Delete };
     let started = cluster::create(store, &name, config.spec, &flags, on_failure)?;
+    kactor_local::add_standard_class(&started.cluster)
+        .context("failed to create the StorageClass standard")?;
     started.notes()?.iter().for_each(|it| eprintln!("note: {it}"));
     report_context(&started.cluster, &started.context);
     Ok(())

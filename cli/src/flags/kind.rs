@@ -2,10 +2,11 @@
 //!
 //! Scripts pass empty values for flags that they leave unset, so most values are strings.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use kactor_history::time::parse_duration;
 
 /// kind's commands, provided by kactor. The clusters are local clusters of kactor, and need no Docker.
@@ -23,6 +24,32 @@ pub struct KindCli {
     pub version: bool,
     #[command(subcommand)]
     pub command: Option<KindCommand>,
+}
+
+/// Moves the words of the command before all flags, because kind takes a flag anywhere. `args` begins with the program.
+pub fn command_first(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let (root, mut args) = (KindCli::command(), args.into_iter());
+    let (mut command, mut words, mut rest) = (&root, Vec::from_iter(args.next()), Vec::new());
+    while command.has_subcommands()
+        && let Some(arg) = args.next()
+    {
+        let text = arg.to_string_lossy().into_owned();
+        if let Some(subcommand) = command.find_subcommand(&text) {
+            command = subcommand;
+            words.push(arg);
+            continue;
+        }
+        rest.push(arg);
+        if !text.starts_with('-') {
+            break;
+        }
+        let is_switch = ["-q", "--quiet", "-h", "--help", "--version"].contains(&text.as_str());
+        let has_value = text.contains('=') || (!text.starts_with("--") && text.len() > 2);
+        if !is_switch && !has_value {
+            rest.extend(args.next());
+        }
+    }
+    words.into_iter().chain(rest).chain(args).collect()
 }
 
 #[derive(Debug, Subcommand)]
@@ -145,7 +172,7 @@ pub enum LoadCommand {
     },
 }
 
-/// Its flags are global, because scripts also write them before `docker-image`.
+/// Its flags are global, so that both kinds of `load` have them.
 #[derive(Debug, Args)]
 pub struct LoadTarget {
     #[command(flatten)]
@@ -204,6 +231,25 @@ mod tests {
         ] {
             let parsed = KindCli::try_parse_from(["kind"].into_iter().chain(line.split(' ')));
             assert!(parsed.is_ok(), "{line}: {parsed:?}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_may_come_before_the_command() {
+        for (line, expected) in [
+            ("kind --name get load image-archive a", "kind load image-archive --name get a"),
+            ("kind -q -v3 get --name=a nodes -A", "kind get nodes -q -v3 --name=a -A"),
+            ("kind delete clusters cluster", "kind delete clusters cluster"),
+            ("kind help create cluster", "kind help create cluster"),
+            ("kind --version", "kind --version"),
+        ] {
+            let args = command_first(line.split(' ').map(OsString::from));
+            assert_eq!(args.join(" ".as_ref()), expected);
         }
     }
 }

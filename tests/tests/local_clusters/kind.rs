@@ -41,6 +41,8 @@ fn a_script_for_kind_runs_unchanged() {
             kubectl get service kubernetes -o jsonpath={.spec.clusterIP}"),
         "ci\nci-control-plane\nci-worker\nkind-ci\nnode-role.kubernetes.io/control-plane ci-worker 33 10.97.0.1"
     );
+    user.prints("kubectl get storageclass standard", "kactor.dev/folder");
+    user.prints("kind --name ci get nodes", "ci-worker");
     user.fails("kind load docker-image other:1 --name ci", "not present locally");
     user.fails("kind load --name ci image-archive $IMAGE --nodes a", "unknown node");
     user.ok(&format!(

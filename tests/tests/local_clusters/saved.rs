@@ -53,6 +53,7 @@ fn a_saved_cluster_is_reset_and_copied_with_its_volumes() {
     user.soon_prints(READ, "999\nsaved");
     user.fails("kactor cluster power-off dev-2", "copy/dev-2");
     user.ok("kactor cluster power-off copy/dev-2; kactor cluster delete copy; kactor cluster delete-saved dev");
+    user.ok("kubectl --context kactor-dev get nodes");
 
     user.prints(
         "kactor cluster stop dev; kactor cluster save dev --file ci.state; stat -c %a ci.state",

@@ -97,7 +97,7 @@ fn is_kactors_own(key: &Key, body: &[u8]) -> bool {
 pub(super) fn move_aside(dir: &DataDir) -> anyhow::Result<PathBuf> {
     let _lock = dir.lock_for_command("up")?;
     remove_from_host(dir, false)?;
-    kubeconfig_file::remove_contexts(dir);
+    kubeconfig_file::remove_contexts(dir, kubeconfig_file::Ownership::ByCa);
     let backup = unused_backup_dir(&Env::host(), dir, "join");
     create_private_dir(&backup)?;
     for name in OWNED_FILES.iter().filter(|it| !KEPT_FILES.contains(it)) {
