@@ -233,11 +233,6 @@ mod tests {
             assert!(parsed.is_ok(), "{line}: {parsed:?}");
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[test]
     fn flags_may_come_before_the_command() {
