@@ -130,7 +130,7 @@ mod tests {
     const OTHER_COMMANDS: &str = "chaos, cluster, completion, demo-client, demo-server, demote, down, envtest, export, \
         fork, image import, image rm, import, kubeconfig, leave, promote, recover, repl, rotate, sim, snapshot restore, \
         snapshot save, support-bundle, takeover, token create, token kubeadm, token revoke, try, ui, undo, up, \
-        upgrade, volume backup, volume move, volume purge, volume restore, volume use";
+        upgrade, volume backup, volume failover, volume move, volume purge, volume restore, volume use";
 
     #[test]
     fn every_command_is_in_the_repl_or_explicitly_excluded() {
