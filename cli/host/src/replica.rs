@@ -12,7 +12,7 @@ use kactor_cluster::host::FIRST_REPLICA;
 use kactor_data_dir::DataDir;
 use kactor_protocol::ids::ReplicaId;
 use kactor_replica::data_dir::{DirLock, ReplicaIdentity, read_identity, repair_identity};
-use kactor_replica::state_db::{InMemoryStateDb, SledStateDb, StateDb};
+use kactor_replica::state_db::{FileStateDb, InMemoryStateDb, StateDb};
 use kactor_replica::{
     BootstrapMode, MessageTransport, NoPeers, RaftTransport, Replica, ReplicaConfig, raft_actor,
     store_actor,
@@ -92,10 +92,10 @@ pub fn identity(env: &Env, dir: &DataDir) -> anyhow::Result<Option<ReplicaIdenti
 }
 
 /// Locks and opens the database of a stopped host for a repair. Unlike a start, it never creates a store.
-pub fn open_stopped(env: &Env, dir: &DataDir) -> anyhow::Result<(DirLock, SledStateDb)> {
+pub fn open_stopped(env: &Env, dir: &DataDir) -> anyhow::Result<(DirLock, FileStateDb)> {
     require_store(env, dir)?;
     let lock = DirLock::acquire(&dir.store())?;
-    Ok((lock, SledStateDb::open(&dir.store().join("applied"))?))
+    Ok((lock, FileStateDb::open(&dir.store().join("applied"))?))
 }
 
 /// Changes nothing, so it comes before the directory's lock, which creates the directory.
@@ -212,7 +212,7 @@ impl RunningStore {
         // database's threads may still be writing to the usual path.
         let database: Box<dyn StateDb> = match config.identity.replica == PLACEHOLDER_REPLICA.0 {
             true => Box::new(InMemoryStateDb::default()),
-            false => Box::new(SledStateDb::open(&store_dir.join("applied"))?),
+            false => Box::new(FileStateDb::open(&store_dir.join("applied"))?),
         };
         let replica = Replica::start(env.clone(), config, database, transport).await;
         let replica = replica.context("failed to start the store")?;

@@ -25,7 +25,7 @@ use kactor_protocol::ids::{Revision, TraceId, Uid};
 use kactor_protocol::store::Propose;
 use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::snapshot_file;
-use kactor_replica::state_db::SledStateDb;
+use kactor_replica::state_db::FileStateDb;
 use kactor_runtime::env::Env;
 use kactor_state::{ClusterState, Command, FEATURE_LEVEL_MAX, MetaRecord};
 
@@ -195,7 +195,7 @@ fn write_settings(dir: &DataDir, settings: &ClusterSettings) -> anyhow::Result<(
 
 async fn write_store(env: &Env, store: &Path, state: ClusterState) -> anyhow::Result<()> {
     let identity = ReplicaIdentity { cluster: env.random_uuid(), replica: FIRST_REPLICA.0 };
-    let mut database = SledStateDb::open(&store.join("applied"))
+    let mut database = FileStateDb::open(&store.join("applied"))
         .context("failed to create the state machine database")?;
     snapshot_file::restore(env, state, store, &identity, &mut database).await?;
     Ok(())

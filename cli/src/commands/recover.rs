@@ -27,7 +27,7 @@ use kactor_protocol::Timestamp;
 use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::recovery::{self, RecoveredReplica};
 use kactor_replica::snapshot_file;
-use kactor_replica::state_db::SledStateDb;
+use kactor_replica::state_db::FileStateDb;
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_text::format::format_duration;
 use kactor_volume_ops::recovery_marker::RecoveryMarker;
@@ -314,7 +314,7 @@ async fn build_new_store(
     let identity = ReplicaIdentity { cluster: env.random_uuid(), replica: FIRST_REPLICA.0 };
     let store = staging_dir.join("store");
     let state = {
-        let mut database = SledStateDb::open(&store.join("applied"))
+        let mut database = FileStateDb::open(&store.join("applied"))
             .context("failed to create the state machine database")?;
         snapshot_file::restore(env, state, &store, &identity, &mut database).await?
     };

@@ -11,7 +11,7 @@ use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_replica::data_dir::ReplicaIdentity;
-use kactor_replica::state_db::SledStateDb;
+use kactor_replica::state_db::FileStateDb;
 use kactor_replica::{NoPeers, Replica, ReplicaConfig};
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_store::Store;
@@ -50,7 +50,7 @@ fn main() {
     let runtime = HostRuntime::with_http_executors(1);
     let env = runtime.env().clone();
     let bench = async {
-        let state_db = Box::new(SledStateDb::open(&dir.join("applied")).expect("sled opens"));
+        let state_db = Box::new(FileStateDb::open(&dir.join("applied")).expect("sled opens"));
         let identity = ReplicaIdentity { cluster: "bench".into(), replica: 1 };
         let config = ReplicaConfig::new(identity, dir.clone());
         let replica = Replica::start(env.clone(), config, state_db, Arc::new(NoPeers)).await;

@@ -51,6 +51,7 @@ mod resend;
 mod retention;
 mod rollback_detector;
 mod rpc_handler;
+mod sled_garbage;
 pub mod snapshot_file;
 mod snapshot_receiver;
 mod snapshot_sender;

@@ -25,19 +25,18 @@ mod bus_error;
 mod checkpoint_file;
 mod cold_bodies;
 mod file_mapping;
-mod garbage;
+mod file_store;
 mod generation;
 mod generation_dirs;
 mod row_filter;
 mod scrub;
 mod sled_import;
 mod sled_rows;
-mod sled_store;
 #[cfg(test)]
 mod tests;
 mod version_file;
 
-pub use sled_store::SledStateDb;
+pub use file_store::FileStateDb;
 
 /// An error reading or writing the state machine database.
 #[derive(Debug, thiserror::Error)]

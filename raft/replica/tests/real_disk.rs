@@ -13,7 +13,7 @@ use kactor_protocol::time::{Deadline, Timestamp};
 use kactor_replica::data_dir::{DataDirError, DirLock, ReplicaIdentity};
 use kactor_replica::recovery::{self, RecoveryError};
 use kactor_replica::state_db::{
-    CheckpointMeta, DirtyRows, LoadedCheckpoint, SledStateDb, StateDb, StateDbError,
+    CheckpointMeta, DirtyRows, FileStateDb, LoadedCheckpoint, StateDb, StateDbError,
 };
 use kactor_replica::{NoPeers, Replica, ReplicaConfig, snapshot_file};
 use kactor_runtime::env::{Env, HostRuntime};
@@ -93,9 +93,9 @@ async fn wait_until(env: &Env, mut condition: impl FnMut() -> bool) {
 }
 
 /// Retries until sled's threads release the file lock. Only tests reopen a database in one process.
-async fn reopen(env: &Env, dir: &Path) -> SledStateDb {
+async fn reopen(env: &Env, dir: &Path) -> FileStateDb {
     loop {
-        match SledStateDb::open(dir) {
+        match FileStateDb::open(dir) {
             Ok(store) => return store,
             Err(_) => env.sleep(Duration::from_millis(10)).await,
         }
@@ -293,7 +293,7 @@ fn disk_use_stays_bounded_under_churn() {
     let temp = tempfile::tempdir().unwrap();
     let (peak_bytes, live_bytes) = runtime
         .block_on(async {
-            let state_db = Box::new(SledStateDb::open(&temp.path().join("state-db")).unwrap());
+            let state_db = Box::new(FileStateDb::open(&temp.path().join("state-db")).unwrap());
             let replica = start_with(&env, temp.path(), state_db).await;
             let mut peak_bytes = 0;
             for round in 0..24_u8 {
@@ -366,7 +366,7 @@ fn disk_use_shrinks_after_many_updates_of_few_objects() {
     let bytes_max = |live_bytes: u64| 3 * live_bytes + (8 << 20) + 4 * SEGMENT_BYTES;
     let live_bytes = runtime
         .block_on(async {
-            let state_db = Box::new(SledStateDb::open(&temp.path().join("state-db")).unwrap());
+            let state_db = Box::new(FileStateDb::open(&temp.path().join("state-db")).unwrap());
             let replica = start_with(&env, temp.path(), state_db).await;
             let store = replica.store();
             for round in 0..ROUNDS {
@@ -404,7 +404,7 @@ fn disk_use_shrinks_after_many_updates_of_few_objects() {
 
 /// A state machine database whose writes block until its gate is opened.
 struct GatedStateDb {
-    state_db: SledStateDb,
+    state_db: FileStateDb,
     gate: Arc<(Mutex<bool>, Condvar)>,
 }
 
@@ -454,7 +454,7 @@ fn slow_checkpoint_applies_backpressure_and_bounds_journal() {
     let journal = temp.path().join("journal");
     runtime
         .block_on(async {
-            let store = SledStateDb::open(&temp.path().join("state-db")).unwrap();
+            let store = FileStateDb::open(&temp.path().join("state-db")).unwrap();
             let state_db = Box::new(GatedStateDb { state_db: store, gate: gate.clone() });
             let replica = start_with(&env, temp.path(), state_db).await;
             let store = replica.store();
@@ -539,7 +539,7 @@ fn restore_starts_new_restore_epoch() {
             std::fs::write(&file, saved).unwrap();
             replica.stop().await;
             {
-                let mut state_db = SledStateDb::open(&new.join("state-db")).unwrap();
+                let mut state_db = FileStateDb::open(&new.join("state-db")).unwrap();
                 let identity = identity("c2");
                 let (_, state) = snapshot_file::read(env.disk.as_ref(), &file).unwrap();
                 snapshot_file::restore(&env, state, &new, &identity, &mut state_db).await.unwrap();

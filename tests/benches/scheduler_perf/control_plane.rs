@@ -19,7 +19,7 @@ use kactor_controllers::cluster_dns::ClusterDnsController;
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_protocol::{HostId, Incarnation};
 use kactor_replica::data_dir::ReplicaIdentity;
-use kactor_replica::state_db::SledStateDb;
+use kactor_replica::state_db::FileStateDb;
 use kactor_replica::{NoPeers, Replica, ReplicaConfig, store_actor};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::{ActorSystem, LocalDelivery, watch};
@@ -130,7 +130,7 @@ async fn replica(env: &Env, dir: &Path) -> anyhow::Result<Arc<Replica>> {
     let store = dir.join("store");
     std::fs::create_dir_all(&store)?;
     let database =
-        SledStateDb::open(&store.join("applied")).context("opening the state machine database")?;
+        FileStateDb::open(&store.join("applied")).context("opening the state machine database")?;
     let identity = ReplicaIdentity { cluster: CLUSTER.into(), replica: 1 };
     let config = ReplicaConfig { host: CLUSTER.into(), ..ReplicaConfig::new(identity, store) };
     let replica = Replica::start(env.clone(), config, Box::new(database), Arc::new(NoPeers)).await;

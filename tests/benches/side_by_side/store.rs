@@ -18,7 +18,7 @@ use kactor_protocol::message::PeerRole;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::{HostId, Incarnation};
 use kactor_replica::data_dir::ReplicaIdentity;
-use kactor_replica::state_db::SledStateDb;
+use kactor_replica::state_db::FileStateDb;
 use kactor_replica::{
     BootstrapMode, MessageTransport, Replica, ReplicaConfig, raft_actor, store_actor,
 };
@@ -187,7 +187,7 @@ async fn start_member(
     let system =
         ActorSystem::with_transport(env.clone(), host, boot_id, delivery, transport.clone());
     transport.attach(&system);
-    let state_db = Box::new(SledStateDb::open(&dir.path().join("applied")).unwrap());
+    let state_db = Box::new(FileStateDb::open(&dir.path().join("applied")).unwrap());
     let messages = Arc::new(MessageTransport::new(system.clone()));
     let replica = Arc::new(Replica::start(env.clone(), config, state_db, messages).await.unwrap());
     raft_actor::start(&system, &replica).unwrap();

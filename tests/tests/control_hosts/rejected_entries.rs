@@ -10,7 +10,7 @@ use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_replica::data_dir::read_identity;
-use kactor_replica::state_db::{CheckpointMeta, SledStateDb, StateDb, StateDbError};
+use kactor_replica::state_db::{CheckpointMeta, FileStateDb, StateDb, StateDbError};
 use kactor_replica::{NoPeers, Replica, ReplicaConfig};
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_state::{ClusterState, MetaRecord};
@@ -29,9 +29,9 @@ fn put(name: &str) -> Write {
 
 /// Opens the store, retrying while it is locked: a child that another test has forked holds this process's locks until
 /// it execs.
-async fn open(env: &Env, dir: &Path) -> SledStateDb {
+async fn open(env: &Env, dir: &Path) -> FileStateDb {
     for _ in 0..2400 {
-        match SledStateDb::open(&dir.join("applied")) {
+        match FileStateDb::open(&dir.join("applied")) {
             Err(StateDbError::Io { source, .. }) if source.to_string().contains("lock") => {
                 env.sleep(Duration::from_millis(50)).await;
             }

@@ -26,7 +26,7 @@ use kactor_data_dir::stored_file::{self, write_private};
 use kactor_data_dir::{DataDir, HOST_KEY, integrity};
 use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::snapshot_file::{self, KeyFile, SnapshotFileInfo};
-use kactor_replica::state_db::SledStateDb;
+use kactor_replica::state_db::FileStateDb;
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_snapshots::cluster_settings::SettingsRecord;
 use kactor_snapshots::encode::{
@@ -243,7 +243,7 @@ async fn build_staging_dir(
             .command(env.random_uuid().into())?;
     state.apply(state.applied_index() + 1, record_origin);
     let state = {
-        let mut database = SledStateDb::open(&store.join("applied"))
+        let mut database = FileStateDb::open(&store.join("applied"))
             .context("failed to create the state machine database")?;
         snapshot_file::restore(env, state, &store, &identity, &mut database).await?
     };

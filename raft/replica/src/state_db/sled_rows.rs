@@ -23,7 +23,7 @@ use kactor_state::{LEVEL_VERSION_FILE, MetaRecord, VersionRecord};
 
 use super::generation_dirs::sync_dir;
 use super::version_file::VersionLocation;
-use super::{CheckpointRecord, StateDbError, garbage, io_error, row_key, row_revision};
+use super::{CheckpointRecord, StateDbError, io_error, row_key, row_revision};
 
 /// The format whose rows contain the versions.
 const FORMAT_INLINE: u32 = 2;
@@ -140,7 +140,7 @@ impl SledRows {
     /// Waits until sled has written its buffers, and frees them. This makes nothing durable.
     pub fn release_buffers(&mut self) -> Result<(), StateDbError> {
         self.rows.flush().map_err(sled_error("flushing", &self.path))?;
-        garbage::collect();
+        crate::sled_garbage::collect();
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use openraft::RaftSnapshotBuilder;
 use super::*;
 use crate::journal::Journal;
 use crate::raft_types::Membership;
-use crate::state_db::{InMemoryStateDb, SledStateDb};
+use crate::state_db::{FileStateDb, InMemoryStateDb};
 
 const MIB: u64 = 1 << 20;
 const NOW: Timestamp = Timestamp(0);
@@ -150,7 +150,7 @@ fn old_garbage_causes_one_rewrite() {
 #[test]
 fn rewrite_fits_in_its_estimate() {
     let (temp, state) = (tempfile::tempdir().unwrap(), state_with(20_000, 1000));
-    let mut store = SledStateDb::open(temp.path()).unwrap();
+    let mut store = FileStateDb::open(temp.path()).unwrap();
     let meta = SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() };
     store.replace(&state, &snapshot_checkpoint_meta(&meta, &state)).unwrap();
     assert!(store.bytes_on_disk() <= rewrite_bytes(&state), "{} bytes", store.bytes_on_disk());

@@ -12,13 +12,13 @@ use super::crashes::{checkpoint, copy_dir, current_generation};
 use super::workload::Workload;
 use crate::state_db::checkpoint_file::{CHECKPOINT_FILE, CheckpointFile};
 use crate::state_db::version_file::{VERSION_FILE, VersionLocation};
-use crate::state_db::{CheckpointRecord, SledStateDb, StateDb, StateDbError};
+use crate::state_db::{CheckpointRecord, FileStateDb, StateDb, StateDbError};
 
 #[test]
 fn interrupted_append_yields_the_previous_checkpoint_and_can_be_repeated() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("store");
-    let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::with_format(1, 3));
+    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::with_format(1, 3));
     let path = current_generation(&dir).join(CHECKPOINT_FILE);
     checkpoint(&mut store, &mut workload, 20);
     let (old_len, old_index) = (fs::read(&path).unwrap().len(), workload.log().len());
@@ -31,7 +31,7 @@ fn interrupted_append_yields_the_previous_checkpoint_and_can_be_repeated() {
             let copy = temp.path().join(format!("{case}-{offset}"));
             copy_dir(&dir, &copy);
             fs::write(current_generation(&copy).join(CHECKPOINT_FILE), contents).unwrap();
-            let mut reopened = SledStateDb::open(&copy).unwrap();
+            let mut reopened = FileStateDb::open(&copy).unwrap();
             let mut resumed = workload.resumed_at(old_index);
             assert!(
                 reopened.load().unwrap().unwrap().state == *resumed.state(),
@@ -51,7 +51,7 @@ fn interrupted_append_yields_the_previous_checkpoint_and_can_be_repeated() {
 #[test]
 fn load_writes_the_last_checkpoint_again() {
     let temp = tempfile::tempdir().unwrap();
-    let mut store = SledStateDb::open(temp.path()).unwrap();
+    let mut store = FileStateDb::open(temp.path()).unwrap();
     checkpoint(&mut store, &mut Workload::new(1), 20);
     let file = File::open(current_generation(temp.path()).join(CHECKPOINT_FILE)).unwrap();
     file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
@@ -60,7 +60,7 @@ fn load_writes_the_last_checkpoint_again() {
 }
 
 /// Returns the number of steps in a pass.
-fn scrub(store: &mut SledStateDb) -> Result<u32, StateDbError> {
+fn scrub(store: &mut FileStateDb) -> Result<u32, StateDbError> {
     let mut n_steps = 1;
     while !store.scrub(2000)? {
         n_steps += 1;
@@ -72,7 +72,7 @@ fn scrub(store: &mut SledStateDb) -> Result<u32, StateDbError> {
 fn scrub_finds_damage_anywhere_in_both_files() {
     let temp = tempfile::tempdir().unwrap();
     let (mut store, mut workload) =
-        (SledStateDb::open(temp.path()).unwrap(), Workload::with_format(4, 3));
+        (FileStateDb::open(temp.path()).unwrap(), Workload::with_format(4, 3));
     (0..3).for_each(|_| checkpoint(&mut store, &mut workload, 30));
     for name in [CHECKPOINT_FILE, VERSION_FILE] {
         let path = current_generation(temp.path()).join(name);

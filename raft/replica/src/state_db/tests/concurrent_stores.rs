@@ -8,7 +8,7 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
 use super::workload::Workload;
-use crate::state_db::{SledStateDb, StateDb};
+use crate::state_db::{FileStateDb, StateDb};
 
 const N_STORES: u64 = 4;
 const N_ROUNDS: u64 = 12;
@@ -16,9 +16,9 @@ const N_ROUNDS: u64 = 12;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Retries until sled's threads release the dropped database's file lock. Production code never reopens a database.
-fn reopen(dir: &Path) -> SledStateDb {
+fn reopen(dir: &Path) -> FileStateDb {
     loop {
-        match SledStateDb::open(dir) {
+        match FileStateDb::open(dir) {
             Ok(store) => return store,
             Err(error) => {
                 let cause = std::error::Error::source(&error).map(ToString::to_string);
@@ -32,7 +32,7 @@ fn reopen(dir: &Path) -> SledStateDb {
 /// Repeatedly opens, fills, rewrites, closes and reloads one store.
 fn run_rounds(dir: &Path, seed: u64, round_done: &dyn Fn()) {
     let mut workload = Workload::new(seed);
-    let mut store = SledStateDb::open(dir).unwrap();
+    let mut store = FileStateDb::open(dir).unwrap();
     for round in 0..N_ROUNDS {
         for _ in 0..3 {
             workload.run(40);

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::workload::Workload;
 use crate::state_db::checkpoint_file::CHECKPOINT_FILE;
-use crate::state_db::{CheckpointMeta, LoadedCheckpoint, SledStateDb, StateDb, StateDbError};
+use crate::state_db::{CheckpointMeta, FileStateDb, LoadedCheckpoint, StateDb, StateDbError};
 
 /// What happens to sled's buffered writes on power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,9 +36,9 @@ pub(super) fn copy_dir(from: &Path, to: &Path) {
 }
 
 /// Opens a copy of the current files, as the next process would find them.
-pub(super) fn open_crash_copy(dir: &Path, to: &Path) -> (SledStateDb, Option<LoadedCheckpoint>) {
+pub(super) fn open_crash_copy(dir: &Path, to: &Path) -> (FileStateDb, Option<LoadedCheckpoint>) {
     copy_dir(dir, to);
-    let mut store = SledStateDb::open(to).unwrap();
+    let mut store = FileStateDb::open(to).unwrap();
     let loaded = store.load().unwrap();
     (store, loaded)
 }
@@ -51,10 +51,10 @@ pub(super) fn current_generation(dir: &Path) -> PathBuf {
 pub(super) fn load_from_sled(dir: &Path, to: &Path) -> Option<LoadedCheckpoint> {
     copy_dir(dir, to);
     fs::remove_file(current_generation(to).join(CHECKPOINT_FILE)).unwrap();
-    SledStateDb::open(to).unwrap().load().unwrap()
+    FileStateDb::open(to).unwrap().load().unwrap()
 }
 
-pub(super) fn checkpoint(store: &mut SledStateDb, workload: &mut Workload, n_commands: usize) {
+pub(super) fn checkpoint(store: &mut FileStateDb, workload: &mut Workload, n_commands: usize) {
     workload.run(n_commands);
     let (rows, meta) = workload.take_checkpoint();
     store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
@@ -70,7 +70,7 @@ fn crash_at_step(seed: u64, format: u32, n_steps: u32, buffered: BufferedWrites)
     let temp = tempfile::tempdir().unwrap();
     let (dir, copy) = (temp.path().join("a"), temp.path().join("b"));
     let mut workload = Workload::with_format(seed, format);
-    let mut store = SledStateDb::open(&dir).unwrap();
+    let mut store = FileStateDb::open(&dir).unwrap();
     let has_checkpoint = seed != 0;
     if has_checkpoint {
         workload.run(60);
@@ -158,7 +158,7 @@ fn interrupted_rewrite_keeps_previous_generation() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("a");
     let mut workload = Workload::new(9);
-    let mut store = SledStateDb::open(&dir).unwrap();
+    let mut store = FileStateDb::open(&dir).unwrap();
     workload.run(80);
     let (rows, meta) = workload.take_checkpoint();
     store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
@@ -193,7 +193,7 @@ fn interrupted_rewrite_keeps_previous_generation() {
 fn detects_lost_row() {
     let temp = tempfile::tempdir().unwrap();
     let mut workload = Workload::new(3);
-    let mut store = SledStateDb::open(temp.path()).unwrap();
+    let mut store = FileStateDb::open(temp.path()).unwrap();
     workload.run(100);
     let (rows, meta) = workload.take_checkpoint();
     store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::crashes::open_crash_copy;
 use super::workload::Workload;
-use crate::state_db::{SledStateDb, StateDb};
+use crate::state_db::{FileStateDb, StateDb};
 
 /// A generous timeout, since the work takes only milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ fn list_file_names(dir: &Path) -> Vec<String> {
 fn fail_and_recover(dir: &Path) {
     let store_dir = dir.join("a");
     let mut workload = Workload::new(4);
-    let mut store = SledStateDb::open(&store_dir).unwrap();
+    let mut store = FileStateDb::open(&store_dir).unwrap();
     workload.run(60);
     let (rows, meta) = workload.take_checkpoint();
     store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
@@ -65,7 +65,7 @@ fn prepared_state_is_activated_or_discarded() {
     let dir = tempfile::tempdir().unwrap();
     let store_dir = dir.path().join("a");
     let mut workload = Workload::new(5);
-    let mut store = SledStateDb::open(&store_dir).unwrap();
+    let mut store = FileStateDb::open(&store_dir).unwrap();
     workload.run(60);
     store.replace(workload.state(), &workload.meta()).unwrap();
     let before = workload.state().clone();

@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 use super::crashes::{checkpoint, copy_dir, current_generation, load_from_sled, open_crash_copy};
 use super::workload::Workload;
 use crate::state_db::checkpoint_file::CHECKPOINT_FILE;
-use crate::state_db::{SledStateDb, StateDb};
+use crate::state_db::{FileStateDb, StateDb};
 
 const SECTOR_BYTES: usize = 512;
 
@@ -46,7 +46,7 @@ fn lost_reordered_and_torn_writes_of_sled_lose_nothing() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("store");
         let (mut store, mut workload) =
-            (SledStateDb::open(&dir).unwrap(), Workload::with_format(7, format));
+            (FileStateDb::open(&dir).unwrap(), Workload::with_format(7, format));
         checkpoint(&mut store, &mut workload, 100);
         let old = read_sled_files(&dir);
         (0..3).for_each(|_| checkpoint(&mut store, &mut workload, 100));
@@ -63,7 +63,7 @@ fn lost_reordered_and_torn_writes_of_sled_lose_nothing() {
                     _ => fs::write(path, mix_sectors(old, &new, &mut rng)).unwrap(),
                 }
             }
-            let mut reopened = SledStateDb::open(&copy).unwrap();
+            let mut reopened = FileStateDb::open(&copy).unwrap();
             let loaded = reopened.load().unwrap().unwrap();
             assert!(loaded.state == *workload.state(), "format {format}, seed {seed}");
             assert!(reopened.prefers_replace());
@@ -81,7 +81,7 @@ fn generation_of_an_older_kactor_is_imported_without_changing_its_sled_files() {
         let temp = tempfile::tempdir().unwrap();
         let [dir, older] = ["store", "older"].map(|it| temp.path().join(it));
         let (mut store, mut workload) =
-            (SledStateDb::open(&dir).unwrap(), Workload::with_format(5, format));
+            (FileStateDb::open(&dir).unwrap(), Workload::with_format(5, format));
         checkpoint(&mut store, &mut workload, 200);
         copy_dir(&dir, &older);
         let generation = current_generation(&older);
@@ -94,7 +94,7 @@ fn generation_of_an_older_kactor_is_imported_without_changing_its_sled_files() {
         fs::write(generation.join("snap.00000000FFFFFFFF.generating"), "half").unwrap();
         fs::write(generation.join("snap.0000000000000FFF"), [7; 100]).unwrap();
         let before = read_sled_files(&older);
-        let mut upgraded = SledStateDb::open(&older).unwrap();
+        let mut upgraded = FileStateDb::open(&older).unwrap();
         assert!(upgraded.load().unwrap().unwrap().state == *workload.state());
         assert!(read_sled_files(&older) == before, "format {format}: sled's files changed");
         assert_eq!(fs::read_dir(&older).unwrap().count(), 2, "the copy is removed");
@@ -109,14 +109,14 @@ fn generation_of_an_older_kactor_is_imported_without_changing_its_sled_files() {
 fn outdated_checkpoint_file_is_rebuilt_only_if_sled_is_recent_enough() {
     let temp = tempfile::tempdir().unwrap();
     let [dir, copy] = ["store", "copy"].map(|it| temp.path().join(it));
-    let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::with_format(6, 3));
+    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::with_format(6, 3));
     checkpoint(&mut store, &mut workload, 50);
     let earlier = workload.state().clone();
     let outdated = fs::read(current_generation(&dir).join(CHECKPOINT_FILE)).unwrap();
     checkpoint(&mut store, &mut workload, 50);
     copy_dir(&dir, &copy);
     fs::write(current_generation(&copy).join(CHECKPOINT_FILE), outdated).unwrap();
-    let (mut reopened, index) = (SledStateDb::open(&copy).unwrap(), workload.log().len() as u64);
+    let (mut reopened, index) = (FileStateDb::open(&copy).unwrap(), workload.log().len() as u64);
     assert!(reopened.load_fallback(index + 1).unwrap().is_none());
     assert!(reopened.load().unwrap().unwrap().state == earlier);
     assert!(reopened.load_fallback(index).unwrap().unwrap().state == *workload.state());
@@ -126,18 +126,18 @@ fn outdated_checkpoint_file_is_rebuilt_only_if_sled_is_recent_enough() {
 #[test]
 fn removes_partial_generation_on_open() {
     let temp = tempfile::tempdir().unwrap();
-    drop(SledStateDb::open(temp.path()).unwrap());
+    drop(FileStateDb::open(temp.path()).unwrap());
     let next = temp.path().join("generation-2");
     fs::create_dir_all(next.join("blobs")).unwrap();
     fs::write(next.join("db"), vec![7; 70_000]).unwrap();
-    assert!(SledStateDb::open(temp.path()).unwrap().load().unwrap().is_none());
+    assert!(FileStateDb::open(temp.path()).unwrap().load().unwrap().is_none());
     assert!(!next.exists());
 }
 
 #[test]
 fn new_database_has_the_settings_that_older_versions_expect() {
     let temp = tempfile::tempdir().unwrap();
-    let _store = SledStateDb::open(temp.path()).unwrap();
+    let _store = FileStateDb::open(temp.path()).unwrap();
     let settings = fs::read(temp.path().join("generation-1/conf")).unwrap();
     assert_eq!(
         settings,
@@ -152,7 +152,7 @@ fn damaged_current_file_matters_only_with_several_generations() {
         let temp = tempfile::tempdir().unwrap();
         let [dir, one, two] = ["store", "one", "two"].map(|it| temp.path().join(it));
         let (mut store, mut workload) =
-            (SledStateDb::open(&dir).unwrap(), Workload::with_format(8, 3));
+            (FileStateDb::open(&dir).unwrap(), Workload::with_format(8, 3));
         checkpoint(&mut store, &mut workload, 20);
         match contents {
             Some(contents) => fs::write(dir.join("current"), contents).unwrap(),
@@ -165,7 +165,7 @@ fn damaged_current_file_matters_only_with_several_generations() {
         copy_dir(&dir, &two);
         fs::create_dir(two.join("generation-2")).unwrap();
         for _ in 0..2 {
-            assert!(SledStateDb::open(&two).is_err_and(|it| it.is_corruption()), "{contents:?}");
+            assert!(FileStateDb::open(&two).is_err_and(|it| it.is_corruption()), "{contents:?}");
         }
         assert!(two.join("generation-1").exists());
 
@@ -179,7 +179,7 @@ fn rewrite_creates_a_removed_database_directory_but_not_its_parent() {
     let temp = tempfile::tempdir().unwrap();
     let (parent, copy) = (temp.path().join("store"), temp.path().join("copy"));
     let dir = parent.join("applied");
-    let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::with_format(8, 3));
+    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::with_format(8, 3));
     checkpoint(&mut store, &mut workload, 20);
     fs::remove_dir_all(&dir).unwrap();
     store.replace(workload.state(), &workload.meta()).unwrap();

@@ -15,11 +15,11 @@ use kactor_state::{ClusterState, DerivedData, StoredObject, VersionRecord};
 use super::crashes::{checkpoint, copy_dir, load_from_sled, open_crash_copy};
 use super::workload::Workload;
 use crate::state_db::version_file::{VERSION_FILE, VersionFile, VersionLocation};
-use crate::state_db::{SledStateDb, StateDb};
+use crate::state_db::{FileStateDb, StateDb};
 
 /// Asserts that exactly the replaced and the expiring versions are mapped, and returns their number.
 #[track_caller]
-fn assert_cold_bodies_are_mapped(store: &SledStateDb, state: &ClusterState) -> usize {
+fn assert_cold_bodies_are_mapped(store: &FileStateDb, state: &ClusterState) -> usize {
     let mut n_cold = 0;
     for VersionRecord { key, revision, object } in state.version_records() {
         let Some(object) = object else { continue };
@@ -35,7 +35,7 @@ fn assert_cold_bodies_are_mapped(store: &SledStateDb, state: &ClusterState) -> u
 fn cold_bodies_leave_the_heap_after_checkpoint_rewrite_and_load() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("store");
-    let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::with_format(1, 3));
+    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::with_format(1, 3));
     let mut earlier_states = Vec::new();
     for round in 0..12 {
         checkpoint(&mut store, &mut workload, 30);
@@ -79,7 +79,7 @@ fn load_does_not_hold_all_events_in_the_heap() {
     (meta.state.revision, meta.state.compacted) = (Revision(N_EVENTS), Revision(N_EVENTS));
     let state = ClusterState::from_records(meta.state.clone(), records).unwrap();
     let (dir, copy) = (temp.path().join("store"), temp.path().join("copy"));
-    let mut store = SledStateDb::open(&dir).unwrap();
+    let mut store = FileStateDb::open(&dir).unwrap();
     store.replace(&state, &meta).unwrap();
     let ((_reopened, loaded), peak_bytes) = measure_peak(|| open_crash_copy(&dir, &copy));
     assert!(loaded.unwrap().state == state);
@@ -110,7 +110,7 @@ fn large_rewrite_is_written_and_mapped_in_batches() {
     meta.state.revision = Revision(6000);
     let written = ClusterState::from_records(meta.state.clone(), records).unwrap();
     let dir = temp.path().join("store");
-    let (mut store, mut state) = (SledStateDb::open(&dir).unwrap(), written.clone());
+    let (mut store, mut state) = (FileStateDb::open(&dir).unwrap(), written.clone());
     store.replace(&state, &meta).unwrap();
     for batch in std::iter::repeat_with(|| store.take_cold_bodies()).take_while(|it| !it.is_empty())
     {
@@ -143,7 +143,7 @@ fn large_rewrite_is_written_and_mapped_in_batches() {
 fn format_changes_only_with_a_rewrite_at_its_feature_level() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("store");
-    let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::new(2));
+    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::new(2));
     for (step, (level, is_rewrite, format)) in
         [(3, false, 2), (3, true, 2), (4, false, 2), (4, true, 3), (4, false, 3)].iter().enumerate()
     {
@@ -162,7 +162,7 @@ fn format_changes_only_with_a_rewrite_at_its_feature_level() {
 fn detects_damage_and_ignores_partial_append() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("store");
-    let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::with_format(3, 3));
+    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::with_format(3, 3));
     workload.run(40);
     store.replace(workload.state(), &workload.meta()).unwrap();
     let path = Path::new("generation-2").join(VERSION_FILE);
@@ -171,7 +171,7 @@ fn detects_damage_and_ignores_partial_append() {
         let copy = temp.path().join(name);
         copy_dir(&dir, &copy);
         fs::write(copy.join(&path), contents).unwrap();
-        SledStateDb::open(&copy).unwrap()
+        FileStateDb::open(&copy).unwrap()
     };
     let mut flipped = intact.clone();
     flipped[intact.len() / 2] ^= 1;
@@ -190,7 +190,7 @@ fn detects_damage_and_ignores_partial_append() {
 fn rewrite_detects_damage_to_mapped_bodies() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("store");
-    let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::with_format(1, 3));
+    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::with_format(1, 3));
     checkpoint(&mut store, &mut workload, 30);
     workload.use_cold_bodies(&mut store);
     let path = dir.join("generation-1").join(VERSION_FILE);
@@ -236,13 +236,13 @@ fn damaged_cold_bodies_are_loaded_only_with_a_single_voter() {
         // Any other member is a learner.
         meta.membership.voters = vec![(1..=n_voters).collect()];
         meta.membership.addresses = (1..=3).map(|id| (id, format!("h{id}"))).collect();
-        SledStateDb::open(dir.path()).unwrap().replace(&state, &meta).unwrap();
+        FileStateDb::open(dir.path()).unwrap().replace(&state, &meta).unwrap();
         let path = dir.path().join("generation-2").join(VERSION_FILE);
         let mut contents = fs::read(&path).unwrap();
         let offset = contents.windows(text.len()).position(|it| it == text.as_bytes()).unwrap();
         contents[offset + text.len() - 1] ^= 1;
         fs::write(&path, contents).unwrap();
-        let mut store = SledStateDb::open(dir.path()).unwrap();
+        let mut store = FileStateDb::open(dir.path()).unwrap();
         let Some(revision) = damaged_revision else {
             assert!(store.load().unwrap_err().is_corruption(), "{text}");
             continue;
@@ -251,7 +251,7 @@ fn damaged_cold_bodies_are_loaded_only_with_a_single_voter() {
         assert!(store.damage_flag().load(std::sync::atomic::Ordering::Relaxed), "{text}");
         assert_eq!(loaded.checksum(), state.checksum(), "{text}");
         assert_eq!(loaded.verify_bodies().unwrap_err().revision, Revision(revision));
-        let mut other = SledStateDb::open(&dir.path().join("other")).unwrap();
+        let mut other = FileStateDb::open(&dir.path().join("other")).unwrap();
         for target in [&mut store, &mut other] {
             assert!(target.replace(&loaded, &meta).unwrap_err().is_corruption(), "{text}");
         }

@@ -1,7 +1,7 @@
 //! The state machine database on a real disk: a sequence of generations (`generation.rs`), of which one is current.
 //!
 //! `replace` writes a new generation at its final path, and the `current` file points to the generation once it is
-//! complete. That reclaims garbage, recovers from an error, and rebuilds sled's files: a generation that an earlier
+//! complete. That reclaims recovers from an error, and rebuilds sled's files: a generation that an earlier
 //! process wrote is loaded without sled, and is replaced at the first checkpoint.
 
 use std::io;
@@ -17,14 +17,12 @@ use super::generation_dirs::{
     sync_dir, write_current,
 };
 use super::sled_import::{self, ImportedCheckpoint};
-use super::{
-    CheckpointMeta, DirtyRows, LoadedCheckpoint, StateDb, StateDbError, garbage, io_error,
-};
+use super::{CheckpointMeta, DirtyRows, LoadedCheckpoint, StateDb, StateDbError, io_error};
 
 /// From this number of objects on, a rewrite does not keep two sled databases open.
 const LARGE_STATE_OBJECTS_MIN: u64 = 2048;
 
-pub struct SledStateDb {
+pub struct FileStateDb {
     dir: PathBuf,
     generation: Generation,
     /// A generation written in advance for a later `replace`.
@@ -38,7 +36,7 @@ pub struct SledStateDb {
     next_generation_steps: Option<u32>,
 }
 
-impl SledStateDb {
+impl FileStateDb {
     /// Opens the generation that the `current` file refers to. Removes all other generations first, to free their
     /// space.
     pub fn open(dir: &Path) -> Result<Self, StateDbError> {
@@ -100,12 +98,12 @@ impl SledStateDb {
         let imported = sled_import::import(path, &scratch_dir, versions);
         // Any leftovers are removed at the next open or rewrite.
         let _ = remove_generation(&self.dir, self.highest_generation);
-        garbage::collect();
+        crate::sled_garbage::collect();
         imported
     }
 }
 
-impl StateDb for SledStateDb {
+impl StateDb for FileStateDb {
     fn load(&mut self) -> Result<Option<LoadedCheckpoint>, StateDbError> {
         if !self.generation.has_checkpoint_file() {
             match self.import() {
@@ -145,7 +143,7 @@ impl StateDb for SledStateDb {
         checksum: RangeChecksum,
     ) -> Result<(), StateDbError> {
         self.generation.write_changes(rows, &checkpoint_record(meta, checksum))?;
-        garbage::collect();
+        crate::sled_garbage::collect();
         Ok(())
     }
 
@@ -175,7 +173,7 @@ impl StateDb for SledStateDb {
         }
         let old = std::mem::replace(&mut self.generation, next);
         self.remove(old);
-        garbage::collect();
+        crate::sled_garbage::collect();
         Ok(())
     }
 
@@ -200,7 +198,7 @@ impl StateDb for SledStateDb {
     }
 }
 
-impl SledStateDb {
+impl FileStateDb {
     /// sled keeps memory for each of its pages, which the next database can reuse. The closed one's files still hold
     /// the last checkpoint. They stay current, because only a rewrite that finds a damaged body is followed by a
     /// further checkpoint in this generation, and that is ruled out first.
@@ -209,7 +207,7 @@ impl SledStateDb {
         if sled.is_some() && state.n_objects() >= LARGE_STATE_OBJECTS_MIN {
             versions.verify_bodies(state).map_err(io_error("verifying", path))?;
             *sled = None;
-            garbage::collect();
+            crate::sled_garbage::collect();
         }
         Ok(())
     }
@@ -269,7 +267,7 @@ impl SledStateDb {
 
 /// Test hooks for simulating power loss.
 #[cfg(test)]
-impl SledStateDb {
+impl FileStateDb {
     pub(super) fn fail_at(&mut self, n_steps: u32) {
         self.generation.steps_left = Some(n_steps);
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const ROUNDS_MAX: usize = 4096;
 
 /// Frees this thread's garbage, and the garbage that other threads have moved to the global queue.
-pub(super) fn collect() {
+pub(crate) fn collect() {
     // Garbage is freed in order, so all of it is gone once this marker has run.
     let is_done = Arc::new(AtomicBool::new(false));
     let marker = is_done.clone();
