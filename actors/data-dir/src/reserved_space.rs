@@ -1,8 +1,8 @@
 //! A file (`ballast`) that reserves disk space so that kactor can start on a full disk.
 //!
-//! Startup writes a few small files: the lock, certificates, kubeconfigs, the boot counter and sled's page table. When
-//! the disk is full, each start shrinks the file by `STEP_BYTES` to make space for them. The file grows back once there
-//! is free space again.
+//! Startup writes a few small files: the lock, certificates, kubeconfigs and the boot counter. When the disk is full,
+//! each start shrinks the file by `STEP_BYTES` to make space for them. The file grows back once there is free space
+//! again.
 
 use std::fs::File;
 use std::io;

@@ -1,7 +1,7 @@
 //! Frees the memory that sled has marked for deferred freeing.
 //!
 //! sled frees write buffers and replaced pages through epoch-based reclamation, which advances only while sled is in
-//! use. kactor uses sled in bursts, so the garbage of one checkpoint would otherwise stay in memory until the next one.
+//! use. kactor uses sled in bursts, so the garbage of one burst would otherwise stay in memory until the next one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kactor_protocol::codec::CodecError;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
+use kactor_protocol::time::Timestamp;
 use kactor_state::{
     BodyCopy, ClusterState, DamageFlag, MetaRecord, RangeChecksum, StateRecordError, VersionRecord,
 };
@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::record::{LogIdRecord, MembershipRecord};
 
 mod bus_error;
+mod checkpoint_copy;
 mod checkpoint_file;
 mod cold_bodies;
 mod file_mapping;
@@ -31,7 +32,6 @@ mod generation_dirs;
 mod row_filter;
 mod scrub;
 mod sled_import;
-mod sled_rows;
 #[cfg(test)]
 mod tests;
 mod version_file;
@@ -75,12 +75,6 @@ pub enum StateDbError {
     /// A generation is one directory. Each full rewrite creates the next one.
     #[error("{} refers to generation {generation}, which does not exist", path.display())]
     MissingGeneration { path: PathBuf, generation: u64 },
-    #[error(
-        "the disk filled up too many times while writing the state machine database in {}; restart kactor \
-             to continue",
-        path.display()
-    )]
-    TooManyLeakedDatabases { path: PathBuf },
     #[error("the process is shutting down")]
     ShuttingDown,
 }
@@ -96,9 +90,7 @@ impl StateDbError {
             | Self::BehindJournal { .. }
             | Self::ChecksumMismatch { .. }
             | Self::MissingGeneration { .. } => true,
-            Self::UnsupportedFormat { .. }
-            | Self::TooManyLeakedDatabases { .. }
-            | Self::ShuttingDown => false,
+            Self::UnsupportedFormat { .. } | Self::ShuttingDown => false,
         }
     }
 
@@ -140,15 +132,14 @@ fn verify_checksum(
     Err(StateDbError::ChecksumMismatch { path: path.to_owned(), found, expected })
 }
 
-/// The newest supported format of sled's rows. Format 2 stores the checkpoint record in its own tree and allows garbage
-/// rows next to the checkpointed ones. In format 3 the rows hold locations in the version file (`version_file.rs`).
+/// The newest supported format of a checkpoint. Formats 1 and 2 exist only as rows in sled (`sled_import.rs`). From
+/// format 3 on, the versions are in a file of their own (`version_file.rs`).
 pub const STATE_DB_FORMAT: u32 = 3;
 
 /// Ties the stored object versions to a log position. Its encoding is persisted and must stay compatible
 /// (`tests/golden`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointMeta {
-    /// A database that writes an older format replaces this value.
     pub format: u32,
     pub last_applied: Option<LogIdRecord>,
     pub membership_id: Option<LogIdRecord>,
@@ -156,8 +147,7 @@ pub struct CheckpointMeta {
     pub state: MetaRecord,
 }
 
-/// The row that commits a checkpoint. All other rows either belong to it or are garbage. Its encoding is persisted and
-/// must stay compatible (`tests/golden`).
+/// Commits a checkpoint. Its encoding is persisted and must stay compatible (`tests/golden`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointRecord {
     pub meta: CheckpointMeta,
@@ -181,7 +171,7 @@ pub trait StateDb: Send {
     fn load(&mut self) -> Result<Option<LoadedCheckpoint>, StateDbError>;
 
     /// Called if the journal does not continue from what `load` returned. Returns a checkpoint of at least `index_min`
-    /// from a second copy, if there is one.
+    /// that an older kactor has left, if there is one.
     fn load_fallback(&mut self, _index_min: u64) -> Result<Option<LoadedCheckpoint>, StateDbError> {
         Ok(None)
     }
@@ -214,9 +204,9 @@ pub trait StateDb: Send {
         Vec::new()
     }
 
-    /// Returns whether the next checkpoint should be a `replace` if there is space for one.
-    fn prefers_replace(&self) -> bool {
-        false
+    /// When the database was last written as a whole. None of its garbage is older.
+    fn rewritten_at(&self) -> Option<Timestamp> {
+        None
     }
 
     /// Verifies about `bytes_max` more bytes of the stored data. Returns whether that completed a pass over all of it.
@@ -283,19 +273,4 @@ impl StateDb for InMemoryStateDb {
         let body_len = |it: &VersionRecord| it.object.as_ref().map_or(0, |it| it.value.body.len());
         storage.rows.values().map(|it| (it.key.as_str().len() + body_len(it)) as u64).sum()
     }
-}
-
-/// Builds a row key: the object's key, a zero byte (which no key contains), and the big-endian revision.
-pub(crate) fn row_key(key: &Key, revision: Revision) -> Bytes {
-    let mut out = Vec::with_capacity(key.as_str().len() + 9);
-    out.extend_from_slice(key.as_str().as_bytes());
-    out.push(0);
-    out.extend_from_slice(&revision.0.to_be_bytes());
-    out.into()
-}
-
-/// Returns the revision in a row key, if the row is a version of `key`.
-pub(crate) fn row_revision(row_key: &[u8], key: &Key) -> Option<Revision> {
-    let revision = row_key.strip_prefix(key.as_str().as_bytes())?.strip_prefix(&[0])?;
-    Some(Revision(u64::from_be_bytes(revision.try_into().ok()?)))
 }

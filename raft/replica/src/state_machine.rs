@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -113,8 +113,6 @@ pub(crate) struct ApplyProgress {
     apply_failure: Mutex<Option<ApplyFailure>>,
     /// The number of snapshots installed on disk. Incremented by the disk task.
     n_installed: AtomicU64,
-    /// `StateDb::prefers_replace` after the last disk job.
-    prefers_replace: AtomicBool,
     pub damage: StorageDamage,
     /// The last index that is durable in the database. Updated by the disk task.
     pub durable_index: AtomicU64,
@@ -149,7 +147,6 @@ impl ApplyProgress {
 
     fn observe(&self, state_db: &dyn StateDb) {
         self.disk_bytes.store(state_db.bytes_on_disk(), Ordering::Relaxed);
-        self.prefers_replace.store(state_db.prefers_replace(), Ordering::Relaxed);
     }
 
     fn record_checkpoint(&self, index: Option<u64>, written_at: Option<Duration>) {
@@ -183,6 +180,8 @@ impl StateMachine {
             writer,
             disk_failure: failure,
         } = storage;
+        let age =
+            state_db.rewritten_at().filter(|it| *it <= env.wall()).map(|it| env.wall().since(it));
         let position =
             loaded_meta.as_ref().map_or_else(ApplyPosition::default, |meta| ApplyPosition {
                 last_applied: meta.last_applied.map(LogId::from),
@@ -190,7 +189,7 @@ impl StateMachine {
                     meta.membership_id.map(LogId::from),
                     meta.membership.clone().into(),
                 ),
-                rewrites: RewriteSchedule::after_load(&shared_state.read(), env.monotonic()),
+                rewrites: RewriteSchedule::after_load(&shared_state.read(), age, env.monotonic()),
                 ..ApplyPosition::default()
             });
         let damage = StorageDamage::new(state_db.damage_flag());

@@ -1,4 +1,4 @@
-//! Tests the replica on a real disk: sled, the directory lock, and snapshot files.
+//! Tests the replica on a real disk: the database, the directory lock, and snapshot files.
 
 #![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
@@ -26,7 +26,7 @@ fn identity(cluster: &str) -> ReplicaIdentity {
 }
 
 async fn start(env: &Env, dir: &Path, cluster: &str) -> Replica {
-    let state_db = Box::new(reopen(env, &dir.join("state-db")).await);
+    let state_db = Box::new(FileStateDb::open(&dir.join("state-db")).unwrap());
     let config = ReplicaConfig::new(identity(cluster), dir.to_owned());
     start_and_wait_for_leader(env, config, state_db).await
 }
@@ -92,16 +92,6 @@ async fn wait_until(env: &Env, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Retries until sled's threads release the file lock. Only tests reopen a database in one process.
-async fn reopen(env: &Env, dir: &Path) -> FileStateDb {
-    loop {
-        match FileStateDb::open(dir) {
-            Ok(store) => return store,
-            Err(_) => env.sleep(Duration::from_millis(10)).await,
-        }
-    }
-}
-
 async fn compact(env: &Env, replica: &Replica) {
     let store = replica.store();
     let command = Command::Compact { now: env.wall(), revision: store.revision() };
@@ -160,7 +150,7 @@ fn recovery_includes_checkpoint_and_all_later_entries() {
             }
             let before = replica.store().shared_state().read().clone();
             replica.stop().await;
-            let mut store = reopen(&env, &db_dir).await;
+            let mut store = FileStateDb::open(&db_dir).unwrap();
             let missing = recovery::recover_replica(&env, &dir.join("missing"), &mut store).await;
             assert!(matches!(missing, Err(RecoveryError::NoStore { .. })), "{missing:?}");
             let recovered = recovery::recover_replica(&env, dir, &mut store).await.unwrap();
@@ -249,13 +239,9 @@ fn background_check_reports_an_identity_that_it_cannot_repair() {
 fn checkpoint_that_finds_a_damaged_file_rewrites_the_database_from_memory() {
     let runtime = HostRuntime::with_http_executors(1);
     let env = runtime.env().clone();
-    for (file, is_removed) in [
-        ("db", true),
-        ("checkpoints", true),
-        ("checkpoints", false),
-        ("versions", false),
-        ("versions", true),
-    ] {
+    for (file, is_removed) in
+        [("checkpoints", true), ("checkpoints", false), ("versions", false), ("versions", true)]
+    {
         let temp = tempfile::tempdir().unwrap();
         let test = async {
             let replica = start(&env, temp.path(), "c1").await;
@@ -309,7 +295,7 @@ fn disk_use_stays_bounded_under_churn() {
             (peak_bytes, live_bytes)
         })
         .unwrap();
-    // 240 MB were written. The 160 MiB cover the journal, one round of history, 32 MiB of sled slack, and one
+    // 240 MB were written. The 160 MiB cover the journal, one round of history, 32 MiB of garbage, and one
     // rewrite.
     println!("live {live_bytes} bytes, peak on disk {peak_bytes} bytes");
     assert!(
@@ -488,7 +474,7 @@ fn slow_checkpoint_applies_backpressure_and_bounds_journal() {
             wait_until(&env, || store.status().problem.is_none()).await;
             let before = store.shared_state().read().checksums().clone();
             replica.stop().await;
-            let state_db = Box::new(reopen(&env, &temp.path().join("state-db")).await);
+            let state_db = Box::new(FileStateDb::open(&temp.path().join("state-db")).unwrap());
             let replica = start_with(&env, temp.path(), state_db).await;
             assert_eq!(*replica.store().shared_state().read().checksums(), before);
             replica.stop().await;

@@ -32,8 +32,6 @@ pub const FEATURE_LEVEL_MAX: u32 = 6;
 pub const LEVEL_0_4: u32 = 6;
 /// The first feature level at which every host runs kactor 0.3 or later.
 pub const LEVEL_0_3: u32 = 5;
-/// The first feature level at which the state machine database may keep object versions in a file of their own.
-pub const LEVEL_VERSION_FILE: u32 = 4;
 /// The first feature level at which keys may be rotated.
 pub const LEVEL_ROTATED_KEYS: u32 = 3;
 /// The first feature level at which deletions are not treated as retries.

@@ -25,7 +25,7 @@ pub use body_file::{BodyFile, DamageFlag};
 pub use checksum::{ObjectChecksum, ObjectMismatch, RangeChecksum, first_mismatch};
 pub use command::{
     ApplyResult, Change, Command, CommandOutcome, FEATURE_LEVEL_MAX, LEVEL_0_3, LEVEL_0_4,
-    LEVEL_ROTATED_KEYS, LEVEL_VERSION_FILE,
+    LEVEL_ROTATED_KEYS,
 };
 pub use compaction::{CompactionPolicy, EXPIRY_BATCH_LEN_MAX};
 pub use derived::DerivedData;

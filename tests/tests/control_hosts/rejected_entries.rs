@@ -10,7 +10,7 @@ use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_replica::data_dir::read_identity;
-use kactor_replica::state_db::{CheckpointMeta, FileStateDb, StateDb, StateDbError};
+use kactor_replica::state_db::{CheckpointMeta, FileStateDb, StateDb};
 use kactor_replica::{NoPeers, Replica, ReplicaConfig};
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_state::{ClusterState, MetaRecord};
@@ -27,33 +27,14 @@ fn put(name: &str) -> Write {
     Write::Put { key, precondition: Precondition::None, value, expires_at: None }
 }
 
-/// Opens the store, retrying while it is locked: a child that another test has forked holds this process's locks until
-/// it execs.
-async fn open(env: &Env, dir: &Path) -> FileStateDb {
-    for _ in 0..2400 {
-        match FileStateDb::open(&dir.join("applied")) {
-            Err(StateDbError::Io { source, .. }) if source.to_string().contains("lock") => {
-                env.sleep(Duration::from_millis(50)).await;
-            }
-            opened => return opened.unwrap(),
-        }
-    }
-    panic!("the state machine database is still locked");
-}
-
-/// Waits until no forked child holds the database's lock. The explicit unlock also applies to a child forked just now.
-fn wait_unlocked(dir: &Path) {
-    let current = std::fs::read_to_string(dir.join("applied/current")).unwrap();
-    let path = dir.join(format!("applied/generation-{}/db", current.trim()));
-    let file = std::fs::File::open(path).unwrap();
-    wait_until("the store is unlocked", || file.try_lock().map_err(|it| it.to_string()));
-    file.unlock().unwrap();
+fn open(dir: &Path) -> FileStateDb {
+    FileStateDb::open(&dir.join("applied")).unwrap()
 }
 
 async fn start(env: &Env, dir: &Path) -> Replica {
     let identity = read_identity(env.disk.as_ref(), dir).unwrap().unwrap();
     let config = ReplicaConfig::new(identity, dir.to_owned());
-    let state_db = Box::new(open(env, dir).await);
+    let state_db = Box::new(open(dir));
     Replica::start(env.clone(), config, state_db, Arc::new(NoPeers)).await.unwrap()
 }
 
@@ -63,7 +44,7 @@ async fn append_unappliable_entry(env: &Env, dir: &Path) -> u64 {
     replica.checkpoint().await.unwrap();
     replica.stop().await;
     {
-        let mut state_db = open(env, dir).await;
+        let mut state_db = open(dir);
         let loaded = state_db.load().unwrap().unwrap();
         let revision = Revision(u64::MAX - REVISIONS_LEFT);
         let meta = MetaRecord { revision, ..loaded.state.meta_record() };
@@ -87,7 +68,6 @@ pub fn break_log(data_dir: &Path) -> u64 {
     let (env, dir) = (runtime.env().clone(), data_dir.join("store"));
     let index =
         runtime.block_on(async move { append_unappliable_entry(&env, &dir).await }).unwrap();
-    wait_unlocked(&data_dir.join("store"));
     index
 }
 

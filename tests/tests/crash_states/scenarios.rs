@@ -89,7 +89,7 @@ fn clean_stop_and_restart() {
     run.try_power_cuts();
 }
 
-/// Each round writes enough for a checkpoint. Long names in random order make sled rewrite pages all over its file.
+/// Each round writes enough for a checkpoint. Long names spread its rows over many pages.
 #[test]
 fn writes_across_checkpoints() {
     const ROUNDS: usize = 4;

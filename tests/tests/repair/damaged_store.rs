@@ -1,5 +1,5 @@
 //! A damaged store is rebuilt from the other control hosts. A single host restores it from a snapshot.
-//! Damage never goes unnoticed, and damage to sled's files does not matter.
+//! Damage never goes unnoticed, and a damaged checkpoint file is repaired.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -205,28 +205,26 @@ fn single_host_refuses_to_start_from_a_journal_that_lost_its_end() {
 }
 
 #[test]
-fn single_host_needs_none_of_sleds_files() {
+fn single_host_repairs_its_checkpoint_file_and_rewrites_nothing() {
     let mut host = TestCluster::start(NodeRuntime::None);
     // Enough entries for the journal to be purged.
     (0..1100).for_each(|nth| write(&host, &format!("c{nth}")));
     force_checkpoint(&host, "first");
-    let damages: [fn(&Path); 3] = [
-        |generation| flip_bit(&generation.join("conf"), |_| 53),
-        |generation| open_for_writing(&generation.join("db")).set_len(4096).unwrap(),
-        |generation| fs::remove_file(generation.join("db")).unwrap(),
+    let first_generation = generation(&host);
+    let damages: [fn(&Path); 4] = [
+        |generation| flip_bit(&generation.join("checkpoints"), |bytes| bytes.len() / 2),
+        |generation| fs::remove_file(generation.join("checkpoints")).unwrap(),
+        |generation| fs::remove_file(generation.join("checkpoints-copy")).unwrap(),
+        |generation| fs::write(generation.join("checkpoints"), "").unwrap(),
     ];
-    for damage in damages {
+    for (case, damage) in damages.into_iter().enumerate() {
         host.kill();
-        damage(&generation(&host));
+        damage(&first_generation);
         host.restart();
-        assert!(["c0", "c1099", "first-9"].into_iter().all(|it| is_stored(&host, it)));
+        assert!(["c0", "c1099", "first-9"].into_iter().all(|it| is_stored(&host, it)), "{case}");
+        force_checkpoint(&host, &format!("after-{case}"));
     }
-    // The next checkpoint rebuilds sled's files, which then replace a lost checkpoint file.
-    force_checkpoint(&host, "second");
-    host.kill();
-    fs::write(generation(&host).join("checkpoints"), "").unwrap();
-    host.restart();
-    assert!(["c0", "second-9"].into_iter().all(|it| is_stored(&host, it)));
+    assert_eq!(generation(&host), first_generation);
     wait_healthy([&host], 1);
 }
 

@@ -5,14 +5,14 @@
 //! encoded `FileRecord`}. Each CRC continues the previous one, so a record is only valid after the records that it was
 //! written after. A checkpoint is any number of `Rows` followed by a `Commit`.
 //!
-//! Reading stops at the first invalid record, and yields the last checkpoint before it. After a power cut that is the
-//! last completed one. After damage it is an older one, which is just as good while the journal continues from it
-//! (`open.rs`).
+//! Reading repairs each invalid record from the file's copy (`checkpoint_copy.rs`). It stops at the first one that
+//! the copy lacks too, and yields the last checkpoint before it. After a power cut that is the last completed one. After
+//! damage it is an older one, which is just as good while the journal continues from it (`open.rs`).
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Seek, SeekFrom, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use kactor_protocol::codec;
@@ -22,6 +22,7 @@ use kactor_runtime::env::durable::{self, FileAccess};
 use serde::{Deserialize, Serialize};
 
 use super::CheckpointRecord;
+use super::checkpoint_copy::{self, CheckpointCopy, copy_range};
 use super::version_file::VersionLocation;
 
 pub(super) const CHECKPOINT_FILE: &str = "checkpoints";
@@ -59,9 +60,15 @@ pub(super) struct CheckpointFile {
     path: PathBuf,
     /// The end of the last complete checkpoint, or of the rows from `append_rows`.
     end: FilePosition,
+    copy: CheckpointCopy,
 }
 
 impl CheckpointFile {
+    /// Whether `dir` has the file or its copy.
+    pub fn exists(dir: &Path) -> bool {
+        [CHECKPOINT_FILE, checkpoint_copy::COPY_FILE].iter().any(|it| dir.join(it).exists())
+    }
+
     /// Atomically and durably creates or replaces the file, with at most one checkpoint.
     pub fn create(
         dir: &Path,
@@ -72,18 +79,24 @@ impl CheckpointFile {
         if let Some((rows, record)) = checkpoint {
             end = write_records(&mut contents, end, rows, Some(record))?;
         }
+        let copy = CheckpointCopy::reset(dir)?;
         durable::replace(&path, &contents, FileAccess::Owner)?;
-        Ok(Self { path, end })
+        Ok(Self { path, end, copy })
     }
 
     /// Reads the last complete checkpoint and makes it durable.
     pub fn open(dir: &Path) -> io::Result<(Self, Option<CheckpointIndex>)> {
         let path = dir.join(CHECKPOINT_FILE);
-        let file = File::options().read(true).write(true).open(&path)?;
+        let mut options = File::options();
+        let file = options.read(true).write(true).create(true).mode(0o600).open(&path)?;
+        let mut reader = checkpoint_copy::RepairingReader::open(dir, &file);
         let (mut locations, mut pending, mut last) = (BTreeMap::new(), Vec::new(), None);
-        let mut position = read_header(&file)?;
+        let header = reader.read(0, |file| Ok(read_header(file)?.map(|it| ((), it))))?;
+        let mut position = header.map(|((), first)| first);
         let (mut last_start, mut end) = (0, position.unwrap_or_default());
-        while let Some((record, next)) = position.map_or(Ok(None), |it| read_record(&file, it))? {
+        while let Some(at) = position
+            && let Some((record, next)) = reader.read(at.offset, |file| read_record(file, at))?
+        {
             position = Some(next);
             match record {
                 FileRecord::Rows(mut rows) => pending.append(&mut rows),
@@ -101,8 +114,9 @@ impl CheckpointFile {
         if file.metadata()?.len() > end.offset {
             tracing::warn!(path = %path.display(), offset = end.offset, "ignoring an incomplete or damaged checkpoint");
         }
+        let copy = reader.finish(end.offset)?;
         rewrite_and_sync(&file, last_start, end.offset)?;
-        Ok((Self { path, end }, last.map(|record| CheckpointIndex { record, locations })))
+        Ok((Self { path, end, copy }, last.map(|record| CheckpointIndex { record, locations })))
     }
 
     pub fn end(&self) -> FilePosition {
@@ -111,7 +125,11 @@ impl CheckpointFile {
 
     /// Durably appends a checkpoint. The versions that it refers to must be durable.
     pub fn append(&mut self, rows: &[IndexRow], record: &CheckpointRecord) -> io::Result<()> {
-        self.append_records(rows, Some(record))
+        self.append_records(rows, Some(record))?;
+        if let Err(error) = self.copy.update(&self.path, self.end.offset) {
+            tracing::warn!(%error, path = %self.path.display(), "failed to copy the checkpoint file; the next checkpoint tries again");
+        }
+        Ok(())
     }
 
     /// Durably appends some rows of the checkpoint that the next `append` commits. If that is never called, this file
@@ -146,12 +164,7 @@ impl CheckpointFile {
 /// After a failed sync the kernel marks the pages clean: reads return them from the page cache, but no later sync
 /// writes them to disk unless they are written again (fsync(2)). Only the last checkpoint can be affected.
 fn rewrite_and_sync(file: &File, start: u64, end: u64) -> io::Result<()> {
-    let mut buffer = vec![0; 64 << 10];
-    for offset in (start..end).step_by(buffer.len()) {
-        let len = buffer.len().min(usize::try_from(end - offset).unwrap_or(usize::MAX));
-        file.read_exact_at(&mut buffer[..len], offset)?;
-        file.write_all_at(&buffer[..len], offset)?;
-    }
+    copy_range(file, file, start..end)?;
     file.sync_data()
 }
 
@@ -216,7 +229,7 @@ pub(super) fn read_record(
 }
 
 /// Returns `None` if the file is too short.
-fn read_bytes(file: &File, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
+pub(super) fn read_bytes(file: &File, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
     let mut bytes = vec![0; len];
     match file.read_exact_at(&mut bytes, offset) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),

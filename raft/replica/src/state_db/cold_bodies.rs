@@ -4,7 +4,7 @@
 //! rarely read. Other live objects stay in the heap: reading them never waits for the disk, and caches may hold their
 //! bodies for a long time, which would keep the file of a removed generation allocated.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -22,36 +22,46 @@ pub(super) fn is_cold(record: &VersionRecord, next_key: Option<&Key>) -> bool {
         || record.object.as_ref().is_some_and(|it| it.expires_at.is_some())
 }
 
-/// Collects the cold versions among rows that arrive ordered by key and then by revision.
-#[derive(Default)]
-pub(super) struct ColdBodySelector {
-    cold: Vec<(Key, Revision, VersionLocation)>,
-    /// The last row, unless it is already known to be cold.
-    last: Option<(Key, Revision, VersionLocation)>,
-}
+/// A version in the version file.
+pub(super) type LocatedVersion = (Key, Revision, VersionLocation);
 
-impl ColdBodySelector {
-    pub fn push(&mut self, record: &VersionRecord, location: VersionLocation) {
-        self.cold.extend(self.last.take().filter(|it| it.0 == record.key));
-        let version = (record.key.clone(), record.revision, location);
-        match &record.object {
-            Some(object) if object.expires_at.is_some() => self.cold.push(version),
-            _ => self.last = Some(version),
+/// Where the bodies that are still in the heap were written, so that they can leave it once they are replaced.
+#[derive(Default)]
+pub(super) struct HotVersions(BTreeMap<Key, (Revision, VersionLocation)>);
+
+impl HotVersions {
+    /// Takes a version that was just written, and adds those to `cold` that are cold now.
+    pub fn add(
+        &mut self,
+        record: &VersionRecord,
+        location: VersionLocation,
+        cold: &mut Vec<LocatedVersion>,
+    ) {
+        // The changes after a rewrite that replaced a failed checkpoint can repeat its versions.
+        if self.0.get(&record.key).is_some_and(|it| it.0 >= record.revision) {
+            return;
+        }
+        cold.extend(
+            self.0.remove_entry(&record.key).map(|(key, (at, location))| (key, at, location)),
+        );
+        match is_cold(record, None) {
+            true => cold.push((record.key.clone(), record.revision, location)),
+            false => self.insert(record, location),
         }
     }
 
-    /// Returns whether `record` may replace a version that an earlier checkpoint left in the heap.
-    pub fn lacks_predecessor(&self, record: &VersionRecord) -> bool {
-        let is_create = record.object.as_ref().is_some_and(|it| it.created == record.revision);
-        !is_create && self.last.as_ref().is_none_or(|it| it.0 != record.key)
+    /// Takes a version of a whole state that is not cold.
+    pub fn insert(&mut self, record: &VersionRecord, location: VersionLocation) {
+        if record.object.is_some() {
+            self.0.insert(record.key.clone(), (record.revision, location));
+        }
     }
 
-    pub fn push_predecessor(&mut self, key: Key, revision: Revision, location: VersionLocation) {
-        self.cold.push((key, revision, location));
-    }
-
-    pub fn finish(self, file: &VersionFile) -> impl Iterator<Item = BodyCopy> {
-        self.cold.into_iter().filter_map(|(key, revision, at)| file.body_copy(key, revision, at))
+    /// Forgets a compacted version. Its successors may have been compacted before any checkpoint.
+    pub fn remove(&mut self, key: &Key, revision: Revision) {
+        if self.0.get(key).is_some_and(|it| it.0 == revision) {
+            self.0.remove(key);
+        }
     }
 }
 
@@ -70,9 +80,9 @@ impl ColdRows {
         Self { position, is_cold: VecDeque::new() }
     }
 
-    /// Adds a row. `next` is the one that will follow it.
-    pub fn push(&mut self, record: &VersionRecord, next: Option<&VersionRecord>) {
-        self.is_cold.push_back(is_cold(record, next.map(|it| &it.key)));
+    /// Adds the next row.
+    pub fn push(&mut self, is_cold: bool) {
+        self.is_cold.push_back(is_cold);
     }
 
     /// Returns the cold bodies of the next record that has any. The result is empty once all are taken.

@@ -1,13 +1,13 @@
 //! The state machine database on a real disk: a sequence of generations (`generation.rs`), of which one is current.
 //!
 //! `replace` writes a new generation at its final path, and the `current` file points to the generation once it is
-//! complete. That reclaims recovers from an error, and rebuilds sled's files: a generation that an earlier
-//! process wrote is loaded without sled, and is replaced at the first checkpoint.
+//! complete. That reclaims garbage, and recovers from an error.
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
-use kactor_protocol::ErrorChain;
+use kactor_protocol::{ErrorChain, Timestamp};
 use kactor_runtime::env::durable;
 use kactor_state::{BodyCopy, ClusterState, DamageFlag, RangeChecksum};
 
@@ -19,15 +19,12 @@ use super::generation_dirs::{
 use super::sled_import::{self, ImportedCheckpoint};
 use super::{CheckpointMeta, DirtyRows, LoadedCheckpoint, StateDb, StateDbError, io_error};
 
-/// From this number of objects on, a rewrite does not keep two sled databases open.
-const LARGE_STATE_OBJECTS_MIN: u64 = 2048;
-
 pub struct FileStateDb {
     dir: PathBuf,
     generation: Generation,
     /// A generation written in advance for a later `replace`.
     prepared: Option<(CheckpointMeta, Generation)>,
-    /// The highest generation number used. Numbers are not reused, because a failed database may still write to its
+    /// The highest generation number used. Numbers are not reused, because an import that hangs may still write to its
     /// directory.
     highest_generation: u64,
     /// Why `load` could not read sled's files.
@@ -142,9 +139,7 @@ impl StateDb for FileStateDb {
         meta: &CheckpointMeta,
         checksum: RangeChecksum,
     ) -> Result<(), StateDbError> {
-        self.generation.write_changes(rows, &checkpoint_record(meta, checksum))?;
-        crate::sled_garbage::collect();
-        Ok(())
+        self.generation.write_changes(rows, &checkpoint_record(meta, checksum))
     }
 
     fn prepare(&mut self, state: &ClusterState, meta: &CheckpointMeta) -> Result<(), StateDbError> {
@@ -162,10 +157,7 @@ impl StateDb for FileStateDb {
     fn replace(&mut self, state: &ClusterState, meta: &CheckpointMeta) -> Result<(), StateDbError> {
         let next = match self.prepared.take_if(|it| it.0 == *meta) {
             Some((_, next)) => next,
-            None => {
-                self.close_sled_before_rewrite(state)?;
-                self.write_generation(state, meta)?
-            }
+            None => self.write_generation(state, meta)?,
         };
         if let Err(error) = write_current(&self.dir, next.number) {
             self.prepared = Some((meta.clone(), next));
@@ -173,7 +165,6 @@ impl StateDb for FileStateDb {
         }
         let old = std::mem::replace(&mut self.generation, next);
         self.remove(old);
-        crate::sled_garbage::collect();
         Ok(())
     }
 
@@ -181,8 +172,9 @@ impl StateDb for FileStateDb {
         self.generation.take_cold_bodies()
     }
 
-    fn prefers_replace(&self) -> bool {
-        self.generation.sled.is_none()
+    fn rewritten_at(&self) -> Option<Timestamp> {
+        let modified = self.dir.join(CURRENT_FILE).metadata().ok()?.modified().ok()?;
+        Some(Timestamp(modified.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()?))
     }
 
     fn scrub(&mut self, bytes_max: u64) -> Result<bool, StateDbError> {
@@ -199,19 +191,6 @@ impl StateDb for FileStateDb {
 }
 
 impl FileStateDb {
-    /// sled keeps memory for each of its pages, which the next database can reuse. The closed one's files still hold
-    /// the last checkpoint. They stay current, because only a rewrite that finds a damaged body is followed by a
-    /// further checkpoint in this generation, and that is ruled out first.
-    fn close_sled_before_rewrite(&mut self, state: &ClusterState) -> Result<(), StateDbError> {
-        let Generation { sled, versions, path, .. } = &mut self.generation;
-        if sled.is_some() && state.n_objects() >= LARGE_STATE_OBJECTS_MIN {
-            versions.verify_bodies(state).map_err(io_error("verifying", path))?;
-            *sled = None;
-            crate::sled_garbage::collect();
-        }
-        Ok(())
-    }
-
     /// Durably writes the state as a new generation, without switching `current` to it.
     fn write_generation(
         &mut self,
@@ -274,10 +253,6 @@ impl FileStateDb {
 
     pub(super) fn fail_next_generation_at(&mut self, n_steps: u32) {
         self.next_generation_steps = Some(n_steps);
-    }
-
-    pub(super) fn sled_rows(&mut self) -> &mut super::sled_rows::SledRows {
-        self.generation.sled.as_mut().expect("this process created the generation")
     }
 
     pub(super) fn is_mapped(&self, body: &[u8]) -> bool {

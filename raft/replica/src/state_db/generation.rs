@@ -1,22 +1,20 @@
-//! One generation of the state machine database: a version file, a checkpoint file, and the same contents in sled.
+//! One generation of the state machine database: a version file, and a checkpoint file with its copy.
 //!
-//! A checkpoint appends and syncs its versions, updates sled, and then appends to and syncs the checkpoint file, which
-//! commits it. A crash at any earlier point leaves only bytes that no committed checkpoint refers to.
+//! A checkpoint appends and syncs its versions, and then appends to and syncs the checkpoint file, which commits it. A
+//! crash at any earlier point leaves only bytes that no committed checkpoint refers to.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use kactor_protocol::ids::Revision;
-use kactor_protocol::store::Key;
 use kactor_state::{BodyCopy, ClusterState, DamageFlag, RangeChecksum, StateLoader, VersionRecord};
 
-use super::checkpoint_file::{CHECKPOINT_FILE, CheckpointFile, CheckpointIndex, IndexRow};
-use super::cold_bodies::{ColdBodySelector, ColdRows, is_cold};
+use super::checkpoint_file::{CheckpointFile, CheckpointIndex, IndexRow};
+use super::cold_bodies::{ColdRows, HotVersions, is_cold};
 use super::generation_dirs::generation_path;
 use super::scrub::ScrubCursor;
 use super::sled_import::ImportedCheckpoint;
-use super::sled_rows::SledRows;
 use super::version_file::{VersionFile, VersionLocation};
 use super::{
     CheckpointMeta, CheckpointRecord, DirtyRows, LoadedCheckpoint, STATE_DB_FORMAT, StateDbError,
@@ -25,8 +23,6 @@ use super::{
 
 /// A rewrite holds this many versions in memory at a time, and syncs two files after each batch.
 const REWRITE_BATCH_LEN: usize = 2048;
-/// This many rows fill about two of sled's write buffers. sled allocates more for as long as the disk lags behind.
-const REWRITE_BUFFERED_ROWS_MAX: usize = REWRITE_BATCH_LEN / 4;
 
 pub(super) struct Generation {
     pub number: u64,
@@ -34,8 +30,7 @@ pub(super) struct Generation {
     pub versions: VersionFile,
     /// `None` until an existing generation is loaded.
     checkpoints: Option<CheckpointFile>,
-    /// `None` if an earlier process created the generation, or if it is about to be replaced.
-    pub sled: Option<SledRows>,
+    hot_versions: HotVersions,
     /// The revision of the last checkpoint.
     revision: Revision,
     /// The bodies from `write_state` and from `write_changes` that `take_cold_bodies` has not returned yet.
@@ -53,11 +48,9 @@ impl Generation {
         std::fs::create_dir(&path).map_err(io_error("creating", &path))?;
         let mut generation = Self::open(dir, number, damage)?;
         generation.reset_checkpoints(None)?;
-        generation.sled = Some(SledRows::create(&path)?);
         Ok(generation)
     }
 
-    /// Opens an existing generation without touching sled's files.
     pub fn open(dir: &Path, number: u64, damage: DamageFlag) -> Result<Self, StateDbError> {
         let path = generation_path(dir, number);
         Ok(Self {
@@ -65,7 +58,7 @@ impl Generation {
             versions: VersionFile::open(&path, damage).map_err(io_error("opening", &path))?,
             path,
             checkpoints: None,
-            sled: None,
+            hot_versions: HotVersions::default(),
             revision: Revision::ZERO,
             cold_rows: ColdRows::default(),
             cold_bodies: Vec::new(),
@@ -76,7 +69,7 @@ impl Generation {
     }
 
     pub fn has_checkpoint_file(&self) -> bool {
-        self.path.join(CHECKPOINT_FILE).exists()
+        CheckpointFile::exists(&self.path)
     }
 
     /// Replaces the checkpoint file by one with at most this checkpoint.
@@ -105,7 +98,7 @@ impl Generation {
     pub fn load(&mut self) -> Result<Option<LoadedCheckpoint>, StateDbError> {
         let read_error = io_error("reading", &self.path);
         let (file, index) = CheckpointFile::open(&self.path).map_err(&read_error)?;
-        self.checkpoints = Some(file);
+        (self.checkpoints, self.hot_versions) = (Some(file), HotVersions::default());
         let Some(CheckpointIndex { record, locations }) = index else { return Ok(None) };
         let CheckpointRecord { meta, n_objects, hash_sum } = record;
         if meta.format > STATE_DB_FORMAT {
@@ -131,6 +124,9 @@ impl Generation {
                 Err(error) => return Err(read_error(error)),
             };
             let is_cold = is_cold(&record, next_key);
+            if !is_cold {
+                self.hot_versions.insert(&record, location);
+            }
             loader.push(record)?;
             if let Some(body_crc) = damaged_body_crc {
                 tracing::error!(%key, %revision, "an object version is damaged and cannot be read");
@@ -152,30 +148,22 @@ impl Generation {
         rows: &DirtyRows,
         record: &CheckpointRecord,
     ) -> Result<(), StateDbError> {
-        let last_revision = self.revision;
-        let added = rows.iter().filter_map(move |((key, revision), row)| match row {
-            // This version was created and compacted since the last checkpoint. If it was a tombstone, it must hide the
-            // older rows in sled until they are removed.
-            None if *revision > last_revision => {
-                Some(VersionRecord::new(key.clone(), *revision, None))
-            }
-            _ => row.clone(),
-        });
-        let removed: Vec<_> = rows.iter().filter(|it| it.1.is_none()).map(|it| it.0).collect();
-        let locations = self.append_versions(added.clone(), None)?;
-        let (mut cold, mut rows) = (ColdBodySelector::default(), Vec::new());
+        let added = rows.values().flatten();
+        let locations = self.append_versions(added.clone().cloned(), None)?;
+        let (mut cold, mut index_rows) = (Vec::new(), Vec::with_capacity(rows.len()));
         for (version, location) in added.zip(locations) {
-            if let Some(sled) = &mut self.sled
-                && cold.lacks_predecessor(&version)
-                && let Some((revision, at)) = sled.predecessor(&version.key, version.revision)?
-            {
-                cold.push_predecessor(version.key.clone(), revision, at);
-            }
-            cold.push(&version, location);
-            rows.push(self.add_row(version, location, record)?);
+            self.hot_versions.add(version, location, &mut cold);
+            index_rows.push(self.added_row(version, location, record)?);
         }
-        self.commit(rows, &removed, record)?;
-        self.cold_bodies.extend(cold.finish(&self.versions));
+        // A later version was created and compacted since the last checkpoint, so it was never written.
+        let removed = rows.iter().filter(|((_, at), row)| row.is_none() && *at <= self.revision);
+        for ((key, revision), _) in removed {
+            self.hot_versions.remove(key, *revision);
+            index_rows.push((key.clone(), *revision, None));
+        }
+        self.commit(&index_rows, record)?;
+        let copy = |(key, revision, at)| self.versions.body_copy(key, revision, at);
+        self.cold_bodies.extend(cold.into_iter().filter_map(copy));
         Ok(())
     }
 
@@ -196,16 +184,16 @@ impl Generation {
             let (mut batch, mut rows) = (batch.into_iter(), Vec::with_capacity(locations.len()));
             for location in locations {
                 let version = batch.next().expect("each version has a location");
-                self.cold_rows.push(&version, batch.as_slice().first().or(versions.peek()));
-                rows.push(self.add_row(version, location, &record)?);
-                if rows.len().is_multiple_of(REWRITE_BUFFERED_ROWS_MAX)
-                    && let Some(sled) = &mut self.sled
-                {
-                    sled.release_buffers()?;
+                let next = batch.as_slice().first().or(versions.peek());
+                let is_cold = is_cold(&version, next.map(|it| &it.key));
+                self.cold_rows.push(is_cold);
+                if !is_cold {
+                    self.hot_versions.insert(&version, location);
                 }
+                rows.push(self.added_row(&version, location, &record)?);
             }
             if versions.peek().is_none() {
-                return self.commit(rows, &[], &record);
+                return self.commit(&rows, &record);
             }
             self.checkpoint_file().append_rows(&rows).map_err(io_error("writing", &self.path))?;
         }
@@ -229,35 +217,27 @@ impl Generation {
         self.checkpoints.as_mut().expect("a generation is loaded before a write")
     }
 
-    /// Adds a durable version to sled, and returns its row for the checkpoint file.
-    fn add_row(
+    /// Returns a durable version's row for the checkpoint file.
+    fn added_row(
         &mut self,
-        version: VersionRecord,
+        version: &VersionRecord,
         location: VersionLocation,
         record: &CheckpointRecord,
     ) -> Result<IndexRow, StateDbError> {
-        let state = &record.meta.state;
-        assert!(version.revision <= state.revision, "a checkpoint has no later versions");
+        assert!(
+            version.revision <= record.meta.state.revision,
+            "a checkpoint has no later versions"
+        );
         self.fail_point()?;
-        if let Some(sled) = &mut self.sled {
-            sled.insert(&version, location, state)?;
-        }
-        Ok((version.key, version.revision, Some(location)))
+        Ok((version.key.clone(), version.revision, Some(location)))
     }
 
-    /// `rows` are the added ones that are not in the checkpoint file yet.
-    fn commit(
-        &mut self,
-        mut rows: Vec<IndexRow>,
-        removed: &[&(Key, Revision)],
-        record: &CheckpointRecord,
-    ) -> Result<(), StateDbError> {
+    /// `rows` are those that are not in the checkpoint file yet.
+    fn commit(&mut self, rows: &[IndexRow], record: &CheckpointRecord) -> Result<(), StateDbError> {
         let revision = record.meta.state.revision;
         assert!(revision >= self.revision, "a checkpoint's revision never decreases");
-        self.commit_in_sled(removed, record)?;
-        rows.extend(removed.iter().map(|(key, revision)| (key.clone(), *revision, None)));
         self.fail_point()?;
-        self.checkpoint_file().append(&rows, record).map_err(io_error("writing", &self.path))?;
+        self.checkpoint_file().append(rows, record).map_err(io_error("writing", &self.path))?;
         self.revision = revision;
         Ok(())
     }
@@ -268,18 +248,6 @@ impl Generation {
         source: Option<(&VersionFile, &ClusterState)>,
     ) -> Result<Vec<VersionLocation>, StateDbError> {
         self.versions.append(&mut records, source).map_err(io_error("writing", &self.path))
-    }
-
-    fn commit_in_sled(
-        &mut self,
-        removed: &[&(Key, Revision)],
-        record: &CheckpointRecord,
-    ) -> Result<(), StateDbError> {
-        self.fail_point()?;
-        let Some(sled) = &mut self.sled else { return Ok(()) };
-        sled.commit(record)?;
-        removed.iter().try_for_each(|(key, revision)| sled.remove(key, *revision))?;
-        if removed.is_empty() { Ok(()) } else { sled.sync() }
     }
 
     /// See `StateDb::scrub`.

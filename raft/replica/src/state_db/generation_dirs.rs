@@ -1,6 +1,6 @@
 //! The directories `generation-N` of the state machine database, and the file `current` that selects one of them.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -28,10 +28,8 @@ pub(super) fn list_generations(dir: &Path) -> Result<Vec<u64>, StateDbError> {
     Ok(numbers)
 }
 
-/// Removes a generation. Truncates its log first, to free the space even if sled still has the file open.
 pub(super) fn remove_generation(dir: &Path, number: u64) -> Result<(), StateDbError> {
     let path = generation_path(dir, number);
-    let _ = File::options().write(true).open(path.join("db")).and_then(|it| it.set_len(0));
     fs::remove_dir_all(&path).map_err(io_error("removing", &path))
 }
 

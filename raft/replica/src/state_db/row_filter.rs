@@ -1,6 +1,6 @@
 //! Determines which rows (MVCC object versions) in sled belong to the last complete state machine checkpoint.
 //!
-//! sled's atomic batches are not used because they take a process-wide lock, so a crash leaves two kinds of garbage:
+//! The rows were not written atomically, so a crash may have left two kinds of garbage:
 //! versions from the interrupted checkpoint, which are all above the checkpoint's revision, and compacted versions that
 //! were not removed yet. Both can be identified from the revision and the compaction revision. The second case uses the
 //! compaction rule of `ClusterState` and depends on this write order: a key's older versions are removed first, never

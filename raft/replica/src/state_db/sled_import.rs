@@ -1,5 +1,5 @@
-//! Reads the checkpoint in a generation's sled database. That is needed if a kactor without checkpoint files wrote the
-//! generation, or if the checkpoint file is damaged.
+//! Reads the checkpoint that a kactor up to 0.3 has left in a generation's sled database: one row for each object
+//! version, and one that commits them. kactor 0.1 wrote nothing else.
 //!
 //! sled changes its files when it opens them, and can panic or hang if they are damaged. So it opens a copy, on a
 //! thread of its own, and the generation stays as it was whatever happens.
@@ -14,10 +14,16 @@ use kactor_protocol::codec;
 use kactor_state::{ClusterState, RangeChecksum};
 
 use super::row_filter::RowClassifier;
-use super::sled_rows::{CHECKPOINT_KEY, FORMAT_VERSION_FILE, codec_error, open_sled, sled_error};
 use super::version_file::{VersionFile, VersionLocation};
 use super::{CheckpointMeta, CheckpointRecord, STATE_DB_FORMAT, StateDbError, io_error};
 
+/// The first format whose rows refer to the version file, instead of containing the versions.
+const FORMAT_VERSION_FILE: u32 = 3;
+/// The tree name and key of the checkpoint record.
+pub(super) const CHECKPOINT_KEY: &[u8] = b"checkpoint";
+/// sled cannot open its files with another size than they were written with.
+const SEGMENT_BYTES: usize = 256 << 10;
+const CACHE_BYTES: u64 = 256 << 10;
 /// The key of the metadata row in format 1, stored among the versions.
 const META_ROW: &[u8] = b"meta";
 /// sled is considered hung if it yields no row for this long, plus the time to read its files very slowly.
@@ -141,6 +147,38 @@ fn send_rows(copy: &Path, original: &Path, items: &ItemSender) -> Result<(), Sta
     send(checkpoint)?;
     rows.scan_prefix(b"/")
         .try_for_each(|row| send(SledItem::Row(row.map_err(&read_error)?.1.to_vec())))
+}
+
+pub(super) fn open_sled(path: &Path) -> Result<(sled::Db, sled::Tree), StateDbError> {
+    let config = sled::Config::new()
+        .path(path)
+        .mode(sled::Mode::LowSpace)
+        .cache_capacity(CACHE_BYTES)
+        .segment_size(SEGMENT_BYTES)
+        .flush_every_ms(None);
+    let rows = config.open().map_err(sled_error("opening", path))?;
+    let checkpoint_tree = rows.open_tree(CHECKPOINT_KEY).map_err(sled_error("opening", path))?;
+    Ok((rows, checkpoint_tree))
+}
+
+fn codec_error(path: &Path) -> impl Fn(codec::CodecError) -> StateDbError {
+    move |source| StateDbError::Codec { path: path.to_owned(), source }
+}
+
+/// Converts a sled error, preserving the I/O error kind to distinguish a full disk from a broken one.
+fn sled_error(operation: &'static str, path: &Path) -> impl Fn(sled::Error) -> StateDbError {
+    let wrap = io_error(operation, path);
+    move |error| match error {
+        sled::Error::Io(source) => wrap(source),
+        sled::Error::Corruption { .. } => {
+            wrap(io::Error::new(io::ErrorKind::InvalidData, "the database file is corrupt"))
+        }
+        // sled uses these errors when the files violate its invariants.
+        sled::Error::ReportableBug(_) | sled::Error::CollectionNotFound(_) => {
+            wrap(io::Error::new(io::ErrorKind::InvalidData, error))
+        }
+        other => wrap(io::Error::other(other)),
+    }
 }
 
 /// Copies sled's log and its large pages, and its page table unless that is only partly written. The settings file is

@@ -1,9 +1,8 @@
-//! Tests of the state machine database on a real disk: crashes, damaged files, and several stores in one process.
+//! Tests of the state machine database on a real disk: crashes, damaged files, and those of earlier releases.
 
 mod checkpoint_file;
-mod concurrent_stores;
 mod crashes;
-mod full_disk;
-mod sled_damage;
+mod generations;
+mod sled_import;
 mod version_file;
 mod workload;

@@ -18,7 +18,7 @@ impl StateMachine {
         let mut position = self.position();
         let rows_bytes = std::mem::take(&mut position.dirty_bytes);
         self.progress.pending_bytes.store(0, Ordering::Relaxed);
-        let is_rewrite = self.should_rewrite(&mut position.rewrites) || self.should_rebuild();
+        let is_rewrite = self.should_rewrite(&mut position.rewrites);
         let full_state = is_rewrite.then(|| self.shared_state.read().clone());
         position.rewrites.record_checkpoint(full_state.as_ref());
         PendingCheckpoint {
@@ -33,13 +33,6 @@ impl StateMachine {
             n_installed: self.progress.n_installed.load(Ordering::Relaxed),
             state_machine: self.clone(),
         }
-    }
-
-    /// Returns whether the database asks to be replaced, and that is possible.
-    fn should_rebuild(&self) -> bool {
-        self.progress.prefers_replace.load(Ordering::Relaxed)
-            && !self.progress.damage.blocks_rewrite()
-            && self.disk_space.free_bytes() >= rewrite_bytes(&self.shared_state.read())
     }
 }
 

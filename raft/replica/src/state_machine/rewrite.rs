@@ -5,24 +5,23 @@
 
 use std::time::Duration;
 
-use kactor_state::{ClusterState, LEVEL_VERSION_FILE};
+use kactor_state::ClusterState;
 
 use crate::disk_space::DiskSpace;
 
-/// The database is rewritten once it exceeds this multiple of the state's size plus `SLED_OVERHEAD_BYTES`. Both copies
+/// The database is rewritten once it exceeds this multiple of the state's size plus `SLACK_BYTES`. Both copies
 /// exist during the rewrite, and together they should stay within three times the state's size.
 const GROWTH_FACTOR_MAX: u64 = 2;
 /// Estimated overhead of a row, in addition to its key and body.
 pub(super) const ROW_OVERHEAD_BYTES: u64 = 128;
-/// Estimated size of a version's header and of its rows in the checkpoint file and in sled, in format 3. sled writes a
-/// page several times while it fills: 950 to 1,320 bytes are needed with keys of 80 bytes.
-const VERSION_OVERHEAD_BYTES: u64 = 1408;
-/// Estimated overhead of sled: partly filled segments and pages being moved.
-const SLED_OVERHEAD_BYTES: u64 = 8 << 20;
+/// Estimated size of a version's header and of its rows in the checkpoint file and its copy. Each has the key.
+const VERSION_OVERHEAD_BYTES: u64 = 640;
+/// Keeps a small database from being rewritten often, and covers errors of the estimates.
+const SLACK_BYTES: u64 = 8 << 20;
 /// Garbage may contain Secrets that were deleted, or encrypted with a retired key.
 const GARBAGE_AGE_MAX: Duration = Duration::from_secs(6 * 3600);
-/// The age of garbage is not stored. This limit applies after a start, so that restarts do not keep postponing it.
-const INHERITED_GARBAGE_AGE_MAX: Duration = Duration::from_secs(30 * 60);
+/// Garbage that is overdue at a start, or whose age is unknown, waits this long. A start has other work to do.
+const DELAY_AFTER_START: Duration = Duration::from_secs(30 * 60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// All times are monotonic.
@@ -36,8 +35,10 @@ pub(super) struct RewriteSchedule {
 }
 
 impl RewriteSchedule {
-    pub fn after_load(state: &ClusterState, now: Duration) -> Self {
-        let garbage_deadline = (state.compacted().0 > 0).then(|| now + INHERITED_GARBAGE_AGE_MAX);
+    /// `age` is the time since the last rewrite. So a restart neither causes the next one nor postpones it.
+    pub fn after_load(state: &ClusterState, age: Option<Duration>, now: Duration) -> Self {
+        let left = GARBAGE_AGE_MAX.saturating_sub(age.unwrap_or(Duration::MAX));
+        let garbage_deadline = (state.compacted().0 > 0).then(|| now + left.max(DELAY_AFTER_START));
         Self { garbage_deadline, ..Self::default() }
     }
 
@@ -65,9 +66,8 @@ impl RewriteSchedule {
         let can_shrink = self.last_rewrite_bytes.is_none_or(|it| state_bytes < it);
         // With small objects, even a new database exceeds the growth factor.
         let bytes_max = (state_bytes * GROWTH_FACTOR_MAX)
-            .max(state_bytes + state.n_objects() * VERSION_OVERHEAD_BYTES)
-            + inline_bytes(state) * GROWTH_FACTOR_MAX;
-        if can_shrink && disk_bytes > bytes_max + SLED_OVERHEAD_BYTES {
+            .max(state_bytes + state.n_objects() * VERSION_OVERHEAD_BYTES);
+        if can_shrink && disk_bytes > bytes_max + SLACK_BYTES {
             return true;
         }
         let Some(deadline) = self.garbage_deadline else { return false };
@@ -96,28 +96,20 @@ impl RewriteSchedule {
     }
 }
 
-/// Estimates the disk space needed to write rows of this size in any format.
+/// Estimates the disk space needed to write rows of this size.
 pub(super) fn checkpoint_bytes(rows_bytes: u64) -> u64 {
-    rows_bytes.saturating_mul(2).saturating_add(SLED_OVERHEAD_BYTES)
+    rows_bytes.saturating_mul(2).saturating_add(SLACK_BYTES)
 }
 
-/// Estimates the disk space needed to install this state next to the old one in any format.
+/// Estimates the disk space needed to install this state next to the old one, also on a host of an earlier release.
 pub(crate) fn install_bytes(state: &ClusterState) -> u64 {
-    checkpoint_bytes(stored_bytes(state)).saturating_add(inline_bytes(state))
+    checkpoint_bytes(stored_bytes(state))
 }
 
-/// Estimates the size of the second copy of each version that sled's rows hold in format 2.
-fn inline_bytes(state: &ClusterState) -> u64 {
-    if state.feature_level() < LEVEL_VERSION_FILE { stored_bytes(state) } else { 0 }
-}
-
-/// Estimates the disk space needed for a rewrite in the format that the state's feature level selects.
+/// Estimates the disk space needed for a rewrite.
 pub(super) fn rewrite_bytes(state: &ClusterState) -> u64 {
-    if state.feature_level() < LEVEL_VERSION_FILE {
-        return install_bytes(state);
-    }
     let n_versions = state.n_objects() + state.revision().0.saturating_sub(state.compacted().0);
-    let overhead_bytes = n_versions * VERSION_OVERHEAD_BYTES + SLED_OVERHEAD_BYTES;
+    let overhead_bytes = n_versions * VERSION_OVERHEAD_BYTES + SLACK_BYTES;
     state.live_bytes() + state.history_bytes() + overhead_bytes
 }
 

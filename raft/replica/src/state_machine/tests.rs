@@ -8,7 +8,6 @@ use futures::FutureExt;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
 use kactor_sim_world::SimWorld;
-use kactor_state::LEVEL_VERSION_FILE;
 use openraft::RaftSnapshotBuilder;
 
 use super::*;
@@ -63,10 +62,9 @@ fn transact(write: Write) -> Command {
     Command::Transact { now: NOW, proposal: Propose::single_write(write) }
 }
 
-/// Builds a state for format 3 without history.
+/// Builds a state without history.
 fn state_with(n_objects: usize, body_len: usize) -> ClusterState {
     let mut state = ClusterState::new();
-    state.apply(0, Command::SetFeatureLevel { now: NOW, level: LEVEL_VERSION_FILE });
     let (uid, body) = ("u".repeat(36).as_str().into(), vec![0; body_len].into());
     let value = StoreValue { storage_version: 1, flags: 0, uid, body };
     for nth in 0..n_objects {
@@ -142,8 +140,14 @@ fn old_garbage_causes_one_rewrite() {
         world.sleep(7 * HOUR).await;
         assert!(!requests_rewrite(&state_machine));
         let state = state_machine.shared_state.read();
-        let restarted = RewriteSchedule::after_load(&state, Duration::ZERO);
-        assert!(restarted.is_due(&state, 0, &state_machine.disk_space, HOUR));
+        for (age_hours, is_due) in
+            [(Some(2), false), (Some(5), true), (Some(9), true), (None, true)]
+        {
+            let age = age_hours.map(|it| it * HOUR);
+            let restarted = RewriteSchedule::after_load(&state, age, Duration::ZERO);
+            let is_due_at = |now| restarted.is_due(&state, 0, &state_machine.disk_space, now);
+            assert_eq!((is_due_at(HOUR / 4), is_due_at(HOUR)), (false, is_due), "{age:?}");
+        }
     });
 }
 

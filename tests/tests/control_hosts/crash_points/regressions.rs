@@ -127,17 +127,3 @@ fn host_killed_at_end_of_join_restarts_without_token() {
     operation.check().unwrap();
     assert!(!operation.host().cluster.data_dir().join("joining").exists());
 }
-
-/// sled writes a snapshot file when it opens. A kill or a full disk leaves a partial one behind.
-#[test]
-fn ignores_partial_sled_snapshot_file() {
-    let mut writes = AcknowledgedWrites::new();
-    let mut host = host_with_objects("host-a", &mut writes);
-    host.cluster.kill_if_started();
-    let state_db_dir = host.cluster.data_dir().join("store/applied");
-    let current = std::fs::read_to_string(state_db_dir.join("current")).unwrap();
-    let generation = state_db_dir.join(format!("generation-{}", current.trim()));
-    assert!(generation.join("db").is_file(), "sled's directory layout has changed");
-    std::fs::write(generation.join("snap.00000000000FFFFF.generating"), b"half").unwrap();
-    host.verify_recovery(&mut writes).unwrap();
-}

@@ -1,4 +1,4 @@
-//! Tests of the checkpoint file: interrupted appends, damage, the background check, and its encoding.
+//! Tests of the checkpoint file: interrupted appends, repairs from its copy, the background check, and its encoding.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -8,8 +8,9 @@ use kactor_protocol::codec;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 
-use super::crashes::{checkpoint, copy_dir, current_generation};
+use super::crashes::{checkpoint, copy_dir, current_generation, open_crash_copy};
 use super::workload::Workload;
+use crate::state_db::checkpoint_copy::COPY_FILE;
 use crate::state_db::checkpoint_file::{CHECKPOINT_FILE, CheckpointFile};
 use crate::state_db::version_file::{VERSION_FILE, VersionLocation};
 use crate::state_db::{CheckpointRecord, FileStateDb, StateDb, StateDbError};
@@ -18,7 +19,7 @@ use crate::state_db::{CheckpointRecord, FileStateDb, StateDb, StateDbError};
 fn interrupted_append_yields_the_previous_checkpoint_and_can_be_repeated() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("store");
-    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::with_format(1, 3));
+    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::new(1));
     let path = current_generation(&dir).join(CHECKPOINT_FILE);
     checkpoint(&mut store, &mut workload, 20);
     let (old_len, old_index) = (fs::read(&path).unwrap().len(), workload.log().len());
@@ -31,6 +32,7 @@ fn interrupted_append_yields_the_previous_checkpoint_and_can_be_repeated() {
             let copy = temp.path().join(format!("{case}-{offset}"));
             copy_dir(&dir, &copy);
             fs::write(current_generation(&copy).join(CHECKPOINT_FILE), contents).unwrap();
+            fs::write(current_generation(&copy).join(COPY_FILE), &complete[..old_len]).unwrap();
             let mut reopened = FileStateDb::open(&copy).unwrap();
             let mut resumed = workload.resumed_at(old_index);
             assert!(
@@ -44,6 +46,44 @@ fn interrupted_append_yields_the_previous_checkpoint_and_can_be_repeated() {
                 "{case} at {offset}"
             );
         }
+    }
+}
+
+#[test]
+fn either_file_is_restored_from_the_other_without_a_rewrite() {
+    type Damage = fn(&Path);
+    fn flip(path: &Path, percent: usize) {
+        let mut bytes = fs::read(path).unwrap();
+        let offset = (bytes.len() - 1) * percent / 100;
+        bytes[offset] ^= 1;
+        fs::write(path, bytes).unwrap();
+    }
+    let (intact, removed): (Damage, Damage) = (|_| {}, |it| fs::remove_file(it).unwrap());
+    let cases: [(&str, Damage, Damage); 8] = [
+        ("removed", removed, intact),
+        ("emptied", |it| fs::write(it, "").unwrap(), intact),
+        ("header", |it| flip(it, 0), intact),
+        ("last byte", |it| flip(it, 100), intact),
+        ("both, in different records", |it| flip(it, 90), |it| flip(it, 5)),
+        ("no copy, as from 0.3", intact, removed),
+        ("damaged copy", intact, |it| flip(it, 50)),
+        ("long copy", intact, |it| fs::write(it, [7; 100_000]).unwrap()),
+    ];
+    for (case, damage_original, damage_copy) in cases {
+        let temp = tempfile::tempdir().unwrap();
+        let [dir, damaged] = ["store", "damaged"].map(|it| temp.path().join(it));
+        let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::new(2));
+        (0..3).for_each(|_| checkpoint(&mut store, &mut workload, 30));
+        let [original, copy] = [CHECKPOINT_FILE, COPY_FILE];
+        damage_original(&current_generation(&dir).join(original));
+        damage_copy(&current_generation(&dir).join(copy));
+        let (mut reopened, loaded) = open_crash_copy(&dir, &damaged);
+        assert!(loaded.unwrap().state == *workload.state(), "{case}");
+        scrub(&mut reopened).unwrap();
+        checkpoint(&mut reopened, &mut workload, 30);
+        let read = |name| fs::read(damaged.join("generation-1").join(name)).unwrap();
+        assert!(read(original) == read(copy), "{case}");
+        assert!(reopened.load().unwrap().unwrap().state == *workload.state(), "{case}");
     }
 }
 
@@ -71,8 +111,7 @@ fn scrub(store: &mut FileStateDb) -> Result<u32, StateDbError> {
 #[test]
 fn scrub_finds_damage_anywhere_in_both_files() {
     let temp = tempfile::tempdir().unwrap();
-    let (mut store, mut workload) =
-        (FileStateDb::open(temp.path()).unwrap(), Workload::with_format(4, 3));
+    let (mut store, mut workload) = (FileStateDb::open(temp.path()).unwrap(), Workload::new(4));
     (0..3).for_each(|_| checkpoint(&mut store, &mut workload, 30));
     for name in [CHECKPOINT_FILE, VERSION_FILE] {
         let path = current_generation(temp.path()).join(name);

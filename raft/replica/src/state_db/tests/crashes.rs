@@ -1,4 +1,4 @@
-//! Simulates power loss at every step of a checkpoint, with sled's buffered writes either lost or flushed.
+//! Simulates power loss at every step of a checkpoint.
 //!
 //! Each case asserts that the loaded state is exactly the previous or the new checkpoint, that replaying the log's tail
 //! reaches the current state, and that a checkpoint taken during that replay is exact too.
@@ -9,15 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::workload::Workload;
-use crate::state_db::checkpoint_file::CHECKPOINT_FILE;
 use crate::state_db::{CheckpointMeta, FileStateDb, LoadedCheckpoint, StateDb, StateDbError};
-
-/// What happens to sled's buffered writes on power loss.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum BufferedWrites {
-    Lost,
-    Flushed,
-}
 
 pub(super) fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
@@ -25,12 +17,7 @@ pub(super) fn copy_dir(from: &Path, to: &Path) {
         let to = to.join(entry.file_name());
         match entry.file_type().unwrap().is_dir() {
             true => copy_dir(&entry.path(), &to),
-            // sled's background threads may delete an obsolete file after it was listed.
-            false => {
-                if let Err(error) = fs::copy(entry.path(), to) {
-                    assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{error}");
-                }
-            }
+            false => drop(fs::copy(entry.path(), to).unwrap()),
         }
     }
 }
@@ -47,13 +34,6 @@ pub(super) fn current_generation(dir: &Path) -> PathBuf {
     dir.join(format!("generation-{}", fs::read_to_string(dir.join("current")).unwrap().trim()))
 }
 
-/// Loads a copy without the checkpoint file, which is what a kactor from before that file leaves behind.
-pub(super) fn load_from_sled(dir: &Path, to: &Path) -> Option<LoadedCheckpoint> {
-    copy_dir(dir, to);
-    fs::remove_file(current_generation(to).join(CHECKPOINT_FILE)).unwrap();
-    FileStateDb::open(to).unwrap().load().unwrap()
-}
-
 pub(super) fn checkpoint(store: &mut FileStateDb, workload: &mut Workload, n_commands: usize) {
     workload.run(n_commands);
     let (rows, meta) = workload.take_checkpoint();
@@ -65,11 +45,11 @@ fn applied_index(meta: &CheckpointMeta) -> usize {
 }
 
 /// Crashes a store at step `n_steps` of its last checkpoint. Returns whether the checkpoint reached that step.
-fn crash_at_step(seed: u64, format: u32, n_steps: u32, buffered: BufferedWrites) -> bool {
-    let context = format!("seed {seed}, format {format}, step {n_steps}, {buffered:?}");
+fn crash_at_step(seed: u64, n_steps: u32) -> bool {
+    let context = format!("seed {seed}, step {n_steps}");
     let temp = tempfile::tempdir().unwrap();
     let (dir, copy) = (temp.path().join("a"), temp.path().join("b"));
-    let mut workload = Workload::with_format(seed, format);
+    let mut workload = Workload::new(seed);
     let mut store = FileStateDb::open(&dir).unwrap();
     let has_checkpoint = seed != 0;
     if has_checkpoint {
@@ -83,9 +63,6 @@ fn crash_at_step(seed: u64, format: u32, n_steps: u32, buffered: BufferedWrites)
     store.fail_at(n_steps);
     let result = store.checkpoint(&rows, &meta, workload.state().checksum());
     assert!(matches!(result, Ok(()) | Err(StateDbError::ShuttingDown)), "{context}: {result:?}");
-    if buffered == BufferedWrites::Flushed {
-        store.sled_rows().sync().unwrap();
-    }
     let (mut reopened, loaded) = open_crash_copy(&dir, &copy);
     let loaded_index = loaded.as_ref().map_or(0, |it| applied_index(&it.meta));
     let expected = [checkpointed_index, workload.log().len()];
@@ -93,17 +70,6 @@ fn crash_at_step(seed: u64, format: u32, n_steps: u32, buffered: BufferedWrites)
         expected.contains(&loaded_index),
         "{context}: loaded the state at index {loaded_index}, expected one of {expected:?}"
     );
-    // An older kactor loads the rows in sled instead.
-    if let Some(from_sled) = load_from_sled(&dir, &temp.path().join("older")) {
-        let index = applied_index(&from_sled.meta);
-        assert!(
-            expected.contains(&index) && index >= loaded_index,
-            "{context}: sled is at {index}"
-        );
-        assert!(from_sled.state == *workload.resumed_at(index).state(), "{context}: sled differs");
-    } else {
-        assert_eq!(loaded_index, 0, "{context}: sled has no checkpoint");
-    }
     assert!(
         loaded_index == expected[1] || result.is_err(),
         "{context}: a completed checkpoint was lost"
@@ -142,14 +108,9 @@ fn crash_at_step(seed: u64, format: u32, n_steps: u32, buffered: BufferedWrites)
 
 #[test]
 fn checkpoint_is_atomic_at_every_crash_point() {
-    for (seed, format) in [(1, 2), (0, 3), (1, 3)] {
-        for buffered in [BufferedWrites::Lost, BufferedWrites::Flushed] {
-            let mut n_steps = 0;
-            while crash_at_step(seed, format, n_steps, buffered) {
-                n_steps += 1;
-            }
-            assert!(n_steps > 10, "only {n_steps} crash points were tested");
-        }
+    for seed in [0, 1] {
+        let n_steps = (0..).take_while(|it| crash_at_step(seed, *it)).count();
+        assert!(n_steps > 1, "only {n_steps} crash points were tested");
     }
 }
 
@@ -163,8 +124,6 @@ fn interrupted_rewrite_keeps_previous_generation() {
     let (rows, meta) = workload.take_checkpoint();
     store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
     let before = workload.state().clone();
-    // The rewrite also migrates the database from format 2 to format 3.
-    workload.set_feature_level(kactor_state::LEVEL_VERSION_FILE);
     workload.run(80);
     let mut n_steps = 0;
     loop {
@@ -187,19 +146,4 @@ fn interrupted_rewrite_keeps_previous_generation() {
     store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
     let (_, loaded) = open_crash_copy(&dir, &temp.path().join("last"));
     assert!(loaded.unwrap().state == *workload.state());
-}
-
-#[test]
-fn detects_lost_row() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut workload = Workload::new(3);
-    let mut store = FileStateDb::open(temp.path()).unwrap();
-    workload.run(100);
-    let (rows, meta) = workload.take_checkpoint();
-    store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
-    let live = workload.state().range("/", None, 1, None).unwrap().items.remove(0);
-    store.sled_rows().remove(&live.key, live.modified).unwrap();
-    store.sled_rows().sync().unwrap();
-    let error = store.load_fallback(0).unwrap_err();
-    assert!(matches!(error, StateDbError::ChecksumMismatch { .. }), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Tests of format 3: its encoding, the migration to it, damage to its version file, and which bodies leave the heap.
+//! Tests of the version file: its encoding, damage to it, and which bodies leave the heap.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -12,7 +12,7 @@ use kactor_protocol::store::{Key, StoreValue};
 use kactor_protocol::time::Timestamp;
 use kactor_state::{ClusterState, DerivedData, StoredObject, VersionRecord};
 
-use super::crashes::{checkpoint, copy_dir, load_from_sled, open_crash_copy};
+use super::crashes::{checkpoint, copy_dir, open_crash_copy};
 use super::workload::Workload;
 use crate::state_db::version_file::{VERSION_FILE, VersionFile, VersionLocation};
 use crate::state_db::{FileStateDb, StateDb};
@@ -35,7 +35,7 @@ fn assert_cold_bodies_are_mapped(store: &FileStateDb, state: &ClusterState) -> u
 fn cold_bodies_leave_the_heap_after_checkpoint_rewrite_and_load() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("store");
-    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::with_format(1, 3));
+    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::new(1));
     let mut earlier_states = Vec::new();
     for round in 0..12 {
         checkpoint(&mut store, &mut workload, 30);
@@ -46,8 +46,16 @@ fn cold_bodies_leave_the_heap_after_checkpoint_rewrite_and_load() {
         assert!(assert_cold_bodies_are_mapped(&store, workload.state()) > 0);
         earlier_states.push((workload.log().len(), workload.state().clone()));
     }
-    let (reopened, loaded) = open_crash_copy(&dir, &temp.path().join("copy"));
-    let loaded = loaded.unwrap().state;
+    let (mut reopened, loaded) = open_crash_copy(&dir, &temp.path().join("copy"));
+    let mut loaded = loaded.unwrap().state;
+    assert_cold_bodies_are_mapped(&reopened, &loaded);
+    // The loaded bodies leave the heap too, once they are replaced.
+    let n_loaded = workload.log().len();
+    checkpoint(&mut reopened, &mut workload, 30);
+    for (index, command) in (1..).zip(workload.log()).skip(n_loaded) {
+        loaded.apply(index, command.clone());
+    }
+    reopened.take_cold_bodies().into_iter().for_each(|it| loaded.use_body_copy(it));
     assert_cold_bodies_are_mapped(&reopened, &loaded);
     earlier_states.push((workload.log().len(), loaded));
     // A reader's bodies outlive their generation and the database.
@@ -75,7 +83,7 @@ fn load_does_not_hold_all_events_in_the_heap() {
         };
         VersionRecord::new(object.key.clone(), object.modified, Some(&object))
     });
-    let mut meta = Workload::with_format(1, 3).meta();
+    let mut meta = Workload::new(1).meta();
     (meta.state.revision, meta.state.compacted) = (Revision(N_EVENTS), Revision(N_EVENTS));
     let state = ClusterState::from_records(meta.state.clone(), records).unwrap();
     let (dir, copy) = (temp.path().join("store"), temp.path().join("copy"));
@@ -106,7 +114,7 @@ fn large_rewrite_is_written_and_mapped_in_batches() {
         };
         VersionRecord::new(key, object.modified, Some(&object))
     });
-    let mut meta = Workload::with_format(1, 3).meta();
+    let mut meta = Workload::new(1).meta();
     meta.state.revision = Revision(6000);
     let written = ClusterState::from_records(meta.state.clone(), records).unwrap();
     let dir = temp.path().join("store");
@@ -119,50 +127,14 @@ fn large_rewrite_is_written_and_mapped_in_batches() {
     }
     assert_cold_bodies_are_mapped(&store, &state);
     let loaded = open_crash_copy(&dir, &temp.path().join("copy")).1.unwrap();
-    let imported = load_from_sled(&dir, &temp.path().join("sled")).unwrap();
-    assert!([&state, &loaded.state, &imported.state].iter().all(|it| **it == written));
-
-    // The next rewrite closes the old sled database first, unless it is going to find damage.
-    let path = dir.join("generation-2").join(VERSION_FILE);
-    let intact = fs::read(&path).unwrap();
-    let file = fs::File::options().write(true).open(path).unwrap();
-    file.write_all_at(b"x", intact.len() as u64 - 1).unwrap();
-    assert!(store.replace(&state, &meta).unwrap_err().is_corruption());
-    assert!(!store.prefers_replace());
-    file.write_all_at(&intact, 0).unwrap();
-    store.fail_next_generation_at(3000);
-    store.replace(&state, &meta).unwrap_err();
-    assert!(store.prefers_replace());
-    assert!(load_from_sled(&dir, &temp.path().join("closed")).unwrap().state == written);
-    store.fail_next_generation_at(u32::MAX);
-    store.replace(&state, &meta).unwrap();
-    assert!(!store.prefers_replace());
-}
-
-#[test]
-fn format_changes_only_with_a_rewrite_at_its_feature_level() {
-    let temp = tempfile::tempdir().unwrap();
-    let dir = temp.path().join("store");
-    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::new(2));
-    for (step, (level, is_rewrite, format)) in
-        [(3, false, 2), (3, true, 2), (4, false, 2), (4, true, 3), (4, false, 3)].iter().enumerate()
-    {
-        workload.set_feature_level(*level);
-        checkpoint(&mut store, &mut workload, 20);
-        if *is_rewrite {
-            store.replace(workload.state(), &workload.meta()).unwrap();
-        }
-        let loaded = load_from_sled(&dir, &temp.path().join(step.to_string())).unwrap();
-        assert_eq!(loaded.meta.format, *format, "step {step}");
-        assert!(loaded.state == *workload.state(), "step {step}");
-    }
+    assert!(state == written && loaded.state == written);
 }
 
 #[test]
 fn detects_damage_and_ignores_partial_append() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("store");
-    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::with_format(3, 3));
+    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::new(3));
     workload.run(40);
     store.replace(workload.state(), &workload.meta()).unwrap();
     let path = Path::new("generation-2").join(VERSION_FILE);
@@ -190,7 +162,7 @@ fn detects_damage_and_ignores_partial_append() {
 fn rewrite_detects_damage_to_mapped_bodies() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("store");
-    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::with_format(1, 3));
+    let (mut store, mut workload) = (FileStateDb::open(&dir).unwrap(), Workload::new(1));
     checkpoint(&mut store, &mut workload, 30);
     workload.use_cold_bodies(&mut store);
     let path = dir.join("generation-1").join(VERSION_FILE);
@@ -222,7 +194,7 @@ fn damaged_cold_bodies_are_loaded_only_with_a_single_voter() {
         };
         VersionRecord::new(key(name), Revision(revision), Some(&object))
     });
-    let mut meta = Workload::with_format(1, 3).meta();
+    let mut meta = Workload::new(1).meta();
     meta.state.revision = Revision(3);
     let state = ClusterState::from_records(meta.state.clone(), records).unwrap();
     for (text, n_voters, damaged_revision) in [

@@ -1,4 +1,4 @@
-//! A random workload for the sled tests: applies commands as the state machine does and collects the rows for each
+//! A random workload: applies commands as the state machine does and collects the rows for each
 //! checkpoint.
 
 use std::sync::Arc;
@@ -7,12 +7,12 @@ use bytes::Bytes;
 use kactor_protocol::ids::{ReplicaId, TraceId, Uid};
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
-use kactor_state::{ApplyResult, ClusterState, Command, LEVEL_VERSION_FILE, VersionRecord};
+use kactor_state::{ApplyResult, ClusterState, Command, VersionRecord};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::record::{LogIdRecord, MembershipRecord};
-use crate::state_db::{CheckpointMeta, DirtyRows, StateDb};
+use crate::state_db::{CheckpointMeta, DirtyRows, STATE_DB_FORMAT, StateDb};
 
 pub struct Workload {
     rng: StdRng,
@@ -31,19 +31,6 @@ impl Workload {
         }
     }
 
-    /// Starts at a feature level at which a new generation has this format.
-    pub fn with_format(seed: u64, format: u32) -> Self {
-        let mut workload = Self::new(seed);
-        if format == 3 {
-            workload.set_feature_level(LEVEL_VERSION_FILE);
-        }
-        workload
-    }
-
-    pub fn set_feature_level(&mut self, level: u32) {
-        self.apply(Command::SetFeatureLevel { now: Timestamp(0), level });
-    }
-
     pub fn use_cold_bodies(&mut self, store: &mut dyn StateDb) {
         let batches = std::iter::repeat_with(|| store.take_cold_bodies());
         let copies = batches.take_while(|it| !it.is_empty()).flatten();
@@ -57,6 +44,16 @@ impl Workload {
     /// All commands so far. Log entry `n` is at position `n - 1`.
     pub fn log(&self) -> &[Command] {
         &self.log
+    }
+
+    /// Every version that was ever created.
+    pub fn all_versions(&self) -> Vec<VersionRecord> {
+        let mut state = ClusterState::new();
+        let results = (1..).zip(&self.log).map(|(index, it)| state.apply(index, it.clone()));
+        let changes = results.flat_map(|it| it.changes);
+        changes
+            .map(|it| VersionRecord::new(it.key.clone(), it.revision, it.current.as_ref()))
+            .collect()
     }
 
     /// Applies `n` random commands: mostly puts to a few keys, plus deletions and compactions.
@@ -99,7 +96,7 @@ impl Workload {
             1 => return Command::BeginLeaderEpoch { now, leader: ReplicaId(1) },
             2..5 => Write::Delete { key, precondition: Precondition::None },
             _ => {
-                // Some values are larger than a page, so sled stores them in blob files.
+                // Some values are larger than a page, which sled stores in files of their own.
                 let len = if self.rng.random_range(0..12) == 0 { 90_000 } else { 700 };
                 let byte = self.rng.random_range(b'a'..=b'z');
                 let body = Bytes::from(vec![byte; self.rng.random_range(1..len)]);
@@ -136,7 +133,7 @@ impl Workload {
     pub fn meta(&self) -> CheckpointMeta {
         let id = LogIdRecord { term: 1, index: self.log.len() as u64 };
         CheckpointMeta {
-            format: if self.state.feature_level() >= LEVEL_VERSION_FILE { 3 } else { 2 },
+            format: STATE_DB_FORMAT,
             last_applied: Some(id),
             membership_id: None,
             membership: MembershipRecord::default(),
