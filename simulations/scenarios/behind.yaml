@@ -1,4 +1,5 @@
 # A control host falls so far behind that it needs a snapshot, and crashes while receiving it. It always recovers.
+# Later it misses less, and catches up from the log in sled unless that has failed.
 name: behind
 hosts: 3+1
 objects:
@@ -26,6 +27,11 @@ faults:
   - at 96s write 50 objects of 120kB
   - at 114s crash c1 at any write for 10s
   - at 130s kill c1 for 5s
+  - at 140s write 10 objects of 120kB
+  - at 142s kill c3 for 5s
+  - at 143s write 20 objects of 120kB
+  - at 150s kill c2 for 5s
+  - at 151s write 20 objects of 120kB
 expect:
   - deployment/web is Available within 30s
-lasts: 140s
+lasts: 165s

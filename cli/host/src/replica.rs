@@ -11,6 +11,7 @@ use anyhow::{Context, bail, ensure};
 use kactor_cluster::host::FIRST_REPLICA;
 use kactor_data_dir::DataDir;
 use kactor_protocol::ids::ReplicaId;
+use kactor_replica::archive::{ArchiveConfig, SledArchiveDb};
 use kactor_replica::data_dir::{DirLock, ReplicaIdentity, read_identity, repair_identity};
 use kactor_replica::state_db::{FileStateDb, InMemoryStateDb, StateDb};
 use kactor_replica::{
@@ -208,12 +209,13 @@ impl RunningStore {
         restrict_to_owner(&store_dir)?;
         let lock = DirLock::acquire(&store_dir)?;
         let cluster = config.identity.cluster.clone();
-        // The empty placeholder replica that replaces a damaged store uses an in-memory database, because the damaged
-        // database's threads may still be writing to the usual path.
+        // The empty placeholder replica that replaces a damaged store has nothing to keep.
         let database: Box<dyn StateDb> = match config.identity.replica == PLACEHOLDER_REPLICA.0 {
             true => Box::new(InMemoryStateDb::default()),
             false => Box::new(FileStateDb::open(&store_dir.join("applied"))?),
         };
+        let archive = Some(ArchiveConfig::new(SledArchiveDb::new(store_dir.join("log"))));
+        let config = ReplicaConfig { archive, ..config };
         let replica = Replica::start(env.clone(), config, database, transport).await;
         let replica = replica.context("failed to start the store")?;
         write_cluster_name(&dir.cluster_name_file(), &cluster)?;

@@ -3,7 +3,7 @@
 //! The journal is the WAL. The leader epoch is a fencing token that each new leader increments, the restore epoch
 //! increases with each restore or recovery, and the feature level is like etcd's cluster version.
 
-use kactor_replica::{CheckpointReport, ResourceReport, StoreReport, TransferReport};
+use kactor_replica::{CheckpointReport, LogReport, ResourceReport, StoreReport, TransferReport};
 use kactor_text::format::{format_bytes, format_duration, format_micros};
 use kactor_text::terminal::escape;
 
@@ -28,6 +28,7 @@ pub fn render(store: &StoreReport) -> String {
             ),
         ),
         ("log", format!("last {}, committed {}, applied {}", log.last, log.committed, log.applied)),
+        ("retained", describe_retained(log)),
         ("revision", format!("{}; oldest readable revision {}", store.revision, store.compacted)),
         (
             "journal",
@@ -82,6 +83,17 @@ pub fn transfer_rows(store: &StoreReport) -> Vec<(&'static str, String)> {
         (name, format!("snapshot {direction} {}: {transferred}{total} in {elapsed}", it.host))
     };
     store.transfers.iter().map(row).collect()
+}
+
+fn describe_retained(log: &LogReport) -> String {
+    let LogReport { first, first_in_journal, last, .. } = *log;
+    match log.sled_bytes {
+        0 => format!("entries {first} to {last}, in the journal"),
+        n_bytes => format!(
+            "entries {first} to {last}; those before {first_in_journal} in sled, {}",
+            format_bytes(n_bytes)
+        ),
+    }
 }
 
 fn format_segment_count(n: u64) -> String {

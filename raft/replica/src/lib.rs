@@ -2,10 +2,12 @@
 //!
 //! This is the only crate that uses openraft and sled. Writes are acknowledged once they are in the journal
 //! (`journal.rs`, on `Env`'s disk). The state machine is checkpointed (`state_db.rs`) off the write path.
+//! Older entries move to sled (`archive.rs`), for followers that lag behind.
 //! Entries are applied to the `SharedState` of `kactor-store`, and higher layers only see a `kactor_store::Store`.
 
 mod append_batch;
 mod append_pipeline;
+pub mod archive;
 mod boots;
 mod burst_compaction;
 mod checksum_requests;

@@ -1,8 +1,8 @@
-//! openraft's log storage, backed by the journal (WAL). Entries are cached in memory for readers and are on disk before
-//! they are acknowledged.
+//! openraft's log storage: the journal (WAL) for recent entries, and behind it the archive (`archive.rs`).
 //!
-//! The cache holds the same entries as the journal and shares object bodies with the state. Both are bounded because
-//! entries are purged once a checkpoint covers them.
+//! The journal's entries are cached in memory for readers, and are on disk before they are acknowledged. The cache
+//! shares object bodies with the state. Both are bounded, because the journal *releases* entries once a checkpoint
+//! covers them. openraft does not notice that; it purges only what the archive gives up.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -18,6 +18,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::archive::Archive;
 use crate::journal::RecoveredLog;
 use crate::journal_writer::{JournalRequest, JournalWriter, WriteCallback};
 use crate::raft_types::{Entry, LogId, RaftCommand, TypeConfig, Vote};
@@ -33,6 +34,7 @@ const OVERHEAD_BYTES: usize = 256;
 pub(crate) struct LogStore {
     log: Arc<Mutex<LogCache>>,
     writer: JournalWriter,
+    pub archive: Arc<Archive>,
     /// `None` in openraft's test suite, which purges entries that were never applied.
     progress: Option<Arc<ApplyProgress>>,
 }
@@ -41,6 +43,10 @@ struct LogCache {
     entries: BTreeMap<u64, Entry>,
     vote: Option<Vote>,
     purged: Option<LogId>,
+    /// The last entry that has left the journal. It is never before `purged`.
+    released: Option<LogId>,
+    /// The journal's end is final.
+    is_closed: bool,
 }
 
 impl LogCache {
@@ -56,14 +62,88 @@ impl LogStore {
     pub fn new(
         recovered: RecoveredLog,
         writer: JournalWriter,
+        archive: Archive,
         progress: Option<Arc<ApplyProgress>>,
     ) -> Self {
         let log = LogCache {
             entries: recovered.entries.into_iter().map(|(index, it)| (index, it.into())).collect(),
             vote: recovered.vote.map(Vote::from),
             purged: recovered.purged.map(LogId::from),
+            released: recovered.purged.map(LogId::from),
+            is_closed: false,
         };
-        Self { log: Arc::new(Mutex::new(log)), writer, progress }
+        Self { log: Arc::new(Mutex::new(log)), writer, archive: Arc::new(archive), progress }
+    }
+
+    pub fn released_index(&self) -> Option<u64> {
+        self.log().released.map(|it| it.index)
+    }
+
+    /// Removes the entries up to `index` from the journal, and offers them to the archive. `checkpoint` is the last
+    /// entry of a durable checkpoint that covers them.
+    pub async fn release(&self, index: u64, checkpoint: LogId) -> io::Result<()> {
+        assert!(index <= checkpoint.index, "only entries in a checkpoint are released");
+        let id = {
+            let log = self.log();
+            let id_at = |index| log.entries.get(&index).map(|it| it.log_id);
+            // Before an installed snapshot, the log may have entries that were never committed. openraft purges those.
+            id_at(index).filter(|_| !log.is_closed && id_at(checkpoint.index) == Some(checkpoint))
+        };
+        match id {
+            Some(id) => self.purge_journal(id).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn purge_journal(&self, id: LogId) -> io::Result<()> {
+        if let Some(progress) = &self.progress {
+            let durable_index = progress.durable_index.load(Ordering::SeqCst);
+            assert!(id.index <= durable_index, "only entries in a durable checkpoint are purged");
+        }
+        {
+            let mut log = self.log();
+            if Some(id) <= log.released {
+                return Ok(());
+            }
+            log.released = Some(id);
+        }
+        self.archive.wake_writer();
+        self.writer.purge(id.into()).await.map_err(io::Error::other)
+    }
+
+    /// Frees the memory of the entries up to `index`, which have left the journal.
+    pub fn evict(&self, index: u64) {
+        let mut log = self.log();
+        log.entries = log.entries.split_off(&(index + 1));
+    }
+
+    /// Returns the first entry of the range, and as many more as fit. Returns none if that one is not in memory.
+    pub fn cached_entries(&self, start: u64, end: u64, bytes_max: usize) -> Vec<Entry> {
+        let log = self.log();
+        if start >= end || !log.entries.contains_key(&start) {
+            return Vec::new();
+        }
+        let mut n_bytes = 0;
+        let fits = |(nth, entry): &(usize, &Entry)| {
+            n_bytes += entry_size_bound(entry);
+            *nth == 0 || (*nth < READ_LEN_MAX && n_bytes <= bytes_max)
+        };
+        let entries = log.entries.range(start..end).map(|(_, it)| it).enumerate();
+        entries.take_while(fits).map(|(_, it)| it.clone()).collect()
+    }
+
+    /// Whether this entry can no longer be read, even if openraft has not purged it yet.
+    pub fn is_lost(&self, index: u64) -> bool {
+        Some(index) <= self.archive.abandoned_index() && !self.log().entries.contains_key(&index)
+    }
+
+    /// Raft must have stopped.
+    pub async fn close(&self) {
+        self.log().is_closed = true;
+        if let Some(index) = self.released_index() {
+            self.archive.abandon(index);
+        }
+        self.archive.clear().await;
     }
 
     fn log(&self) -> MutexGuard<'_, LogCache> {
@@ -72,6 +152,7 @@ impl LogStore {
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
+    /// Only for entries after the last checkpoint, which openraft applies, and at a start, when the archive is empty.
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
@@ -83,20 +164,19 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(self.log().vote)
     }
 
+    /// For replication. An error would stop Raft, so entries that are lost yield an empty result. openraft then sends an
+    /// empty append, which `network.rs` turns into a retry with a snapshot.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let log = self.log();
-        let mut n_bytes = 0;
-        // Return at least one entry, and no more than fit into one message.
-        let fits = |(nth, (_, entry)): &(usize, (&u64, &Entry))| {
-            n_bytes += entry_size_bound(entry);
-            *nth == 0 || (*nth < READ_LEN_MAX && n_bytes <= APPEND_BYTES_MAX)
-        };
-        let entries = log.entries.range(start..end).enumerate().take_while(fits);
-        Ok(entries.map(|(_, (_, it))| it.clone()).collect())
+        let mut entries = self.cached_entries(start, end, APPEND_BYTES_MAX);
+        if entries.is_empty() {
+            entries = self.archive.read(start).await;
+            entries.truncate(end.saturating_sub(start) as usize);
+        }
+        Ok(entries)
     }
 }
 
@@ -173,17 +253,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
-        if let Some(progress) = &self.progress {
-            let durable_index = progress.durable_index.load(Ordering::SeqCst);
-            assert!(id.index <= durable_index, "only entries in a durable checkpoint are purged");
-        }
+        self.archive.abandon(id.index);
+        self.evict(id.index);
         {
             let mut log = self.log();
-            let retained = log.entries.split_off(&(id.index + 1));
-            log.entries = retained;
             log.purged = log.purged.max(Some(id));
         }
-        self.writer.purge(id.into()).await.map_err(io::Error::other)
+        self.purge_journal(id).await
     }
 }
 

@@ -23,6 +23,7 @@ use crate::append_pipeline::pipeline_appends;
 use crate::commit_delay::{ForwardingHosts, delay_commits};
 use crate::convert;
 use crate::disk_space::DiskSpace;
+use crate::log_store::LogStore;
 use crate::peer_problems::PeerProblems;
 use crate::raft_types::{TypeConfig, Vote};
 use crate::read_quorum::{ReadQuorum, TermPosition};
@@ -51,6 +52,7 @@ pub(crate) struct PeerClientFactory {
     pub forwarding_hosts: Arc<ForwardingHosts>,
     pub rollback_detector: Arc<RollbackDetector>,
     pub state_machine: StateMachine,
+    pub log_store: LogStore,
     pub transfers: Arc<TransferTracker>,
     pub disk_space: DiskSpace,
 }
@@ -161,6 +163,18 @@ impl PeerClient {
         rollback_detector.ensure_confirmed(&**transport, &self.peer, state_machine).await
     }
 
+    /// Fails if the append is empty only because its entries are lost. Otherwise openraft would ask for them forever,
+    /// and postpone their purge meanwhile. After an error it starts over, with a snapshot.
+    fn ensure_not_lost(&self, request: &AppendEntriesRequest<TypeConfig>) -> RpcResult<()> {
+        let next = request.prev_log_id.map_or(0, |it| it.index + 1);
+        match request.entries.is_empty() && self.shared.log_store.is_lost(next) {
+            true => {
+                Err(rpc_error(io::Error::other(format!("entry {next} is no longer in the log"))))
+            }
+            false => Ok(()),
+        }
+    }
+
     /// Sends an append while `n_ahead` earlier ones are still in flight.
     async fn append(
         &self,
@@ -259,7 +273,12 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let requests =
             delay_commits(env.clone(), requests, move || hosts.contains(&host, env.monotonic()));
         let client = &*self;
-        let send = move |request, n_ahead| client.append(request, empty_timeout, n_ahead);
+        let send = move |request, n_ahead| async move {
+            if !is_heartbeat {
+                client.ensure_not_lost(&request)?;
+            }
+            client.append(request, empty_timeout, n_ahead).await
+        };
         let responses = pipeline_appends(client.shared.transfers.env().clone(), requests, send);
         Box::pin(async move { Ok(responses.boxed()) })
     }

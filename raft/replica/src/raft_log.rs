@@ -20,7 +20,8 @@ use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::report;
 use kactor_state::{Command, CommandOutcome};
 use kactor_store::{
-    LeadershipState, Log, LogStatus, ReadError, SharedState, SnapshotTransfer, WriteState,
+    LeadershipState, Log, LogStatus, ReadError, RetainedLog, SharedState, SnapshotTransfer,
+    WriteState,
 };
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
@@ -40,6 +41,7 @@ use crate::forward_batcher::ForwardBatcher;
 use crate::journal_reserve::JournalReserve;
 use crate::journal_writer::JournalWriter;
 use crate::leader_lease::{self, LeaseStatus};
+use crate::log_store::LogStore;
 use crate::network::AckTracker;
 use crate::peer_problems::PeerProblems;
 use crate::raft_types::{RaftCommand, TypeConfig};
@@ -90,6 +92,7 @@ pub(crate) struct RaftLog {
     pub journal_reserve: Mutex<JournalReserve>,
     pub raft: Raft,
     pub writer: JournalWriter,
+    pub log_store: LogStore,
     pub progress: Arc<ApplyProgress>,
     pub shared_state: Arc<SharedState>,
     pub state_machine: StateMachine,
@@ -196,7 +199,7 @@ pub(crate) async fn checkpoint_when_due(log: Arc<RaftLog>) {
     }
 }
 
-/// Purges checkpointed entries once the journal exceeds one sealed segment, so that a few large entries cannot make it
+/// Releases checkpointed entries once the journal exceeds one sealed segment, so that a few large entries cannot make it
 /// grow. Below that size, entries are retained for lagging followers.
 pub(crate) async fn purge_when_large(log: Arc<RaftLog>) {
     report::waits_for("a checkpoint");
@@ -207,7 +210,7 @@ pub(crate) async fn purge_when_large(log: Arc<RaftLog>) {
         {
             let purge_index =
                 log.limit_purge_index(last.index.saturating_sub(ENTRIES_RETAINED_MIN));
-            if log.raft.trigger().purge_log(purge_index).await.is_err() {
+            if log.log_store.release(purge_index, last).await.is_err() {
                 return;
             }
         }
@@ -531,6 +534,11 @@ impl Log for RaftLog {
             applied_index: match &apply_failure {
                 Some(failure) => failure.index.saturating_sub(1),
                 None => self.shared_state.read().applied_index(),
+            },
+            retained: RetainedLog {
+                first_index: self.log_store.archive.abandoned_index().map_or(0, |it| it + 1),
+                journal_index: self.log_store.released_index().map_or(0, |it| it + 1),
+                archive_bytes: self.log_store.archive.stored_bytes(),
             },
             checkpoint: self.progress.checkpoint(self.env.monotonic()),
             journal_bytes: stats.journal_bytes.load(Ordering::Relaxed),

@@ -26,6 +26,7 @@ use openraft::impls::BasicNode;
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::oneshot;
 
+use crate::archive::{Archive, ArchiveConfig, archive_released_entries};
 use crate::burst_compaction::compact_during_bursts;
 use crate::commit_delay::ForwardingHosts;
 use crate::consistency_check::{CompareError, ConsistencyReport, start_consistency_checks};
@@ -72,6 +73,8 @@ pub struct ReplicaConfig {
     /// Writes are rejected while less disk space than this is free.
     pub reserve_bytes: u64,
     pub bootstrap: BootstrapMode,
+    /// Where entries go when they leave the journal. Without it, a follower that lacks them needs a snapshot.
+    pub archive: Option<ArchiveConfig>,
     /// Observes everything applied on this replica. `None` in production.
     pub observer: Option<Arc<dyn ApplyObserver>>,
     /// The highest supported feature level (the cluster-wide version that gates new behavior). Tests lower it to
@@ -88,6 +91,7 @@ impl ReplicaConfig {
             segment_bytes: SEGMENT_BYTES,
             reserve_bytes: kactor_disk_budget::STORE_BYTES,
             bootstrap: BootstrapMode::NewCluster,
+            archive: None,
             observer: None,
             feature_level_max: FEATURE_LEVEL_MAX,
         }
@@ -217,8 +221,10 @@ impl Replica {
         };
         let state_machine =
             StateMachine::new(&env, shared_state.clone(), storage, disk_space.clone());
+        let purged_index = recovered.purged.map(|it| it.index);
+        let archive = Archive::new(&env, config.archive.clone(), purged_index);
         let log_store =
-            LogStore::new(recovered, writer.clone(), Some(state_machine.progress.clone()));
+            LogStore::new(recovered, writer.clone(), archive, Some(state_machine.progress.clone()));
         let peer_problems = Arc::new(PeerProblems::default());
         let acks = AckTracker::new(peer_problems.clone());
         let forwarding_hosts = Arc::new(ForwardingHosts::default());
@@ -231,11 +237,13 @@ impl Replica {
             forwarding_hosts: forwarding_hosts.clone(),
             rollback_detector: rollback_detector.clone(),
             state_machine: state_machine.clone(),
+            log_store: log_store.clone(),
             transfers: transfers.clone(),
             disk_space: disk_space.clone(),
         };
         let cluster = clients.cluster.clone();
-        let raft = start_raft(&env, &config, log_store, state_machine.clone(), clients).await?;
+        let raft =
+            start_raft(&env, &config, log_store.clone(), state_machine.clone(), clients).await?;
         let id = ReplicaId(config.identity.replica);
         let now_ms = u64::try_from(env.monotonic().as_millis()).unwrap_or(u64::MAX);
         let (forward_batcher, forward_queue) = ForwardBatcher::new();
@@ -257,6 +265,7 @@ impl Replica {
             journal_reserve: parking_lot::Mutex::default(),
             raft,
             writer,
+            log_store,
             progress: state_machine.progress.clone(),
             shared_state: shared_state.clone(),
             state_machine,
@@ -269,7 +278,14 @@ impl Replica {
         let snapshots = SnapshotReceiver::new(&env, log.transfers.dir().to_owned());
         let rpc_handler = Arc::new(RpcHandler::new(log.clone(), snapshots, voter_rollback));
         let store = Store::new(env.clone(), shared_state, log.clone());
+        // Not on Raft's executor, because it compresses.
+        let archive_spec =
+            TaskSpec::new("raft/archive", Executor::Control, "moves old log entries to sled");
+        let archived = log.clone();
         let tasks = vec![
+            env.start_pump(archive_spec, async move || {
+                archive_released_entries(archived.clone()).await
+            }),
             env.spawn(Executor::Raft, forward_batches(log.clone(), forward_queue)),
             env.spawn(Executor::Raft, confirm_with_voters(log.clone(), own_vote.map(|it| it.term))),
             follow(&log, "raft/leadership", "starts and publishes leader epochs", watch_leadership),
@@ -415,6 +431,7 @@ impl Replica {
         self.exit_watcher.abort();
         self.log.shared_state.stop();
         let _ = self.log.raft.shutdown().await;
+        self.log.log_store.close().await;
         self.log.state_machine.close().await;
     }
 }
@@ -473,7 +490,7 @@ fn raft_config(cluster: &str) -> Config {
         election_timeout_max: leader_lease::LEASE.as_millis() as u64,
         max_payload_entries: READ_LEN_MAX as u64,
         snapshot_policy: SnapshotPolicy::Never,
-        // `retention.rs` purges the log, because it knows which entries snapshot transfers need.
+        // `archive/writer.rs` purges the log.
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
         // A leader restarting in its old term would not know about entries committed meanwhile and would serve stale

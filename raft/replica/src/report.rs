@@ -51,6 +51,12 @@ pub struct StoreReport {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LogReport {
+    /// A follower that lacks an earlier entry needs a snapshot.
+    pub first: u64,
+    /// The entries before this one are in sled.
+    pub first_in_journal: u64,
+    /// Their size, compressed.
+    pub sled_bytes: u64,
     pub last: u64,
     pub committed: u64,
     pub applied: u64,
@@ -156,6 +162,9 @@ pub fn build_report(store: &Store) -> StoreReport {
         compacted: state.compacted().0,
         feature_level: state.feature_level(),
         log: LogReport {
+            first: log.retained.first_index,
+            first_in_journal: log.retained.journal_index,
+            sled_bytes: log.retained.archive_bytes,
             last: log.last_index,
             committed: log.committed_index,
             applied: log.applied_index,

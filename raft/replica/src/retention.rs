@@ -1,8 +1,8 @@
-//! Log retention: keeps enough entries before a checkpoint (the state machine's copy on disk) for slightly lagging
-//! followers, plus all entries after a snapshot that is being sent.
+//! What the journal retains: enough entries before a checkpoint (the state machine's copy on disk) for slightly lagging
+//! followers, plus all entries after a snapshot that is being sent. Older entries are released to the archive.
 //!
-//! openraft's purge policy ignores snapshot transfers, so it is disabled (`raft_config`). The journal is purged here,
-//! and by `purge_when_large` when entries are large.
+//! openraft's purge policy knows neither, so it is disabled (`raft_config`). Entries are released here, and by
+//! `purge_when_large` when they are large.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -44,8 +44,9 @@ pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
         log.state_machine.request_rewrite_if_due();
         if let Some(last) = progress.get() {
             let purge_index = log.limit_purge_index(log.last_unneeded_index(last.index));
-            let is_worthwhile = purge_index >= log.purged_index() + PURGE_BATCH_MIN;
-            if is_worthwhile && log.raft.trigger().purge_log(purge_index).await.is_err() {
+            let is_worthwhile =
+                purge_index >= log.log_store.released_index().unwrap_or(0) + PURGE_BATCH_MIN;
+            if is_worthwhile && log.log_store.release(purge_index, last).await.is_err() {
                 return;
             }
         }
@@ -91,10 +92,6 @@ impl RaftLog {
             true => checkpoint_index - ENTRIES_RETAINED_WITHOUT_FOLLOWERS,
             false => index,
         }
-    }
-
-    fn purged_index(&self) -> u64 {
-        self.raft.metrics().borrow_watched().purged.map_or(0, |it| it.index)
     }
 
     /// Returns the entries that must be retained for snapshot transfers.

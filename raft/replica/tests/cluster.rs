@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
+mod archive;
 mod batches;
 mod catch_up;
 mod compaction;

@@ -15,7 +15,9 @@ use kactor_state::{ClusterState, Command, CommandOutcome, FEATURE_LEVEL_MAX};
 use parking_lot::Mutex;
 
 use crate::leadership::LeadershipState;
-use crate::log::{CheckpointStatus, Log, LogStatus, ReadError, SyncLatency, WriteState};
+use crate::log::{
+    CheckpointStatus, Log, LogStatus, ReadError, RetainedLog, SyncLatency, WriteState,
+};
 use crate::shared_state::SharedState;
 
 const REPLICA: ReplicaId = ReplicaId(1);
@@ -85,6 +87,7 @@ impl Log for InMemoryLog {
             last_index: index,
             committed_index: index,
             applied_index: index,
+            retained: RetainedLog::default(),
             checkpoint: CheckpointStatus::default(),
             journal_bytes: 0,
             journal_segments: 0,

@@ -31,8 +31,8 @@ pub use kactor_state::{
 pub use key_index::IndexFn;
 pub use leadership::{Leadership, LeadershipState};
 pub use log::{
-    ApplyFailure, CheckpointStatus, Log, LogStatus, ReadError, SnapshotTransfer, SyncLatency,
-    TransferDirection, WriteState,
+    ApplyFailure, CheckpointStatus, Log, LogStatus, ReadError, RetainedLog, SnapshotTransfer,
+    SyncLatency, TransferDirection, WriteState,
 };
 pub use maintenance::{run_maintenance_loop, start_maintenance};
 pub use membership::{MemberProgress, MembershipControl, MembershipError, MembershipState};

@@ -48,6 +48,15 @@ pub struct CheckpointStatus {
     pub disk_bytes: u64,
 }
 
+/// The part of the log from which a lagging follower can catch up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RetainedLog {
+    pub first_index: u64,
+    /// The first entry in the journal. The earlier ones are in the archive.
+    pub journal_index: u64,
+    pub archive_bytes: u64,
+}
+
 /// Recent fsync latency. All fields are zero before the first sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SyncLatency {
@@ -97,6 +106,7 @@ pub struct LogStatus {
     pub last_index: u64,
     pub committed_index: u64,
     pub applied_index: u64,
+    pub retained: RetainedLog,
     pub checkpoint: CheckpointStatus,
     pub journal_bytes: u64,
     pub journal_segments: u64,

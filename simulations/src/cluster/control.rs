@@ -27,6 +27,7 @@ use kactor_protocol::cluster::{Rejoin, RejoinAssignment, ReplaceReplica};
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::{ErrorChain, HostId, Incarnation};
+use kactor_replica::archive::{ArchiveConfig, ArchiveFault, ModelArchiveDb};
 use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::state_db::InMemoryStateDb;
 use kactor_replica::{
@@ -69,6 +70,10 @@ const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// Small, so that a run of a few minutes exercises segment rotation, checkpoints and snapshots.
 const SEGMENT_BYTES: u64 = 1 << 20;
 const RESERVE_BYTES: u64 = 4 << 20;
+/// Less than a checkpoint covers, so that some lagging hosts are served from the archive and others need a snapshot.
+const ARCHIVE_BYTES: u64 = 2 << 20;
+/// One call of this many to the model of sled has a fault.
+const ARCHIVE_CALLS_PER_FAULT: usize = 20;
 /// A test key for signing tokens. It is not secret.
 const TOKEN_KEY: &[u8] = include_bytes!("token.key.p8");
 /// Placeholders for the cluster's CA and every certificate that it signs. Simulated hosts do not use TLS.
@@ -390,6 +395,12 @@ impl SimControlHost {
         config.segment_bytes = location.segment_bytes;
         config.feature_level_max = self.links.feature_level();
         config.reserve_bytes = RESERVE_BYTES;
+        let env = system.env().clone();
+        let sled = ModelArchiveDb::new(move || {
+            let n_outcomes = ARCHIVE_CALLS_PER_FAULT * ArchiveFault::ALL.len();
+            ArchiveFault::ALL.get(env.random_u64() as usize % n_outcomes).copied()
+        });
+        config.archive = Some(ArchiveConfig { db: Arc::new(sled), entry_bytes_max: ARCHIVE_BYTES });
         config.observer = Some(Arc::new(self.observer.clone()));
         config.bootstrap = match location.replica {
             FIRST_REPLICA => BootstrapMode::NewCluster,

@@ -11,7 +11,8 @@ use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
 use kactor_state::{Command, CommandOutcome};
 use kactor_store::{
-    CheckpointStatus, Log, LogStatus, ReadError, SharedState, Store, SyncLatency, WriteState,
+    CheckpointStatus, Log, LogStatus, ReadError, RetainedLog, SharedState, Store, SyncLatency,
+    WriteState,
 };
 use tokio::sync::oneshot;
 
@@ -244,6 +245,7 @@ impl Log for ModelReplica {
             last_index: committed_index + n_pending,
             committed_index,
             applied_index,
+            retained: RetainedLog::default(),
             checkpoint: CheckpointStatus::default(),
             journal_bytes: 0,
             journal_segments: 0,

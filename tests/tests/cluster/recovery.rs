@@ -221,6 +221,8 @@ fn host_with_rolled_back_disk_rejoins_as_new_replica() {
 #[test]
 fn host_behind_compacted_log_catches_up_by_snapshot_under_load() {
     let Some(mut hosts) = TestHosts::cluster(3) else { return };
+    // sled cannot create its directory, so the entries that leave the journal are gone.
+    hosts.all().iter().for_each(|it| std::fs::write(it.data_dir().join("store/log"), "").unwrap());
     let load = Workload::start(&hosts, 6);
     load.wait_for_writes(50);
     let stopped_host = (hosts.leader() + 1) % 3;

@@ -24,6 +24,7 @@
 
 mod acknowledged;
 mod host;
+mod lagging_host;
 mod operations;
 mod regressions;
 mod rotation;

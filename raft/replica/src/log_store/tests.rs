@@ -8,6 +8,7 @@ use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 
 use super::LogStore;
+use crate::archive::Archive;
 use crate::disk_failure::DiskFailure;
 use crate::disk_space::DiskSpace;
 use crate::journal::Journal;
@@ -31,7 +32,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Bui
                 .unwrap();
         let failure = DiskFailure::default();
         let writer = JournalWriter::start(&env, journal, failure.clone());
-        let log = LogStore::new(recovered, writer.clone(), None);
+        let log = LogStore::new(recovered, writer.clone(), Archive::new(&env, None, None), None);
         let shared_state = SharedState::new(kactor_state::ClusterState::new());
         let store = Box::new(InMemoryStateDb::default());
         let space = DiskSpace::new(env.clone(), dir.path().to_owned(), 0);

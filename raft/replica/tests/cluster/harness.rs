@@ -16,6 +16,7 @@ use kactor_protocol::store::{
 };
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{HostId, Incarnation, Timestamp, codec};
+use kactor_replica::archive::ArchiveConfig;
 use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::state_db::{
     CheckpointMeta, DirtyRows, InMemoryStateDb, LoadedCheckpoint, StateDb, StateDbError,
@@ -43,6 +44,8 @@ pub struct ReplicaCluster {
     pub interceptor: Interceptor,
     /// The size of journal segments, and so of the largest entry, on hosts that start from now on.
     pub segment_bytes: Cell<u64>,
+    /// Makes the log archive of each host that starts from now on.
+    pub new_archive: RefCell<Box<dyn Fn() -> Option<ArchiveConfig>>>,
     hosts: RefCell<BTreeMap<u64, Rc<SimHost>>>,
     state_dbs: RefCell<BTreeMap<u64, InMemoryStateDb>>,
     fill_points: RefCell<BTreeMap<u64, FillPoint>>,
@@ -163,6 +166,7 @@ where
             net: SimNetwork::new(clock.env().clone()),
             interceptor: Interceptor::default(),
             segment_bytes: Cell::new(256 << 10),
+            new_archive: RefCell::new(Box::new(|| None)),
             world,
             hosts: RefCell::default(),
             state_dbs: RefCell::default(),
@@ -238,6 +242,7 @@ impl ReplicaCluster {
         config.segment_bytes = self.segment_bytes.get();
         config.reserve_bytes = 1 << 20;
         config.bootstrap = bootstrap;
+        config.archive = self.new_archive.borrow()();
         config.feature_level_max =
             self.feature_levels.borrow().get(&id).copied().unwrap_or(config.feature_level_max);
         let store = self.state_dbs.borrow_mut().entry(id).or_default().clone();
