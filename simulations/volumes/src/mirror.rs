@@ -91,6 +91,14 @@ impl MirrorDisk for HostPorts {
         Ok(Box::new(move || Ok(MirrorPart { data: data.clone(), is_last: true })))
     }
 
+    fn compress(&self, part: Vec<u8>) -> io::Result<Vec<u8>> {
+        Ok(part)
+    }
+
+    fn expanded_len(&self, part: &[u8]) -> io::Result<usize> {
+        Ok(part.len())
+    }
+
     fn apply(&self, dir: &Path, part: &[u8]) -> io::Result<()> {
         decode(part).try_for_each(|(index, row)| self.copy_file(dir, index, row))
     }

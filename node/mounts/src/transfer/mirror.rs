@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The index says what the copy has once all changes so far are applied. A pass names each path once, and only sets
-//! what is there. So a pass that a crash has interrupted can be applied again from its start.
+//! what is there. The old name of a renamed file is one that the pass leaves empty. So a pass that a crash has
+//! interrupted can be applied again from its start.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -20,6 +21,7 @@ use crate::volume_disk::HostDisk;
 mod apply;
 mod blocks;
 mod change;
+mod compression;
 mod index;
 mod inventory;
 mod source;
@@ -59,6 +61,10 @@ pub trait MirrorSource: Send {
 pub trait MirrorDisk: Send + Sync {
     fn open_source(&self, dir: &Path, key: [u8; 16]) -> io::Result<Box<dyn MirrorSource>>;
     fn open_inventory(&self, dir: &Path, key: [u8; 16]) -> io::Result<Inventory>;
+    /// The result can take the part's place everywhere.
+    fn compress(&self, part: Vec<u8>) -> io::Result<Vec<u8>>;
+    /// The length of a part before `compress`, which bounds what applying it writes. Does not block.
+    fn expanded_len(&self, part: &[u8]) -> io::Result<usize>;
     /// Nothing else may change `dir`.
     fn apply(&self, dir: &Path, part: &[u8]) -> io::Result<()>;
     fn append_part(&self, file: &Path, part: &[u8]) -> io::Result<()>;
@@ -76,8 +82,16 @@ impl MirrorDisk for HostDisk {
         Ok(Box::new(move || inventory.step()))
     }
 
+    fn compress(&self, part: Vec<u8>) -> io::Result<Vec<u8>> {
+        compression::compress(part)
+    }
+
+    fn expanded_len(&self, part: &[u8]) -> io::Result<usize> {
+        compression::expanded_len(part)
+    }
+
     fn apply(&self, dir: &Path, part: &[u8]) -> io::Result<()> {
-        apply::apply(dir, part)
+        apply::apply(dir, &compression::expand(part)?)
     }
 
     fn append_part(&self, file: &Path, part: &[u8]) -> io::Result<()> {

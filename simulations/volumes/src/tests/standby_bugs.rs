@@ -106,6 +106,14 @@ impl MirrorDisk for Buggy<dyn MirrorDisk> {
         self.inner.open_inventory(dir, key)
     }
 
+    fn compress(&self, part: Vec<u8>) -> io::Result<Vec<u8>> {
+        self.inner.compress(part)
+    }
+
+    fn expanded_len(&self, part: &[u8]) -> io::Result<usize> {
+        self.inner.expanded_len(part)
+    }
+
     fn apply(&self, dir: &Path, part: &[u8]) -> io::Result<()> {
         self.inner.apply(dir, part)
     }

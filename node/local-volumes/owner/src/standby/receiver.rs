@@ -144,10 +144,11 @@ impl Owner {
                     "the volume was not captured at one instant in {PASSES_MAX} passes"
                 );
                 let is_complete = self.kept_copy(&volume.name)?.0.commit.is_some();
-                // Applying a journal can take as much space again.
-                receiver.journal_bytes += if is_complete { part.len() as u64 } else { 0 };
-                self.check_room(volume, receiver.journal_bytes + part.len() as u64).await?;
-                kept.received_bytes.set(kept.received_bytes.get() + part.len() as u64);
+                // A journal is on the disk once it arrives, but what it adds to the copy is not until it is applied.
+                let expanded_bytes = mirror.expanded_len(&part)? as u64;
+                receiver.unapplied_bytes += if is_complete { expanded_bytes } else { 0 };
+                self.check_room(volume, receiver.unapplied_bytes + expanded_bytes).await?;
+                kept.received_bytes.set(kept.received_bytes.get() + expanded_bytes);
                 let journal = volume.journal(receiver.n_passes);
                 let write = self.on_volume(volume, move |_, it| {
                     Ok(if is_complete {
@@ -236,7 +237,7 @@ impl Owner {
             kept.confirmed_at.set(Some(commit.captured_at));
             kept.confirmed_instant.set(Some(commit.instant));
             if let Some(receiver) = slot.as_mut().filter(|it| it.n_passes > 0) {
-                (receiver.n_passes, receiver.journal_bytes) = (0, 0);
+                (receiver.n_passes, receiver.unapplied_bytes) = (0, 0);
                 self.host.wake(Work::StandbyCopy(member.volume.clone()));
             }
         }

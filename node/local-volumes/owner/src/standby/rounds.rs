@@ -434,6 +434,8 @@ impl Owner {
         if data.is_empty() && !(is_last && has_changed) {
             return Ok(has_changed);
         }
+        let mirror = self.host.setup.mirror.clone();
+        let data = self.on_disk(move |_| Ok(mirror.compress(data)?)).await?;
         self.send(link, MirrorStep::Write { part: data.into(), ends_pass: is_last })
             .await
             .map(|_| true)

@@ -141,5 +141,5 @@ pub(super) struct Receiver {
     pub is_in_pass: bool,
     /// Since the last commit.
     pub n_passes: u32,
-    pub journal_bytes: u64,
+    pub unapplied_bytes: u64,
 }

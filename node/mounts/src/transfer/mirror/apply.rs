@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use kactor_runtime::env::durable;
 use kactor_runtime::env::tree::{self, handles};
 use rustix::fs::{AtFlags, FallocateFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
@@ -134,6 +135,16 @@ impl<'a> Copy<'a> {
             Change::HardLink { target } => {
                 let ((from, old), (to, new)) = (self.locate(target)?, self.locate(path)?);
                 Ok(rustix::fs::linkat(&from, old, &to, new, AtFlags::empty())?)
+            }
+            Change::Rename { old_name } => {
+                check_name(old_name)?;
+                let (dir, name) = self.locate(path)?;
+                let old = path_in(&dir, OsStr::from_bytes(old_name));
+                // Until the copy is synced, the journal can repeat this.
+                match durable::rename_disposable(&old, &path_in(&dir, name)) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                    renamed => renamed,
+                }
             }
         }
     }

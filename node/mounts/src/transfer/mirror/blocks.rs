@@ -7,19 +7,22 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
-use crate::capture::{Fingerprint, Fingerprinter};
+use crate::capture::Fingerprinter;
 
-/// Two pages of PostgreSQL, or one of InnoDB. The fingerprints take a thousandth of the data.
-pub(super) const BLOCK_BYTES: usize = 16 << 10;
+/// Half of a fingerprint. A changed block keeps it with a chance of at most 2^-55, whatever the data.
+pub(super) type BlockHash = [u8; 8];
+
+/// A page of PostgreSQL. The hashes take a thousandth of the data.
+pub(super) const BLOCK_BYTES: usize = 8 << 10;
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
 /// Of a hole, and of zeros of any length.
-pub(super) const ZEROS: Fingerprint = [0; 16];
+pub(super) const ZEROS: BlockHash = [0; 8];
 static ZERO_BLOCK: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 #[derive(Debug)]
 pub(super) struct Chunk {
     pub offset: u64,
-    pub blocks: Box<[Fingerprint]>,
+    pub blocks: Box<[BlockHash]>,
 }
 
 pub(super) struct BlockReader {
@@ -67,7 +70,7 @@ impl BlockReader {
         let data = &self.buffer[..len];
         let fingerprint = |block: &[u8]| match block == &ZERO_BLOCK[..block.len()] {
             true => ZEROS,
-            false => self.fingerprinter.of(block),
+            false => *self.fingerprinter.of(block).first_chunk().expect("it is longer"),
         };
         let blocks = data.chunks(BLOCK_BYTES).map(fingerprint).collect();
         Ok((len > 0).then_some((Chunk { offset, blocks }, data)))

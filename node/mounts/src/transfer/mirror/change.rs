@@ -33,6 +33,10 @@ pub(super) enum Change<'a> {
     HardLink {
         target: &'a [u8],
     },
+    /// Gives a file of the same directory this name, if it still has the old one.
+    Rename {
+        old_name: &'a [u8],
+    },
 }
 
 impl<'a> Change<'a> {
@@ -71,6 +75,10 @@ impl<'a> Change<'a> {
                 out.push(8);
                 put_bytes(out, target);
             }
+            Self::Rename { old_name } => {
+                out.push(9);
+                put_bytes(out, old_name);
+            }
         }
     }
 
@@ -90,6 +98,7 @@ impl<'a> Change<'a> {
                 target: slice(input)?,
             },
             8 => Self::HardLink { target: slice(input)? },
+            9 => Self::Rename { old_name: slice(input)? },
             _ => return Err(invalid("unknown change")),
         };
         Ok((path, change))

@@ -111,6 +111,37 @@ impl Known {
     }
 }
 
+/// Moves each file of `entries` that has a new name in `dir` to that name, and returns the old names with the new ones.
+/// Its blocks are then compared instead of sent, as when PostgreSQL reuses a segment of its log.
+///
+/// `names` are those of the directory, in descending order. An inode that was reused does no harm.
+pub(super) fn follow_renames(
+    dir: &File,
+    names: &[OsString],
+    entries: &mut Entries,
+) -> Vec<(OsString, OsString)> {
+    let is_plain = |it: &Stamp| it.kind() == FileType::RegularFile && !it.is_linked;
+    let gone =
+        entries.iter().filter(|(name, _)| names.binary_search_by(|it| (*name).cmp(it)).is_err());
+    let by_inode = |(name, known): (&OsString, &Known)| {
+        Some((known.seen.map(|it| it.stamp).filter(is_plain)?.inode, name.clone()))
+    };
+    let (mut old_names, mut renames) = (BTreeMap::from_iter(gone.filter_map(by_inode)), Vec::new());
+    for name in names {
+        if !old_names.is_empty()
+            && !entries.contains_key(name)
+            && let Some(stamp) = Stamp::read(dir, name).ok().filter(is_plain)
+            && let Some(old_name) = old_names.remove(&stamp.inode)
+        {
+            let mut known = entries.remove(&old_name).expect("the name is from the entries");
+            known.seen.iter_mut().for_each(|it| it.is_settled = false);
+            entries.insert(name.clone(), known);
+            renames.push((old_name, name.clone()));
+        }
+    }
+    renames
+}
+
 /// Counts what an index holds.
 #[derive(Default)]
 pub(super) struct IndexSize {

@@ -17,9 +17,9 @@ use kactor_runtime::env::tree::handles::{open_entry, path_of, sorted_names};
 use rustix::fs::{FileType, Mode, OFlags};
 use rustix::io::Errno;
 
-use super::blocks::{BLOCK_BYTES, BlockReader, CHUNK_BYTES, Chunk, ZEROS};
+use super::blocks::{BLOCK_BYTES, BlockHash, BlockReader, CHUNK_BYTES, Chunk, ZEROS};
 use super::change::Change;
-use super::index::{Entries, IndexSize, Known, Seen, Shape, Stamp};
+use super::index::{Entries, IndexSize, Known, Seen, Shape, Stamp, follow_renames};
 use super::inventory::IndexBuilder;
 use super::{ENTRY_COST, MirrorPart, MirrorSource, PART_BYTES, STEP_BYTES};
 use crate::capture::{Nanos, is_on_disk, is_settled};
@@ -281,7 +281,7 @@ impl Pass {
         let seen = Seen { stamp, attributes: blocks.fingerprinter.of(&encoded), is_settled };
         let (before, shape) = old.map_or((None, None), |it| (it.seen, Some(it.shape)));
         if stat.is_dir() {
-            let old = match shape {
+            let mut old = match shape {
                 Some(Shape::Directory(entries)) => entries,
                 other => {
                     other.inspect(|_| Change::Remove.encode(&place.path, &mut self.out));
@@ -291,6 +291,10 @@ impl Pass {
             };
             let quiet_until = is_unchanged(before, seen).then_some(self.n_sent + self.out.len());
             let (names, new) = (sorted_names(&handle)?, Entries::new());
+            for (old_name, name) in follow_renames(&handle, &names, &mut old) {
+                Change::Rename { old_name: old_name.as_bytes() }
+                    .encode(&place.child(name).path, &mut self.out);
+            }
             self.levels.push(Level {
                 dir: handle,
                 place,
@@ -427,7 +431,7 @@ impl Pass {
 
 /// Adjacent blocks become one change.
 fn encode_differences(
-    old: &[[u8; 16]],
+    old: &[BlockHash],
     chunk: &Chunk,
     data: &[u8],
     path: &[u8],
@@ -439,7 +443,7 @@ fn encode_differences(
         Zeros,
         Data,
     }
-    let compare = |(index, new): (usize, &[u8; 16])| match new {
+    let compare = |(index, new): (usize, &BlockHash)| match new {
         _ if old.get(index).unwrap_or(&ZEROS) == new => Block::Same,
         &ZEROS => Block::Zeros,
         _ => Block::Data,

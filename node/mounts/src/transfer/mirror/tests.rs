@@ -65,10 +65,11 @@ impl Pair {
                 break;
             }
         }
+        let parts = Vec::from_iter(parts.into_iter().map(|it| self.disk.compress(it).unwrap()));
         for part in parts.iter().chain(&parts) {
             self.disk.apply(&self.path("copy"), part).unwrap();
         }
-        parts.iter().map(Vec::len).sum()
+        parts.iter().map(|it| self.disk.expanded_len(it).unwrap()).sum()
     }
 }
 
@@ -149,6 +150,41 @@ fn only_changed_blocks_travel_also_in_a_new_session() {
 }
 
 #[test]
+fn renamed_file_is_not_sent_again_unless_its_old_name_is_taken() {
+    let mut pair = Pair::new();
+    let volume = pair.path("volume");
+    fs::write(volume.join("m"), vec![1; CHUNK_BYTES]).unwrap();
+    pair.pass(|| ());
+    for (old, new, is_old_taken) in [("m", "z", false), ("z", "a", false), ("a", "a.1", true)] {
+        fs::rename(volume.join(old), volume.join(new)).unwrap();
+        let file = OpenOptions::new().write(true).open(volume.join(new)).unwrap();
+        file.write_all_at(new.as_bytes(), 0).unwrap();
+        if is_old_taken {
+            fs::write(volume.join(old), "next").unwrap();
+        }
+        assert_eq!(pair.pass(|| ()) > 2 * BLOCK_BYTES, is_old_taken, "{new}");
+        assert_eq!(digest(&pair.path("copy")), digest(&volume), "{new}");
+    }
+}
+
+#[test]
+fn part_is_compressed_only_if_that_pays_and_expands_no_further_than_it_says() {
+    let (disk, dir) = (HostDisk { root: PathBuf::new() }, tempfile::tempdir().unwrap());
+    let mut random = Random(1);
+    let noise = Vec::from_iter((0..10_000).map(|_| random.below(256) as u8));
+    assert_eq!(disk.compress(noise.clone()).unwrap(), noise);
+    let mut part = Vec::new();
+    Change::Data { offset: 0, bytes: &[7; 10_000] }.encode(b"file", &mut part);
+    let mut compressed = disk.compress(part).unwrap();
+    assert!(compressed.len() < 100);
+    for len in [100, u64::MAX] {
+        compressed[9..17].copy_from_slice(&len.to_le_bytes());
+        disk.apply(dir.path(), &compressed).unwrap_err();
+    }
+    assert!(!dir.path().join("file").exists());
+}
+
+#[test]
 fn changes_reach_nothing_outside_the_copy() {
     let pair = Pair::new();
     fs::write(pair.path("secret"), "kept").unwrap();
@@ -167,6 +203,8 @@ fn changes_reach_nothing_outside_the_copy() {
         ("up/secret", Change::Remove),
         ("", Change::Remove),
         ("new", Change::HardLink { target: b"up/secret" }),
+        ("new", Change::Rename { old_name: b"../secret" }),
+        ("up/new", Change::Rename { old_name: b"secret" }),
     ] {
         let mut part = Vec::new();
         change.encode(path.as_bytes(), &mut part);
