@@ -82,16 +82,28 @@ impl StrandedVolume {
             StrandedCause::HostRemoved => format!("join {host} again"),
             StrandedCause::DiskFailed => format!("repair the disk of {host}"),
         };
-        if self.standby.as_ref().is_some_and(|it| it.host.is_some()) {
-            return format!(
+        let restore = format!("`kactor volume restore -n {namespace} {name} --host NAME`");
+        if let Some(record) = self.standby.as_ref().filter(|it| it.host.is_some()) {
+            let failover = format!(
                 "{repair} to keep all data, or give up what is newer than the standby copy with `kactor volume \
                  failover -n {namespace} {name}`"
             );
+            // Only the standby knows whether an unprotected volume's first copy was ever completed.
+            return match (record.phase, self.last_backup) {
+                (StandbyPhase::Unprotected, Some(_)) => format!(
+                    "{failover}. That needs a copy whose age `kactor volume list` shows; without one, go back to the \
+                     backup with {restore}"
+                ),
+                (StandbyPhase::Unprotected, None) => {
+                    format!("{failover}. That needs a copy whose age `kactor volume list` shows")
+                }
+                _ => failover,
+            };
         }
         match (self.last_backup, self.cause) {
             (Some(_), _) => format!(
                 "{repair} to keep all data, or give up what is newer than the backup and fail over to another host \
-                 with `kactor volume restore -n {namespace} {name} --host NAME`"
+                 with {restore}"
             ),
             (None, StrandedCause::HostRemoved) => format!(
                 "{repair}, or look for a copy with `kactor volume restore --lost --host NAME`; without one, delete \
@@ -114,6 +126,30 @@ mod tests {
         let order = RestoreOrder::parse(Some(text)).unwrap();
         assert_eq!(order.failover.as_ref().map(|it| it.phase), Some(FailoverPhase::Prepared));
         assert_eq!(order.to_annotation(), text);
+    }
+
+    #[test]
+    fn advice_relies_on_a_standby_copy_only_if_it_was_complete() {
+        for (phase, last_backup, expected) in [
+            (StandbyPhase::FailingOver, Some(Timestamp(1)), [true, false, false]),
+            (StandbyPhase::Unprotected, Some(Timestamp(1)), [true, true, true]),
+            (StandbyPhase::Unprotected, None, [true, true, false]),
+        ] {
+            let volume = StrandedVolume {
+                claim: ClaimName { namespace: "shop".into(), name: "db".into() },
+                host: "a".into(),
+                cause: StrandedCause::HostDown,
+                last_backup,
+                standby: Some(StandbyRecord {
+                    host: Some("b".into()),
+                    phase,
+                    ..Default::default()
+                }),
+            };
+            let advice = volume.advice();
+            let commands = ["volume failover", "volume list", "volume restore"];
+            assert_eq!(commands.map(|it| advice.contains(it)), expected, "{advice}");
+        }
     }
 
     #[test]
