@@ -175,6 +175,16 @@ impl PeerClient {
         }
     }
 
+    /// openraft tells of no commit until the first entry of its term is committed. If that needs a follower that is far
+    /// behind, the follower could apply nothing, and so could not make room in its journal for the rest.
+    fn add_earlier_commits(&self, request: &mut AppendEntriesRequest<TypeConfig>) {
+        let term_of = |it| convert::log_id_to_wire(it).term;
+        if request.leader_commit.map(term_of) < Some(request.vote.leader_id().term) {
+            let applied = self.shared.state_machine.last_applied();
+            request.leader_commit = request.leader_commit.max(applied);
+        }
+    }
+
     /// Sends an append while `n_ahead` earlier ones are still in flight.
     async fn append(
         &self,
@@ -273,9 +283,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let requests =
             delay_commits(env.clone(), requests, move || hosts.contains(&host, env.monotonic()));
         let client = &*self;
-        let send = move |request, n_ahead| async move {
+        let send = move |mut request, n_ahead| async move {
             if !is_heartbeat {
                 client.ensure_not_lost(&request)?;
+                client.add_earlier_commits(&mut request);
             }
             client.append(request, empty_timeout, n_ahead).await
         };

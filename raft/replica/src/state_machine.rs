@@ -277,6 +277,10 @@ impl StateMachine {
         let _ = status.wait_for(|it| *it == StateDbStatus::Closed).await;
     }
 
+    pub(crate) fn last_applied(&self) -> Option<LogId> {
+        self.position().last_applied
+    }
+
     fn position(&self) -> MutexGuard<'_, ApplyPosition> {
         self.position.lock()
     }

@@ -114,12 +114,6 @@ impl VersionFile {
         Ok(locations)
     }
 
-    /// Checks the bodies of a state as a rewrite with this file as its `source` would.
-    pub fn verify_bodies(&self, state: &ClusterState) -> io::Result<()> {
-        let mut records = state.version_records();
-        records.try_for_each(|mut it| self.take_verified_body(&mut it, state).map(drop))
-    }
-
     fn take_verified_body(
         &self,
         record: &mut VersionRecord,
