@@ -232,3 +232,18 @@ fn journal_of_format_1_is_applied() {
         assert_eq!(fs::read(copy.join(name)).unwrap(), b"ab\0\0e");
     }
 }
+
+#[test]
+fn journal_of_format_2_is_applied() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), HostDisk { root: PathBuf::new() });
+    let (journal, copy) = (dir.path().join("journal"), dir.path().join("copy"));
+    fs::write(&journal, include_bytes!("journal.2")).unwrap();
+    fs::create_dir_all(copy.join("d")).unwrap();
+    fs::write(copy.join("d/old"), "kept").unwrap();
+    disk.apply(&copy, &disk.read_part(&journal, &mut 0).unwrap().unwrap()).unwrap();
+    assert_eq!(
+        fs::read_to_string(copy.join("d/new")).unwrap(),
+        format!("kept{}", "z".repeat(1000))
+    );
+    assert!(!copy.join("d/old").exists());
+}

@@ -149,6 +149,7 @@ fn encoding_is_stable_and_a_newer_format_is_rejected() {
         fs::write(golden.join("checkpoints.1.bin"), &contents).unwrap();
     }
     assert_eq!(contents, read("checkpoints.1.bin"), "the encoding changed");
+    assert_eq!(fs::read(temp.path().join(COPY_FILE)).unwrap(), contents);
     let index = CheckpointFile::open(temp.path()).unwrap().1.unwrap();
     assert_eq!(index.record, record);
     assert!(index.locations.into_keys().eq([(key, Revision(401))]));
