@@ -95,7 +95,8 @@ async fn explain_failed_call(cluster: &Cluster<'_>, name: &str, error: &str) -> 
         "Check that its server runs, and serves HTTPS at the address in clientConfig with a certificate for that \
          name from the CA in caBundle.",
     );
-    for resource in [ApiResourceType::MUTATING_WEBHOOKS, ApiResourceType::VALIDATING_WEBHOOKS] {
+    for plural in ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"] {
+        let resource = ApiResourceType::new("admissionregistration.k8s.io/v1", plural);
         for configuration in &cluster.all(resource, "").await {
             let webhooks = json::list(configuration, "webhooks");
             let Some(webhook) = webhooks.iter().find(|it| it["name"] == name) else { continue };

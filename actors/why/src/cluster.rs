@@ -60,14 +60,11 @@ pub(crate) struct ApiResourceType<'a> {
 impl ApiResourceType<'static> {
     pub const API_SERVICES: Self = Self::new("apiregistration.k8s.io/v1", "apiservices");
     pub const CLAIMS: Self = Self::new("v1", "persistentvolumeclaims");
-    pub const DEPLOYMENTS: Self = Self::new("apps/v1", "deployments");
     pub const ENDPOINT_SLICES: Self = Self::new("discovery.k8s.io/v1", "endpointslices");
     pub const EVENTS: Self = Self::new("v1", "events");
     pub const INGRESS_CLASSES: Self = Self::new("networking.k8s.io/v1", "ingressclasses");
     pub const INGRESSES: Self = Self::new("networking.k8s.io/v1", "ingresses");
     pub const JOBS: Self = Self::new("batch/v1", "jobs");
-    pub const MUTATING_WEBHOOKS: Self =
-        Self::new("admissionregistration.k8s.io/v1", "mutatingwebhookconfigurations");
     pub const NAMESPACES: Self = Self::new("v1", "namespaces");
     pub const NETWORK_POLICIES: Self = Self::new("networking.k8s.io/v1", "networkpolicies");
     pub const NODES: Self = Self::new("v1", "nodes");
@@ -76,8 +73,6 @@ impl ApiResourceType<'static> {
     pub const SERVICES: Self = Self::new("v1", "services");
     pub const STATEFUL_SETS: Self = Self::new("apps/v1", "statefulsets");
     pub const STORAGE_CLASSES: Self = Self::new("storage.k8s.io/v1", "storageclasses");
-    pub const VALIDATING_WEBHOOKS: Self =
-        Self::new("admissionregistration.k8s.io/v1", "validatingwebhookconfigurations");
     pub const VOLUMES: Self = Self::new("v1", "persistentvolumes");
 }
 
@@ -249,6 +244,12 @@ impl<'a> Cluster<'a> {
         self.reader.get(&format!("/api/v1/{plural}/{}", encode(name))).await.ok()?.map(mark_value)
     }
 
+    /// Returns the PersistentVolume of a claim in the pod's namespace, if the user may read both.
+    pub async fn volume_of(&self, pod: &Value, claim: &str) -> Option<Value> {
+        let claim = self.find(ApiResourceType::CLAIMS, meta::namespace(pod), claim).await?;
+        self.get_if_readable("persistentvolumes", json::text(&claim, "spec.volumeName")).await
+    }
+
     /// Returns `None` if the list cannot be read.
     pub async fn list(&self, resource: ApiResourceType<'_>, namespace: &str) -> Option<Vec<Value>> {
         self.query(resource, namespace, "").await
@@ -257,6 +258,11 @@ impl<'a> Cluster<'a> {
     /// For a rule that treats an unreadable list as empty.
     pub async fn all(&self, resource: ApiResourceType<'_>, namespace: &str) -> Vec<Value> {
         self.list(resource, namespace).await.unwrap_or_default()
+    }
+
+    /// Returns the Services in the object's namespace.
+    pub async fn services_near(&self, object: &Value) -> Vec<Value> {
+        self.all(ApiResourceType::SERVICES, meta::namespace(object)).await
     }
 
     /// Returns the objects of this name in all namespaces.
@@ -330,15 +336,10 @@ impl<'a> Cluster<'a> {
 
     /// Returns the object's Events, the newest first.
     pub async fn events(&self, object: &Value) -> Vec<Value> {
-        let selector = format!(
-            "involvedObject.kind={},involvedObject.name={}",
-            meta::kind(object),
-            meta::name(object).replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=")
-        );
+        let name = meta::name(object).replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+        let selector = format!("involvedObject.name={name}");
         let namespace = json::opt_text(object, "metadata.namespace").unwrap_or("default");
-        let query = format!("&fieldSelector={}", encode(&selector));
-        let mut events =
-            self.query(ApiResourceType::EVENTS, namespace, &query).await.unwrap_or_default();
+        let mut events = self.events_of_kind(meta::kind(object), namespace, &selector).await;
         // Drop the Events of an earlier object with this name. A node uses its name as the UID in its Events.
         let matching_uids = ["", meta::uid(object), meta::name(object)];
         let is_stub = meta::uid(object).is_empty();
@@ -352,10 +353,10 @@ impl<'a> Cluster<'a> {
         events
     }
 
-    /// Returns the Events of a namespace's pods that match a field selector, such as `type=Warning`.
-    pub async fn pod_events(&self, namespace: &str, selector: &str) -> Vec<Value> {
-        let query =
-            format!("&fieldSelector={}", encode(&format!("involvedObject.kind=Pod,{selector}")));
+    /// Returns the Events about objects of one kind that match a field selector, such as `type=Warning`.
+    pub async fn events_of_kind(&self, kind: &str, namespace: &str, selector: &str) -> Vec<Value> {
+        let selector = format!("involvedObject.kind={kind},{selector}");
+        let query = format!("&fieldSelector={}", encode(&selector));
         self.query(ApiResourceType::EVENTS, namespace, &query).await.unwrap_or_default()
     }
 

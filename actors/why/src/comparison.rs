@@ -37,11 +37,7 @@ struct FailingPod<'a> {
     /// The status of its first container that is not ready, if any.
     container: &'a Value,
     /// The objects beyond it in the finding's chain.
-    causes: Vec<&'a Value>,
-}
-
-fn is_config(object: &Value) -> bool {
-    matches!(meta::kind(object), "ConfigMap" | "Secret")
+    causes: Vec<ObjectRef>,
 }
 
 /// Adds the comparison for the last pod of the finding's chain. Returns `None` if there is none to make.
@@ -57,7 +53,7 @@ pub(crate) async fn compare(cluster: &Cluster<'_>, finding: &Finding) -> Option<
     let failing = FailingPod {
         pod,
         container: statuses(pod).find(is_failing).unwrap_or(&Value::Null),
-        causes: finding.objects().skip(index + 1).collect(),
+        causes: finding.objects().skip(index + 1).map(ObjectRef::of).collect(),
     };
     let (baseline, outcomes) = failing.find_baseline(cluster).await?;
     Some(failing.report(finding.clone(), &baseline, outcomes))
@@ -89,7 +85,7 @@ impl FailingPod<'_> {
     async fn compare(&self, cluster: &Cluster<'_>, baseline: &Baseline) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
         // A container that has never started has got no configuration, and fails only if a part is missing.
-        if last_start(self.container).is_some() || self.causes.iter().any(|it| is_config(it)) {
+        if last_start(self.container).is_some() || self.causes.iter().any(ObjectRef::is_config) {
             let earlier = config_uses::of_pod(&baseline.pod);
             let specs = containers(&self.pod["spec"]).map(|it| it.1);
             let mut shared = config_uses::by_object(self.pod, specs);
@@ -184,7 +180,7 @@ impl FailingPod<'_> {
     fn report(&self, mut finding: Finding, baseline: &Baseline, outcomes: Vec<Outcome>) -> Finding {
         let (mut same, mut different, mut lines) = (Vec::new(), Vec::new(), Vec::new());
         // No undo removes a cause in another object, such as a node or a server that is down.
-        let mut fix = self.causes.iter().all(|it| is_config(it)).then(Fix::default);
+        let mut fix = self.causes.iter().all(ObjectRef::is_config).then(Fix::default);
         for outcome in outcomes {
             match outcome {
                 Outcome::Same(subject) => same.push(subject),

@@ -23,8 +23,7 @@ use crate::service::names::{
 };
 use crate::service::selector::selected_pods;
 use crate::traffic_path::{
-    CheckResult, DNS_NAMESPACE, DNS_SERVICE, TrafficPath, address_peer, explain_host_nameservers,
-    pod_peer,
+    CheckResult, TrafficPath, address_peer, dns_service, explain_host_nameservers, pod_peer,
 };
 
 /// Explains what keeps the pod from cluster DNS. Many pods use the host's nameservers on purpose, so that counts only
@@ -62,7 +61,7 @@ pub(crate) async fn check_nameservers(cluster: &Cluster<'_>, pod: &Value) -> Che
     if pod["spec"]["dnsPolicy"] != "None" {
         return explain_host_nameservers(pod).map_or(Ok(()), Err);
     }
-    let service = cluster.find(ApiResourceType::SERVICES, DNS_NAMESPACE, DNS_SERVICE).await;
+    let service = dns_service(cluster).await;
     let servers = json::texts(pod, "spec.dnsConfig.nameservers");
     if service.is_none_or(|dns| servers.iter().any(|it| it == json::text(&dns, "spec.clusterIP"))) {
         return Ok(());
@@ -243,7 +242,7 @@ async fn check_name(
     check_service(cluster, pod, &service, port).await
 }
 
-async fn has_service(cluster: &Cluster<'_>, namespace: &str, name: &str) -> bool {
+pub(crate) async fn has_service(cluster: &Cluster<'_>, namespace: &str, name: &str) -> bool {
     cluster.find(ApiResourceType::SERVICES, namespace, name).await.is_some()
 }
 
@@ -312,11 +311,8 @@ async fn check_service(
     let offered = ports.iter().find(|it| port.is_none_or(|port| it["port"] == i64::from(port)));
     let number =
         port.map(i64::from).or(offered.and_then(|it| it["port"].as_i64())).unwrap_or_default();
-    let path = TrafficPath {
-        cluster,
-        source: &pod_peer(pod.clone()),
-        protocol: offered.map_or("TCP", protocol_of),
-    };
+    let protocol = offered.map_or("TCP", protocol_of);
+    let path = TrafficPath { cluster, source: &pod_peer(pod.clone()), protocol };
     let endpoints = path.endpoints(service, number).await?;
     if !endpoints.is_empty() {
         let is_port_known = port.is_some() || (ports.len() == 1 && !is_headless(service));

@@ -31,18 +31,12 @@ pub fn explain<'a>(
     target: &'a ObjectRef,
     rejection: Option<&'a str>,
 ) -> Pin<Box<dyn Future<Output = Explanation> + Send + 'a>> {
-    Box::pin(read_and_explain(reader, target, rejection))
+    let target = ObjectRef { name: mark(&target.name), ..target.clone() };
+    Box::pin(examine(Cluster::new(reader), target, rejection.map(mark)))
 }
 
-async fn read_and_explain(
-    reader: &dyn ApiReader,
-    target: &ObjectRef,
-    rejection: Option<&str>,
-) -> Explanation {
-    let cluster = Cluster::new(reader);
-    let (target, rejection) =
-        (&ObjectRef { name: mark(&target.name), ..target.clone() }, rejection.map(mark));
-    let rejection = rejection.as_deref();
+async fn examine(cluster: Cluster<'_>, asked: ObjectRef, rejection: Option<String>) -> Explanation {
+    let (target, rejection) = (&asked, rejection.as_deref());
     let (mut notes, mut recent) = (Vec::new(), Vec::new());
     let finding = match find(&cluster, target).await {
         Lookup::Found(object) => {
@@ -69,9 +63,7 @@ async fn read_and_explain(
 
 /// Whether the API says that the object does not exist. A failed read is no such answer.
 pub async fn is_missing(reader: &dyn ApiReader, target: &ObjectRef) -> bool {
-    let cluster = Cluster::new(reader);
-    let target = ObjectRef { name: mark(&target.name), ..target.clone() };
-    matches!(find(&cluster, &target).await, Lookup::Missing)
+    find(&Cluster::new(reader), target).await.is_missing()
 }
 
 pub(crate) async fn find(cluster: &Cluster<'_>, target: &ObjectRef) -> Lookup {

@@ -64,7 +64,7 @@ async fn events_of_others(cluster: &Cluster<'_>, pod: &Value, selector: &str) ->
     let Some((_, workload)) = workload_of(pod).filter(|_| !cluster.reader.is_simulated()) else {
         return Vec::new();
     };
-    let mut events = cluster.pod_events(meta::namespace(pod), selector).await;
+    let mut events = cluster.events_of_kind("Pod", meta::namespace(pod), selector).await;
     let n_parts = |name: &str| name.split('-').count();
     events.retain(|it| {
         let name = json::text(it, "involvedObject.name");

@@ -164,16 +164,12 @@ pub(crate) async fn add_changes(
         return finding;
     }
     if let Some(compared) = comparison::compare(cluster, &finding).await {
-        changes.retain(|(object, _)| !is_config(object));
+        changes.retain(|(object, _)| !object.is_config());
         finding = compared;
     }
     let lines =
         changes.iter().map(|(object, it)| format!("Recent change: {object} was {}", it.describe()));
     lines.take(RECENT_CHANGES_MAX).fold(finding, Finding::with_evidence)
-}
-
-fn is_config(object: &ObjectRef) -> bool {
-    ["configmaps", "secrets"].contains(&object.resource.as_str())
 }
 
 /// Returns the last change by a user of each object, the newest first. The first object is the subject. That a change is
@@ -188,7 +184,7 @@ async fn list_recent_changes<'a>(
         let mut history = cluster.changes(object).await.into_iter().flatten();
         let last = history.find(|it| !it.is_by_controller() && !is_restart(it));
         // That the object and its configuration were created says nothing, unlike a new policy or quota.
-        let is_own = index == 0 || is_config(object);
+        let is_own = index == 0 || object.is_config();
         changes.extend(
             last.filter(|it| !is_own || it.kind != ChangeKind::Created).map(|it| (object, it)),
         );

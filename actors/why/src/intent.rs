@@ -79,12 +79,8 @@ async fn read_lineage(cluster: &Cluster<'_>, object: &Value) -> Vec<Value> {
     for index in 0..OWNERS_MAX {
         let mut owners = json::list(&lineage[index], "metadata.ownerReferences").iter();
         let Some(it) = owners.find(|it| matches!(group_of(it), "apps" | "batch")) else { break };
-        let owner = stub(
-            meta::api_version(it),
-            meta::kind(it),
-            meta::namespace(object),
-            json::text(it, "name"),
-        );
+        let name = json::text(it, "name");
+        let owner = stub(meta::api_version(it), meta::kind(it), meta::namespace(object), name);
         let Some(owner) = cluster.resolve(&owner).await.found() else { break };
         lineage.push(owner);
     }

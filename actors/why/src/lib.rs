@@ -60,7 +60,6 @@ pub use explain::{explain, is_missing};
 pub use explanation::Explanation;
 pub use finding::{ChainLink, Finding, HealthVerdict, LastChange, Quote, QuoteSource};
 pub use object::ObjectRef;
-pub use pod::is_ready as is_pod_ready;
 pub use problems::{
     ProblemGroup, ProblemList, find_problems, find_problems_of_kind, find_workload_problems,
 };

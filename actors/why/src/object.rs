@@ -29,6 +29,10 @@ impl ObjectRef {
         let (namespace, name) = (meta::namespace(object), meta::name(object));
         Self::from_key(&format!("/{}/{}/{namespace}/{name}", group_of(object), plural_of(object)))
     }
+
+    pub(crate) fn is_config(&self) -> bool {
+        ["configmaps", "secrets"].contains(&self.resource.as_str())
+    }
 }
 
 impl fmt::Display for ObjectRef {

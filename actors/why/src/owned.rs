@@ -18,7 +18,7 @@ const CHILDREN_MAX: usize = 8;
 const CUSTOM_GROUPS_MAX: usize = 10;
 const CUSTOM_KINDS_MAX: usize = 30;
 const BUILT_IN: [ApiResourceType; 7] = [
-    ApiResourceType::DEPLOYMENTS,
+    ApiResourceType::new("apps/v1", "deployments"),
     ApiResourceType::STATEFUL_SETS,
     ApiResourceType::new("apps/v1", "daemonsets"),
     ApiResourceType::new("apps/v1", "replicasets"),

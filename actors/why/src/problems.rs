@@ -93,11 +93,8 @@ pub fn find_problems_of_kind<'a>(
 }
 
 /// A quick check that examines only the workloads that are not ready, and reads no evidence.
-pub fn find_workload_problems<'a>(
-    reader: &'a dyn ApiReader,
-    namespace: Option<&'a str>,
-) -> ProblemsFuture<'a> {
-    Box::pin(examine(reader, namespace.unwrap_or_default(), Selection::UnreadyWorkloads))
+pub fn find_workload_problems(reader: &dyn ApiReader) -> ProblemsFuture<'_> {
+    Box::pin(examine(reader, "", Selection::UnreadyWorkloads))
 }
 
 async fn examine(reader: &dyn ApiReader, namespace: &str, selection: Selection<'_>) -> ProblemList {

@@ -13,7 +13,7 @@ use crate::network_policy::{Direction, Peer};
 use crate::object::{ObjectRef, title};
 use crate::service::names::{Referrer, explain_alias};
 use crate::service::sockets::{self, Listening};
-use crate::traffic_path::{CheckResult, DNS_NAMESPACE, DNS_SERVICE, TrafficPath, pod_peer};
+use crate::traffic_path::{CheckResult, TrafficPath, dns_service, pod_peer};
 use crate::{dns, pod, service};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -197,9 +197,7 @@ async fn check_dns(path: &TrafficPath<'_>) -> CheckResult<()> {
     let (cluster, pod) = (path.cluster, &path.source.pod);
     dns::check_nameservers(cluster, pod).await?;
     if service::is_disabled(cluster, BuiltInComponent::Dns).await {
-        let Some(service) =
-            cluster.find(ApiResourceType::SERVICES, DNS_NAMESPACE, DNS_SERVICE).await
-        else {
+        let Some(service) = dns_service(cluster).await else {
             let cause =
                 "kactor runs with --disable dns, and there is no Service kube-dns in kube-system.";
             return Err(code::NOT_CHECKED.unknown(cause.to_owned()));

@@ -24,8 +24,7 @@ use crate::{node, node_pairs};
 
 /// The most endpoints of a Service that are checked.
 const ENDPOINTS_MAX: usize = 20;
-pub(crate) const DNS_NAMESPACE: &str = "kube-system";
-pub(crate) const DNS_SERVICE: &str = "kube-dns";
+const DNS_SERVICE: &str = "kube-dns";
 const DNS_PORT: i64 = 53;
 
 /// `Err` holds the finding that ends the check.
@@ -37,6 +36,10 @@ pub(crate) fn pod_peer(pod: Value) -> Peer {
     let addresses = addresses.filter_map(|it| json::text(it, "ip").parse().ok()).collect();
     let namespace_labels = json!({ "kubernetes.io/metadata.name": meta::namespace(&pod) });
     Peer { pod, namespace_labels, addresses }
+}
+
+pub(crate) async fn dns_service(cluster: &Cluster<'_>) -> Option<Value> {
+    cluster.find(ApiResourceType::SERVICES, "kube-system", DNS_SERVICE).await
 }
 
 pub(crate) fn address_peer(addresses: Vec<IpAddr>) -> Peer {
@@ -161,8 +164,7 @@ impl TrafficPath<'_> {
         server.pod["kind"] = json!("Service");
         server.pod["metadata"]["name"] = json!(DNS_SERVICE);
         // An ipBlock matches cluster DNS by its Service address, or by the pod CIDR of the client's node.
-        let service =
-            self.cluster.find(ApiResourceType::SERVICES, DNS_NAMESPACE, DNS_SERVICE).await;
+        let service = dns_service(self.cluster).await;
         let address = service.and_then(|it| json::text(&it, "spec.clusterIP").parse().ok());
         server.addresses = self.source.addresses.iter().copied().chain(address).collect();
         let connection = Connection {

@@ -1,8 +1,8 @@
 //! Explains what kactor records about the copies and backups of local volumes.
 
 use kactor_json::Value;
+use kactor_model::meta;
 use kactor_model::volume_transfer::volume_path;
-use kactor_model::{json, meta};
 use kactor_volume_model::failover::{StrandedCause, StrandedVolume};
 use kactor_volume_model::mount::{
     DISK_FAILED_TEXT, DISK_MISSING_TEXT, ROLLED_BACK_TEXT, WRONG_COPY_TEXT,
@@ -11,7 +11,7 @@ use kactor_volume_model::records::{BackupRecord, RestoreOrder, claim_of, host_of
 use kactor_volume_model::report::{HostSummary, SUMMARY_ANNOTATION};
 use kactor_volume_model::survey::{HOLD_FOR_SURVEY, SurveyRecord};
 
-use crate::cluster::{ApiResourceType, Cluster};
+use crate::cluster::Cluster;
 use crate::code;
 use crate::evidence::describe_duration;
 use crate::finding::Finding;
@@ -69,10 +69,7 @@ pub(crate) async fn explain_stranded(cluster: &Cluster<'_>, volume: &Value) -> O
 /// Adds to the finding about a pod's node that a local volume ties the pod to it.
 pub(crate) async fn add_stranded(cluster: &Cluster<'_>, pod: &Value, finding: Finding) -> Finding {
     for name in claim_names(pod).iter().take(CLAIMS_MAX) {
-        let claim = cluster.get(ApiResourceType::CLAIMS, meta::namespace(pod), name).await;
-        let claim = claim.found().unwrap_or_default();
-        let volume = json::text(&claim, "spec.volumeName");
-        if let Some(volume) = cluster.get_if_readable("persistentvolumes", volume).await
+        if let Some(volume) = cluster.volume_of(pod, name).await
             && let Some(stranded) = explain_stranded(cluster, &volume).await
         {
             let cause = format!("{} {}", finding.cause, stranded.cause);

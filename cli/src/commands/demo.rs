@@ -290,7 +290,7 @@ impl PodSummary {
         Some(Self {
             name: meta::name(pod).to_owned(),
             pod_ip: status["podIP"].as_str().unwrap_or("no address").to_owned(),
-            is_running: kactor_why::is_pod_ready(pod),
+            is_running: kactor_why::pod::is_ready(pod),
             state: kactor_why::describe_pod(pod),
         })
     }

@@ -95,7 +95,7 @@ async fn fetch_report(connect: &ConnectArgs) -> anyhow::Result<StatusReport> {
 async fn check_workloads(connect: &ConnectArgs) -> WorkloadSummary {
     let Ok(client) = connect.client() else { return WorkloadSummary::default() };
     let reader = ClientReader(&client);
-    let search = kactor_why::find_workload_problems(&reader, None);
+    let search = kactor_why::find_workload_problems(&reader);
     let Ok(list) = tokio::time::timeout(WORKLOADS_TIMEOUT, search).await else {
         return WorkloadSummary::default();
     };

@@ -8,8 +8,8 @@ use kactor_protocol::Timestamp;
 
 use crate::cluster::{ApiResourceType, Cluster};
 use crate::former_pods;
-use crate::object::{stub, title};
-use crate::selection::{is_ready, pods_of, statuses, workload_of};
+use crate::object::title;
+use crate::selection::{is_ready, pods_of, restartable_workload, statuses, workload_of};
 
 /// A container without a readiness probe is also ready for a moment before each crash.
 const STEADY_TIME: Duration = Duration::from_secs(60);
@@ -40,7 +40,11 @@ impl Baseline {
         container: &str,
     ) -> Option<Self> {
         let workload = workload_of(failing)?;
-        let pods = pods_near(cluster, failing, workload).await?;
+        // Includes the pods of all the workload's templates, whose labels may differ beyond its selector.
+        let pods = match restartable_workload(failing) {
+            Some(it) => pods_of(cluster, &cluster.resolve(&it).await.found()?).await?,
+            None => cluster.list(ApiResourceType::PODS, meta::namespace(failing)).await?,
+        };
         let is_flapping = |status: &Value| {
             status["lastState"]["terminated"].is_object()
                 && cluster
@@ -89,19 +93,5 @@ impl Baseline {
             stopped.rfc3339()
         );
         Some(Self { started: meta::creation_timestamp(&pod)?, pod, title, failed: None })
-    }
-}
-
-/// Includes the pods of all the workload's templates, whose labels may differ beyond its selector.
-async fn pods_near(
-    cluster: &Cluster<'_>,
-    pod: &Value,
-    (kind, name): (&str, &str),
-) -> Option<Vec<Value>> {
-    let workload = stub("apps/v1", kind, meta::namespace(pod), name);
-    let is_built_in = ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet"].contains(&kind);
-    match is_built_in {
-        true => pods_of(cluster, &cluster.resolve(&workload).await.found()?).await,
-        false => cluster.list(ApiResourceType::PODS, meta::namespace(pod)).await,
     }
 }

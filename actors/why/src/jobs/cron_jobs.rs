@@ -149,12 +149,10 @@ fn explain_skips(
     if of_job.is_problem() {
         return of_job.after(&skips).and_fix(RETRY).and_fix(end);
     }
-    let start = |it: &Value| json::time(it, "status.startTime");
-    let usual = all
-        .iter()
-        .filter_map(|it| Some(json::time(it, "status.completionTime")?.since(start(it)?)))
-        .max();
-    let age = start(job).and_then(|it| cluster.age(it));
+    let time = |job: &Value, field| json::time(&job["status"], field);
+    let run_time = |it: &Value| Some(time(it, "completionTime")?.since(time(it, "startTime")?));
+    let usual = all.iter().filter_map(run_time).max();
+    let age = cluster.age_of(job, "status.startTime");
     let finding = match usual.zip(age).is_some_and(|(usual, age)| age <= usual.saturating_mul(2)) {
         true => CRON_SKIPS_RUNS.note(skips),
         false => CRON_SKIPS_RUNS.likely(skips).with_fix(end),

@@ -80,7 +80,7 @@ async fn explain_ports(cluster: &Cluster<'_>, policy: &Value, pod: &Value) -> Op
     let named = Vec::from_iter(rules.flat_map(|it| json::list(it, "ports")).map(|it| &it["port"]));
     named.first()?;
     let policies = cluster.list(ApiResourceType::NETWORK_POLICIES, meta::namespace(policy)).await?;
-    let services = cluster.list(ApiResourceType::SERVICES, meta::namespace(policy)).await?;
+    let services = cluster.services_near(policy).await;
     let behind = services.iter().filter(|it| is_behind(it, pod));
     let ports = Vec::from_iter(behind.flat_map(|it| json::list(it, "spec.ports")));
     let is_open = |it: &Value| {

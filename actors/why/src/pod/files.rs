@@ -1,12 +1,11 @@
 //! Suspects among a container's files: what its user may not read or write, and what its volumes lack or hide.
 
 use kactor_facts::MountFacts;
-use kactor_model::{json, meta};
+use kactor_model::json;
 
 use super::case::{Case, Suspect};
 use super::config::Config;
 use super::view::{MountView, words};
-use crate::cluster::ApiResourceType;
 use crate::code::{BAD_COMMAND, FILE_MISSING, PATH_READ_ONLY, USER_LACKS_PERMISSION, VOLUME_FULL};
 use crate::near_miss::closest;
 use crate::object::{join_truncated, title};
@@ -115,11 +114,7 @@ async fn unwritable(case: &Case<'_>, mount: &MountView<'_>) -> Option<Suspect> {
         "its user {id} cannot write to {path}: the volume {name} belongs to {uid}:{gid} and has mode {mode:04o}"
     );
     let claim = json::text(mount.volume, "persistentVolumeClaim.claimName");
-    let claim = cluster.find(ApiResourceType::CLAIMS, meta::namespace(case.container.pod), claim);
-    let claim = claim.await.unwrap_or_default();
-    let volume =
-        cluster.get_if_readable("persistentvolumes", json::text(&claim, "spec.volumeName"));
-    let volume = volume.await.unwrap_or_default();
+    let volume = cluster.volume_of(case.container.pod, claim).await.unwrap_or_default();
     let host_path = [mount.volume, &volume["spec"]].map(|it| json::opt_text(it, "hostPath.path"));
     let fix = if let Some(directory) = host_path.into_iter().flatten().next() {
         reason += ". It is a hostPath, to which fsGroup does not apply";

@@ -4,9 +4,8 @@ use kactor_model::meta;
 
 use super::addresses::{self, Address};
 use super::case::{Case, Suspect};
-use crate::cluster::ApiResourceType;
 use crate::code::WRONG_ADDRESS;
-use crate::object::title;
+use crate::dns::has_service;
 use crate::service::names::split_host;
 
 const URLS_MAX: usize = 4;
@@ -34,20 +33,17 @@ pub(super) async fn suspect(case: &Case<'_>) -> Option<Suspect> {
         let is_direct = both("no_proxy").iter().flatten().any(|it| is_exempt(&it.value, host));
         let service = split_host(host, meta::namespace(case.container.pod)).filter(|_| !is_direct);
         let Some((name, namespace)) = service else { continue };
-        let lookup = case.cluster.get(ApiResourceType::SERVICES, namespace, name).await;
-        let Some(service) = lookup.found() else { continue };
-        let suspect = Suspect::new(
-            WRONG_ADDRESS,
-            format!(
-                "its calls to {} go to the proxy in {}, as no_proxy lacks {host}",
-                title(&service),
-                proxy.name
-            ),
-            format!(
-                "Add {host},.svc,.cluster.local to both no_proxy and NO_PROXY, and restart the pod."
-            ),
+        if !has_service(case.cluster, namespace, name).await {
+            continue;
+        }
+        let reason = format!(
+            "its calls to Service {name} go to the proxy in {}, as no_proxy lacks {host}",
+            proxy.name
         );
-        return Some(suspect.about(host));
+        let fix = format!(
+            "Add {host},.svc,.cluster.local to both no_proxy and NO_PROXY, and restart the pod."
+        );
+        return Some(Suspect::new(WRONG_ADDRESS, reason, fix).about(host));
     }
     None
 }

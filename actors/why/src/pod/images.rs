@@ -22,16 +22,15 @@ pub(super) async fn explain(
     container: &ContainerView<'_>,
 ) -> Option<Finding> {
     let waiting = &container.status["state"]["waiting"];
+    let (this, image) = (container.title(), json::text(container.spec, "image"));
     Some(match json::text(waiting, "reason") {
         "ErrImagePull" | "ImagePullBackOff" => {
-            let image = json::text(container.spec, "image");
             match explain_retry(cluster, container.pod, image, message(waiting)).await {
                 Some(finding) => finding,
                 None => explain_pull(cluster, container).await,
             }
         }
         "ErrImageNeverPull" => {
-            let (this, image) = (container.title(), json::text(container.spec, "image"));
             let node = json::text(container.pod, "spec.nodeName");
             IMAGE_UNAVAILABLE
                 .proved(format!("{this} has imagePullPolicy: Never, and its image {image} is not on the node {node}."))
@@ -39,7 +38,7 @@ pub(super) async fn explain(
                 .and_fix("Run `kactor image import` on that host, or change imagePullPolicy.")
         }
         "InvalidImageName" => IMAGE_UNAVAILABLE
-            .proved(format!("{} has an invalid image name: {}.", container.title(), message(waiting)))
+            .proved(format!("{this} has an invalid image name: {}.", message(waiting)))
             .with_fix("Correct the image name: lower case, without a scheme, spaces or unexpanded variables."),
         _ => return None,
     })

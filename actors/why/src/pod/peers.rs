@@ -31,18 +31,13 @@ pub(super) struct Observed {
     pub last_seen: Timestamp,
 }
 
-async fn services(case: &Case<'_>) -> Vec<Value> {
-    let namespace = meta::namespace(case.container.pod);
-    case.cluster.all(ApiResourceType::SERVICES, namespace).await
-}
-
 /// Checks the addresses of the spec, and those in the output that lead to a Service or to the pod itself.
 pub(super) async fn suspects(case: &Case<'_>) -> Vec<Suspect> {
     let (pod, mut addresses) = (case.container.pod, addresses::configured(case));
     let printed: Vec<Address> =
         case.output.words().into_iter().filter_map(Address::recognize).collect();
-    let services =
-        if addresses.is_empty() && printed.is_empty() { Vec::new() } else { services(case).await };
+    let is_calling = !addresses.is_empty() || !printed.is_empty();
+    let services = if is_calling { case.cluster.services_near(pod).await } else { Vec::new() };
     let is_near = |address: &Address| {
         let is_service = |it: &Value| {
             meta::name(it) == address.first_label()
@@ -89,7 +84,8 @@ pub(super) async fn observed(case: &Case<'_>) -> Vec<Observed> {
     if lookups.is_empty() && connections.is_empty() {
         return Vec::new();
     }
-    let (configured, services) = (addresses::configured(case), services(case).await);
+    let configured = addresses::configured(case);
+    let services = case.cluster.services_near(case.container.pod).await;
     lookups.sort_by_key(|it| Reverse((find_name(&configured, &it.name).is_some(), it.last_seen)));
     connections.sort_by_key(|it| Reverse((is_needed(&configured, it), it.last_seen)));
     let mut all = Vec::new();

@@ -17,6 +17,7 @@ use crate::evidence::describe_duration;
 use crate::finding::{Finding, HealthVerdict, Quote, QuoteSource};
 use crate::listeners::{PortState, list_ports};
 use crate::object::message;
+use crate::service::names::port_text;
 
 /// How long any program may take to listen or to pass a probe before that counts as a problem.
 pub(super) const START_TIME: Duration = Duration::from_secs(60);
@@ -274,8 +275,7 @@ pub(super) fn last_failure<'a>(
 }
 
 fn describe(probe: &Value) -> String {
-    let port =
-        port_of(probe).map(|it| it.to_string().trim_matches('"').to_owned()).unwrap_or_default();
+    let port = port_of(probe).map(port_text).unwrap_or_default();
     if probe["httpGet"].is_object() {
         format!("GET {} on port {port}", json::opt_text(probe, "httpGet.path").unwrap_or("/"))
     } else if probe["tcpSocket"].is_object() {

@@ -189,10 +189,6 @@ async fn explain_container(
         guesses.extend(peers::suspects(&case).await);
     }
     suspects.extend(guesses.into_iter().map(|it| it.guess_unless(false)));
-    let this = container.title();
-    let mut findings: Vec<Finding> = suspects.into_iter().map(|it| it.finding).collect();
-    for finding in &mut findings {
-        finding.cause = format!("{this} is ready, but {}", finding.cause);
-    }
-    findings
+    let lead = format!("{} is ready, but", container.title());
+    suspects.into_iter().map(|it| it.finding.after(&lead)).collect()
 }

@@ -107,7 +107,7 @@ pub(super) async fn earlier_evictions(
     if prefix.is_empty() {
         return evictions;
     }
-    for event in &cluster.pod_events(meta::namespace(pod), "reason=Evicted").await {
+    for event in &cluster.events_of_kind("Pod", meta::namespace(pod), "reason=Evicted").await {
         let name = json::text(event, "involvedObject.name");
         if name.strip_prefix(prefix).is_some_and(|it| !it.contains('-'))
             && ended.iter().all(|it| meta::name(it) != name)

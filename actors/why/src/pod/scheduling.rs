@@ -41,15 +41,14 @@ pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     }
     if let Some(filters) = refusal(pod) {
         let cause = format!("{this} fits on no node: {}.", filters.trim_end_matches('.'));
-        let Some(obstacle) = Obstacle::all_of(pod).next() else {
-            return POD_FITS_NO_NODE.proved(cause);
-        };
+        let general = POD_FITS_NO_NODE.proved(cause);
+        let Some(obstacle) = Obstacle::all_of(pod).next() else { return general };
         return match placement::diagnose(cluster, pod, obstacle).await {
             Some((reason, fix)) => POD_FITS_NO_NODE
                 .proved(format!("{this} fits on no node: {reason}."))
                 .with_fix(fix)
                 .with_evidence(format!("The scheduler reports: {filters}")),
-            None => POD_FITS_NO_NODE.proved(cause).with_fix(obstacle.fix()),
+            None => general.with_fix(obstacle.fix()),
         };
     }
     match json::opt_text(pod, "spec.schedulerName").unwrap_or(DEFAULT_SCHEDULER) {

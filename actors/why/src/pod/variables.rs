@@ -4,7 +4,6 @@ use kactor_model::{json, meta};
 
 use super::case::{Case, Suspect};
 use super::output::names;
-use crate::cluster::ApiResourceType;
 use crate::code::{BAD_COMMAND, BAD_VARIABLE};
 use crate::near_miss::closest;
 
@@ -145,7 +144,7 @@ fn unset(case: &Case<'_>, name: &str, is_needed: bool) -> Suspect {
 async fn service_link(case: &Case<'_>) -> Option<Suspect> {
     let address = case.output.words().into_iter().find_map(|it| it.strip_prefix("tcp://"))?;
     let (pod, ip) = (case.container.pod, address.split(':').next()?);
-    let services = case.cluster.list(ApiResourceType::SERVICES, meta::namespace(pod)).await?;
+    let services = case.cluster.services_near(pod).await;
     let service = meta::name(services.iter().find(|it| it["spec"]["clusterIP"] == ip)?);
     let name = format!("{}_PORT", service.to_uppercase().replace('-', "_"));
     let is_set =

@@ -150,7 +150,7 @@ impl<'a> ContainerView<'a> {
     }
 
     pub fn uptime(&self, cluster: &Cluster<'_>) -> Option<Duration> {
-        cluster.age(json::time(self.status, "state.running.startedAt")?)
+        cluster.age_of(self.status, "state.running.startedAt")
     }
 
     pub fn command_line(&self) -> Vec<String> {

@@ -119,9 +119,7 @@ async fn find_refusal(
     };
     for pod in pods.iter().take(PODS_MAX) {
         let failures = cluster.facts(pod).await?.failed_connections.unwrap_or_default();
-        let is_recent = |it: &FailedConnection| {
-            cluster.age(it.last_seen).is_none_or(|it| it <= REFUSAL_AGE_MAX)
-        };
+        let is_recent = |it: &FailedConnection| cluster.age(it.last_seen) <= Some(REFUSAL_AGE_MAX);
         if let Some(it) = failures.iter().find(|it| is_refused(it) && is_recent(it)) {
             let client = if ready.is_empty() { title(pod) } else { it.peer.to_string() };
             let time = it.last_seen.rfc3339();

@@ -36,12 +36,7 @@ fn similarities(selector: &LabelSelector, pod: &Value) -> impl Iterator<Item = u
 /// Whether `object` is a Service, and another Service selects the pod.
 pub(crate) async fn has_other_service(cluster: &Cluster<'_>, object: &Value, pod: &Value) -> bool {
     let is_other = |it: &Value| meta::name(it) != meta::name(object) && is_behind(it, pod);
-    meta::kind(object) == "Service"
-        && cluster
-            .all(ApiResourceType::SERVICES, meta::namespace(object))
-            .await
-            .iter()
-            .any(is_other)
+    meta::kind(object) == "Service" && cluster.services_near(object).await.iter().any(is_other)
 }
 
 /// Returns the pod that a selector probably means: one of the only workload whose labels are most like the selector.

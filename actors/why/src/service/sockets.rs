@@ -5,10 +5,10 @@ use std::fmt;
 use std::time::Duration;
 
 use kactor_json::Value;
-use kactor_model::{json, meta};
+use kactor_model::json;
 
 use super::names::{port_text, target_port};
-use crate::cluster::{ApiResourceType, Cluster};
+use crate::cluster::Cluster;
 use crate::code;
 use crate::evidence::describe_duration;
 use crate::finding::Finding;
@@ -115,7 +115,7 @@ async fn explain_closed(
     );
     // A socket that serves another port of any Service is not meant for this one.
     let own = forwarder.map_or(&Value::Null, |(service, index)| &service["spec"]["ports"][index]);
-    let services = cluster.all(ApiResourceType::SERVICES, meta::namespace(pod)).await;
+    let services = cluster.services_near(pod).await;
     let ports = services.iter().filter(|it| forwarder.is_some() && is_behind(it, pod));
     let ports =
         ports.flat_map(|it| json::list(it, "spec.ports")).filter(|it| it["port"] != own["port"]);

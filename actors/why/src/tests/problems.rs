@@ -31,7 +31,7 @@ fn groups_top_level_objects_by_root_cause() {
     assert_eq!(list.lines("here")[0], "Found 2 problems in 3 of 4 objects checked here.");
 
     assert_eq!(block_on(find_problems(&api, Some("shop"))).checked, 1);
-    assert_eq!(block_on(find_workload_problems(&api, None)).broken(), 2);
+    assert_eq!(block_on(find_workload_problems(&api)).broken(), 2);
     let pods = block_on(find_problems_of_kind(&api, &ObjectRef::from_key("//pods/default/")));
     assert_eq!((pods.checked, pods.groups[0].objects[0].as_str()), (2, "pod/default/web-1"));
 }

@@ -16,7 +16,8 @@ use kactor_model::hosts::is_kactor_host;
 use kactor_model::{json, meta};
 use kactor_runtime::env::Env;
 use kactor_text::terminal::escape;
-use kactor_why::{ObjectRef, is_pod_ready};
+use kactor_why::ObjectRef;
+use kactor_why::pod::is_ready as is_pod_ready;
 use serde::{Deserialize, Serialize};
 
 use crate::commands::import::plan_text::machine_flags;
