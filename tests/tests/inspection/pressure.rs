@@ -55,11 +55,11 @@ fn top_and_status_name_a_starved_host() {
     cgroup.add(starved.pid());
     let cause = format!("kactor on {} waits for the processor: the cgroup", starved.name());
     for (index, host) in hosts.all().iter().enumerate() {
-        wait_until("`status` has the problem", || {
+        wait_until("`status` names it first", || {
             let status = hosts.status(index)?;
-            let mut problems = status["problems"].as_array().unwrap().iter();
-            let is_found = problems
-                .any(|it| it["kind"] == "Starved" && it["message"].to_string().contains(&cause));
+            let first = &status["problems"][0];
+            let is_found =
+                first["kind"] == "Starved" && first["message"].to_string().contains(&cause);
             if is_found { Ok(()) } else { Err(status["pressure"].to_string()) }
         });
         wait_until("`top` names it first", || {

@@ -26,11 +26,12 @@ pub enum ProblemKind {
     SplitBrain,
     /// Two machines have the name and key of one host.
     DuplicateHost,
+    // Slow syncs, silent hosts and failed reads can all be its symptoms, so it comes before them, as in `kactor top`.
+    /// A cgroup's limit stops kactor on a host most of the time.
+    Starved,
     NoQuorum,
     /// A problem with this host's store or disk, or with a replica that the leader knows to be unhealthy.
     Store,
-    /// A cgroup's limit stops kactor on a host most of the time.
-    Starved,
     /// A problem with the membership or the certificates of hosts.
     Hosts,
     /// The cluster had three voters, and now its API depends on one host.
@@ -271,6 +272,16 @@ mod tests {
         assert!(summary.ends_with("4. Also: 4995 more of this kind. Also: last"), "{summary}");
         let json = serde_json::to_string(&problems.into_vec()[0]).unwrap();
         assert_eq!(json, r#"{"kind":"NoQuorum","cause":"no-quorum","message":"first"}"#);
+    }
+
+    #[test]
+    fn starvation_comes_before_its_symptoms() {
+        for symptom in [ProblemKind::NoQuorum, ProblemKind::Store, ProblemKind::Hosts] {
+            let mut problems = Problems::default();
+            problems.push(symptom, Some("symptom".to_owned()));
+            problems.push(ProblemKind::Starved, Some("cause".to_owned()));
+            assert_eq!(problems.summary().unwrap(), "cause. Also: symptom");
+        }
     }
 
     #[test]
