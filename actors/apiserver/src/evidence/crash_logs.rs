@@ -51,7 +51,8 @@ impl ApiServer {
         let parameters = parameters.into_iter().chain(name.as_deref().map(|it| ("name", it)));
         let query =
             form_urlencoded::Serializer::new(String::new()).extend_pairs(parameters).finish();
-        let calls = Vec::from_iter(hosts.iter().take(NODES_MAX).map(|node| {
+        let reachable = hosts.iter().filter(|it| !is_unreachable(it));
+        let calls = Vec::from_iter(reachable.take(NODES_MAX).map(|node| {
             self.ask_node(request, meta::name(node), format!("/crash-logs?{query}"), "these logs")
         }));
         let answers = Vec::from_iter(join_all(calls).await.into_iter().flatten());
@@ -84,6 +85,12 @@ impl ApiServer {
         };
         Ok(self.api.handle(lookup).await?.object.to_json())
     }
+}
+
+/// A call to such a node could delay every `kactor why` of a workload by its whole timeout.
+fn is_unreachable(node: &Value) -> bool {
+    let mut conditions = json::list(node, "status.conditions").iter();
+    conditions.any(|it| it["type"] == "Ready" && it["status"] == "Unknown")
 }
 
 fn has_real_pods(node: &Value) -> bool {
