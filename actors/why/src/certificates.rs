@@ -4,10 +4,10 @@ use kactor_json::Value;
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 
-use crate::cluster::{ApiResourceType, Cluster};
+use crate::cluster::Cluster;
 use crate::code;
 use crate::finding::Finding;
-use crate::object::{message, title};
+use crate::object::{message, stub, title};
 
 const REASONS: [&str; 6] = [
     "CertificateOrdered",
@@ -59,7 +59,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, object: &Value) -> Option<Fin
     events.retain(|it| REASONS.contains(&json::text(it, "reason")));
     let (subject, mut waiting) = (title(object), None);
     for (namespace, name) in secrets(object) {
-        let is_missing = cluster.get(ApiResourceType::SECRETS, namespace, name).await.is_missing();
+        let is_missing = cluster.resolve(&stub("v1", "Secret", namespace, name)).await.is_missing();
         let Some(event) = current_event(&events, object, name, is_missing) else { continue };
         let cause =
             format!("{subject} does not get a certificate that it asks for: {}.", message(event));

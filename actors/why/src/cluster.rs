@@ -69,7 +69,6 @@ impl ApiResourceType<'static> {
     pub const NETWORK_POLICIES: Self = Self::new("networking.k8s.io/v1", "networkpolicies");
     pub const NODES: Self = Self::new("v1", "nodes");
     pub const PODS: Self = Self::new("v1", "pods");
-    pub const SECRETS: Self = Self::new("v1", "secrets");
     pub const SERVICES: Self = Self::new("v1", "services");
     pub const STATEFUL_SETS: Self = Self::new("apps/v1", "statefulsets");
     pub const STORAGE_CLASSES: Self = Self::new("storage.k8s.io/v1", "storageclasses");
