@@ -110,7 +110,7 @@ impl FailingPod<'_> {
         uses: &[ConfigUse<'_>],
     ) -> Option<Outcome> {
         let (subject, object) = (title(&uses[0].object), cluster.resolve(&uses[0].object).await);
-        let history = cluster.changes(&ObjectRef::of(&uses[0].object)).await.unwrap_or_default();
+        let history = cluster.changes(&ObjectRef::of(&uses[0].object)).await;
         let drift = ConfigDrift::new(uses, &history, &baseline.pod, baseline.started);
         let is_absent = object.is_missing() && uses.iter().all(ConfigUse::is_optional);
         let object = object.found();

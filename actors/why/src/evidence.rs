@@ -157,20 +157,24 @@ impl Cluster<'_> {
         self.fetch(&subject, "evidence/denials?", namespace, service_account, "denials").await
     }
 
-    /// Returns the recent changes of an object, the newest first. The object may have been deleted.
-    pub async fn changes(&self, object: &ObjectRef) -> Option<Vec<Change>> {
+    /// Returns the recent changes of an object, the newest first. The object may have been deleted. An unreadable
+    /// history counts as empty.
+    pub async fn changes(&self, object: &ObjectRef) -> Vec<Change> {
         let subject = format!("the history of {object}");
         let (group, resource) = (encode(&object.group), encode(&object.resource));
         let route = format!(
             "history?limit={CHANGES_MAX}&netFields=true&group={group}&resource={resource}&"
         );
-        self.fetch(&subject, &route, &object.namespace, &object.name, "entries").await
+        let changes = self.fetch(&subject, &route, &object.namespace, &object.name, "entries");
+        changes.await.unwrap_or_default()
     }
 
-    /// Returns a pod as it was at that time, without its status. It may be gone, or not have existed then.
-    pub async fn pod_at(&self, namespace: &str, name: &str, time: Timestamp) -> Option<Value> {
-        let (namespace, name, time) = (encode(namespace), encode(name), encode(&time.rfc3339()));
-        let route = "/kactor/v1/history/object?resource=pods";
+    /// Returns an object as it was at that time, without its status. It may be gone, or not have existed then.
+    pub async fn object_at(&self, it: &ObjectRef, time: Timestamp) -> Option<Value> {
+        let [group, resource, namespace, name, time] =
+            [&it.group, &it.resource, &it.namespace, &it.name, &time.rfc3339()]
+                .map(|it| encode(it));
+        let route = format!("/kactor/v1/history/object?group={group}&resource={resource}");
         let path = format!("{route}&at={time}&namespace={namespace}&name={name}");
         Some(mark_value(self.reader.get(&path).await.ok()??["object"].clone()))
     }
@@ -200,8 +204,8 @@ impl Cluster<'_> {
         let (namespace, name) = (encode(namespace), encode(name));
         let path = format!("/kactor/v1/{route}namespace={namespace}&name={name}");
         let response = self.reader.get(&path).await;
-        // The history only adds to an answer, and the role `view` may not read that of Secrets.
-        if route.starts_with("evidence/") {
+        // The past only adds to an answer, and the role `view` may not read the history of Secrets.
+        if route.starts_with("evidence/") && !route.contains("crash-logs") {
             self.note_gap(subject, response.as_ref().err());
         }
         let response = self.require(subject, response)?;

@@ -10,10 +10,12 @@ use crate::code;
 use crate::explanation::Explanation;
 use crate::finding::Finding;
 use crate::foreign_text::mark;
+use crate::history::with_deletion;
 use crate::ingress::gateways;
 use crate::near_miss::closest;
 use crate::network_policy::review;
 use crate::object::{ObjectRef, condition, is_custom_group, message};
+use crate::selection::{restartable_workload, selector_of};
 use crate::{
     admission, autoscalers, budgets, certificates, conditions, controllers, deletion, history,
     ingress, intent, jobs, node, owned, pod, proxy_errors, rbac, service, storage, volume_copies,
@@ -37,7 +39,7 @@ pub fn explain<'a>(
 
 async fn examine(cluster: Cluster<'_>, asked: ObjectRef, rejection: Option<String>) -> Explanation {
     let (target, rejection) = (&asked, rejection.as_deref());
-    let (mut notes, mut recent) = (Vec::new(), Vec::new());
+    let (mut notes, mut recent, mut is_final) = (Vec::new(), Vec::new(), false);
     let finding = match find(&cluster, target).await {
         Lookup::Found(object) => {
             let mut finding = explain_object(&cluster, target, &object).await;
@@ -52,13 +54,34 @@ async fn examine(cluster: Cluster<'_>, asked: ObjectRef, rejection: Option<Strin
                 recent = warnings(&cluster, &object, &finding).await;
             }
             recent.extend(rejection.map(|it| format!("the last write was rejected: {it}")));
+            if has_replicas(target) && finding.output.is_empty() {
+                workloads::note_deleted_crash(&cluster, &object).await;
+            }
+            is_final = finding.is_problem() && has_failed_for_good(target, &object);
             (finding, notes) = intent::apply(&cluster, &object, finding).await;
             cluster.qualify(&object, finding)
         }
-        Lookup::Missing => explain_missing(&cluster, target, rejection).await,
+        Lookup::Missing => {
+            let finding = explain_missing(&cluster, target, rejection).await;
+            is_final = [code::JOB_FAILED, code::JOB_RESULT_UNKNOWN].contains(&finding.code);
+            finding
+        }
         Lookup::Unreadable => Finding::unreadable(&target.to_string()),
     };
-    Explanation::new(cluster, finding, notes, recent)
+    Explanation { is_final, ..Explanation::new(cluster, finding, notes, recent) }
+}
+
+fn has_replicas(target: &ObjectRef) -> bool {
+    target.group == "apps" && target.resource != "controllerrevisions"
+}
+
+/// A StatefulSet replaces a failed pod under the same name.
+fn has_failed_for_good(target: &ObjectRef, object: &Value) -> bool {
+    match (target.group.as_str(), target.resource.as_str()) {
+        ("", "pods") => pod::has_finished(object) && restartable_workload(object).is_none(),
+        ("batch", "jobs") => jobs::failure_of(object).is_some(),
+        _ => false,
+    }
 }
 
 /// Whether the API says that the object does not exist. A failed read is no such answer.
@@ -160,11 +183,9 @@ async fn explain_missing(
         let cause =
             format!("Namespace {namespace} does not exist, so {target} does not exist either.");
         let fix = "Check the name with `kubectl get namespaces`, or create the namespace.";
-        let (finding, namespace) =
-            (code::NOT_FOUND.proved(cause).with_fix(fix), format!("//namespaces//{namespace}"));
-        return history::with_deletion(cluster, &ObjectRef::from_key(&namespace), &finding)
-            .await
-            .unwrap_or(finding);
+        let finding = code::NOT_FOUND.proved(cause).with_fix(fix);
+        let it = ObjectRef::from_key(&format!("//namespaces//{namespace}"));
+        return with_deletion(&finding, &it, &cluster.changes(&it).await).unwrap_or(finding);
     }
     let cause = format!("{target} does not exist.");
     if let Some(error) = rejection {
@@ -176,10 +197,19 @@ async fn explain_missing(
     let other = find_near_miss(cluster, target).await.map(|it| format!("; there is a {it}"));
     let fix = format!("Check its name and namespace{}.", other.unwrap_or_default());
     let finding = code::NOT_FOUND.proved(cause).with_fix(fix);
-    let finding = history::with_deletion(cluster, target, &finding).await.unwrap_or(finding);
+    let changes = cluster.changes(target).await;
+    let mut finding = with_deletion(&finding, target, &changes).unwrap_or(finding);
     let (name, selector) = match (target.group.as_str(), target.resource.as_str()) {
         ("", "pods") => (target.name.as_str(), String::new()),
-        ("batch", "jobs") => ("", format!("job-name={}", target.name)),
+        ("batch", "jobs") => {
+            finding = jobs::explain_removed(cluster, target, &changes).await.unwrap_or(finding);
+            ("", format!("job-name={}", target.name))
+        }
+        _ if let Some(last) = changes.first().filter(|_| has_replicas(target))
+            && let Some(workload) = cluster.object_at(target, last.at).await =>
+        {
+            ("", selector_of(&workload).to_string())
+        }
         _ => return finding,
     };
     pod::add_crash(finding, cluster.crash_log(namespace, name, &selector).await)

@@ -16,6 +16,9 @@ pub struct Explanation {
     pub warnings: Vec<String>,
     /// The reads that failed, each with its error. The cause may lie in one of those objects.
     pub unreadable: Vec<String>,
+    /// Whether the object has ended, so that no wait can make it healthy.
+    #[serde(skip)]
+    pub is_final: bool,
 }
 
 impl Explanation {
@@ -28,7 +31,7 @@ impl Explanation {
         let mut unreadable = cluster.into_failed_reads();
         notes.iter_mut().chain([&mut finding]).for_each(Finding::finish);
         warnings.iter_mut().chain(&mut unreadable).for_each(finish);
-        Self { finding, notes, warnings, unreadable }
+        Self { finding, notes, warnings, unreadable, is_final: false }
     }
 
     /// Returns the lines to print. They contain text from objects, which the caller must escape.

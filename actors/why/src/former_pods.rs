@@ -7,7 +7,7 @@ use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 
 use crate::cluster::{ApiResourceType, Cluster};
-use crate::object::count;
+use crate::object::{ObjectRef, count};
 use crate::selection::{is_ready, workload_of};
 
 const CANDIDATES_MAX: usize = 3;
@@ -82,10 +82,11 @@ fn first_seen(event: &Value) -> Option<Timestamp> {
 
 /// Returns the pod that the Event is about, if it has the same workload as `sibling`.
 async fn pod_of(cluster: &Cluster<'_>, sibling: &Value, event: &Value) -> Option<Value> {
-    let (name, time) = (json::text(event, "involvedObject.name"), first_seen(event)?);
+    let (name, time) = (json::text(event, "involvedObject.name").to_owned(), first_seen(event)?);
+    let target = ObjectRef { name, ..ObjectRef::of(sibling) };
     // The time is rounded down, so the pod may be created, or deleted, within that second.
     for time in [time, Timestamp::from_seconds(time.seconds() + 1)] {
-        let pod = cluster.pod_at(meta::namespace(sibling), name, time).await;
+        let pod = cluster.object_at(&target, time).await;
         if let Some(pod) = pod.filter(|it| event["involvedObject"]["uid"] == meta::uid(it)) {
             return (workload_of(&pod) == workload_of(sibling)).then_some(pod);
         }

@@ -42,7 +42,7 @@ pub(crate) async fn explain_stale_config(cluster: &Cluster<'_>, pod: &Value) -> 
             let key = title(&uses[0].object);
             if histories.len() < OBJECTS_MAX && !histories.contains_key(&key) {
                 let history = cluster.changes(&ObjectRef::of(&uses[0].object)).await;
-                histories.insert(key.clone(), history.unwrap_or_default());
+                histories.insert(key.clone(), history);
             }
             let Some(history) = histories.get(&key) else { continue };
             let judge = |used| {
@@ -114,21 +114,19 @@ pub(crate) async fn explain_stale_users(cluster: &Cluster<'_>, config: &Value) -
     (finding.chain.last()?.object == path(config)).then_some(finding)
 }
 
+/// A controller completes the deletion of an object with finalizers, so a user's request comes first.
+pub(crate) fn find_deletion(changes: &[Change]) -> Option<&Change> {
+    changes.first().filter(|it| it.kind == ChangeKind::Deleted)?;
+    let life = changes.iter().take_while(|it| it.kind != ChangeKind::Created);
+    life.filter(|it| it.kind == ChangeKind::Deleted).min_by_key(|it| it.is_by_controller())
+}
+
 /// Says who deleted a missing object, and makes the undo the fix. Returns `None` if no deletion is recorded.
-pub(crate) async fn with_deletion(
-    cluster: &Cluster<'_>,
-    object: &ObjectRef,
-    finding: &Finding,
-) -> Option<Finding> {
-    let changes = cluster.changes(object).await?;
-    let last = changes.first().filter(|it| it.kind == ChangeKind::Deleted)?;
-    // A controller completes the deletion of an object with finalizers, which a user requested.
-    let mut earlier = changes.iter().take_while(|it| it.kind != ChangeKind::Created);
-    let change =
-        earlier.find(|it| it.kind == ChangeKind::Deleted && !it.is_by_controller()).unwrap_or(last);
-    let cause = format!("{} It was {}.", finding.cause, change.describe());
-    let fix = change.undo("Restore it with", object).unwrap_or_else(|| finding.advice.clone());
-    Some(Finding { cause, ..finding.clone() }.with_fix(fix))
+pub(crate) fn with_deletion(base: &Finding, of: &ObjectRef, changes: &[Change]) -> Option<Finding> {
+    let change = find_deletion(changes)?;
+    let cause = format!("{} It was {}.", base.cause, change.describe());
+    let fix = change.undo("Restore it with", of).unwrap_or_else(|| base.advice.clone());
+    Some(Finding { cause, ..base.clone() }.with_fix(fix))
 }
 
 /// Adds what has changed: a deletion, the differences from a pod that worked, and users' recent changes.
@@ -159,7 +157,8 @@ pub(crate) async fn add_changes(
     }
     // The root of the chain may be an object that was deleted.
     if let Some(root) = finding.chain.last().filter(|it| !it.is_read)
-        && let Some(finding) = with_deletion(cluster, &ObjectRef::of(&root.body), &finding).await
+        && let root = ObjectRef::of(&root.body)
+        && let Some(finding) = with_deletion(&finding, &root, &cluster.changes(&root).await)
     {
         return finding;
     }
@@ -181,7 +180,7 @@ async fn list_recent_changes<'a>(
     let is_restart = |it: &Change| matches!(&it.fields[..], [field] if field.starts_with("spec.template.metadata.annotations"));
     let mut changes = Vec::new();
     for (index, object) in objects.iter().take(OBJECTS_MAX).enumerate() {
-        let mut history = cluster.changes(object).await.into_iter().flatten();
+        let mut history = cluster.changes(object).await.into_iter();
         let last = history.find(|it| !it.is_by_controller() && !is_restart(it));
         // That the object and its configuration were created says nothing, unlike a new policy or quota.
         let is_own = index == 0 || object.is_config();

@@ -9,12 +9,13 @@ pub(crate) use self::cron_jobs::explain_cron_job;
 use crate::cluster::Cluster;
 use crate::code::{
     Confidence, JOB_DEADLINE_EXCEEDED, JOB_FAILED, JOB_KEPT_RUNNING, JOB_POD_NEVER_STARTED,
-    JOB_RUNNING, JOB_SUSPENDED,
+    JOB_RESULT_UNKNOWN, JOB_RUNNING, JOB_SUSPENDED,
 };
-use crate::evidence::describe_duration;
+use crate::evidence::{Change, ChangeKind, describe_duration};
 use crate::finding::Finding;
 use crate::fix::Fix;
-use crate::object::{condition, count, message, queue_of, stub, title};
+use crate::history::find_deletion;
+use crate::object::{ObjectRef, condition, count, message, queue_of, stub, title};
 use crate::pod;
 use crate::selection::{pods_of, selector_of};
 use crate::workloads::explain_last_create;
@@ -23,8 +24,17 @@ mod cron_jobs;
 
 /// The containers of a pod rarely finish at the same moment.
 const LINGERING_MIN: Duration = Duration::from_secs(60);
+/// The reasons of the Events with which a Job ends. All but the first are failures.
+const END_REASONS: [&str; 6] = [
+    "Completed",
+    "BackoffLimitExceeded",
+    "DeadlineExceeded",
+    "FailedIndexes",
+    "MaxFailedIndexesExceeded",
+    "PodFailurePolicy",
+];
 
-fn failure_of(job: &Value) -> Option<&Value> {
+pub(crate) fn failure_of(job: &Value) -> Option<&Value> {
     condition(job, "Failed", "True").or_else(|| condition(job, "FailureTarget", "True"))
 }
 
@@ -96,6 +106,27 @@ async fn explain_run(cluster: &Cluster<'_>, job: &Value, retry: &str) -> Finding
     }
     let cause = format!("{this} has been running{}: {state}.", describe_run_time(cluster, job));
     JOB_RUNNING.waiting(cause).with_link(job, state)
+}
+
+/// Explains a Job that a controller has deleted, as for `ttlSecondsAfterFinished`. Only its Events say how it ended.
+pub(crate) async fn explain_removed(
+    cluster: &Cluster<'_>,
+    target: &ObjectRef,
+    changes: &[Change],
+) -> Option<Finding> {
+    let gone = find_deletion(changes).filter(|it| it.is_by_controller())?.describe();
+    let job = stub("batch/v1", "Job", &target.namespace, &target.name);
+    // An earlier Job with this name may have left Events too.
+    let start = changes.iter().find(|it| it.kind == ChangeKind::Created).or(changes.last())?.at;
+    let (this, end) = (title(&job), cluster.last_event(&job, &END_REASONS).await);
+    let second = |event: &Value| json::time(event, "lastTimestamp").map(|it| it.seconds());
+    Some(match end.filter(|it| second(it) >= Some(start.seconds())) {
+        Some(it) if it["reason"] == "Completed" => {
+            Finding::healthy(format!("{this} has completed, and was {gone}."))
+        }
+        Some(it) => JOB_FAILED.symptom(format!("{this} failed: {}. It was {gone}.", message(&it))),
+        None => JOB_RESULT_UNKNOWN.unknown(format!("{this} was {gone}. No Event has its result.")),
+    })
 }
 
 /// Finds a pod whose work is done, but which another container keeps running.

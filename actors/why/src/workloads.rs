@@ -126,6 +126,16 @@ pub(crate) async fn explain_replicas(cluster: &Cluster<'_>, workload: &Value) ->
     explain_ready(cluster, workload, &pods, &state).await
 }
 
+/// Notes the last crash among the deleted pods, whose log a rollback or a restart takes from `kubectl logs`.
+pub(crate) async fn note_deleted_crash(cluster: &Cluster<'_>, workload: &Value) {
+    let selector = selector_of(workload).to_string();
+    if let crash @ Some(_) = cluster.crash_log(meta::namespace(workload), "", &selector).await {
+        let cause = format!("A pod that {} selects crashed earlier.", title(workload));
+        let note = pod::add_crash(code::CONTAINER_EXITS.note(cause), crash);
+        cluster.add_note(workload, note.into_note());
+    }
+}
+
 async fn explain_without_pods(cluster: &Cluster<'_>, workload: &Value) -> Finding {
     let this = title(workload);
     if meta::kind(workload) == "DaemonSet" {

@@ -12,11 +12,15 @@ use serde_json::{Value, json};
 use crate::control_hosts::wait_node_schedulable;
 use crate::inspection::whatif_namespace::editor_kubeconfig;
 
-/// The image `shop:broken` cannot be pulled.
+/// The image `shop:broken` cannot be pulled, and `exit:N` exits with that code.
 fn start_cluster() -> TestCluster {
     let mut cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
     let programs = cluster.dir().join("programs.yaml");
-    std::fs::write(&programs, "programs: [{image: 'shop:broken', absent: true}]").unwrap();
+    let text = "programs:
+- {image: 'shop:broken', absent: true}
+- {image: 'exit:0', ends: {after: 1s, code: 0}}
+- {image: 'exit:1', ends: {after: 1s, code: 1}}";
+    std::fs::write(&programs, text).unwrap();
     cluster.spawn_with(&["--hollow-programs", programs.to_str().unwrap()]);
     cluster.wait_ready();
     wait_node_schedulable(&cluster, cluster.node());
@@ -153,6 +157,28 @@ fn answers_and_errors_can_be_read_by_a_program() {
     assert!(shown.contains(&format!("--plan {}", plan())), "{shown}");
     assert_eq!(ask(&cluster, &format!("undo cm/settings --plan {}", plan())).1["applied"], true);
     assert_eq!(kubectl.field("cm/settings", ".data.a"), "2");
+}
+
+#[test]
+fn a_wait_ends_with_the_job() {
+    let cluster = start_cluster();
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let kubectl = kubectl.with_namespace("default");
+    let jobs = [("failed", 1, None), ("failed-gone", 1, Some(0)), ("done-gone", 0, Some(0))];
+    for (name, code, ttl) in jobs {
+        let container = json!({"name": "c", "image": format!("exit:{code}")});
+        let template = json!({"spec": {"restartPolicy": "Never", "containers": [container]}});
+        let spec = json!({"backoffLimit": 0, "ttlSecondsAfterFinished": ttl, "template": template});
+        let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name}, "spec": spec});
+        kubectl.apply(&job.to_string());
+    }
+    for (name, code, _) in jobs {
+        let output = run(&cluster, &format!("why job/{name} --wait --timeout 30"));
+        let printed = output.combined();
+        let result = if code == 0 { "has completed" } else { "backoff" };
+        assert!(output.code == code && printed.contains(result), "{name}: {printed}");
+        assert!(!printed.contains("not healthy after"), "{name}: {printed}");
+    }
 }
 
 #[test]

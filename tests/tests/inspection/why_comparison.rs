@@ -75,6 +75,11 @@ fn blames_the_edit_and_not_the_restart_even_after_a_rollback() {
     let printed = why(&cluster, "has 1 of 1 pods ready");
     assert!(!printed.contains("ConfigMap"), "{printed}");
     assert_eq!(kubectl.field("configmap/site", ".data.port"), "8080");
+
+    // The rollback has deleted the pod that crashed.
+    why(&cluster, "crashed earlier");
+    run(&kubectl, "delete deploy/site");
+    assert!(why(&cluster, "does not exist").contains("of the deleted Pod site-"));
 }
 
 #[test]

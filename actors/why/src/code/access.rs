@@ -27,6 +27,7 @@ crate::codes! { ACCESS_CODES:
     JOB_FAILED "job-failed" "A Job has failed"
     JOB_DEADLINE_EXCEEDED "job-deadline-exceeded" "A Job ran out of time"
     JOB_POD_NEVER_STARTED "job-pod-never-started" "A Job's pod never started"
+    JOB_RESULT_UNKNOWN "job-result-unknown" "A Job is gone, with no known result"
     JOB_KEPT_RUNNING "job-kept-running" "A container keeps a Job running"
     CRON_NOT_DUE "cron-not-due" "A CronJob has not run yet"
     CRON_NEVER_DUE "cron-never-due" "A schedule matches no date"

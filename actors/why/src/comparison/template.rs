@@ -50,7 +50,7 @@ pub(super) async fn compare(
 /// Prefers `kactor undo`, because `rollout undo` leaves the last applied manifest, which misleads the next apply.
 async fn roll_back(cluster: &Cluster<'_>, workload: &Value, working: &Value, number: u64) -> Fix {
     let (lead, object) = ("Roll the template back with", ObjectRef::of(workload));
-    let mut edits = cluster.changes(&object).await.unwrap_or_default();
+    let mut edits = cluster.changes(&object).await;
     edits.retain(|it| {
         Some(it.at) >= meta::creation_timestamp(working)
             && it.fields.iter().any(|it| it.starts_with("spec.template"))

@@ -40,7 +40,7 @@ fn only_the_updates_and_deletions_of_users_have_an_undo() {
             "- {{kind: Change, name: a b, resource: roles, revision: 7, time: '2026-01-01T00:00:00Z', {entry}}}"
         ));
         let object = ObjectRef::from_key("/rbac/roles/shop/a b");
-        let changes = block_on(Cluster::new(&api).changes(&object)).unwrap();
+        let changes = block_on(Cluster::new(&api).changes(&object));
         let expected = has_undo.then_some("Run `kactor undo 'roles.rbac/shop/a b' --revision 7`.");
         let undo = changes[0].undo("Run", &object).map(|it| it.publish(Confidence::Proved).0);
         assert_eq!(undo.as_deref(), expected, "{entry}");

@@ -9,7 +9,7 @@
 //! - {kind: Denial, name: ACCOUNT, denial: {verb: list, resource: pods, namespace: default, time: "2026-…"}}
 //! - {kind: Change, name: web, resource: deployments, operation: update, user: jane, revision: 7, time: "2026-…",
 //!    fields: [spec.replicas]}
-//! - {kind: FormerPod, name: POD, metadata: {…}, spec: {…}} # only in the history
+//! - {kind: FormerPod, name: POD, metadata: {…}, spec: {…}} # only in the history; also FormerWorkload
 //! ```
 //!
 //! Denials and changes are listed newest first. Without an entry, output, facts, denials and changes are empty, and
@@ -62,6 +62,10 @@ impl FakeApi {
                 let logs =
                     Vec::from_iter(self.entries("log", "CrashLog", &name)?.into_iter().cloned());
                 Some(json!({ "crashLogs": logs }))
+            }
+            "object" if parameter(query, "resource") != "pods" => {
+                let former = self.entries("history", "FormerWorkload", &name)?.pop();
+                former.map(|it| json!({ "object": it.clone() }))
             }
             "object" => {
                 let mut pods = self.entries("history", "Pod", &name)?;

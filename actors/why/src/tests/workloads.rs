@@ -74,6 +74,39 @@ fn compares_the_failing_pod_with_one_that_worked() {
 }
 
 #[test]
+fn a_job_that_has_ended_gets_only_the_result_that_was_recorded() {
+    let failed = "status: {phase: Failed, conditions: [{type: Failed, status: 'True'}]}";
+    let at = |minute: u8| format!("'2026-01-01T00:0{minute}:00Z'");
+    let removed = |is_system: bool, reason: &str, minute: u8| {
+        let change = "- {kind: Change, name: a, resource: jobs, user: u, revision: 7";
+        format!(
+            "{change}, operation: delete, bySystem: {is_system}, time: {}}}
+{change}, operation: create, time: '2026-01-01T00:02:00.500000Z'}}
+- {{kind: Event, name: e, involvedObject: {{name: a}}, reason: {reason}, lastTimestamp: {}}}",
+            at(5),
+            at(minute)
+        )
+    };
+    let (job, pod) = ("/batch/jobs/default/a", "//pods/default/a");
+    let member = "metadata: {ownerReferences: [{kind: StatefulSet, name: s}]}";
+    for (key, objects, code, is_final) in [
+        (job, format!("- {{kind: Job, name: a, {failed}}}"), "job-failed", true),
+        (job, "- {kind: Job, name: a}".to_owned(), "job-running", false),
+        (job, String::new(), "not-found", false),
+        (job, removed(true, "Completed", 2), "healthy", false),
+        (job, removed(true, "BackoffLimitExceeded", 5), "job-failed", true),
+        (job, removed(true, "SuccessfulCreate", 2), "job-result-unknown", true),
+        (job, removed(true, "Completed", 1), "job-result-unknown", true),
+        (job, removed(false, "Completed", 5), "not-found", false),
+        (pod, format!("- {{kind: Pod, name: a, {failed}}}"), "pod-failed", true),
+        (pod, format!("- {{kind: Pod, name: a, {member}, {failed}}}"), "pod-failed", false),
+    ] {
+        let answer = FakeApi::new(&objects).why(key);
+        assert_eq!((answer.finding.code.name, answer.is_final), (code, is_final), "{objects}");
+    }
+}
+
+#[test]
 fn unreadable_pods_and_denials_are_not_healthy() {
     let mut api = FakeApi::new(
         "- {kind: ServiceAccount, name: a}

@@ -147,6 +147,11 @@ impl Answer {
         Ok(())
     }
 
+    /// Whether the object has ended, as a failed Job has, so that its health can no longer change.
+    pub fn is_final(&self) -> bool {
+        self.fields.explanation.as_ref().is_some_and(|it| it.is_final)
+    }
+
     pub fn headline(&self) -> &str {
         let cause = self.fields.explanation.as_ref().map(|it| &it.finding.cause);
         let first_group = self.fields.problems.as_ref().and_then(|it| it.groups.first());

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use super::CLOCK;
-use super::answer::{Detail, Health, Question, Subject};
+use super::answer::{Answer, Detail, Health, Question, Subject};
 use crate::failure::ErrorCode;
 use crate::progress::Progress;
 
@@ -39,22 +39,24 @@ impl Goal {
         let answer = loop {
             self.wait_for_decision(question, deadline).await?;
             let answer = question.answer(detail).await?;
-            if self.is_decided(answer.health) || CLOCK.monotonic() >= deadline {
+            if self.is_decided(&answer) || CLOCK.monotonic() >= deadline {
                 break answer;
             }
         };
         answer.print(output)?;
         match answer.health {
             Health::Good => Ok(ExitCode::SUCCESS),
-            Health::Problem if self.is_strict => Ok(ExitCode::FAILURE),
+            _ if self.is_decided(&answer) => Ok(ExitCode::FAILURE),
             _ => {
                 Err(ErrorCode::Timeout.error(format!("not healthy after {} s", timeout.as_secs())))
             }
         }
     }
 
-    fn is_decided(&self, health: Health) -> bool {
-        health == Health::Good || (self.is_strict && health == Health::Problem)
+    fn is_decided(&self, answer: &Answer) -> bool {
+        answer.health == Health::Good
+            || answer.is_final()
+            || (self.is_strict && answer.health == Health::Problem)
     }
 
     /// Also pauses after the last check, because a container that crashes at once is ready for a moment.
@@ -73,7 +75,7 @@ impl Goal {
             CLOCK
                 .sleep(POLL_INTERVAL.max(now - started_at).min(deadline.saturating_sub(now)))
                 .await;
-            if self.is_decided(answer.health) {
+            if self.is_decided(&answer) {
                 break;
             }
         }
