@@ -324,9 +324,12 @@ impl ApiReader for Nodes<'_> {
                 "listeners: [{protocol: TCP, address: 0.0.0.0, port: 8080}, {protocol: TCP, address: '::', port: 9100}, \
                  {protocol: UDP, address: 0.0.0.0, port: 8125}, {protocol: TCP, address: 127.0.0.1, port: 6060}]",
             ),
-            _ => {
-                json!({"containers": [{"name": "c", "unreclaimableMemoryBytes": 60_000_000, "imageUser": live["user"]}]})
-            }
+            _ => json!({"containers": [{
+                "name": "c",
+                "unreclaimableMemoryBytes": 60_000_000,
+                "imageUser": live["user"],
+                "writtenDirectories": ["/run/app"],
+            }]}),
         }))
     }
 }
