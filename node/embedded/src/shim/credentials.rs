@@ -36,7 +36,18 @@ pub fn join_session_keyring(container: Option<&str>) -> io::Result<()> {
     if result >= 0 || matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) {
         return Ok(());
     }
-    Err(with_context("failed to create a session keyring")(error))
+    Err(keyring_error(error))
+}
+
+/// The kernel reports the quota of keys with the text for a disk's quota.
+fn keyring_error(error: io::Error) -> io::Error {
+    let error = with_context("failed to create a session keyring")(error);
+    if error.kind() != io::ErrorKind::QuotaExceeded {
+        return error;
+    }
+    let remedy = "the user's quota of kernel keys is used up; raise it on the host, for example with `sudo sysctl -w \
+                  kernel.keys.maxkeys=2000 kernel.keys.maxbytes=200000`";
+    io::Error::new(error.kind(), format!("{error}; {remedy}"))
 }
 
 /// Reduces the bounding set and becomes `user`. The permitted set is kept for `set_capabilities`.
@@ -66,4 +77,16 @@ pub fn change_user(user: &OciUser, bounding: CapabilitySet) -> io::Result<()> {
 pub fn set_capabilities(effective: CapabilitySet, permitted: CapabilitySet) -> io::Result<()> {
     let sets = CapabilitySets { effective, permitted, inheritable: CapabilitySet::empty() };
     Ok(thread::set_capabilities(None, sets)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_quota_of_keys_names_its_setting() {
+        let names_setting =
+            |it: Errno| keyring_error(it.into()).to_string().contains("kernel.keys.maxkeys");
+        assert!(names_setting(Errno::DQUOT) && !names_setting(Errno::NOMEM));
+    }
 }
