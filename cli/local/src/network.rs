@@ -20,7 +20,7 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags, SocketFlags, SocketType, recvmsg, sendmsg, socket_with,
     sockopt,
 };
-use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::process::{Signal, kill_current_process_group, set_parent_process_death_signal};
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 
 use crate::cluster::{LocalCluster, LocalNode, NodeState};
@@ -54,7 +54,10 @@ pub fn switch_main(cluster: &LocalCluster) -> anyhow::Result<()> {
     loop {
         match new_socket().and_then(send_socket) {
             Ok(()) => {}
-            Err(Errno::PIPE | Errno::CONNRESET) => return Ok(()),
+            // The keeper was killed, and its process group still has pasta: AppArmor clears the parent-death signal.
+            Err(Errno::PIPE | Errno::CONNRESET) => {
+                return Ok(kill_current_process_group(Signal::KILL)?);
+            }
             // The machine lacks memory or descriptors, which must not end the cluster's network.
             Err(_) => std::thread::sleep(SOCKET_RETRY_DELAY),
         }
@@ -112,12 +115,15 @@ pub fn receive_socket(switch: impl AsFd) -> io::Result<OwnedFd> {
 pub fn uplink_main(cluster: &LocalCluster) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let switch = cluster.switch()?;
+    let open = |name| File::open(switch.proc_path(name)).context("failed to open a namespace");
+    // Debian 12's AppArmor profile lets pasta open only its own entries in /proc, so it inherits the namespaces. They
+    // take the place of the standard streams, because newer versions close all other descriptors.
     let mut pasta = process::program("pasta");
+    pasta.stdin(open("ns/net")?).args(["--netns", "/proc/self/fd/0"]);
     match nix::unistd::geteuid().is_root() {
         true => pasta.args(["--runas", "0:0"]),
-        false => pasta.arg("--userns").arg(switch.proc_path("ns/user")),
+        false => pasta.stdout(open("ns/user")?).args(["--userns", "/proc/self/fd/1"]),
     };
-    pasta.arg("--netns").arg(switch.proc_path("ns/net"));
     pasta.args(["--foreground", "--quiet", "--config-net", "--ipv4-only", "--no-netns-quit"]);
     // With everything given, pasta copies nothing from the machine's default route, and works without one.
     pasta.args(["-i", "lo", "-I", UPLINK, "-M", "02:00:0a:cb:01:01", "-n", "24"]);

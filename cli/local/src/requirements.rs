@@ -68,7 +68,7 @@ pub(crate) fn pasta_advice() -> String {
     apparmor_advice(|it| std::fs::read_to_string(it).ok()).unwrap_or_default()
 }
 
-/// Debian 12's profile does not let pasta open the namespaces of another process.
+/// The profiles of Debian 12 and 13 allow what kactor needs, but another one may not.
 fn apparmor_advice(read: impl Fn(&str) -> Option<String>) -> Option<String> {
     read("/sys/module/apparmor/parameters/enabled").filter(|it| it.trim() == "Y")?;
     let profiles = ["/etc/apparmor.d/usr.bin.pasta", "/etc/apparmor.d/usr.bin.passt"];

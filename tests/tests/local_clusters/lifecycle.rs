@@ -3,6 +3,7 @@
 use std::net::{TcpListener, UdpSocket};
 
 use kactor_tests::harness::wait::WAIT_TIMEOUT;
+use kactor_tests::harness::wait_until;
 
 use super::machine::{ADD_LAN, ADDRESS, Machine};
 
@@ -115,6 +116,28 @@ fn pods_reach_the_machines_network_and_name_server_but_not_its_loopback() {
     root.ok(r"keeper=$(ss -Hltnp sport = :16443 | sed 's/.*pid=\([0-9]*\).*/\1/')
         kill -9 $(for it in $(cat /proc/$keeper/task/*/children); do grep -q ^pas /proc/$it/comm && echo $it; done)");
     root.soon_prints(&get(ADDRESS), "outside");
+}
+
+/// Has the two effects of Debian 12's AppArmor profile. `tests/vm/apparmor` runs the real one.
+const CONFINED_PASTA: &str = r#"#!/bin/sh
+case "$*" in */proc/[0-9]*) echo "Permission denied" >&2 && exit 1 ;; esac
+exec setpriv --pdeathsig clear /usr/bin/pasta "$@"
+"#;
+
+#[test]
+fn a_confined_pasta_starts_and_ends_with_a_killed_keeper() {
+    let Some(machine) = Machine::new() else { return };
+    std::fs::write(machine.path("bin/pasta"), CONFINED_PASTA).unwrap();
+    machine.root().ok("chmod 755 ../bin/pasta");
+    for shell in [machine.user(), machine.root()] {
+        shell.ok(r"kactor cluster create
+            kill -9 $(ss -Hltnp sport = :16443 | sed 's/.*pid=\([0-9]*\).*/\1/')
+            kactor cluster delete");
+        wait_until("no process is left", || match machine.processes() {
+            left if left.is_empty() => Ok(()),
+            left => Err(left.join("\n")),
+        });
+    }
 }
 
 #[test]
