@@ -20,6 +20,7 @@ const SET_UP: &str = r#"
     mkdir bin root user etc
     chmod 755 . && chown $ID:$ID user
     touch bin/kactor bin/kubectl && mount --bind "$KACTOR" bin/kactor && mount --bind "$KUBECTL" bin/kubectl
+    [ -z "$KACTOR_PASTA_DIR" ] || cp -r "$KACTOR_PASTA_DIR"/pasta* bin
     { cat /etc/passwd; echo "tester:x:$ID:$ID::$PWD/user:/bin/sh"; } >etc/passwd
     echo tester:700000:65536 | tee etc/subuid >etc/subgid
     echo nameserver 127.0.0.53 >etc/resolv.conf
