@@ -43,7 +43,7 @@ pub(super) async fn explain(
         return finding.with_evidence(format!("The runtime's error: {error}"));
     }
     let cause = format!("{this} cannot start ({}): {error}.", json::text(state, "reason"));
-    let fix = "Fix that in the pod's spec. If it is about the host, run `kactor doctor` there.";
+    let fix = "Fix what the error names. If it is about the host, also run `kactor doctor` there.";
     explain_disk(container.pod, error, &cause)
         .unwrap_or_else(|| CANNOT_START.proved(cause).with_fix(fix))
 }
