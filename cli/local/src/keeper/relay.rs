@@ -153,6 +153,10 @@ fn move_bytes(from: impl AsFd, to: impl AsFd) -> io::Result<usize> {
 
 fn set_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
+    // No link inside the machine is ever congested, so pacing, as with BBR, only costs timers. Every kernel has Reno.
+    if stream.peer_addr()?.ip().to_canonical().is_loopback() {
+        let _ = sockopt::set_tcp_congestion(stream, "reno"); // A route may have locked the algorithm.
+    }
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
     Ok(sockopt::set_socket_keepalive(stream, true)?)
