@@ -114,11 +114,13 @@ impl Known {
 /// Moves each file of `entries` that has a new name in `dir` to that name, and returns the old names with the new ones.
 /// Its blocks are then compared instead of sent, as when PostgreSQL reuses a segment of its log.
 ///
-/// `names` are those of the directory, in descending order. An inode that was reused does no harm.
+/// `names` are those of the directory, in descending order. An inode that was reused does no harm. Files beyond
+/// `n_max` are sent again.
 pub(super) fn follow_renames(
     dir: &File,
     names: &[OsString],
     entries: &mut Entries,
+    n_max: usize,
 ) -> Vec<(OsString, OsString)> {
     let is_plain = |it: &Stamp| it.kind() == FileType::RegularFile && !it.is_linked;
     let gone =
@@ -129,6 +131,7 @@ pub(super) fn follow_renames(
     let (mut old_names, mut renames) = (BTreeMap::from_iter(gone.filter_map(by_inode)), Vec::new());
     for name in names {
         if !old_names.is_empty()
+            && renames.len() < n_max
             && !entries.contains_key(name)
             && let Some(stamp) = Stamp::read(dir, name).ok().filter(is_plain)
             && let Some(old_name) = old_names.remove(&stamp.inode)

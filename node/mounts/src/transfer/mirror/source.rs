@@ -28,6 +28,8 @@ use crate::transfer::record::{Attributes, invalid, put_number};
 
 /// For more files that could settle, the whole file system is synced, which other volumes feel too.
 const FILE_SYNCS_MAX: u32 = 64;
+/// Two names and their lengths, without the directory's path.
+const RENAME_BYTES_MAX: usize = 530;
 
 pub(super) struct TreeSource {
     dir: PathBuf,
@@ -291,7 +293,9 @@ impl Pass {
             };
             let quiet_until = is_unchanged(before, seen).then_some(self.n_sent + self.out.len());
             let (names, new) = (sorted_names(&handle)?, Entries::new());
-            for (old_name, name) in follow_renames(&handle, &names, &mut old) {
+            // They all go into one part.
+            let n_max = PART_BYTES / (place.path.len() + RENAME_BYTES_MAX);
+            for (old_name, name) in follow_renames(&handle, &names, &mut old, n_max) {
                 Change::Rename { old_name: old_name.as_bytes() }
                     .encode(&place.child(name).path, &mut self.out);
             }
