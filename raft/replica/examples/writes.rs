@@ -50,7 +50,8 @@ fn main() {
     let runtime = HostRuntime::with_http_executors(1);
     let env = runtime.env().clone();
     let bench = async {
-        let state_db = Box::new(FileStateDb::open(&dir.join("applied")).expect("sled opens"));
+        let state_db =
+            Box::new(FileStateDb::open(&dir.join("applied")).expect("the database opens"));
         let identity = ReplicaIdentity { cluster: "bench".into(), replica: 1 };
         let config = ReplicaConfig::new(identity, dir.clone());
         let replica = Replica::start(env.clone(), config, state_db, Arc::new(NoPeers)).await;

@@ -75,6 +75,10 @@ impl LogStore {
         Self { log: Arc::new(Mutex::new(log)), writer, archive: Arc::new(archive), progress }
     }
 
+    pub fn vote(&self) -> Option<Vote> {
+        self.log().vote
+    }
+
     pub fn released_index(&self) -> Option<u64> {
         self.log().released.map(|it| it.index)
     }
@@ -161,7 +165,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.log().vote)
+        Ok(self.vote())
     }
 
     /// For replication. An error would stop Raft, so entries that are lost yield an empty result. openraft then sends an

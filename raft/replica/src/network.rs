@@ -181,7 +181,10 @@ impl PeerClient {
         let term_of = |it| convert::log_id_to_wire(it).term;
         if request.leader_commit.map(term_of) < Some(request.vote.leader_id().term) {
             let applied = self.shared.state_machine.last_applied();
-            request.leader_commit = request.leader_commit.max(applied);
+            // Under a later vote, it may be an entry of another leader's log. The order of the two reads matters.
+            if self.shared.log_store.vote() == Some(request.vote) {
+                request.leader_commit = request.leader_commit.max(applied);
+            }
         }
     }
 

@@ -17,7 +17,7 @@ use kactor_runtime::MessageOrigin;
 use kactor_state::ClusterState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
-use openraft::raft::VoteResponse;
+use openraft::raft::{AppendEntriesRequest, VoteResponse};
 
 use crate::convert::{self, ConvertError};
 use crate::only_voter::CommittedLog;
@@ -233,7 +233,7 @@ impl RpcHandler {
     /// replica would start elections.
     pub async fn append(&self, message: AppendEntries) -> RpcResult<AppendReply> {
         self.log.record_leader_contact();
-        let request = convert::append_from_wire(&message).map_err(malformed_rejection)?;
+        let mut request = convert::append_from_wire(&message).map_err(malformed_rejection)?;
         let ids = request.entries.iter().map(|it| convert::log_id_to_wire(it.log_id));
         let (sender, ids) = (message.header.from, message.previous.into_iter().chain(ids));
         let contradicted = self.committed_log().filter(|it| !it.keeps_applied(sender, ids));
@@ -241,9 +241,33 @@ impl RpcHandler {
             return Err(self.reject_rolled_back_voter(sender, committed.applied).await);
         }
         if !message.entries.is_empty() {
-            self.log.check_append_capacity()?;
+            if let Err(rejection) = self.log.check_append_capacity() {
+                // After a restart, a full journal empties only once this replica learns what is committed.
+                request.entries.retain(|it| Some(it.log_id.index) <= self.last_log_index());
+                self.log.check_append_space(&request)?;
+                let is_known = request.entries.len() == message.entries.len();
+                return match self.pass_append(&message, request).await? {
+                    AppendReply::Success | AppendReply::PartialSuccess { .. } if !is_known => {
+                        Err(rejection)
+                    }
+                    reply => Ok(reply),
+                };
+            }
             self.log.check_append_space(&request)?;
         }
+        self.pass_append(&message, request).await
+    }
+
+    fn last_log_index(&self) -> Option<u64> {
+        self.log.raft.metrics().borrow_watched().last_log_index
+    }
+
+    /// `request` may have fewer entries than `message`.
+    async fn pass_append(
+        &self,
+        message: &AppendEntries,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> RpcResult<AppendReply> {
         self.highest_term.fetch_max(message.vote.term, Ordering::SeqCst);
         let bounds = convert::AppendBounds::of(&request);
         let appended = pin!(self.log.raft.append_entries(request));
@@ -253,7 +277,7 @@ impl RpcHandler {
                 Either::Left((reply, _)) => reply,
                 // openraft has received the heartbeat but responds only after the current sync. A slow disk must not
                 // make the leader lose its lease, and everything acknowledged here is already on disk.
-                Either::Right((_, _)) if self.is_durable(&message) => {
+                Either::Right((_, _)) if self.is_durable(message) => {
                     return Ok(AppendReply::Success);
                 }
                 Either::Right((_, appended)) => appended.await,

@@ -34,9 +34,14 @@ type Job = Box<dyn FnOnce(&sled::Result<sled::Db>) + Send>;
 pub struct SledArchiveDb {
     dir: PathBuf,
     state: Mutex<Databases>,
-    /// Each thread holds a clone.
-    threads: Arc<()>,
+    database_threads: Threads,
+    /// Counted apart, so that the files of databases that hang can still be removed.
+    removal_threads: Threads,
 }
+
+/// Each running thread holds a clone.
+#[derive(Debug, Default)]
+struct Threads(Arc<()>);
 
 #[derive(Debug, Default)]
 struct Databases {
@@ -48,7 +53,8 @@ struct Databases {
 impl SledArchiveDb {
     /// Uses no thread, memory or file before the first `put`. `clear` removes `dir`.
     pub fn new(dir: PathBuf) -> Self {
-        Self { dir, state: Mutex::default(), threads: Arc::new(()) }
+        let (database_threads, removal_threads) = Default::default();
+        Self { dir, state: Mutex::default(), database_threads, removal_threads }
     }
 
     async fn run<T: Send + 'static>(
@@ -71,14 +77,16 @@ impl SledArchiveDb {
             state.n_created += 1;
             let path = self.dir.join(state.n_created.to_string());
             let (jobs, queue) = sync_channel(QUEUE_LEN);
-            self.start_thread(move || serve(&path, &queue))?;
+            self.database_threads.start(move || serve(&path, &queue))?;
             state.jobs = Some(jobs);
         }
         Ok(())
     }
+}
 
-    fn start_thread(&self, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        let token = self.threads.clone();
+impl Threads {
+    fn start(&self, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        let token = self.0.clone();
         if Arc::strong_count(&token) > THREADS_MAX + 1 {
             return Err(io::Error::other(
                 "sled has hung too often; restart kactor to use it again",
@@ -168,7 +176,7 @@ impl ArchiveDb for SledArchiveDb {
             }
             drop(done);
         };
-        if self.start_thread(remove).is_ok() {
+        if self.removal_threads.start(remove).is_ok() {
             let _ = removed.await;
         }
     }

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kactor_protocol::ids::ReplicaId;
@@ -77,6 +78,21 @@ fn follower_catches_up_without_a_snapshot_also_from_a_new_leader() {
         write_burst(&cluster, &[1, 2], plain_body).await;
         cluster.crash(1).await;
         assert!(!catch_up(&cluster, 3, &[2]).await);
+    });
+}
+
+#[test]
+fn follower_that_restarts_with_a_full_journal_completes_the_quorum_of_a_new_leader() {
+    run(6, |cluster| async move {
+        start_three(&cluster).await;
+        cluster.stalled_checkpoints.store(3, Ordering::Relaxed);
+        write_burst(&cluster, &[1, 2], plain_body).await;
+        assert!(cluster.store(3).status().journal_segments > 8);
+        cluster.crash(3).await;
+        cluster.crash(1).await;
+        cluster.stalled_checkpoints.store(0, Ordering::Relaxed);
+        assert!(!catch_up(&cluster, 3, &[2]).await);
+        cluster.write(2, "after", b"1").await.unwrap();
     });
 }
 

@@ -6,6 +6,7 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,6 +47,8 @@ pub struct ReplicaCluster {
     pub segment_bytes: Cell<u64>,
     /// Makes the log archive of each host that starts from now on.
     pub new_archive: RefCell<Box<dyn Fn() -> Option<ArchiveConfig>>>,
+    /// The replica whose checkpoints find no space, or 0.
+    pub stalled_checkpoints: Arc<AtomicU64>,
     hosts: RefCell<BTreeMap<u64, Rc<SimHost>>>,
     state_dbs: RefCell<BTreeMap<u64, InMemoryStateDb>>,
     fill_points: RefCell<BTreeMap<u64, FillPoint>>,
@@ -89,6 +92,7 @@ struct DiskFillingStateDb {
     disk: FaultyDisk,
     /// `None` once the disk has been filled.
     fill_point: Option<FillPoint>,
+    is_stalled: Box<dyn Fn() -> bool + Send>,
 }
 
 impl DiskFillingStateDb {
@@ -97,15 +101,13 @@ impl DiskFillingStateDb {
             self.disk.set_capacity(1);
         }
         let path = PathBuf::from("/data/applied");
-        match self.disk.free_bytes(&path).unwrap() {
-            0 => Err(StateDbError::Io {
-                operation: "writing",
-                path,
-                source: std::io::ErrorKind::StorageFull.into(),
-            }),
-            _ => Ok(()),
-        }
+        check_space(self.disk.free_bytes(&path).unwrap() > 0 && !(self.is_stalled)())
     }
+}
+
+fn check_space(has_space: bool) -> Result<(), StateDbError> {
+    let (path, source) = (PathBuf::from("/data/applied"), std::io::ErrorKind::StorageFull.into());
+    has_space.then_some(()).ok_or(StateDbError::Io { operation: "writing", path, source })
 }
 
 impl StateDb for DiskFillingStateDb {
@@ -119,6 +121,7 @@ impl StateDb for DiskFillingStateDb {
         meta: &CheckpointMeta,
         checksum: RangeChecksum,
     ) -> Result<(), StateDbError> {
+        check_space(!(self.is_stalled)())?;
         self.state_db.checkpoint(rows, meta, checksum)
     }
 
@@ -167,6 +170,7 @@ where
             interceptor: Interceptor::default(),
             segment_bytes: Cell::new(256 << 10),
             new_archive: RefCell::new(Box::new(|| None)),
+            stalled_checkpoints: Arc::default(),
             world,
             hosts: RefCell::default(),
             state_dbs: RefCell::default(),
@@ -247,8 +251,14 @@ impl ReplicaCluster {
             self.feature_levels.borrow().get(&id).copied().unwrap_or(config.feature_level_max);
         let store = self.state_dbs.borrow_mut().entry(id).or_default().clone();
         let fill_point = self.fill_points.borrow_mut().remove(&id);
-        let state_db =
-            DiskFillingStateDb { state_db: store, disk: host.disk().clone(), fill_point };
+        let stalled = self.stalled_checkpoints.clone();
+        let is_stalled = Box::new(move || stalled.load(Ordering::Relaxed) == id);
+        let state_db = DiskFillingStateDb {
+            state_db: store,
+            disk: host.disk().clone(),
+            fill_point,
+            is_stalled,
+        };
         let transport = Arc::new(MessageTransport::new(system.clone()));
         let replica = Replica::start(env, config, Box::new(state_db), transport).await?;
         let replica = Arc::new(replica);
