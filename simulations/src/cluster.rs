@@ -296,6 +296,11 @@ impl SimCluster {
         self.active_faults.lock().n_faults > 0
     }
 
+    /// See [`ActiveFaults::step_delay`].
+    pub(crate) fn step_delay(&self) -> Duration {
+        self.active_faults.lock().step_delay()
+    }
+
     /// The time at which the cluster resumes, if it is suspended.
     pub(crate) fn suspended_until(&self) -> Option<Duration> {
         self.active_faults.lock().suspended_until

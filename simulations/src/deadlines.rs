@@ -30,7 +30,7 @@ mod tests;
 use self::growth::Growth;
 
 /// A slow disk, link, processor or webhook adds its delay this many times, for the steps that follow one another.
-const STEPS_MAX: u32 = 12;
+pub(crate) const STEPS_MAX: u32 = 12;
 /// The longest time that one sample stands for. After a longer gap, the cluster was suspended.
 const SAMPLE_TIME_MAX: Duration = Duration::from_secs(1);
 const VOLUMES_ARE_SAFE: (&str, &str) = (

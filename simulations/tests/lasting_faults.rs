@@ -46,6 +46,12 @@ fn follower_whose_disk_stays_stalled_owes_no_write_and_no_snapshot() {
 }
 
 #[test]
+fn final_checks_wait_for_a_slow_webhook() {
+    let faults = "at 5s slow webhook of endpointslices by 9s, at 10s scale deployment/web to 5";
+    passes(&format!("{{hosts: 1+1, manifests: [shop.yaml], faults: [{faults}]}}"));
+}
+
+#[test]
 fn paused_host_sends_nothing() {
     let trace = passes(&shop_with("at 5s pause c1 for 5s", "11s")).trace.to_string();
     let paused =

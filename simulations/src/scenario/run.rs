@@ -27,7 +27,7 @@ use crate::ca::{CaFlavor, SimCa};
 use crate::cluster::{
     Consensus, NoHooks, SimCluster, SimClusterSpec, SimHooks, SimInstruments, webhook_manifest,
 };
-use crate::deadlines::Deadlines;
+use crate::deadlines::{Deadlines, STEPS_MAX};
 use crate::duration_range::DisplayDuration;
 use crate::faults::{Fault, FaultProfile, HostFault, TimedFault, inject_faults};
 use crate::oracle::{Oracle, OracleRunner, Violation};
@@ -385,6 +385,8 @@ impl ScenarioRunner<'_> {
             pending_pods.observe(&mut final_state);
             final_state
         };
+        // While a slow disk or webhook lasts, a cluster can look converged with a write still on its way.
+        let earliest_end = world.now() + self.cluster.step_delay() * STEPS_MAX;
         let mut converged_since = None;
         while world.now() < converge_deadline {
             self.supervise().await;
@@ -402,7 +404,8 @@ impl ScenarioRunner<'_> {
                 down_hosts.is_empty() && ConvergenceOracle.check_final(&final_state).is_ok();
             converged_since =
                 if is_converged { converged_since.or(Some(world.now())) } else { None };
-            let has_settled = converged_since.is_some_and(|it| world.now() - it >= SETTLE_PERIOD);
+            let has_settled = world.now() >= earliest_end
+                && converged_since.is_some_and(|it| world.now() - it >= SETTLE_PERIOD);
             // If the cluster never converges, poll the liveness oracles long enough to identify the stuck controller.
             let is_near_deadline = world.now() + PENDING_MAX + SETTLE_PERIOD >= converge_deadline;
             let should_poll = (has_settled || is_near_deadline) && !self.has_permanent_disk_fault();
