@@ -66,9 +66,7 @@ async fn append_unappliable_entry(env: &Env, dir: &Path) -> u64 {
 pub fn break_log(data_dir: &Path) -> u64 {
     let runtime = HostRuntime::start();
     let (env, dir) = (runtime.env().clone(), data_dir.join("store"));
-    let index =
-        runtime.block_on(async move { append_unappliable_entry(&env, &dir).await }).unwrap();
-    index
+    runtime.block_on(async move { append_unappliable_entry(&env, &dir).await }).unwrap()
 }
 
 #[test]
