@@ -151,7 +151,9 @@ mod tests {
         let report = json!({
             "replica": 1, "leader": 1, "leads": true, "term": 2, "reign": 3, "epoch": 0,
             "revision": 98, "compacted": 12, "feature_level": 1,
-            "log": {"last": 120, "committed": 120, "applied": 119},
+            "log": {
+                "first": 1, "first_in_journal": 70, "sled_bytes": 2048, "last": 120, "committed": 120, "applied": 119,
+            },
             "journal": {
                 "bytes": 50_331_648, "segments": 1, "syncs": 210,
                 "sync_us": {"last": 400, "p50": 420, "p99": 3100, "max": 9000, "of_last": 210},
@@ -169,6 +171,7 @@ mod tests {
         let expected = "replica     1, leader
 term        2, leader epoch 3, restore epoch 0, feature level 1
 log         last 120, committed 120, applied 119
+retained    entries 1 to 120; those before 70 in sled, 2.0 KiB
 revision    98; oldest readable revision 12
 journal     48.0 MiB on disk, 1 segment in use
 syncs       210; last 210: p50 0.4 ms, p99 3.1 ms; max since start 9.0 ms
