@@ -213,7 +213,8 @@ fn run_captures_output_and_kills_children_on_drop() {
     };
     runtime.block_on(cancel).unwrap();
     let child: u32 = std::fs::read_to_string(&file).unwrap().trim().parse().unwrap();
-    let has_exited = || status_of(child, "State").is_none_or(|it| it == "Z");
+    // A zombie is briefly in the state X while it is reaped.
+    let has_exited = || status_of(child, "State").is_none_or(|it| it == "Z" || it == "X");
     let wait_for_exit = async {
         for _ in 0..2000 {
             if has_exited() {
