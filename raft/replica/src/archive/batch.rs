@@ -7,7 +7,6 @@ use std::time::Duration;
 use kactor_protocol::codec;
 
 use super::index::BatchInfo;
-use crate::log_store::entry_size_bound;
 use crate::raft_types::Entry;
 use crate::record::EntryRecord;
 
@@ -15,10 +14,13 @@ use crate::record::EntryRecord;
 pub(super) const BATCH_BYTES: usize = 512 << 10;
 const COMPRESSION_LEVEL: i32 = 1;
 
-pub(super) fn encode(entries: Vec<Entry>, now: Duration) -> io::Result<(BatchInfo, Vec<u8>)> {
+pub(super) fn encode(
+    entries: Vec<Entry>,
+    entry_bytes: u64,
+    now: Duration,
+) -> io::Result<(BatchInfo, Vec<u8>)> {
     let first = entries.first().expect("a batch has entries").log_id.index;
     let last = first + entries.len() as u64 - 1;
-    let entry_bytes = entries.iter().map(entry_size_bound).sum::<usize>() as u64;
     let records = Vec::from_iter(entries.into_iter().map(EntryRecord::from));
     let encoded = codec::encode(&records).map_err(io::Error::other)?;
     let stored = zstd::bulk::compress(&encoded, COMPRESSION_LEVEL)?;

@@ -13,6 +13,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use super::batch::{self, BATCH_BYTES};
 use super::{Archive, ArchiveConfig};
+use crate::log_store::entry_size_bound;
 use crate::raft_log::RaftLog;
 
 /// For the entries of one checkpoint. It bounds the memory of those that are released meanwhile.
@@ -95,7 +96,8 @@ impl Writer<'_> {
             if entries.is_empty() {
                 return Ok(());
             }
-            let (info, stored) = batch::encode(entries, log.env.monotonic())?;
+            let entry_bytes = entries.iter().map(entry_size_bound).sum::<usize>() as u64;
+            let (info, stored) = batch::encode(entries, entry_bytes, log.env.monotonic())?;
             if (info.is_cheap() || self.is_needed(info.last)) && self.has_space() {
                 self.has_files = true;
                 config.db.put(info.first, stored).await?;
