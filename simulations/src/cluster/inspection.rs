@@ -28,6 +28,7 @@ use kactor_snapshots::scheduler::{SNAPSHOTS, SnapshotScheduler};
 use kactor_store::MembershipControl;
 use kactor_streams::BoxFuture;
 use kactor_transport::merge_inspections;
+use kactor_volume_ops::backups;
 
 use super::SharedNetwork;
 use super::control::address_of;
@@ -68,6 +69,12 @@ impl SimInspection {
             status.push_node_problems(&mut problems, &hosts);
             let snapshots = self.snapshots.get().into_iter().flat_map(|it| it.problems());
             problems.push_caused_by(ProblemKind::Snapshot, &Cause::new(SNAPSHOTS), snapshots);
+            let (env, cache) = (self.system.env(), self.observer.cache());
+            let copies = backups::copy_problems(env, cache.as_ref());
+            problems.push_caused_by(ProblemKind::Volume, &Cause::new("volume-copies"), copies);
+            let (cause, late) =
+                (Cause::new("volume-backups"), backups::problems(env, cache.as_ref()));
+            problems.push_caused_by(ProblemKind::VolumeBackup, &cause, late);
         }
         problems
     }
