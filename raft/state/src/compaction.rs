@@ -19,8 +19,9 @@ use crate::state::{ClusterState, REVISION_SAMPLE_INTERVAL_MS, object_bytes};
 
 /// Maximum number of expired objects deleted in one maintenance run.
 pub const EXPIRY_BATCH_LEN_MAX: usize = WRITES_PER_TRANSACTION_MAX;
-/// History of this age is compacted however small it is, so that a quiet store does not keep replaced Secrets forever.
-const SMALL_HISTORY_RETENTION: Duration = Duration::from_secs(3600);
+/// History is compacted however small it is, once it is this much older than its retention. Kubernetes expires a
+/// revision after 5 to 10 minutes, and its conformance suite waits no longer.
+const SMALL_HISTORY_DELAY: Duration = Duration::from_secs(200);
 
 /// Controls how much history is retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +34,7 @@ pub struct CompactionPolicy {
     /// memory overhead.
     pub versions_max: usize,
     /// Age-based compaction is skipped while there are fewer old versions than this and fewer bytes than
-    /// `history_bytes_min`, until they are an hour old.
+    /// `history_bytes_min`, for up to `SMALL_HISTORY_DELAY`.
     pub versions_min: usize,
     pub history_bytes_min: u64,
 }
@@ -119,10 +120,11 @@ impl ClusterState {
             self.n_changes_until(*compact_revision) >= policy.versions_min
                 || self.history_bytes >= policy.history_bytes_min
         };
-        let by_age =
-            self.revision_as_of(now.minus(policy.retention)).filter(is_worthwhile).or_else(|| {
-                self.revision_as_of(now.minus(policy.retention.max(SMALL_HISTORY_RETENTION)))
-            });
+        let oldest_kept = now.minus(policy.retention + SMALL_HISTORY_DELAY);
+        let is_overdue = self.revision_as_of(oldest_kept).is_some_and(|it| it > self.compacted);
+        let by_age = self
+            .revision_as_of(now.minus(policy.retention))
+            .filter(|it| is_overdue || is_worthwhile(it));
         let history_bytes_max = policy.history_bytes_max.max(self.live_bytes / 2);
         let is_too_large =
             self.history_bytes > history_bytes_max || self.changes.len() > policy.versions_max;

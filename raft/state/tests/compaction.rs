@@ -94,6 +94,19 @@ fn compacts_few_versions_only_if_they_are_large() {
     }
 }
 
+/// Only a node's Lease changes.
+#[test]
+fn quiet_cluster_expires_a_revision_within_ten_minutes_and_seldom_compacts() {
+    let (mut fixture, mut n_compactions) = (Fixture::new(), 0);
+    for _ in 0..360 {
+        fixture.put("lease", 10);
+        fixture.wait(10);
+        n_compactions += u32::from(fixture.compact_if_due().is_some());
+        assert!(fixture.state.revision().0 - fixture.state.compacted().0 < 60);
+    }
+    assert!(n_compactions <= 20, "{n_compactions}");
+}
+
 #[test]
 fn history_is_bounded_by_size_and_count_under_churn() {
     for (n_bytes, versions_max) in [(3_000, 1_000), (10, 1_100)] {
@@ -157,11 +170,11 @@ fn damaged_body_does_not_affect_the_checksum_after_its_deletion() {
 }
 
 #[test]
-fn small_history_is_compacted_once_after_an_hour() {
+fn small_history_is_compacted_once_a_little_later() {
     let mut fixture = Fixture::new();
     fixture.put("a", 10);
     fixture.put("a", 10);
-    for (seconds, expected) in [(3500, None), (200, Some(Revision(2))), (7200, None)] {
+    for (seconds, expected) in [(400, None), (200, Some(Revision(2))), (7200, None)] {
         fixture.wait(seconds);
         assert_eq!(fixture.compact_if_due(), expected);
     }
