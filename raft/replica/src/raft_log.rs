@@ -201,7 +201,7 @@ pub(crate) async fn checkpoint_when_due(log: Arc<RaftLog>) {
 
 /// Releases checkpointed entries once the journal exceeds one sealed segment, so that a few large entries cannot make it
 /// grow. Below that size, entries are retained for lagging followers.
-pub(crate) async fn purge_when_large(log: Arc<RaftLog>) {
+pub(crate) async fn release_when_large(log: Arc<RaftLog>) {
     report::waits_for("a checkpoint");
     let mut progress = log.raft.watch_snapshot_progress();
     loop {

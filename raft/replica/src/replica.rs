@@ -46,11 +46,11 @@ use crate::membership::start_disk_checks;
 use crate::network::{AckTracker, PeerClientFactory};
 use crate::open::{self, OpenedStorage};
 use crate::peer_problems::PeerProblems;
-use crate::raft_log::{Raft, RaftLog, checkpoint_when_due, purge_when_large, watch_leadership};
+use crate::raft_log::{Raft, RaftLog, checkpoint_when_due, release_when_large, watch_leadership};
 use crate::raft_types::seed_thread;
 use crate::record::PayloadRecord;
 use crate::rejected_entries::RejectedEntries;
-use crate::retention::purge_after_checkpoints;
+use crate::retention::release_after_checkpoints;
 use crate::rollback_detector::RollbackDetector;
 use crate::rpc_handler::RpcHandler;
 use crate::snapshot_receiver::SnapshotReceiver;
@@ -290,8 +290,13 @@ impl Replica {
             env.spawn(Executor::Raft, confirm_with_voters(log.clone(), own_vote.map(|it| it.term))),
             follow(&log, "raft/leadership", "starts and publishes leader epochs", watch_leadership),
             follow(&log, "raft/checkpoints", "requests checkpoints", checkpoint_when_due),
-            follow(&log, "raft/journal-size", "purges a large journal", purge_when_large),
-            follow(&log, "raft/retention", "purges checkpointed entries", purge_after_checkpoints),
+            follow(&log, "raft/journal-size", "releases a large journal", release_when_large),
+            follow(
+                &log,
+                "raft/retention",
+                "releases checkpointed entries",
+                release_after_checkpoints,
+            ),
             start_consistency_checks(log.clone()).into(),
             start_disk_checks(log.clone()).into(),
             follow(

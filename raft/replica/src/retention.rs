@@ -2,7 +2,7 @@
 //! followers, plus all entries after a snapshot that is being sent. Older entries are released to the archive.
 //!
 //! openraft's purge policy knows neither, so it is disabled (`raft_config`). Entries are released here, and by
-//! `purge_when_large` when they are large.
+//! `release_when_large` when they are large.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ use crate::raft_log::RaftLog;
 use crate::transfers::RetentionHold;
 
 /// The number of entries retained before a checkpoint, so that a slightly lagging follower needs no snapshot. Fewer are
-/// retained if they are large (`purge_when_large`).
+/// retained if they are large (`release_when_large`).
 const ENTRIES_RETAINED: u64 = 1000;
 const ENTRIES_RETAINED_WITHOUT_FOLLOWERS: u64 = 8;
 /// Minimum number of entries per purge.
@@ -29,14 +29,14 @@ const TRAILING_CHECKS: usize = 5;
 const TRAILING_BYTES_MIN: u64 = 512 << 10;
 const REWRITE_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
-pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
+pub(crate) async fn release_after_checkpoints(log: Arc<RaftLog>) {
     let mut progress = log.raft.watch_snapshot_progress();
     let mut had_hold = false;
     loop {
         // A hold keeps entries from being purged while a snapshot transfer needs them.
         let has_hold = log.retention_hold().is_some();
         if had_hold && !has_hold {
-            // The retained entries can be purged now, but `purge_when_large` only runs after a checkpoint.
+            // The retained entries can be purged now, but `release_when_large` only runs after a checkpoint.
             log.state_machine.checkpoint_due.notify_one();
         }
         had_hold = has_hold;

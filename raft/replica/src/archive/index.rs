@@ -64,6 +64,13 @@ impl ArchiveIndex {
         self.batches.get(position).filter(|it| it.first <= index).copied()
     }
 
+    /// Whether a follower may lack this entry and can still catch up from the log. `matched` has the last entry of each
+    /// follower, if it is known.
+    pub fn is_needed(&self, index: u64, matched: &[Option<u64>]) -> bool {
+        let servable = self.abandoned.unwrap_or(0)..index;
+        matched.iter().any(|it| it.is_none_or(|it| servable.contains(&it)))
+    }
+
     /// Adds a written batch, unless it was abandoned during the write.
     pub fn push(&mut self, batch: BatchInfo) {
         assert!(batch.first <= self.next_index(), "the archive has no gaps");
@@ -138,6 +145,24 @@ mod tests {
         assert!(!index.abandon(12));
         let found = [10, 11, 20, 21, 30, 31].map(|it| index.find(it).map(|it| it.first));
         assert_eq!(found, [None, Some(11), Some(11), Some(21), Some(21), None]);
+    }
+
+    #[test]
+    fn entry_is_needed_by_a_follower_that_the_log_can_still_serve() {
+        for (matched, expected) in [
+            (&[][..], false),
+            (&[Some(50), Some(60)], false),
+            (&[Some(60), Some(49)], true),
+            (&[Some(10)], true),
+            (&[Some(9)], false),
+            (&[None], true),
+        ] {
+            assert_eq!(
+                ArchiveIndex::after(Some(10)).is_needed(50, matched),
+                expected,
+                "{matched:?}"
+            );
+        }
     }
 
     #[test]

@@ -129,12 +129,12 @@ impl Writer<'_> {
         self.log.disk_space.free_bytes() / 2 >= self.log.disk_space.reserve_bytes
     }
 
-    /// Whether a follower may lack this entry and can still catch up from the log. Only the leader knows.
+    /// Only the leader knows what the followers have.
     fn is_needed(&self, index: u64) -> bool {
-        let servable = self.archive.abandoned_index().unwrap_or(0)..index;
         let metrics = self.log.raft.metrics();
         let current = metrics.borrow_watched();
-        let mut matched = current.replication.iter().flat_map(|it| it.values());
-        matched.any(|it| it.as_ref().is_none_or(|it| servable.contains(&it.index)))
+        let matched = current.replication.iter().flat_map(|it| it.values());
+        let matched = Vec::from_iter(matched.map(|it| it.as_ref().map(|it| it.index)));
+        self.archive.index().is_needed(index, &matched)
     }
 }

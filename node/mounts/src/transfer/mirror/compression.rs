@@ -8,7 +8,7 @@ use crate::transfer::record::{Decoder, invalid, put_number};
 
 /// An empty path, and a tag that no change has. The length before compression and a zstd frame follow.
 const PREFIX: [u8; 9] = [0, 0, 0, 0, 0, 0, 0, 0, 0xff];
-/// Quicker than sending the bytes, even over a local network.
+/// A fast level, because the copying shares the processor with the database.
 const LEVEL: i32 = -1;
 
 /// Returns the part itself if it does not shrink by an eighth.
