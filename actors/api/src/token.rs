@@ -4,11 +4,14 @@
 //! them. This module checks the signature and the validity period. [`crate::Api::verify_token`] then checks in the
 //! store that the bound account, pod or Secret still exists.
 
+use std::collections::BTreeSet;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use kactor_json::{Value, json};
 use kactor_pki::{PublicKeyMaterial, TokenPublicKey};
 use kactor_protocol::time::Timestamp;
+use parking_lot::Mutex;
 use ring::rand::SystemRandom;
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair,
@@ -18,10 +21,14 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 /// Maximum length of a token.
 pub(crate) const TOKEN_BYTES_MAX: usize = 16 << 10;
+const VERIFIED_TOKENS_MAX: usize = 4096;
 
 /// The issuer's keys. The first key signs, and all keys verify.
 pub struct TokenKeys {
     keys: Vec<TokenKey>,
+    /// The SHA-256 of tokens whose signature was good. Checking one costs as much as a fifth of a write. A change of the
+    /// keys makes a new `TokenKeys`, so a revoked key's tokens are not remembered.
+    verified: Mutex<BTreeSet<[u8; 32]>>,
 }
 
 struct TokenKey {
@@ -192,7 +199,11 @@ impl TokenKeys {
             })
         };
         let keys = pkcs8.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
-        if keys.is_empty() { Err(TokenError::NoKey) } else { Ok(Self { keys }) }
+        if keys.is_empty() {
+            Err(TokenError::NoKey)
+        } else {
+            Ok(Self { keys, verified: Mutex::default() })
+        }
     }
 
     /// Generates a key as a PKCS #8 document.
@@ -267,9 +278,18 @@ impl TokenKeys {
         }
         let key =
             self.keys.iter().find(|it| it.is_named_in(&header)).ok_or(TokenError::BadSignature)?;
-        UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key.pair.public_key().as_ref())
-            .verify(signing_input.as_bytes(), &decode(signature)?)
-            .map_err(|_| TokenError::BadSignature)?;
+        let hash = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
+        let hash: [u8; 32] = hash.as_ref().try_into().expect("SHA-256 has 32 bytes");
+        if !self.verified.lock().contains(&hash) {
+            UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key.pair.public_key().as_ref())
+                .verify(signing_input.as_bytes(), &decode(signature)?)
+                .map_err(|_| TokenError::BadSignature)?;
+            let mut verified = self.verified.lock();
+            if verified.len() >= VERIFIED_TOKENS_MAX {
+                verified.clear(); // Most of them have expired, and the others come back one by one.
+            }
+            verified.insert(hash);
+        }
         claims.check_validity(now)?;
         Ok(claims)
     }
@@ -351,6 +371,8 @@ mod tests {
     fn rejects_tampered_token() {
         let keys = keys();
         let token = keys.sign(&claims()).unwrap();
+        // The forgeries must fail although the original is remembered.
+        keys.verify(&token, ISSUER, Timestamp::from_seconds(1_500)).unwrap();
         let parts: Vec<&str> = token.split('.').collect();
         let mut claims = claims();
         claims.sub = "system:serviceaccount:kube-system:root".into();
