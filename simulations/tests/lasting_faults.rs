@@ -45,6 +45,16 @@ fn follower_whose_disk_stays_stalled_owes_no_write_and_no_snapshot() {
     passes(&shop_with("at 5s stall disk of c2", "100s"));
 }
 
+/// The model's bucket is out of reach during each cut, so the first backups fail.
+#[test]
+fn status_reports_a_backup_that_keeps_failing() {
+    let text = include_str!("../scenarios/one-host-and-workers.yaml");
+    let scenario = Scenario::parse("test.yaml", text, &|_: &Path| Ok(SHOP.to_owned())).unwrap();
+    let report = run(&RunConfig::new(scenario, 291));
+    assert!(report.oracles["status-reports-delays"], "{:?}", report.failures);
+    assert!(report.trace.to_string().contains("fault: cut c1 - w1"));
+}
+
 #[test]
 fn final_checks_wait_for_a_slow_webhook() {
     let faults = "at 5s slow webhook of endpointslices by 9s, at 10s scale deployment/web to 5";
