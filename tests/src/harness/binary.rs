@@ -19,28 +19,34 @@ pub const NO_CONFIG_FILE: (&str, &str) = ("KACTOR_CONFIG_FILE", "/dev/null");
 /// If it is missing and cannot be built.
 pub fn kactor() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
+    BINARY.get_or_init(|| {
+        let Some(path) = std::env::var_os("KACTOR_BIN").map(PathBuf::from) else {
+            return own_build().to_owned();
+        };
+        assert!(path.is_file(), "KACTOR_BIN is {}, which is not a file", path.display());
+        path
+    })
+}
+
+/// Returns the binary for a host with these variables. Only debug builds read the `KACTOR_TEST_*` ones, so such a host
+/// runs this build's binary unless `KACTOR_BIN` is one too.
+pub(super) fn kactor_for(variables: &[(String, String)]) -> &'static Path {
+    static READS_HOOKS: OnceLock<bool> = OnceLock::new();
+    let reads_hooks = || {
+        let mut grep = Command::new("grep");
+        grep.env("LC_ALL", "C").args(["-qF", "KACTOR_TEST_LEVEL_MAX"]).arg(kactor());
+        std::env::var_os("KACTOR_BIN").is_none() || grep.status().expect("grep starts").success()
+    };
+    let has_hook = variables.iter().any(|(name, _)| name.starts_with("KACTOR_TEST_"));
+    if has_hook && !READS_HOOKS.get_or_init(reads_hooks) { own_build() } else { kactor() }
+}
+
+fn own_build() -> &'static Path {
+    static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(find_or_build)
 }
 
-/// Only debug builds read the `KACTOR_TEST_*` variables, so a test that sets one would time out with a release build.
-///
-/// # Panics
-/// If `variable` is one of them, and the binary in `KACTOR_BIN` does not contain its name.
-pub(super) fn assert_reads_if_hook(variable: &str) {
-    if variable.starts_with("KACTOR_TEST_") && std::env::var_os("KACTOR_BIN").is_some() {
-        let mut grep = Command::new("grep");
-        grep.env("LC_ALL", "C").args(["-qF", variable]).arg(kactor());
-        let has_hook = grep.status().expect("grep starts").success();
-        assert!(has_hook, "this test sets {variable}, so KACTOR_BIN must be a debug build");
-    }
-}
-
 fn find_or_build() -> PathBuf {
-    if let Some(configured) = std::env::var_os("KACTOR_BIN") {
-        let path = PathBuf::from(configured);
-        assert!(path.is_file(), "KACTOR_BIN is {}, which is not a file", path.display());
-        return path;
-    }
     let profile = profile_dir();
     let binary = profile.join("kactor");
     let lock =

@@ -111,7 +111,6 @@ impl TestCluster {
 
     /// Sets an environment variable for `kactor up`, effective from the next start.
     pub fn set_env(&mut self, name: &str, value: &str) {
-        binary::assert_reads_if_hook(name);
         self.env_vars.push((name.to_owned(), value.to_owned()));
     }
 
@@ -147,7 +146,7 @@ impl TestCluster {
 
     /// Builds `kactor ARGS` with this cluster's HOME and without `KUBECONFIG`.
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(binary::kactor());
+        let mut command = Command::new(binary::kactor_for(&self.env_vars));
         command.args(args).env("HOME", self.dir.path().join("home")).env_remove("KUBECONFIG");
         command.envs([binary::NO_CONFIG_FILE]);
         command

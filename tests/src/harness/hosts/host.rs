@@ -182,7 +182,6 @@ impl TestHost {
 
     /// Sets an environment variable for `kactor up`, effective from the next start.
     pub fn set_env(&mut self, name: &str, value: &str) {
-        binary::assert_reads_if_hook(name);
         self.env_vars.push((name.to_owned(), value.to_owned()));
     }
 
@@ -218,7 +217,8 @@ impl TestHost {
 
     /// `kactor ARGS` on this host.
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(self.program.as_deref().unwrap_or(binary::kactor()));
+        let mut command =
+            Command::new(self.program.as_deref().unwrap_or(binary::kactor_for(&self.env_vars)));
         command.args(args).env("HOME", self.dir.join("home")).env_remove("KUBECONFIG");
         command.envs([binary::NO_CONFIG_FILE]);
         self.namespace.enter(&mut command);
