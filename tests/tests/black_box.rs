@@ -46,6 +46,7 @@ mod offline_start;
 mod other_nodes;
 mod patches;
 mod python;
+mod release_checks;
 mod repair;
 mod round_trip;
 mod runtime_parity;
