@@ -21,6 +21,7 @@ mod released_version;
 mod roles;
 mod scenarios;
 mod service;
+mod shared_layers;
 mod slow_network;
 mod two_hosts;
 mod upgrade_command;

@@ -21,6 +21,7 @@ use crate::admin_backend::AdminBackend;
 use crate::bulk_executors::BulkExecutors;
 use crate::cluster_handler::{ClusterHandler, JoinRateLimiter};
 use crate::discovery::DiscoveryHandler;
+use crate::embedded_registry::ImageSources;
 use crate::fairness::{ApiServerLimits, PriorityAndFairness, WorkEstimator};
 use crate::health::{Health, HealthCheck};
 use crate::http_request::HttpRequest;
@@ -44,9 +45,6 @@ pub struct ApiServerConfig {
     pub advertised_address: String,
 }
 
-/// A cache for the embedded image registry: the time of its last refresh, and the node that serves each imported image.
-type ImageSources = (Duration, BTreeMap<String, String>);
-
 /// The API server's HTTP layer. It authenticates, limits and routes requests, and passes them to [`Api`].
 ///
 /// `user_limiter` limits each user's memory, watches and streams. `bulk_executors` are the threads for expensive
@@ -66,7 +64,8 @@ pub struct ApiServer {
     pub(crate) user_limiter: Arc<PerUserLimiter>,
     pub(crate) bulk_executors: BulkExecutors,
     pub(crate) metrics: Arc<RequestMetrics>,
-    pub(crate) image_sources: tokio::sync::Mutex<Option<ImageSources>>,
+    /// With the time at which the Nodes were listed.
+    pub(crate) image_sources: tokio::sync::Mutex<Option<(Duration, Arc<ImageSources>)>>,
     pub(crate) web_ui: OnceLock<Arc<dyn WebUi>>,
     pub(crate) ui_tokens: UiTokens,
     pub(crate) listener: OnceLock<Weak<Listener>>,

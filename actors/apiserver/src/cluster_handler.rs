@@ -78,6 +78,14 @@ pub enum HostMembership {
     Unknown(String),
 }
 
+/// What a host does about an image layer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LayerRole {
+    Seeker,
+    /// No other host has it.
+    Downloader,
+}
+
 /// Accepts joining hosts, checks their membership, and handles admin requests about tokens and hosts.
 pub trait ClusterHandler: Send + Sync {
     /// The cluster's trusted CA certificates, in PEM.
@@ -102,6 +110,17 @@ pub trait ClusterHandler: Send + Sync {
         source: IpAddr,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<Value, Status>>;
+
+    /// Records that `host` is getting an image layer, and returns the hosts to ask for it. Fails for any other node.
+    fn add_layer_holder<'a>(
+        &'a self,
+        _digest: &'a str,
+        _host: &'a str,
+        _role: LayerRole,
+        _deadline: Deadline,
+    ) -> BoxFuture<'a, Result<Vec<String>, Status>> {
+        Box::pin(async { Err(Status::path_not_found()) })
+    }
 
     /// Handles an administrator's request. The caller is already authorized.
     fn handle_request(

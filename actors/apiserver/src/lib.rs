@@ -69,7 +69,7 @@ pub mod work_inspection;
 pub use admin_backend::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest, WhatIfScope};
 pub use api_server::{ApiServer, ApiServerConfig};
 pub use bulk_executors::bulk_executors;
-pub use cluster_handler::{ClusterHandler, ClusterRequest, HostMembership};
+pub use cluster_handler::{ClusterHandler, ClusterRequest, HostMembership, LayerRole};
 pub use egress::{EgressClient, InvalidUrlError, WebhookEndpointError};
 pub use evidence::{DENIAL_ACTOR, describe_denial};
 pub use fairness::ApiServerLimits;

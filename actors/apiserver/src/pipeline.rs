@@ -503,14 +503,14 @@ impl ApiServer {
             ApiRoute::SystemEndpoint(SystemEndpoint::Ui(endpoint)) => {
                 Box::pin(self.serve_ui(endpoint, request)).await
             }
-            // Imported images are available to all pods, so every node may read them.
-            ApiRoute::SystemEndpoint(SystemEndpoint::Registry { digest })
+            // The host that has an image decides who gets it.
+            ApiRoute::SystemEndpoint(SystemEndpoint::Registry { kind, digest })
                 if matches!(request.method, Method::GET | Method::HEAD) =>
             {
                 if !request.caller.user.is_in_group(GROUP_NODES) {
                     return Err(Status::path_not_found());
                 }
-                embedded_registry::serve(self, request, digest).await
+                Box::pin(embedded_registry::serve(self, &request, kind, digest.as_deref())).await
             }
             // The backend authorizes each object, so the path needs no permission of its own.
             ApiRoute::SystemEndpoint(SystemEndpoint::History(endpoint)) => {

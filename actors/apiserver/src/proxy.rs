@@ -241,7 +241,7 @@ pub(crate) async fn forward(
     Ok(stream_response(response))
 }
 
-fn stream_response(response: Response<Incoming>) -> Reply {
+pub(crate) fn stream_response(response: Response<Incoming>) -> Reply {
     let (mut parts, body) = response.into_parts();
     parts.headers.remove(CONNECTION);
     let bytes = body.into_data_stream().map(|it| it.map_err(io::Error::other));

@@ -8,6 +8,8 @@ use kactor_streams::zpages::ZPage;
 
 use crate::query::path_segments;
 
+pub use crate::embedded_registry::SharedKind;
+
 /// No served path has more segments.
 const SEGMENTS_MAX: usize = 32;
 
@@ -75,8 +77,9 @@ pub enum SystemEndpoint {
     SliMetrics,
     /// `/statusz` or `/flagz`
     ZPage(ZPage),
-    /// `/kactor/v1/registry`: a manifest, or the blob with this digest.
+    /// `/kactor/v1/registry`: an image's manifest, or its content with this digest.
     Registry {
+        kind: SharedKind,
         digest: Option<String>,
     },
     /// `/kactor/v1/insight`: inspection queries about actors.
@@ -195,9 +198,14 @@ fn non_resource_route(segments: &[&str]) -> ApiRoute {
         ["flagz"] => ApiRoute::SystemEndpoint(SystemEndpoint::ZPage(ZPage::Flagz)),
         ["metrics"] => ApiRoute::SystemEndpoint(SystemEndpoint::Metrics),
         ["metrics", "slis"] => ApiRoute::SystemEndpoint(SystemEndpoint::SliMetrics),
-        ["kactor", "v1", "registry", "imported", collection @ ("manifests" | "blobs"), name] => {
-            let digest = (*collection == "blobs").then(|| (*name).to_owned());
-            ApiRoute::SystemEndpoint(SystemEndpoint::Registry { digest })
+        ["kactor", "v1", "registry", kind, collection @ ("manifests" | "blobs"), name]
+            if let Some(kind) = SharedKind::parse(kind) =>
+        {
+            // An imported image has one manifest, whatever the name.
+            let is_digest =
+                *collection == "blobs" || kind == SharedKind::Pulled && name.contains(':');
+            let digest = is_digest.then(|| (*name).to_owned());
+            ApiRoute::SystemEndpoint(SystemEndpoint::Registry { kind, digest })
         }
         ["kactor", "v1", "insight"] => ApiRoute::SystemEndpoint(SystemEndpoint::Inspect),
         ["kactor", "v1", "whatif"] => ApiRoute::SystemEndpoint(SystemEndpoint::WhatIf),

@@ -19,6 +19,7 @@ use crate::join::{
 };
 use crate::old_cluster::RemovedHosts;
 use crate::origin::{ClusterOrigin, OriginKind};
+use crate::records::layer_holders::{HolderPlace, LayerBucket};
 use crate::records::tolerance::ToleranceRecord;
 use crate::records::{MinHostLevel, NextReplica};
 use crate::token::{TokenRecord, TokenRole};
@@ -63,6 +64,8 @@ fn records_match_golden_files() {
     check(include_str!("formats/host-next-role.1.json"), &demoted);
     let tolerance = ToleranceRecord { expected_of: Some(CLUSTER.to_owned()) };
     check(include_str!("formats/tolerance.1.json"), &tolerance);
+    let layers = LayerBucket::default().with("sha256:00", &host("c2"), HolderPlace::Last);
+    check(include_str!("formats/layers.1.json"), &layers);
     let removed = RemovedHosts { cluster: CLUSTER.to_owned(), keys: vec![record.key_hash] };
     check(include_str!("formats/removed-hosts.1.json"), &removed);
     let token = TokenRecord {

@@ -33,6 +33,7 @@ use crate::token::{NEVER, Token, TokenRecord, TokenRole, token_limits};
 use crate::unreadable::UnreadableError;
 
 pub mod departed;
+pub mod layer_holders;
 mod roles;
 pub(crate) mod tolerance;
 

@@ -14,7 +14,7 @@ pub struct ImageFlags {
     /// If a registry has an entry under `mirrors` in --registries, pull only from its mirrors.
     #[arg(long)]
     pub disable_default_registry_endpoint: bool,
-    /// If an image cannot be pulled, get it from a host where it was imported. This trusts every host of the cluster.
+    /// Share layers and images with the other hosts that have this flag. This trusts every host of the cluster.
     #[arg(long)]
     pub embedded_registry: bool,
     /// The kubelet's CredentialProviderConfig (kubelet.config.k8s.io/v1), or a directory of such files.

@@ -19,7 +19,7 @@ use crate::error::DriverError;
 use crate::event::DriverEventReceiver;
 use crate::features::Features;
 use crate::freeze_gate::FreezeGate;
-use crate::image::{Image, ImageProgress, RegistryAuth};
+use crate::image::{Image, ImageProgress, RegistryAuth, SharedContent, SharedFile};
 use crate::session::{
     AttachSpec, EXEC_OUTPUT_BYTES_MAX, ExecOutput, ExecSession, ExecSpec, OnDrop,
 };
@@ -110,17 +110,30 @@ pub trait Driver: Send + Sync {
     async fn image_progress(&self, _reference: &str) -> Option<ImageProgress> {
         None
     }
+    /// Whether `--embedded-registry` is on.
+    fn shares_images(&self) -> bool {
+        false
+    }
     /// Pulls an image that was imported on another host. Returns `None` if there is none, or if this runtime does not
     /// share images.
     async fn pull_imported_image(&self, _reference: &str) -> Result<Option<Image>, DriverError> {
         Ok(None)
     }
-    /// Opens the manifest of an image that was imported here, or its blob with this digest, for another host.
-    async fn open_imported_content(
+    /// Pulls an image from a host that has pulled it with the same credentials, or without any. Returns `None` like
+    /// `pull_imported_image`.
+    async fn pull_image_from_peer(
         &self,
         _reference: &str,
-        _digest: Option<&str>,
-    ) -> Result<Option<std::fs::File>, DriverError> {
+        _auth: &RegistryAuth,
+    ) -> Result<Option<Image>, DriverError> {
+        Ok(None)
+    }
+    /// Returns `None` unless this host has the content and another host may read it.
+    async fn open_shared_content(
+        &self,
+        _reference: &str,
+        _content: SharedContent<'_>,
+    ) -> Result<Option<SharedFile>, DriverError> {
         Ok(None)
     }
     /// Atomically imports the images of a `docker save` or OCI layout tarball.

@@ -1,6 +1,8 @@
 //! Images as a driver reports them.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::sync::Weak;
 
 use kactor_protocol::Timestamp;
 use schemars::JsonSchema;
@@ -40,6 +42,33 @@ pub enum ImageProgress {
         n_unpacked: usize,
         n_layers: usize,
     },
+}
+
+/// Holds the hash of a pull's credentials, in a request to the embedded registry.
+pub const GRANT_HEADER: &str = "kactor-grant";
+
+/// What another host asks for. Without a digest, it is the image's manifest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SharedContent<'a> {
+    Imported {
+        digest: Option<&'a str>,
+    },
+    /// For a pull that cannot reach the image's registry.
+    Pulled {
+        digest: Option<&'a str>,
+        grant: &'a str,
+    },
+    /// For a pull that has got the image's manifest from its registry.
+    Layer {
+        digest: &'a str,
+    },
+}
+
+#[derive(Debug)]
+pub struct SharedFile {
+    pub file: File,
+    /// The file grows for as long as this has a strong reference.
+    pub download: Weak<()>,
 }
 
 /// The image's default run configuration.

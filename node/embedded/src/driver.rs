@@ -14,7 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::FutureExt;
 use kactor_drivers::features::{self, Features, LINUX_RECURSIVE_READ_ONLY};
-use kactor_drivers::image::ImageProgress;
+use kactor_drivers::image::{ImageProgress, SharedContent, SharedFile};
 use kactor_drivers::validation;
 use kactor_drivers::{
     AttachSpec, CgroupLimits, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet,
@@ -57,6 +57,7 @@ mod remove;
 mod resize;
 mod run_dir;
 mod sessions;
+mod shared_images;
 pub mod start_check;
 mod startup;
 mod status;
@@ -411,16 +412,28 @@ impl Driver for EmbeddedDriver {
         self.blocking(move |inner| Ok(inner.images.progress(&reference))).await.ok().flatten()
     }
 
+    fn shares_images(&self) -> bool {
+        self.inner.registries.embedded_registry.is_some()
+    }
+
     async fn pull_imported_image(&self, reference: &str) -> Result<Option<Image>, DriverError> {
         self.with_image_space(|| self.pull_imported(reference)).await
     }
 
-    async fn open_imported_content(
+    async fn pull_image_from_peer(
         &self,
         reference: &str,
-        digest: Option<&str>,
-    ) -> Result<Option<std::fs::File>, DriverError> {
-        self.open_imported(reference, digest).await
+        auth: &RegistryAuth,
+    ) -> Result<Option<Image>, DriverError> {
+        self.with_image_space(|| self.pull_from_peer(reference, auth)).await
+    }
+
+    async fn open_shared_content(
+        &self,
+        reference: &str,
+        content: SharedContent<'_>,
+    ) -> Result<Option<SharedFile>, DriverError> {
+        self.open_shared(reference, content).await
     }
 
     async fn import_images(&self, tarball: &Path) -> Result<Vec<Image>, DriverError> {

@@ -20,20 +20,22 @@ use crate::manifest::{
 use crate::platform::candidates;
 use crate::pull_failure::PullFailure;
 use crate::reference::ImageReference;
-use crate::store::ImageStore;
+use crate::store::{ImageStore, grant};
 
 mod blob;
 mod challenge;
 mod client;
 mod failures;
 pub mod hosts;
+mod peers;
 mod redirect;
 mod resume;
 pub mod upstream;
 
 use client::{CONNECT_TIMEOUT, RegistryClient, RegistryRequestError};
 use failures::EndpointFailure;
-use hosts::{RegistryEndpoint, RegistryHosts};
+use hosts::{EmbeddedSource, RegistryEndpoint, RegistryHosts};
+use peers::Peers;
 
 /// How long a registry may send nothing (containerd's `image_pull_progress_timeout`).
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -44,7 +46,7 @@ const PLATFORMS_LISTED_MAX: usize = 32;
 const PLATFORM_CHARS_MAX: usize = 64;
 
 /// Pulls an image from the first endpoint that has it, and tags it. Content that is already in the store is not
-/// downloaded again.
+/// downloaded again, and with the embedded registry, neither is a layer that another host has.
 pub async fn pull(
     store: &ImageStore,
     hosts: &RegistryHosts,
@@ -60,9 +62,15 @@ pub async fn pull(
         let reference = reference.to_string();
         return Err(ImageError::Pull { reference, cause: PullFailure::Other, detail });
     }
-    let mut failures = Vec::new();
+    let (layers, mut failures) =
+        (hosts.embedded_endpoint(reference, EmbeddedSource::Layers), Vec::new());
     for endpoint in &endpoints {
-        let error = match pull_from_endpoint(store, endpoint, reference, IDLE_TIMEOUT).await {
+        let sharing = Sharing {
+            peers: layers.as_ref().and_then(Peers::new),
+            grant: layers.is_some().then(|| grant(&reference.name(), &endpoint.auth)),
+        };
+        let pulled = pull_from_endpoint(store, endpoint, reference, IDLE_TIMEOUT, sharing);
+        let error = match pulled.await {
             Err(error) if !matches!(error, ImageError::DiskFull { .. }) => error,
             result => return result,
         };
@@ -82,11 +90,49 @@ pub async fn pull_imported(
     hosts: &RegistryHosts,
     reference: &ImageReference,
 ) -> Result<Option<Image>, ImageError> {
-    let Some(endpoint) = hosts.embedded_endpoint(reference) else { return Ok(None) };
-    match pull_from_endpoint(store, &endpoint, reference, IDLE_TIMEOUT).await {
+    pull_embedded(store, hosts, reference, EmbeddedSource::Imported).await
+}
+
+/// Pulls an image from a host that has pulled it with credentials that `pull` would send. Returns `None` if the embedded
+/// registry is disabled or there is no such host.
+pub async fn pull_from_peer(
+    store: &ImageStore,
+    hosts: &RegistryHosts,
+    reference: &ImageReference,
+    auth: &RegistryAuth,
+) -> Result<Option<Image>, ImageError> {
+    let endpoints = hosts.endpoints(reference, auth);
+    let grants = BTreeSet::from_iter(endpoints.iter().map(|it| grant(&reference.name(), &it.auth)));
+    for grant in grants {
+        let source = EmbeddedSource::Pulled { grant };
+        if let Some(image) = pull_embedded(store, hosts, reference, source).await? {
+            return Ok(Some(image));
+        }
+    }
+    Ok(None)
+}
+
+async fn pull_embedded(
+    store: &ImageStore,
+    hosts: &RegistryHosts,
+    reference: &ImageReference,
+    source: EmbeddedSource,
+) -> Result<Option<Image>, ImageError> {
+    let Some(endpoint) = hosts.embedded_endpoint(reference, source) else { return Ok(None) };
+    let sharing = Sharing { peers: None, grant: endpoint.grant.clone() };
+    match pull_from_endpoint(store, &endpoint, reference, IDLE_TIMEOUT, sharing).await {
         Err(ImageError::Pull { cause: PullFailure::NotFound, .. }) => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// A pull's part in the embedded registry.
+#[derive(Default)]
+struct Sharing<'a> {
+    /// They are asked for each layer first.
+    peers: Option<Peers<'a>>,
+    /// With this, another host may have the image afterwards.
+    grant: Option<Digest>,
 }
 
 async fn pull_from_endpoint(
@@ -94,8 +140,9 @@ async fn pull_from_endpoint(
     endpoint: &RegistryEndpoint,
     reference: &ImageReference,
     idle_timeout: Duration,
+    sharing: Sharing<'_>,
 ) -> Result<Image, ImageError> {
-    let mut puller = ImagePuller::new(store, endpoint, reference, idle_timeout)?;
+    let mut puller = ImagePuller::new(store, endpoint, reference, idle_timeout, sharing)?;
     let result = puller.pull_image(reference).await;
     if matches!(result, Ok(_) | Err(ImageError::DiskFull { .. })) {
         puller.needed_digests.clear();
@@ -114,6 +161,7 @@ struct ImagePuller<'a> {
     client: RegistryClient<'a>,
     idle_timeout: Duration,
     is_anonymous: bool,
+    sharing: Sharing<'a>,
     /// The manifests and blobs that this pull has needed so far.
     needed_digests: BTreeSet<Digest>,
 }
@@ -134,6 +182,7 @@ impl<'a> ImagePuller<'a> {
         endpoint: &'a RegistryEndpoint,
         reference: &ImageReference,
         idle_timeout: Duration,
+        sharing: Sharing<'a>,
     ) -> Result<Self, ImageError> {
         let display_name = reference.to_string();
         let client = RegistryClient::new(endpoint, idle_timeout).map_err(|it| {
@@ -148,6 +197,7 @@ impl<'a> ImagePuller<'a> {
             client,
             idle_timeout,
             is_anonymous: endpoint.auth == RegistryAuth::Anonymous,
+            sharing,
             display_name,
             needed_digests: BTreeSet::new(),
         })
@@ -165,11 +215,16 @@ impl<'a> ImagePuller<'a> {
         // Retain all layers now, so that those which an earlier attempt downloaded survive if this attempt fails
         // sooner.
         self.needed_digests.extend(manifest.layers.iter().map(|it| it.digest.clone()));
-        let _tracked = self.store.track_pull(&self.display_name, &manifest.layers);
+        let _tracked = self.store.track_pull(reference, &manifest.layers);
         self.fetch_layers(&manifest.layers).await?;
         let mut names = vec![reference.with_digest(&root_digest)];
         names.extend(reference.digest.is_none().then(|| reference.clone()));
-        let mut images = self.store.register(&[(digest, names)])?;
+        let mut images = self.store.register(&[(digest.clone(), names)])?;
+        if let Some(grant) = self.sharing.grant.take()
+            && let Err(error) = self.store.add_grant(&digest, grant)
+        {
+            tracing::warn!(error = %ErrorChain(&error), "failed to share an image with other hosts");
+        }
         Ok(images.pop().expect("`register` returns one image per manifest"))
     }
 
@@ -292,7 +347,7 @@ impl<'a> ImagePuller<'a> {
             return Err(ImageError::TooLarge { name, bytes_max: JSON_BLOB_BYTES_MAX });
         }
         self.needed_digests.insert(descriptor.digest.clone());
-        self.fetch_blob(descriptor).await?;
+        self.fetch_blob(descriptor, None).await?;
         self.store.read_json_blob(&descriptor.digest)
     }
 

@@ -1,9 +1,9 @@
 //! The image store of a data directory: content by SHA-256, an index of names, and unpacked layers.
 //!
 //! Layout: `blobs/sha256/<hex>` (immutable), `layers/` (unpacked, for overlayfs), `index.json` (the names), `partial/`
-//! (emptied on open) and `downloads/` (resumable). Content is synced before it gets its final name, and anything that
-//! the index does not reference is garbage, so a crash or power cut only wastes space. One process uses a store at a
-//! time. The index is behind a mutex that is never held while content is copied.
+//! (emptied on open), `downloads/` (resumable) and `grants/` (for other hosts). Content is synced before it gets its
+//! final name, and anything that the index does not reference is garbage, so a crash or power cut only wastes space.
+//! One process uses a store at a time. The index is behind a mutex that is never held while content is copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -30,9 +30,12 @@ mod index_file;
 mod layers;
 mod parallel;
 mod progress;
+mod sharing;
 
 pub(crate) use downloads::Download;
 use downloads::{DigestLocks, Downloads};
+pub use sharing::Offer;
+pub(crate) use sharing::{Arrival, LayerSource, grant};
 
 /// Size limits of an image store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +74,7 @@ pub struct ImageStore {
     damage: Mutex<Option<String>>,
     downloads: Downloads,
     active_pulls: progress::ActivePulls,
+    arrivals: sharing::Arrivals,
     unpack_locks: DigestLocks<Mutex<()>>,
 }
 
@@ -123,7 +127,7 @@ impl ImageStore {
         if partial.exists() {
             tree::remove(&partial).io_context(|| format!("emptying {}", partial.display()))?;
         }
-        for dir in ["partial", "blobs/sha256", layers::DIR, downloads::DIR] {
+        for dir in ["partial", "blobs/sha256", layers::DIR, downloads::DIR, sharing::DIR] {
             let dir = root.join(dir);
             durable::create_dir_all(&dir).io_context(|| format!("creating {}", dir.display()))?;
         }
@@ -138,6 +142,7 @@ impl ImageStore {
             damage: Mutex::new(damage),
             downloads: Downloads::default(),
             active_pulls: progress::ActivePulls::default(),
+            arrivals: sharing::Arrivals::default(),
             unpack_locks: DigestLocks::default(),
         })
     }
@@ -337,23 +342,6 @@ impl ImageStore {
         }
     }
 
-    /// Returns the file of an imported image's manifest, or of its blob with this digest. Pulled images are never
-    /// returned, because their registry decides who may use them.
-    pub fn imported_content(
-        &self,
-        reference: &str,
-        digest: Option<&Digest>,
-    ) -> Result<Option<PathBuf>, ImageError> {
-        let Some(image) = self.find(reference)? else { return Ok(None) };
-        if self.lock().digests.values().any(|it| *it == image.manifest_digest) {
-            return Ok(None);
-        }
-        let digest = digest.unwrap_or(&image.manifest_digest);
-        let mut blobs = image.manifest.layers.iter().chain([&image.manifest.config]);
-        let is_in_image = *digest == image.manifest_digest || blobs.any(|it| it.digest == *digest);
-        Ok(is_in_image.then(|| self.blob_path(digest)))
-    }
-
     /// Returns the `imageID` to report for a stored image.
     pub fn reported_image_id(&self, image: &ResolvedImage) -> Result<String, ImageError> {
         let described = self.describe(&self.lock(), &image.manifest_digest)?;
@@ -530,6 +518,7 @@ impl ImageStore {
             layers.extend(rootfs.diff_ids.iter().map(|it| it.hex().to_owned()));
         }
         self.remove_unreferenced("blobs/sha256", &blobs)?;
+        self.remove_unreferenced(sharing::DIR, &blobs)?;
         if self.is_lost_image_in_use.load(Ordering::Relaxed) {
             return Ok(());
         }

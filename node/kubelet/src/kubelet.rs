@@ -33,7 +33,7 @@ use crate::request_metrics::KubeletRequestMetrics;
 use crate::route::{KubeletEndpoint, StreamTarget, required_permission, route};
 use crate::sample::StatsSampler;
 use crate::upgrade::UpgradeTarget;
-use crate::{configz, imported_images, listeners, logs, node_logs, pods, summary, volumes};
+use crate::{configz, listeners, logs, node_logs, pods, shared_images, summary, volumes};
 
 /// Buffer size of a control plane connection, per direction.
 const CONNECTION_BUFFER_BYTES: usize = 64 * 1024;
@@ -278,9 +278,9 @@ impl Kubelet {
                 let is_agent_responding = (state.pods)().await.is_ok();
                 reply::metrics(metrics::render_health_metrics(is_agent_responding))
             }
-            KubeletEndpoint::ImportedImage => {
+            KubeletEndpoint::SharedImage => {
                 let query = Query::parse(request.uri().query().unwrap_or_default());
-                imported_images::serve(&state.backends, &query).await?
+                shared_images::serve(&state.backends, &query, request.headers()).await?
             }
             KubeletEndpoint::Listeners(uid) => listeners::serve(&state.backends, uid).await?,
             KubeletEndpoint::Facts(StreamTarget { namespace, pod, uid, .. }) => {

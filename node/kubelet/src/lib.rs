@@ -15,7 +15,6 @@ mod error;
 
 pub mod host_stats;
 mod image_requests;
-mod imported_images;
 pub mod kubelet;
 mod listeners;
 mod local_streams;
@@ -27,6 +26,7 @@ mod reply;
 mod request_metrics;
 mod route;
 mod sample;
+mod shared_images;
 mod summary;
 mod upgrade;
 mod volume_requests;

@@ -24,7 +24,7 @@ pub enum KubeletEndpoint {
     ProbeMetrics,
     /// The health checks as metrics.
     SliMetrics,
-    ImportedImage,
+    SharedImage,
     ImageRequests,
     /// The listening sockets of the pod with this UID.
     Listeners(String),
@@ -81,7 +81,7 @@ pub fn route(path: &str) -> KubeletEndpoint {
         ["metrics", "resource"] => KubeletEndpoint::ResourceMetrics,
         ["metrics", "probes"] => KubeletEndpoint::ProbeMetrics,
         ["metrics", "slis"] => KubeletEndpoint::SliMetrics,
-        ["images"] => KubeletEndpoint::ImportedImage,
+        ["images"] => KubeletEndpoint::SharedImage,
         ["image-requests"] => KubeletEndpoint::ImageRequests,
         ["listeners", uid] => KubeletEndpoint::Listeners((*uid).to_owned()),
         ["facts", namespace, pod, uid] => {
@@ -150,7 +150,7 @@ impl KubeletEndpoint {
             KubeletEndpoint::ResourceMetrics => "metrics/resource",
             KubeletEndpoint::ProbeMetrics => "metrics/probes",
             KubeletEndpoint::SliMetrics => "metrics/slis",
-            KubeletEndpoint::ImportedImage | KubeletEndpoint::ImageRequests => "images",
+            KubeletEndpoint::SharedImage | KubeletEndpoint::ImageRequests => "images",
             KubeletEndpoint::Listeners(_) => "listeners",
             KubeletEndpoint::Facts(_) => "facts",
             KubeletEndpoint::CrashLogs => "crash-logs",

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kactor_api::{Api, ServiceRange, Status, StatusReason};
-use kactor_apiserver::{ClusterHandler, ClusterRequest, HostMembership};
+use kactor_apiserver::{ClusterHandler, ClusterRequest, HostMembership, LayerRole};
 use kactor_client::admin_api::checksum::ChecksumReport;
 use kactor_client::admin_api::settings::Setting;
 use kactor_client::admin_api::tokens::{CreatedToken, RevokedToken, TokenList, TokenSummary};
@@ -21,6 +21,7 @@ use kactor_cluster::join::{
 };
 use kactor_cluster::join_policy::JoiningHost;
 use kactor_cluster::records::departed::DepartedWorkers;
+use kactor_cluster::records::layer_holders::HolderPlace;
 use kactor_cluster::records::{ClusterRecords, RecordError};
 use kactor_cluster::token::{TokenRecord, TokenRole, split_credential, token_limits};
 use kactor_data_dir::DataDir;
@@ -86,6 +87,25 @@ impl ClusterHandler for JoinHandler {
         let Ok((id, secret)) = split_credential(&token) else { return false };
         let now = self.env.wall();
         self.records.token(id).is_some_and(|it| it.admits(&KeyHash::of(secret.as_bytes()), now))
+    }
+
+    fn add_layer_holder<'a>(
+        &'a self,
+        digest: &'a str,
+        host: &'a str,
+        role: LayerRole,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<Vec<String>, Status>> {
+        Box::pin(async move {
+            let host = HostId::new(host).ok().filter(|it| self.records.hosts().contains_key(it));
+            let host = host.ok_or_else(Status::path_not_found)?;
+            let place = match role {
+                LayerRole::Seeker => HolderPlace::Last,
+                LayerRole::Downloader => HolderPlace::First,
+            };
+            let holders = self.records.add_layer_holder(digest, &host, place, deadline).await;
+            Ok(holders.map_err(to_status)?.iter().map(HostId::to_string).collect())
+        })
     }
 
     fn join(

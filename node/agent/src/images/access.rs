@@ -155,6 +155,33 @@ pub(crate) async fn pull(
     Err(ImagePullError { reason: None, message: failures.join("; "), is_unreachable })
 }
 
+/// Like `pull`, but from a host that has pulled the image. Returns whether there was one.
+pub(crate) async fn pull_from_peer(
+    ctx: &ImageContext,
+    pod: &Pod,
+    image: &str,
+) -> Result<bool, String> {
+    if !ctx.driver.shares_images() {
+        return Ok(false);
+    }
+    let (keyring, _) = load_keyring(ctx, pod).await;
+    let (lookup, account) = service_account::find_credentials(ctx, pod, image).await;
+    let intent = record_pull_intent(ctx, image).await.map_err(|it| it.message)?;
+    let mut result = Ok(false);
+    for candidate in with_node_credentials(keyring.find(image), &lookup, account.as_ref()) {
+        match ctx.driver.pull_image_from_peer(image, &candidate.auth).await {
+            Ok(Some(image)) => {
+                record_pull_success(ctx, intent, image, candidate.credentials).await;
+                return Ok(true);
+            }
+            Ok(None) => {}
+            Err(error) => result = Err(ErrorChain(&error).to_string()),
+        }
+    }
+    record_pull_failure(ctx, intent).await;
+    result
+}
+
 /// Pulls an image that was imported on another host. Like the original image, the copy is available to all pods.
 /// Returns whether there was such an image.
 pub(crate) async fn pull_imported(ctx: &ImageContext, image: &str) -> Result<bool, DriverError> {

@@ -8,7 +8,9 @@ use kactor_protocol::ErrorChain;
 
 use crate::action::ActionEventSender;
 use crate::images::ImageContext;
-use crate::images::access::{ImagePullError, PulledImage, may_use_image, pull, pull_imported};
+use crate::images::access::{
+    ImagePullError, PulledImage, may_use_image, pull, pull_from_peer, pull_imported,
+};
 
 pub(crate) async fn ensure_image(
     ctx: &ImageContext,
@@ -79,6 +81,21 @@ pub(crate) async fn ensure_image(
             ActionOutcome::ImageReady { container: name.to_owned() }
         }
         Err(ImagePullError { reason, message: mut cause, is_unreachable }) => {
+            // Another host's copy is as good as a cached one: its tag may be outdated.
+            if reason.is_none() && may_skip_pull && is_unreachable {
+                match pull_from_peer(ctx, pod, image).await {
+                    Ok(true) => {
+                        let message = format!(
+                            "Successfully pulled image \"{image}\" from another host, because the registry is \
+                             unreachable ({cause})"
+                        );
+                        events.push(normal("Pulled", message));
+                        return ActionOutcome::ImageReady { container: name.to_owned() };
+                    }
+                    Ok(false) => {}
+                    Err(error) => cause = format!("{cause}; other hosts: {error}"),
+                }
+            }
             // Fall back to a copy that was imported on another host. As for a locally imported image, the pull policy
             // must allow a cached image, or the registry must be unreachable.
             if reason.is_none() && !is_imported && (may_skip_pull || is_unreachable) {

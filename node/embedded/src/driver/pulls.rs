@@ -1,10 +1,10 @@
-//! Pulls images from registries, and shares imported images (`kactor image import`) between the cluster's hosts.
+//! Pulls images from registries, and imports them (`kactor image import`).
 
 use std::path::Path;
 
 use kactor_drivers::{DriverError, Image, RegistryAuth};
 use kactor_images::error::{PULL_RETRIES, driver_error};
-use kactor_images::{Digest, ImageReference, archive, registry};
+use kactor_images::{ImageReference, archive, registry};
 use kactor_protocol::ErrorChain;
 
 use super::EmbeddedDriver;
@@ -35,18 +35,6 @@ impl EmbeddedDriver {
         pulled.map_err(pull_error)
     }
 
-    pub(super) async fn pull_imported(
-        &self,
-        reference: &str,
-    ) -> Result<Option<Image>, DriverError> {
-        let pull_error = |it| driver_error(reference, it);
-        let parsed: ImageReference = reference.parse().map_err(pull_error)?;
-        let _gc_guard = self.blocking(|inner| Ok(inner.images.block_gc())).await?;
-        let pulled = registry::pull_imported(&self.inner.images, &self.inner.registries, &parsed);
-        let pulled = pulled.await.map_err(pull_error)?;
-        Ok(pulled.inspect(|it| self.inner.record_image_use(&it.id, ImageUse::Reserved)))
-    }
-
     pub(super) async fn import(&self, tarball: &Path) -> Result<Vec<Image>, DriverError> {
         let tarball = tarball.to_owned();
         let imported = self.blocking(move |inner| {
@@ -73,22 +61,5 @@ impl EmbeddedDriver {
         if let Err(error) = pruned.await {
             tracing::warn!(error = %ErrorChain(&error), "failed to remove unused images; will retry after the next pull");
         }
-    }
-
-    pub(super) async fn open_imported(
-        &self,
-        reference: &str,
-        digest: Option<&str>,
-    ) -> Result<Option<std::fs::File>, DriverError> {
-        let digest = digest.map(str::parse::<Digest>).transpose();
-        let digest = digest.map_err(|it| driver_error(reference, it))?;
-        let reference = reference.to_owned();
-        self.blocking(move |inner| {
-            let path = inner.images.imported_content(&reference, digest.as_ref());
-            let path = path.map_err(|it| driver_error(&reference, it))?;
-            let file = path.map(std::fs::File::open).transpose();
-            file.map_err(|it| DriverError::io(format!("opening {reference}"), it))
-        })
-        .await
     }
 }

@@ -6,10 +6,11 @@ use futures::future::join_all;
 
 use super::ImagePuller;
 use super::client::RegistryRequestError;
+use super::peers::Peers;
 use super::resume::{BlobSink, download_remainder};
 use crate::error::ImageError;
 use crate::manifest::Descriptor;
-use crate::store::Download;
+use crate::store::{Download, LayerSource};
 
 /// Maximum number of layers that one pull downloads at a time (containerd's `max_concurrent_downloads`).
 pub(super) const CONCURRENT_DOWNLOADS_MAX: usize = 3;
@@ -31,7 +32,7 @@ impl ImagePuller<'_> {
         next: &AtomicUsize,
     ) -> Result<(), ImageError> {
         while let Some(layer) = layers.get(next.fetch_add(1, Ordering::Relaxed)) {
-            if let Err(error) = self.fetch_blob(layer).await {
+            if let Err(error) = self.fetch_blob(layer, self.sharing.peers.as_ref()).await {
                 next.store(layers.len(), Ordering::Relaxed);
                 return Err(error);
             }
@@ -40,7 +41,11 @@ impl ImagePuller<'_> {
     }
 
     /// Downloads a blob unless it is in the store. The size in the manifest is enforced as a limit.
-    pub(super) async fn fetch_blob(&self, descriptor: &Descriptor) -> Result<(), ImageError> {
+    pub(super) async fn fetch_blob(
+        &self,
+        descriptor: &Descriptor,
+        peers: Option<&Peers<'_>>,
+    ) -> Result<(), ImageError> {
         let store = self.store;
         let _guard = store.lock_download(&descriptor.digest).await;
         if store.has_blob(&descriptor.digest) {
@@ -50,6 +55,13 @@ impl ImagePuller<'_> {
         let bytes_max = store.limits().blob_bytes_max;
         if descriptor.size > bytes_max {
             return Err(ImageError::TooLarge { name, bytes_max });
+        }
+        let arrival = peers.map(|_| store.expect_layer(&self.repository_name, &descriptor.digest));
+        if let Some((peers, arrival)) = peers.zip(arrival.as_deref()) {
+            if peers.fetch(store, descriptor, arrival).await? {
+                return Ok(());
+            }
+            arrival.set_source(LayerSource::Registry);
         }
         loop {
             let download = store.open_download(&descriptor.digest).await?;

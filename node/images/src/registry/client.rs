@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use hyper_util::client::proxy::matcher::Matcher;
 use kactor_drivers::RegistryAuth;
+use kactor_drivers::image::GRANT_HEADER;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::retry;
 use parking_lot::Mutex;
@@ -216,6 +217,9 @@ impl<'a> RegistryClient<'a> {
             let mut request = self.http.request(method.clone(), chain.url.clone());
             if collection == "manifests" {
                 request = request.header(ACCEPT, MANIFEST_MEDIA_TYPES);
+            }
+            if let Some(grant) = &endpoint.grant {
+                request = request.header(GRANT_HEADER, grant.as_str());
             }
             if offset > 0 {
                 request = request.header(RANGE, format!("bytes={offset}-"));

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use kactor_drivers::RegistryAuth;
 use regex::Regex;
 
+use crate::digest::Digest;
 use crate::reference::{ImageReference, is_loopback_host};
 
 /// The key of the fallback entry, which applies to registries that have no entry of their own.
@@ -30,7 +31,7 @@ pub struct RegistryHosts {
     pub default_tls: Option<LoadTlsConfig>,
     /// Whether a registry that has an entry in `mirrors` is never contacted directly.
     pub is_default_endpoint_disabled: bool,
-    /// Serves the images that were imported on other hosts.
+    /// Serves what the other hosts have.
     pub embedded_registry: Option<EmbeddedRegistry>,
 }
 
@@ -60,6 +61,13 @@ pub struct EmbeddedRegistry {
     pub tls: LoadTlsConfig,
 }
 
+/// The repositories of the embedded registry.
+pub(crate) enum EmbeddedSource {
+    Imported,
+    Pulled { grant: Digest },
+    Layers,
+}
+
 /// A mirror's URL as configured.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndpointAddress {
@@ -87,6 +95,8 @@ pub(crate) struct RegistryEndpoint {
     /// A query parameter for every request.
     pub query: Option<(&'static str, String)>,
     pub auth: RegistryAuth,
+    /// Stands for the credentials at the embedded registry.
+    pub grant: Option<Digest>,
     pub tls: Option<LoadTlsConfig>,
     /// Whether `HTTPS_PROXY` and `HTTP_PROXY` apply.
     pub uses_proxy: bool,
@@ -196,6 +206,7 @@ impl RegistryHosts {
                         settings.and_then(|it| it.auth.clone()).unwrap_or(RegistryAuth::Anonymous)
                     }
                 },
+                grant: None,
                 tls: settings.and_then(|it| it.tls.clone()).or_else(|| self.default_tls.clone()),
                 uses_proxy: !is_loopback_host(&address.host),
             });
@@ -204,12 +215,22 @@ impl RegistryHosts {
     }
 
     /// Returns the image's endpoint at the embedded registry, if that is enabled.
-    pub(crate) fn embedded_endpoint(&self, image: &ImageReference) -> Option<RegistryEndpoint> {
+    pub(crate) fn embedded_endpoint(
+        &self,
+        image: &ImageReference,
+        source: EmbeddedSource,
+    ) -> Option<RegistryEndpoint> {
         let registry = self.embedded_registry.as_ref()?;
+        let (repository, grant) = match source {
+            EmbeddedSource::Imported => ("imported", None),
+            EmbeddedSource::Pulled { grant } => ("pulled", Some(grant)),
+            EmbeddedSource::Layers => ("layers", None),
+        };
         Some(RegistryEndpoint {
             url: registry.url.clone(),
-            repository: "imported".to_owned(),
-            query: Some(("image", image.to_string())),
+            repository: repository.to_owned(),
+            query: Some(("image", image.canonical().to_string())),
+            grant,
             auth: RegistryAuth::Anonymous,
             tls: Some(registry.tls.clone()),
             uses_proxy: false,

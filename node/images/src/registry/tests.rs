@@ -342,7 +342,7 @@ async fn times_out_when_registry_stalls() {
     let idle_timeout = Duration::from_secs(1);
     let endpoints = RegistryHosts::default().endpoints(&reference, &RegistryAuth::Anonymous);
     let result = tokio::select! {
-        result = pull_from_endpoint(&store, &endpoints[0], &reference, idle_timeout) => result,
+        result = pull_from_endpoint(&store, &endpoints[0], &reference, idle_timeout, Sharing::default()) => result,
         () = serve(listener, Arc::new(registry)) => unreachable!("the server never returns"),
     };
     assert_eq!(failure(&result), PullFailure::Timeout);
@@ -360,8 +360,14 @@ async fn downloads_a_limited_number_of_layers_at_once() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let reference = format!("{}/app:1", listener.local_addr().unwrap()).parse().unwrap();
     let endpoints = RegistryHosts::default().endpoints(&reference, &RegistryAuth::Anonymous);
-    let puller =
-        ImagePuller::new(&store, &endpoints[0], &reference, Duration::from_secs(2)).unwrap();
+    let puller = ImagePuller::new(
+        &store,
+        &endpoints[0],
+        &reference,
+        Duration::from_secs(2),
+        Sharing::default(),
+    )
+    .unwrap();
     let layer = |nth: u8| entry(Digest::of(&[nth]).as_str(), kactor_json::Value::Null).to_string();
     let layers: Vec<Descriptor> =
         (0..10).map(|it| serde_json::from_str(&layer(it)).unwrap()).collect();

@@ -12,12 +12,13 @@ use kactor_protocol::Timestamp;
 use parking_lot::Mutex;
 
 use super::{ImageStore, downloads, layers};
+use crate::digest::Digest;
 use crate::manifest::Descriptor;
 use crate::reference::ImageReference;
 
 /// A pull that is downloading its layers.
 pub(crate) struct ActivePull {
-    reference: String,
+    reference: ImageReference,
     layers: Vec<Descriptor>,
 }
 
@@ -26,18 +27,28 @@ pub(super) struct ActivePulls(Mutex<Vec<Weak<ActivePull>>>);
 
 impl ImageStore {
     /// Has `progress` report on these layers until the result is dropped.
-    pub(crate) fn track_pull(&self, reference: &str, layers: &[Descriptor]) -> Arc<ActivePull> {
-        let pull =
-            Arc::new(ActivePull { reference: reference.to_owned(), layers: layers.to_vec() });
+    pub(crate) fn track_pull(
+        &self,
+        reference: &ImageReference,
+        layers: &[Descriptor],
+    ) -> Arc<ActivePull> {
+        let pull = Arc::new(ActivePull { reference: reference.clone(), layers: layers.to_vec() });
         let mut pulls = self.active_pulls.0.lock();
         pulls.retain(|it| it.strong_count() > 0);
         pulls.push(Arc::downgrade(&pull));
         pull
     }
 
+    pub(super) fn is_being_pulled(&self, repository: &str, layer: &Digest) -> bool {
+        let pulls = self.active_pulls.0.lock().clone();
+        pulls.iter().filter_map(Weak::upgrade).any(|pull| {
+            pull.reference.name() == repository && pull.layers.iter().any(|it| it.digest == *layer)
+        })
+    }
+
     /// Returns `None` unless the image's layers are being downloaded or unpacked.
     pub fn progress(&self, reference: &str) -> Option<ImageProgress> {
-        let name = reference.parse::<ImageReference>().ok()?.to_string();
+        let name = reference.parse::<ImageReference>().ok()?;
         let pulls = self.active_pulls.0.lock().clone();
         match pulls.iter().filter_map(Weak::upgrade).find(|it| it.reference == name) {
             Some(pull) => Some(self.download_progress(&pull.layers)),
