@@ -24,7 +24,7 @@ use kactor_volume_model::transfer::Fence;
 use tokio::sync::{Mutex, Semaphore};
 
 pub use self::connector::{ClusterConnector, HostConnector, HostError, MessageConnector};
-use self::inquiries::{Inquiries, SurveyProgress};
+use self::host_queries::{HostQueries, SurveyProgress};
 pub use self::leader_actor::LEADER_ACTOR;
 use self::leader_actor::LeaderSetup;
 use self::next_step::{NextStep, has_standby, next_step};
@@ -37,7 +37,7 @@ mod connector;
 mod copy;
 mod failovers;
 mod host_client;
-mod inquiries;
+mod host_queries;
 mod leader_actor;
 mod mirrored_move;
 mod next_step;
@@ -73,7 +73,7 @@ struct Coordinator {
     client: InternalClient,
     hosts: Arc<dyn HostConnector>,
     fence: Option<Fence>,
-    inquiries: Inquiries,
+    host_queries: HostQueries,
     /// Separate, so that tenants' clones cannot hold up an administrator's move.
     move_slots: Semaphore,
     clone_slots: Semaphore,
@@ -117,7 +117,7 @@ impl Coordinator {
             client: InternalClient { api, name: "kactor-volume-transfer", leader_epoch },
             hosts,
             fence,
-            inquiries: Inquiries::default(),
+            host_queries: HostQueries::default(),
             move_slots: Semaphore::new(CONCURRENT_COPIES_MAX),
             clone_slots: Semaphore::new(CONCURRENT_COPIES_MAX),
             standby_turn: Mutex::default(),

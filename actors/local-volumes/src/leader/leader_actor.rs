@@ -267,7 +267,7 @@ impl Term {
     }
 
     fn observe_node(&mut self, key: &Key, node: Option<&StoredObject>, now: Duration) {
-        if self.coordinator.inquiries.observe_node(key.name(), node) {
+        if self.coordinator.host_queries.observe_node(key.name(), node) {
             self.want_copy_check(now);
         }
         if !self.volumes.values().any(|it| it.has_standby) {

@@ -20,12 +20,12 @@ use kactor_volume_model::records::{BackupRecord, VolumeRecords};
 use kactor_volume_model::tags::HOOKS_TAG;
 
 use self::reservation::BackupReservation;
-use crate::agenda::{Work, WorkResult};
 use crate::control_plane::WRONG_REPLY;
 use crate::jobs::RequestedBackup;
 use crate::owner::{Owner, Permit};
 use crate::ports::{OnOutage, Repositories, StoreAccess};
 use crate::states::Activity;
+use crate::work_schedule::{Work, WorkResult};
 
 mod branch;
 mod capture;

@@ -14,9 +14,9 @@ use kactor_volume_model::identity::{CopyIdentity, Point};
 use kactor_volume_model::records::{BackupRecord, VolumeRecords, claim_of, host_of};
 use kactor_volume_model::survey::SurveyRecord;
 
-use crate::agenda::{Work, WorkResult};
 use crate::owner::{Host, Owner};
 use crate::store::Volume;
+use crate::work_schedule::{Work, WorkResult};
 
 pub(crate) const WRONG_REPLY: &str = "the control host's reply does not match the call";
 pub(crate) const VOLUMES: &str = "persistentvolumes";

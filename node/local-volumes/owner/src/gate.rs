@@ -21,13 +21,13 @@ use kactor_volume_model::mount::MountRefusal;
 use kactor_volume_model::records::{HOLD_REASON, RestoreOrder};
 use kactor_volume_model::survey::HOLD_FOR_SURVEY;
 
-use crate::agenda::{Work, WorkResult};
 use crate::control_plane::VOLUMES;
 use crate::owner::Owner;
 use crate::report::{MISSING_DISK_INTERVAL, PUBLISH_DELAY};
 use crate::states::Activity;
 use crate::store::labels::writable_identity;
 use crate::store::trash::ClaimTooSmall;
+use crate::work_schedule::{Work, WorkResult};
 
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How old a PV without the annotation may be, or how far in the future, to count as new.

@@ -1,13 +1,12 @@
 //! The owner of a host's local volumes. It does no I/O of its own, so simulations run it unchanged.
 //!
 //! ```text
-//! PV changed, timer --> agenda --+
+//! PV changed, timer --> schedule +
 //! mount gate, request -----------+--> an operation --> states: may it run? --> store, ports
 //! ```
 
 #![forbid(unsafe_code)]
 
-mod agenda;
 mod backup;
 mod control_plane;
 mod gate;
@@ -25,6 +24,7 @@ mod standby;
 mod states;
 mod store;
 mod transfers;
+mod work_schedule;
 
 pub use self::owner_actor::{VolumeOwner, prepare_stop};
 

@@ -17,7 +17,6 @@ use kactor_volume_model::identity::{CopyIdentity, Extent, Point};
 use kactor_volume_model::records::{RestoreOrder, VolumeRecords};
 use kactor_volume_model::report::TrashCause;
 
-use crate::agenda::{Work, WorkResult};
 use crate::control_plane::WRONG_REPLY;
 use crate::owner::{Owner, Permit};
 use crate::states::Activity;
@@ -25,6 +24,7 @@ use crate::store::labels::Label;
 use crate::store::staging::StagingState;
 use crate::store::trash::parent_of;
 use crate::store::{Store, Volume, unless_full};
+use crate::work_schedule::{Work, WorkResult};
 
 mod fill;
 
@@ -235,7 +235,7 @@ impl Owner {
         };
         match self.put_in_place(restore, permit).await {
             Ok(step) => {
-                let _ = self.publish().await; // An undo looks for the replaced data there. The agenda retries it.
+                let _ = self.publish().await; // An undo looks for the replaced data there. The schedule retries it.
                 let finished = self.finish_order(restore, step).await;
                 let is_ended = finished.is_ok();
                 (finished.map(|()| result), is_ended)

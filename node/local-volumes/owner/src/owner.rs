@@ -13,7 +13,6 @@ use kactor_volume_model::records::RestoreOrder;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::agenda::{Agenda, Work, WorkResult};
 use crate::jobs::{BackupQueue, Jobs};
 use crate::operations::Operations;
 use crate::ports::OwnerSetup;
@@ -21,6 +20,7 @@ use crate::standby::state::Standbys;
 use crate::states::{Activity, Ticket, VolumeStates};
 use crate::store::{Store, Volume};
 use crate::transfers::Transfers;
+use crate::work_schedule::{Work, WorkResult, WorkSchedule};
 
 /// What the node agent has reported.
 #[derive(Default)]
@@ -41,8 +41,8 @@ pub(crate) struct Host {
     pub store: Store,
     pub states: watch::Sender<VolumeStates>,
     pub observed: Mutex<Observations>,
-    pub agenda: Mutex<Agenda>,
-    pub agenda_changed: Notify,
+    pub work_schedule: Mutex<WorkSchedule>,
+    pub work_schedule_changed: Notify,
 }
 
 impl Host {
@@ -53,8 +53,8 @@ impl Host {
             setup,
             states: watch::Sender::new(VolumeStates::default()),
             observed: Mutex::default(),
-            agenda: Mutex::default(),
-            agenda_changed: Notify::new(),
+            work_schedule: Mutex::default(),
+            work_schedule_changed: Notify::new(),
         })
     }
 
@@ -63,8 +63,8 @@ impl Host {
     }
 
     pub fn wake_after(&self, work: Work, delay: Duration) {
-        self.agenda.lock().add(work, self.env.monotonic() + delay);
-        self.agenda_changed.notify_one();
+        self.work_schedule.lock().add(work, self.env.monotonic() + delay);
+        self.work_schedule_changed.notify_one();
     }
 
     pub fn change_states<T>(&self, change: impl FnOnce(&mut VolumeStates) -> T) -> T {
@@ -132,7 +132,7 @@ pub(crate) struct Owner {
 impl Owner {
     /// Without `system`, it reaches no standby.
     pub fn new(host: Arc<Host>, system: Option<ActorSystem>) -> Self {
-        *host.agenda.lock() = Agenda::default();
+        *host.work_schedule.lock() = WorkSchedule::default();
         let volumes = Vec::from_iter(host.observed.lock().volumes.keys().cloned());
         let standing = [
             Work::FindOrders,

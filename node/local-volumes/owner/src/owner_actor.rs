@@ -28,12 +28,12 @@ use kactor_volume_model::records::RestoreOrder;
 use kactor_volume_model::report::SUMMARY_ANNOTATION;
 use kactor_volume_model::trash::TRASH_ANNOTATION;
 
-use crate::agenda::Work;
 use crate::gate::has_had_directory;
 use crate::operations::{Admission, OperationReply};
 use crate::owner::{Host, Owner};
 use crate::ports::OwnerSetup;
 use crate::report::PUBLISH_DELAY;
+use crate::work_schedule::Work;
 
 const GATE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Removing or syncing a large volume takes long. Callers have shorter limits of their own.
@@ -271,28 +271,28 @@ impl OwnerActor {
 
     fn start_due_work(&mut self, ctx: &mut Context<Self>) {
         let host = self.owner.host.clone();
-        let (due, next) = host.agenda.lock().start_due(host.env.monotonic());
+        let (due, next) = host.work_schedule.lock().start_due(host.env.monotonic());
         for work in due {
             let owner = self.owner.clone();
             let run = async move {
                 let result = owner.perform(&work).await.map_err(|it| error_chain(&it));
                 let (host, has_failed) = (&owner.host, result.is_err());
-                let mut agenda = host.agenda.lock();
-                agenda.finish(work, result, host.env.monotonic());
-                match agenda.first_error() {
+                let mut work_schedule = host.work_schedule.lock();
+                work_schedule.finish(work, result, host.env.monotonic());
+                match work_schedule.first_error() {
                     None => kactor_runtime::report::success(),
                     Some(error) if has_failed => kactor_runtime::report::result(Err(error)),
                     Some(_) => {}
                 }
-                host.agenda_changed.notify_one();
+                host.work_schedule_changed.notify_one();
             };
             ctx.spawn(run.into_actor(self));
         }
         let wait = async move {
-            let Some(next) = next else { return host.agenda_changed.notified().await };
+            let Some(next) = next else { return host.work_schedule_changed.notified().await };
             tokio::select! {
                 biased;
-                () = host.agenda_changed.notified() => {}
+                () = host.work_schedule_changed.notified() => {}
                 () = host.env.clock.sleep_until(next) => {}
             }
         };

@@ -13,7 +13,6 @@ use kactor_volume_model::identity::Extent;
 use kactor_volume_model::mount::MountRefusal;
 use kactor_volume_model::report::TrashCause;
 
-use crate::agenda::{Work, WorkResult};
 use crate::control_plane::{VOLUMES, WRONG_REPLY};
 use crate::gate::hold_of;
 use crate::owner::{Host, Owner};
@@ -21,6 +20,7 @@ use crate::report::trashed_copy;
 use crate::states::Activity;
 use crate::store::trash::{RemovalCause, SweepRules, TrashRecord};
 use crate::store::{Volume, is_disk_full};
+use crate::work_schedule::{Work, WorkResult};
 
 const SWEEP_PERIOD: Duration = Duration::from_secs(10);
 /// Short, because a full disk waits for the sweep.

@@ -17,12 +17,12 @@ use kactor_volume_model::report::{
 };
 use kactor_volume_model::trash::{self, DeletedVolume, TRASH_ANNOTATION};
 
-use crate::agenda::{Work, WorkResult};
 use crate::gate::hold_of;
 use crate::owner::Owner;
 use crate::store::labels::writable_identity;
 use crate::store::trash::TrashRecord;
 use crate::store::{Store, Volume};
+use crate::work_schedule::{Work, WorkResult};
 
 /// Changes that come together are published together.
 pub(crate) const PUBLISH_DELAY: Duration = Duration::from_millis(250);

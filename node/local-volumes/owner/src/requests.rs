@@ -22,13 +22,13 @@ use kactor_volume_model::requests::{HostReply, HostRequest};
 use kactor_volume_model::transfer::TRANSFER_OPERATION;
 use serde::de::DeserializeOwned;
 
-use crate::agenda::Work;
 use crate::operations::{OperationReply, Operations};
 use crate::owner::Owner;
 use crate::ports::{OnOutage, StoreAccess};
 use crate::report::is_named;
 use crate::states::Activity;
 use crate::store::Volume;
+use crate::work_schedule::Work;
 
 const EXPIRY_DELAY: Duration = Duration::from_secs(600);
 
@@ -207,7 +207,7 @@ impl Owner {
             self.copies_changed();
             ensure!(purged?, missing);
         }
-        let _ = self.publish().await; // The agenda retries it.
+        let _ = self.publish().await; // The schedule retries it.
         Ok(json!({}))
     }
 
@@ -238,7 +238,7 @@ impl Owner {
         };
         self.copies_changed();
         ensure!(is_removed?, "the copy has just changed; see `kactor volume list`");
-        let _ = self.publish().await; // The agenda retries it.
+        let _ = self.publish().await; // The schedule retries it.
         Ok(json!({}))
     }
 

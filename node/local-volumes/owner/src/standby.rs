@@ -18,11 +18,11 @@ use kactor_protocol::standby::{
 };
 use kactor_volume_model::standby::StandbyRecord;
 
-use crate::agenda::{Work, WorkResult};
 use crate::control_plane::WRONG_REPLY;
 use crate::owner::Owner;
 use crate::store::standbys::SavedLeases;
 use crate::store::{Store, Volume};
+use crate::work_schedule::{Work, WorkResult};
 
 mod copies;
 mod frozen_pass;

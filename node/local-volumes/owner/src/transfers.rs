@@ -16,7 +16,6 @@ use kactor_volume_model::report::{Departure, TrashCause};
 use kactor_volume_model::requests::HostReply;
 use kactor_volume_model::transfer::{Fence, TransferReply, TransferRequest, TransferStep};
 
-use crate::agenda::{Work, WorkResult};
 use crate::gate::is_unused;
 use crate::owner::{Owner, Permit};
 use crate::ports::{PassKind, TransferPass};
@@ -26,6 +25,7 @@ use crate::store::Volume;
 use crate::store::labels::Label;
 use crate::store::notes::DepartureNote;
 use crate::store::staging::StagingState;
+use crate::work_schedule::{Work, WorkResult};
 
 /// Longer than the leader waits for a step of the other host.
 const PASS_IDLE_MAX: Duration = Duration::from_secs(600);

@@ -22,12 +22,12 @@ use super::branch::{BRANCH_WARNING, last_stored, own_identities};
 use super::hook_window::HookLapse;
 use super::hooks::UNSAVED_WARNING;
 use super::reservation::BackupReservation;
-use crate::agenda::WorkResult;
 use crate::owner::{Owner, Permit};
 use crate::ports::{FreezeTargets, GroupBackup, OnOutage, Repositories, StoreAccess};
 use crate::space::CHECK_INTERVAL;
 use crate::store::labels::writable_identity;
 use crate::store::unless_full;
+use crate::work_schedule::WorkResult;
 
 /// Beside the volumes, so that file system snapshots and reflinks are possible.
 const SCRATCH_DIR: &str = ".backup";

@@ -6,9 +6,9 @@ use kactor_protocol::Timestamp;
 use kactor_volume_model::records::{BackupRecord, VolumeRecords};
 
 use super::Outcomes;
-use crate::agenda::{Work, WorkResult};
 use crate::owner::Owner;
 use crate::ports::BackupSchedule;
+use crate::work_schedule::{Work, WorkResult};
 
 /// Timers are monotonic, but the schedule follows the wall clock, which may jump.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);

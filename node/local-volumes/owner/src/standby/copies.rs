@@ -18,11 +18,11 @@ use tokio::sync::Mutex;
 use super::REFRESH_RETRY;
 use super::promise::Promise;
 use super::state::KeptCopy;
-use crate::agenda::{Work, WorkResult};
 use crate::owner::Owner;
 use crate::store::Volume;
 use crate::store::staging::StagingState;
 use crate::store::standbys::{StoredCopies, StoredCopy};
+use crate::work_schedule::{Work, WorkResult};
 
 const RELEASE_POLL: Duration = Duration::from_millis(250);
 /// A move also ends when its source dies. The copy stays until the cluster would know of that.

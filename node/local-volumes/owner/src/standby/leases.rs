@@ -15,9 +15,9 @@ use kactor_volume_model::standby::{LEASE, StandbyPhase, StandbyRecord};
 
 use super::protection::{Grant, RENEW_INTERVAL, Situation};
 use super::state::Source;
-use crate::agenda::{Work, WorkResult};
 use crate::owner::Owner;
 use crate::store::standbys::SourceVolume;
+use crate::work_schedule::{Work, WorkResult};
 
 const RENEW_TIMEOUT: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,10 +10,10 @@ use kactor_protocol::standby::{CommitMirror, MirrorCall, MirrorMember, MirrorSte
 
 use super::copies::failed;
 use super::state::{KeptCopy, Receiver};
-use crate::agenda::Work;
 use crate::owner::Owner;
 use crate::store::Volume;
 use crate::store::standbys::{Commit, StoredCopy};
+use crate::work_schedule::Work;
 
 /// A volume that is never captured at one instant starts over after this many.
 const PASSES_MAX: u32 = 256;

@@ -25,13 +25,13 @@ use kactor_volume_model::standby::{LEASE, record_number};
 use super::leases::SourceView;
 use super::protection::RENEW_INTERVAL;
 use super::state::{Link, MoveRequest, Session};
-use crate::agenda::{Work, WorkResult};
 use crate::gate::hold_of;
 use crate::owner::{Owner, Permit};
 use crate::ports::{MirrorPart, MirrorSource};
 use crate::states::Activity;
 use crate::store::Volume;
 use crate::store::labels::writable_identity;
+use crate::work_schedule::{Work, WorkResult};
 
 const PASSES_MAX: u32 = 4;
 /// After a pass that is shorter, another one is cheap, and may find that no freeze is needed.

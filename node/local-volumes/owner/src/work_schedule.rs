@@ -52,9 +52,9 @@ struct Item {
 
 /// Times are monotonic.
 #[derive(Default)]
-pub(crate) struct Agenda(BTreeMap<Work, Item>);
+pub(crate) struct WorkSchedule(BTreeMap<Work, Item>);
 
-impl Agenda {
+impl WorkSchedule {
     /// Work that is running runs once more.
     pub fn add(&mut self, work: Work, at: Duration) {
         let due = &mut self.0.entry(work).or_default().due;
@@ -106,20 +106,20 @@ mod tests {
 
     #[test]
     fn work_never_overlaps_misses_no_change_and_backs_off() {
-        let (mut agenda, at) = (Agenda::default(), Duration::from_secs);
+        let (mut work_schedule, at) = (WorkSchedule::default(), Duration::from_secs);
         for expected in [vec![Work::Sweep], vec![]] {
-            agenda.add(Work::Sweep, at(0));
-            assert_eq!(agenda.start_due(at(0)), (expected, None));
+            work_schedule.add(Work::Sweep, at(0));
+            assert_eq!(work_schedule.start_due(at(0)), (expected, None));
         }
-        agenda.finish(Work::Sweep, Ok(None), at(0));
+        work_schedule.finish(Work::Sweep, Ok(None), at(0));
         for (now, next) in [(0, 2), (2, 6), (6, 14), (14, 30), (30, 60)] {
-            assert_eq!(agenda.start_due(at(now)).0, [Work::Sweep]);
-            agenda.finish(Work::Sweep, Err("no".to_owned()), at(now));
-            assert_eq!(agenda.start_due(at(now)), (vec![], Some(at(next))));
+            assert_eq!(work_schedule.start_due(at(now)).0, [Work::Sweep]);
+            work_schedule.finish(Work::Sweep, Err("no".to_owned()), at(now));
+            assert_eq!(work_schedule.start_due(at(now)), (vec![], Some(at(next))));
         }
-        assert_eq!(agenda.first_error().as_deref(), Some("no"));
-        agenda.start_due(at(60));
-        agenda.finish(Work::Sweep, Ok(None), at(60));
-        assert!(agenda.0.is_empty());
+        assert_eq!(work_schedule.first_error().as_deref(), Some("no"));
+        work_schedule.start_due(at(60));
+        work_schedule.finish(Work::Sweep, Ok(None), at(60));
+        assert!(work_schedule.0.is_empty());
     }
 }

@@ -41,7 +41,7 @@ const SLOW_FAILURE: Duration = Duration::from_secs(5);
 const CHECK_RETRY: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub(super) struct Inquiries {
+pub(super) struct HostQueries {
     /// By host.
     summaries: parking_lot::Mutex<BTreeMap<String, String>>,
     /// With the time at which it was complete.
@@ -52,7 +52,7 @@ pub(super) struct Inquiries {
     backup_hosts: Mutex<BackupHosts>,
 }
 
-impl Inquiries {
+impl HostQueries {
     /// Returns whether the host's summary of its copies has changed.
     pub fn observe_node(&self, host: &str, node: Option<&StoredObject>) -> bool {
         let summary = node.and_then(summary_of);
@@ -292,7 +292,7 @@ impl Coordinator {
         {
             return Ok(listing.clone());
         }
-        let mut failure = self.inquiries.listing.lock().await;
+        let mut failure = self.host_queries.listing.lock().await;
         if let Some(it) = failure.as_ref().filter(|it| it.host == host && it.at > queued) {
             return Err(it.error.clone());
         }
@@ -335,7 +335,7 @@ impl Coordinator {
     }
 
     async fn shared_evidence(&self) -> anyhow::Result<Evidence> {
-        let mut shared = self.inquiries.evidence.lock().await;
+        let mut shared = self.host_queries.evidence.lock().await;
         if let Some((_, evidence)) =
             shared.as_ref().filter(|it| self.now() < it.0 + EVIDENCE_AGE_MAX)
         {
@@ -369,7 +369,7 @@ impl Coordinator {
 
     /// Compares the idle volumes with the copies that hosts report.
     pub(super) async fn check_copies(&self) -> StepOutcome {
-        let mut backup_hosts = self.inquiries.backup_hosts.lock().await;
+        let mut backup_hosts = self.host_queries.backup_hosts.lock().await;
         match self.check_once(&mut backup_hosts).await {
             Ok(true) => StepOutcome::Idle,
             Ok(false) => StepOutcome::Waiting { delay_max: CHECK_RETRY },
@@ -413,7 +413,7 @@ impl Coordinator {
 
     /// Returns whether all hosts that were asked have answered, and nothing was left to write.
     async fn check_once(&self, backup_hosts: &mut BackupHosts) -> anyhow::Result<bool> {
-        let hosts: Vec<String> = self.inquiries.summaries.lock().keys().cloned().collect();
+        let hosts: Vec<String> = self.host_queries.summaries.lock().keys().cloned().collect();
         if hosts.is_empty() {
             return Ok(true);
         }
