@@ -121,6 +121,15 @@ fn power_cut_right_after_a_drain_loses_nothing() {
     });
 }
 
+#[test]
+fn drain_that_cannot_reach_the_standby_says_so() {
+    play(&[(Begin(BusyPods), 10), (CutFromPeers("b"), 0), (Drain("b"), 0)], async |it| {
+        it.expect_within(3 * MINUTE, "an Event", || it.count_events("StandbyBehind", CLAIM) > 0)
+            .await;
+        it.perform(Repair("b")).await.unwrap();
+    });
+}
+
 fn sweep(seeds: Range<u64>) -> BTreeSet<String> {
     let (mut coverage, mut failures) = (BTreeSet::new(), Vec::<String>::new());
     for seed in seeds {

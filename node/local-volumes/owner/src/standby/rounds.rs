@@ -10,7 +10,9 @@ use std::time::Duration;
 use anyhow::Context;
 use bytes::Bytes;
 use futures::future::join;
+use kactor_json::json;
 use kactor_protocol::Timestamp;
+use kactor_protocol::node_calls::ClaimName;
 use kactor_protocol::standby::{
     CommitMirror, MirrorCall, MirrorGoal, MirrorMember, MirrorStep, StandbyClock, StandbyError,
     StandbyOutcome,
@@ -33,6 +35,9 @@ use crate::store::Volume;
 use crate::store::labels::writable_identity;
 use crate::work_schedule::{Work, WorkResult};
 
+/// For the writes of a pod that is being removed. A drain waits for them.
+const LAST_ROUND_ATTEMPTS_MAX: u32 = 4;
+const LAST_ROUND_RETRY_DELAY: Duration = Duration::from_secs(2);
 const PASSES_MAX: u32 = 4;
 /// After a pass that is shorter, another one is cheap, and may find that no freeze is needed.
 const QUICK_PASS: Duration = Duration::from_millis(200);
@@ -159,10 +164,44 @@ impl Owner {
             let group = self.group_of(name);
             done.extend(group.iter().map(|it| it.saved.assignment.volume.clone()));
             if done.contains(name) {
-                self.round(&group, None).await?;
+                self.last_round(name, &volume.assignment.claim).await?;
             }
         }
         Ok(())
+    }
+
+    /// The pod is removed whatever happens, so the user must learn if its last writes are on this host only.
+    async fn last_round(&self, name: &str, claim: &ClaimName) -> anyhow::Result<()> {
+        let mut n_attempts = 0;
+        let error = loop {
+            let group = self.group_of(name);
+            if group.is_empty() {
+                return Ok(());
+            }
+            n_attempts += 1;
+            match self.round(&group, None).await {
+                Ok(_) => return Ok(()),
+                Err(error) if n_attempts == LAST_ROUND_ATTEMPTS_MAX => {
+                    break anyhow::Error::from(error);
+                }
+                Err(_) => self.host.env.sleep(LAST_ROUND_RETRY_DELAY).await,
+            }
+        };
+        let message = format!(
+            "the standby lacks the last writes of the pod; keep {} running until `kactor volume list` shows a newer \
+             copy: {}",
+            self.host.setup.host,
+            error_chain(&error)
+        );
+        let object = json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim.namespace, "name": claim.name,
+        });
+        let host = self.host.clone();
+        self.on_disk(move |_| {
+            host.warn(Some(object), "StandbyBehind", &message);
+            Ok(())
+        })
+        .await
     }
 
     pub async fn keep_mirroring(&self, name: &str) -> WorkResult {
