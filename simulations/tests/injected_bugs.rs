@@ -22,6 +22,7 @@ mod consistency;
 mod disabled_controllers;
 mod disk;
 mod fixtures;
+mod liveness;
 mod replica;
 mod store;
 
