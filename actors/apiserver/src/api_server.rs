@@ -6,7 +6,6 @@ use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
 use futures::future::{Either, select};
 use kactor_api::{ActivityRecord, Api, Attributes, RequestOutcome, Resource, Status};
@@ -21,7 +20,7 @@ use crate::admin_backend::AdminBackend;
 use crate::bulk_executors::BulkExecutors;
 use crate::cluster_handler::{ClusterHandler, JoinRateLimiter};
 use crate::discovery::DiscoveryHandler;
-use crate::embedded_registry::ImageSources;
+use crate::embedded_registry::SourceCache;
 use crate::fairness::{ApiServerLimits, PriorityAndFairness, WorkEstimator};
 use crate::health::{Health, HealthCheck};
 use crate::http_request::HttpRequest;
@@ -64,8 +63,7 @@ pub struct ApiServer {
     pub(crate) user_limiter: Arc<PerUserLimiter>,
     pub(crate) bulk_executors: BulkExecutors,
     pub(crate) metrics: Arc<RequestMetrics>,
-    /// With the time at which the Nodes were listed.
-    pub(crate) image_sources: tokio::sync::Mutex<Option<(Duration, Arc<ImageSources>)>>,
+    pub(crate) image_sources: SourceCache,
     pub(crate) web_ui: OnceLock<Arc<dyn WebUi>>,
     pub(crate) ui_tokens: UiTokens,
     pub(crate) listener: OnceLock<Weak<Listener>>,
@@ -95,7 +93,7 @@ impl ApiServer {
             health: Health::new(config.health_checks),
             in_flight: InFlight::default(),
             metrics: Arc::default(),
-            image_sources: tokio::sync::Mutex::default(),
+            image_sources: SourceCache::default(),
             web_ui: OnceLock::new(),
             ui_tokens: UiTokens::default(),
             listener: OnceLock::new(),

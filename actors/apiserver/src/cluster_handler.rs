@@ -82,6 +82,8 @@ pub enum HostMembership {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LayerRole {
     Seeker,
+    /// It has asked already, and waits for another seeker.
+    Waiter,
     /// No other host has it.
     Downloader,
 }

@@ -19,7 +19,7 @@ use crate::error::DriverError;
 use crate::event::DriverEventReceiver;
 use crate::features::Features;
 use crate::freeze_gate::FreezeGate;
-use crate::image::{Image, ImageProgress, RegistryAuth, SharedContent, SharedFile};
+use crate::image::{Image, ImageProgress, Offer, RegistryAuth, SharedContent};
 use crate::session::{
     AttachSpec, EXEC_OUTPUT_BYTES_MAX, ExecOutput, ExecSession, ExecSpec, OnDrop,
 };
@@ -128,13 +128,13 @@ pub trait Driver: Send + Sync {
     ) -> Result<Option<Image>, DriverError> {
         Ok(None)
     }
-    /// Returns `None` unless this host has the content and another host may read it.
+    /// Offers nothing unless this host has the content and another host may read it.
     async fn open_shared_content(
         &self,
         _reference: &str,
         _content: SharedContent<'_>,
-    ) -> Result<Option<SharedFile>, DriverError> {
-        Ok(None)
+    ) -> Result<Offer, DriverError> {
+        Ok(Offer::Nothing)
     }
     /// Atomically imports the images of a `docker save` or OCI layout tarball.
     async fn import_images(&self, tarball: &Path) -> Result<Vec<Image>, DriverError>;

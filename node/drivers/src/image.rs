@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use kactor_protocol::Timestamp;
 use schemars::JsonSchema;
@@ -64,11 +64,22 @@ pub enum SharedContent<'a> {
     },
 }
 
+/// This host's answer to another.
+#[derive(Debug)]
+pub enum Offer {
+    Nothing,
+    /// This host is itself asking the others, and will know soon.
+    Undecided,
+    File(SharedFile),
+}
+
 #[derive(Debug)]
 pub struct SharedFile {
     pub file: File,
     /// The file grows for as long as this has a strong reference.
     pub download: Weak<()>,
+    /// The host counts its readers by these references.
+    pub reader: Arc<()>,
 }
 
 /// The image's default run configuration.

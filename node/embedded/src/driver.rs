@@ -14,7 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::FutureExt;
 use kactor_drivers::features::{self, Features, LINUX_RECURSIVE_READ_ONLY};
-use kactor_drivers::image::{ImageProgress, SharedContent, SharedFile};
+use kactor_drivers::image::{ImageProgress, Offer, SharedContent};
 use kactor_drivers::validation;
 use kactor_drivers::{
     AttachSpec, CgroupLimits, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet,
@@ -432,7 +432,7 @@ impl Driver for EmbeddedDriver {
         &self,
         reference: &str,
         content: SharedContent<'_>,
-    ) -> Result<Option<SharedFile>, DriverError> {
+    ) -> Result<Offer, DriverError> {
         self.open_shared(reference, content).await
     }
 

@@ -20,7 +20,7 @@ use crate::manifest::{
 use crate::platform::candidates;
 use crate::pull_failure::PullFailure;
 use crate::reference::ImageReference;
-use crate::store::{ImageStore, grant};
+use crate::store::ImageStore;
 
 mod blob;
 mod challenge;
@@ -67,7 +67,7 @@ pub async fn pull(
     for endpoint in &endpoints {
         let sharing = Sharing {
             peers: layers.as_ref().and_then(Peers::new),
-            grant: layers.is_some().then(|| grant(&reference.name(), &endpoint.auth)),
+            grant: layers.is_some().then(|| endpoint.grant_for(reference)),
         };
         let pulled = pull_from_endpoint(store, endpoint, reference, IDLE_TIMEOUT, sharing);
         let error = match pulled.await {
@@ -102,7 +102,7 @@ pub async fn pull_from_peer(
     auth: &RegistryAuth,
 ) -> Result<Option<Image>, ImageError> {
     let endpoints = hosts.endpoints(reference, auth);
-    let grants = BTreeSet::from_iter(endpoints.iter().map(|it| grant(&reference.name(), &it.auth)));
+    let grants = BTreeSet::from_iter(endpoints.iter().map(|it| it.grant_for(reference)));
     for grant in grants {
         let source = EmbeddedSource::Pulled { grant };
         if let Some(image) = pull_embedded(store, hosts, reference, source).await? {

@@ -34,7 +34,6 @@ mod sharing;
 
 pub(crate) use downloads::Download;
 use downloads::{DigestLocks, Downloads};
-pub use sharing::Offer;
 pub(crate) use sharing::{Arrival, LayerSource, grant};
 
 /// Size limits of an image store.
@@ -75,6 +74,8 @@ pub struct ImageStore {
     downloads: Downloads,
     active_pulls: progress::ActivePulls,
     arrivals: sharing::Arrivals,
+    /// Each file that is open for another host has a reference.
+    readers: Arc<()>,
     unpack_locks: DigestLocks<Mutex<()>>,
 }
 
@@ -143,6 +144,7 @@ impl ImageStore {
             downloads: Downloads::default(),
             active_pulls: progress::ActivePulls::default(),
             arrivals: sharing::Arrivals::default(),
+            readers: Arc::default(),
             unpack_locks: DigestLocks::default(),
         })
     }

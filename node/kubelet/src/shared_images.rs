@@ -6,8 +6,8 @@ use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::HeaderMap;
-use kactor_drivers::image::{GRANT_HEADER, SharedContent, SharedFile};
+use http::{HeaderMap, StatusCode};
+use kactor_drivers::image::{GRANT_HEADER, Offer, SharedContent, SharedFile};
 use kactor_interfaces::KubeletBackends;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
@@ -37,8 +37,12 @@ pub async fn serve(
     };
     let failed =
         |cause: String| KubeletApiError::Failed(format!("failed to read {image}: {cause}"));
-    let file = backends.driver.open_shared_content(image, content).await;
-    let file = file.map_err(|it| failed(ErrorChain(&it).to_string()))?.ok_or_else(not_found)?;
+    let offer = backends.driver.open_shared_content(image, content).await;
+    let file = match offer.map_err(|it| failed(ErrorChain(&it).to_string()))? {
+        Offer::Nothing => return Err(not_found()),
+        Offer::Undecided => return Ok(reply::text(StatusCode::ACCEPTED, "ask again")),
+        Offer::File(file) => file,
+    };
     Ok(reply::binary(futures::stream::unfold((backends.env.clone(), file), read_chunk)))
 }
 

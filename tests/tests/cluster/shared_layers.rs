@@ -132,12 +132,17 @@ fn pull_goes_on_when_the_host_that_downloads_dies() {
         if len > 100_000 { Ok(()) } else { Err(format!("it has {len} bytes")) }
     };
     wait_until("the worker downloads", || has_part(&site, 2));
-    site.run("app", "app:1", &[1], PLAIN);
-    wait_until("the control host follows it", || has_part(&site, 0));
+    site.run("app", "app:1", &[1, 2], PLAIN);
+    wait_until("the control hosts follow it", || has_part(&site, 0).and(has_part(&site, 1)));
     assert_eq!(site.registry.n_downloads(&image), [1, 1]);
     site.hosts.host(2).kill();
+    wait_until("one of them takes over", || match site.registry.n_downloads(&image)[..] {
+        [1, 1] => Err("none has asked the registry".to_owned()),
+        _ => Ok(()),
+    });
     site.registry.release_layers();
-    site.wait_for("app", &[1], "Succeeded");
+    site.wait_for("app", &[1, 2], "Succeeded");
+    assert!(site.registry.n_downloads(&image).iter().all(|it| *it <= 2));
 }
 
 #[test]

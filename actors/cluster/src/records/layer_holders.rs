@@ -9,7 +9,7 @@ use kactor_protocol::time::Deadline;
 use kactor_protocol::{HostId, fnv};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterRecords, RecordError};
+use super::ClusterRecords;
 use crate::host::GROUP;
 
 const N_BUCKETS: u64 = 256;
@@ -68,20 +68,26 @@ fn key(digest: &str) -> Result<Key, KeyError> {
 }
 
 impl ClusterRecords {
-    /// Adds a host to those of a layer, and returns the ones before it. Without a quorum it is not added, and the
-    /// result is what this replica knows.
+    /// Without a quorum the host is not added, and its pull goes on.
     pub async fn add_layer_holder(
         &self,
         digest: &str,
         host: &HostId,
         place: HolderPlace,
         deadline: Deadline,
-    ) -> Result<Vec<HostId>, RecordError> {
+    ) {
+        let has_leader = self.store.leadership().current().leader.is_some();
+        let Some(key) = key(digest).ok().filter(|_| has_leader) else { return };
         let add = |it: LayerBucket| it.with(digest, host, place);
-        if let Err(error) = self.update_record(key(digest)?, add, deadline).await {
+        if let Err(error) = self.update_record(key, add, deadline).await {
             tracing::debug!(%host, digest, %error, "failed to record the holder of a layer");
         }
-        Ok(self.read_record::<LayerBucket>(&key(digest)?)?.hosts_before(digest, host))
+    }
+
+    /// As this replica knows them. They change while the host waits, because a host that asks again moves to the end.
+    pub fn layer_holders_before(&self, digest: &str, host: &HostId) -> Vec<HostId> {
+        let bucket = key(digest).ok().and_then(|it| self.read_record::<LayerBucket>(&it).ok());
+        bucket.unwrap_or_default().hosts_before(digest, host)
     }
 }
 

@@ -100,11 +100,15 @@ impl ClusterHandler for JoinHandler {
             let host = HostId::new(host).ok().filter(|it| self.records.hosts().contains_key(it));
             let host = host.ok_or_else(Status::path_not_found)?;
             let place = match role {
-                LayerRole::Seeker => HolderPlace::Last,
-                LayerRole::Downloader => HolderPlace::First,
+                LayerRole::Seeker => Some(HolderPlace::Last),
+                LayerRole::Waiter => None,
+                LayerRole::Downloader => Some(HolderPlace::First),
             };
-            let holders = self.records.add_layer_holder(digest, &host, place, deadline).await;
-            Ok(holders.map_err(to_status)?.iter().map(HostId::to_string).collect())
+            if let Some(place) = place {
+                self.records.add_layer_holder(digest, &host, place, deadline).await;
+            }
+            let holders = self.records.layer_holders_before(digest, &host);
+            Ok(holders.iter().map(HostId::to_string).collect())
         })
     }
 

@@ -1,22 +1,14 @@
 //! Gets images from the cluster's other hosts, and gives them what they may have (`--embedded-registry`).
 
-use std::time::Duration;
-
-use kactor_drivers::image::{SharedContent, SharedFile};
+use kactor_drivers::image::{Offer, SharedContent};
 use kactor_drivers::{Driver, DriverError, Image, RegistryAuth};
 use kactor_images::error::driver_error;
-use kactor_images::store::Offer;
 use kactor_images::{Digest, ImageError, ImageReference, ImageStore, registry};
 
 use super::EmbeddedDriver;
 use super::image_eviction::ImageUse;
 
-/// How long another host's request waits for this host's own search for the layer.
-const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
-const DECISION_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-
 /// `SharedContent`, parsed.
-#[derive(Clone)]
 enum Wanted {
     Imported { digest: Option<Digest> },
     Pulled { digest: Option<Digest>, grant: Digest },
@@ -82,24 +74,16 @@ impl EmbeddedDriver {
         &self,
         reference: &str,
         content: SharedContent<'_>,
-    ) -> Result<Option<SharedFile>, DriverError> {
+    ) -> Result<Offer, DriverError> {
         // All pods may use an imported image, so it needs no consent of this host.
         if !self.shares_images() && !matches!(content, SharedContent::Imported { .. }) {
-            return Ok(None);
+            return Ok(Offer::Nothing);
         }
         let wanted = Wanted::parse(content).map_err(|it| driver_error(reference, it))?;
-        let (env, started) = (&self.inner.env, self.inner.env.monotonic());
-        while env.monotonic() < started + DECISION_TIMEOUT {
-            let (wanted, name) = (wanted.clone(), reference.to_owned());
-            let offer = self.blocking(move |inner| {
-                wanted.find(&inner.images, &name).map_err(|it| driver_error(&name, it))
-            });
-            match offer.await? {
-                Offer::Nothing => break,
-                Offer::Undecided => env.sleep(DECISION_CHECK_INTERVAL).await,
-                Offer::File(file) => return Ok(Some(file)),
-            }
-        }
-        Ok(None)
+        let name = reference.to_owned();
+        self.blocking(move |inner| {
+            wanted.find(&inner.images, &name).map_err(|it| driver_error(&name, it))
+        })
+        .await
     }
 }

@@ -13,6 +13,7 @@ use regex::Regex;
 
 use crate::digest::Digest;
 use crate::reference::{ImageReference, is_loopback_host};
+use crate::store::grant;
 
 /// The key of the fallback entry, which applies to registries that have no entry of their own.
 pub const WILDCARD: &str = "*";
@@ -100,6 +101,19 @@ pub(crate) struct RegistryEndpoint {
     pub tls: Option<LoadTlsConfig>,
     /// Whether `HTTPS_PROXY` and `HTTP_PROXY` apply.
     pub uses_proxy: bool,
+}
+
+impl RegistryEndpoint {
+    /// Stands for the credentials with which this endpoint is asked for an image. A client certificate is one, so the
+    /// image is then not public.
+    pub fn grant_for(&self, image: &ImageReference) -> Digest {
+        let has_certificate = self
+            .tls
+            .as_ref()
+            .is_some_and(|load| !load().is_ok_and(|it| !it.client_auth_cert_resolver.has_certs()));
+        let suffix = if has_certificate { " with a certificate" } else { "" };
+        grant(&format!("{}{suffix}", image.name()), &self.auth)
+    }
 }
 
 impl Rewrite {
@@ -340,6 +354,17 @@ mod tests {
         let hosts = hosts();
         assert_eq!(hosts.credentials(&"other.io/a".parse().unwrap()), None);
         assert_eq!(hosts.credentials(&"m.io/a".parse().unwrap()), Some(&user("mirror")));
+    }
+
+    /// Settings that cannot be read may have a certificate.
+    #[test]
+    fn image_is_public_only_without_a_client_certificate() {
+        for (name, expected) in [("localhost:5000/a", true), ("localhost:6000/a", false)] {
+            let image: ImageReference = name.parse().unwrap();
+            let endpoints = hosts().endpoints(&image, &RegistryAuth::Anonymous);
+            let public = grant(&image.name(), &RegistryAuth::Anonymous);
+            assert_eq!(endpoints[0].grant_for(&image) == public, expected, "{name}");
+        }
     }
 
     #[test]

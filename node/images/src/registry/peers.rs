@@ -22,7 +22,7 @@ const ATTEMPTS_MAX: u32 = 4;
 
 pub(super) struct Peers<'a> {
     client: RegistryClient<'a>,
-    /// Without a control plane, only the first layers of a pull wait for it.
+    /// Only the first layers of a pull wait for a control plane that is down, or for a host that has stalled.
     has_failed: AtomicBool,
 }
 
@@ -47,7 +47,9 @@ impl<'a> Peers<'a> {
             let Some(response) = self.ask(layer).await else { break };
             arrival.set_source(LayerSource::OtherHost);
             let n_before = download.n_bytes();
-            receive(response, &mut download, layer.size).await?;
+            if receive(response, &mut download, layer.size).await? == TransferEnd::Stalled {
+                self.has_failed.store(true, Ordering::Relaxed);
+            }
             if download.n_bytes() >= layer.size {
                 return finish(download);
             }
@@ -73,22 +75,31 @@ impl<'a> Peers<'a> {
     }
 }
 
+#[derive(PartialEq, Eq)]
+enum TransferEnd {
+    Closed,
+    Stalled,
+}
+
 /// Appends what the download lacks. The response starts at the layer's first byte, and may end at any.
 async fn receive(
     mut response: Response,
     download: &mut Download<'_>,
     size: u64,
-) -> Result<(), ImageError> {
+) -> Result<TransferEnd, ImageError> {
     let mut position = 0;
-    while download.n_bytes() < size
-        && let Ok(Some(chunk)) = response.chunk().await
-    {
+    while download.n_bytes() < size {
+        let chunk = match response.chunk().await {
+            Ok(Some(chunk)) => chunk,
+            Err(error) if error.is_timeout() => return Ok(TransferEnd::Stalled),
+            Ok(None) | Err(_) => break,
+        };
         let offset_of = |it: u64| it.saturating_sub(position).min(chunk.len() as u64) as usize;
         let missing = &chunk[offset_of(download.n_bytes())..offset_of(size)];
         download.write(missing)?;
         position += chunk.len() as u64;
     }
-    Ok(())
+    Ok(TransferEnd::Closed)
 }
 
 fn finish(download: Download<'_>) -> Result<bool, ImageError> {

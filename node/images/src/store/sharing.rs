@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use kactor_drivers::RegistryAuth;
-use kactor_drivers::image::SharedFile;
+use kactor_drivers::image::{Offer, SharedFile};
 use kactor_runtime::env::durable::{self, FileAccess};
 use parking_lot::Mutex;
 
@@ -24,6 +24,8 @@ use crate::reference::ImageReference;
 pub(super) const DIR: &str = "grants";
 /// For each image. The oldest is dropped first.
 const GRANTS_MAX: usize = 100;
+/// Each reader takes one of the streams that `kubectl exec` and `logs` need too.
+const READERS_MAX: usize = 96;
 
 /// Proves that a pull from `repository` has these credentials.
 pub(crate) fn grant(repository: &str, auth: &RegistryAuth) -> Digest {
@@ -54,24 +56,6 @@ impl Arrival {
 
 #[derive(Default)]
 pub(super) struct Arrivals(Mutex<Vec<Weak<Arrival>>>);
-
-/// This host's answer to another.
-#[derive(Debug)]
-pub enum Offer {
-    Nothing,
-    /// This host is itself asking the others, and will know soon.
-    Undecided,
-    File(SharedFile),
-}
-
-/// Returns `None` if there is no such file.
-fn open(path: &Path, download: Weak<()>) -> Result<Option<Offer>, ImageError> {
-    match File::open(path) {
-        Ok(file) => Ok(Some(Offer::File(SharedFile { file, download }))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(ImageError::io(format!("opening {}", path.display()), error)),
-    }
-}
 
 fn has_blob(image: &ResolvedImage, digest: &Digest) -> bool {
     let mut blobs = image.manifest.layers.iter().chain([&image.manifest.config]);
@@ -130,7 +114,7 @@ impl ImageStore {
                 LayerSource::OtherHost => {}
                 LayerSource::Registry => {
                     // Without a file, the download is just beginning or ending.
-                    let offer = open(&path, Arc::downgrade(&arrival.lifetime))?;
+                    let offer = self.open_for_reader(&path, Arc::downgrade(&arrival.lifetime))?;
                     return Ok(offer.unwrap_or(Offer::Undecided));
                 }
             }
@@ -146,8 +130,29 @@ impl ImageStore {
     }
 
     fn offer_blob_if(&self, is_allowed: bool, digest: &Digest) -> Result<Offer, ImageError> {
-        let offer = if is_allowed { open(&self.blob_path(digest), Weak::new())? } else { None };
+        let offer = if is_allowed {
+            self.open_for_reader(&self.blob_path(digest), Weak::new())?
+        } else {
+            None
+        };
         Ok(offer.unwrap_or(Offer::Nothing))
+    }
+
+    /// Returns `None` if there is no such file.
+    fn open_for_reader(
+        &self,
+        path: &Path,
+        download: Weak<()>,
+    ) -> Result<Option<Offer>, ImageError> {
+        let reader = self.readers.clone();
+        if Arc::strong_count(&reader) > READERS_MAX + 1 {
+            return Ok(Some(Offer::Nothing));
+        }
+        match File::open(path) {
+            Ok(file) => Ok(Some(Offer::File(SharedFile { file, download, reader }))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(ImageError::io(format!("opening {}", path.display()), error)),
+        }
     }
 
     /// The caller holds `lock_download`.
@@ -299,6 +304,17 @@ mod tests {
         drop(arrival);
         assert_eq!(download.strong_count(), 0);
         assert!(matches!(offer("r.io/a"), Offer::Nothing));
+    }
+
+    #[test]
+    fn readers_are_limited() {
+        let (_dir, store) = new_store();
+        let image = add_pulled(&store, "a", &RegistryAuth::Anonymous);
+        let offer = || store.offer_layer("r.io/a", &image.manifest.layers[0].digest).unwrap();
+        let mut offers = Vec::from_iter((0..=READERS_MAX).map(|_| offer()));
+        assert!(matches!(offers[READERS_MAX - 1..], [Offer::File(_), Offer::Nothing]));
+        offers.remove(0);
+        assert!(matches!(offer(), Offer::File(_)));
     }
 
     #[test]

@@ -188,8 +188,9 @@ fn only_blobs_of_imported_images_are_shared() {
     });
     let name = "pulled".parse::<ImageReference>().unwrap().with_digest(&pulled.manifest_digest);
     store.register(&[(pulled.manifest_digest.clone(), vec![name])]).unwrap();
-    let is_shared =
-        |name, digest| matches!(store.offer_imported(name, digest).unwrap(), Offer::File(_));
+    let is_shared = |name, digest| {
+        matches!(store.offer_imported(name, digest).unwrap(), kactor_drivers::image::Offer::File(_))
+    };
     assert!(is_shared("imported:1", None));
     assert!(is_shared("imported:1", Some(&imported.manifest.layers[0].digest)));
     assert!(!is_shared("imported:1", Some(&pulled.manifest.layers[0].digest)));
