@@ -17,12 +17,9 @@ use kactor_runtime::http::connect_http1;
 use crate::api_server::ApiServer;
 use crate::cluster_handler::LayerRole;
 use crate::http_request::HttpRequest;
+use crate::image_sources::SharedKind;
 use crate::proxy::{stream::duplex, stream_response};
 use crate::reply::Reply;
-
-mod sources;
-
-pub(crate) use sources::SourceCache;
 
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,31 +29,6 @@ const UNDECIDED_INTERVAL: Duration = Duration::from_millis(25);
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Holds the hash of a pull's credentials. It is not in the URL, which the audit log records.
 const GRANT_HEADER: &str = "kactor-grant";
-
-/// The repositories of the embedded registry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SharedKind {
-    /// Images that were imported on a host.
-    Imported,
-    /// Images that a host has pulled, for a host that cannot reach their registry.
-    Pulled,
-    /// Layers of an image whose manifest the asking host has got from its registry.
-    Layers,
-}
-
-impl SharedKind {
-    pub(crate) fn parse(name: &str) -> Option<Self> {
-        [Self::Imported, Self::Pulled, Self::Layers].into_iter().find(|it| it.name() == name)
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Imported => "imported",
-            Self::Pulled => "pulled",
-            Self::Layers => "layers",
-        }
-    }
-}
 
 /// Serves the content with this digest, or else the image's manifest.
 pub(crate) async fn serve(

@@ -50,6 +50,7 @@ mod user_limiter;
 pub use kactor_streams::query;
 mod egress;
 mod embedded_registry;
+mod image_sources;
 mod reply;
 mod request_body;
 mod resources;

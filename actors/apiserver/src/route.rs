@@ -8,7 +8,7 @@ use kactor_streams::zpages::ZPage;
 
 use crate::query::path_segments;
 
-pub use crate::embedded_registry::SharedKind;
+pub use crate::image_sources::SharedKind;
 
 /// No served path has more segments.
 const SEGMENTS_MAX: usize = 32;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kactor_cache::nodes::SUSPECTED_ANNOTATION;
 use kactor_json::Value;
 use kactor_model::{json, meta};
 use kactor_protocol::store::{ProposeError, Write};
@@ -20,6 +19,7 @@ use kactor_simulations::scenario::{RunConfig, Scenario, run};
 use kactor_store::{Command, CommandOutcome, Log, LogStatus, ReadError, Store};
 use parking_lot::Mutex;
 
+const SUSPECTED_ANNOTATION: &str = "kactor.dev/suspected-down";
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=20;
 /// The cluster has its first leader by then.
 const STARTUP_TIME: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! Which hosts may have an image, by what their Nodes report.
+//! Which hosts may have an image for the embedded registry, by what their Nodes report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,9 +12,7 @@ use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
 use parking_lot::Mutex;
 
-use super::SharedKind;
-use crate::stream_target::LOOKUP_USER_AGENT;
-
+const USER_AGENT: &str = "kactor-embedded-registry";
 /// Every pull in the cluster causes requests to this registry, so the Nodes are not listed more often than this.
 const SOURCES_TTL: Duration = Duration::from_secs(5);
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -22,6 +20,31 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 const SILENCE_TTL: Duration = Duration::from_secs(60);
 /// How many hosts are asked for a layer only because they have an image of its repository.
 const GUESSES_MAX: usize = 4;
+
+/// The repositories of the embedded registry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SharedKind {
+    /// Images that were imported on a host.
+    Imported,
+    /// Images that a host has pulled, for a host that cannot reach their registry.
+    Pulled,
+    /// Layers of an image whose manifest the asking host has got from its registry.
+    Layers,
+}
+
+impl SharedKind {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        [Self::Imported, Self::Pulled, Self::Layers].into_iter().find(|it| it.name() == name)
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Imported => "imported",
+            Self::Pulled => "pulled",
+            Self::Layers => "layers",
+        }
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct SourceCache {
@@ -33,7 +56,7 @@ pub(crate) struct SourceCache {
 
 impl SourceCache {
     /// Needs no quorum, and cannot fail: a pull must not depend on the control plane.
-    pub(super) async fn load(&self, api: &Api, trace: TraceId) -> Arc<ImageSources> {
+    pub(crate) async fn load(&self, api: &Api, trace: TraceId) -> Arc<ImageSources> {
         let mut listed = self.listed.lock().await;
         let now = api.env().monotonic();
         if let Some((listed_at, sources)) = &*listed
@@ -42,7 +65,7 @@ impl SourceCache {
             return sources.clone();
         }
         let list = Request {
-            caller: Caller::internal(User::api_server(), LOOKUP_USER_AGENT, trace),
+            caller: Caller::internal(User::api_server(), USER_AGENT, trace),
             resource: Resource::new("", "v1", "nodes"),
             operation: Operation::List,
             options: Options { resource_version: Some("0".to_owned()), ..Options::default() },
@@ -55,11 +78,11 @@ impl SourceCache {
         sources
     }
 
-    pub(super) fn mark_silent(&self, host: &str, now: Duration) {
+    pub(crate) fn mark_silent(&self, host: &str, now: Duration) {
         self.silent.lock().insert(host.to_owned(), now);
     }
 
-    pub(super) fn is_silent(&self, host: &str, now: Duration) -> bool {
+    pub(crate) fn is_silent(&self, host: &str, now: Duration) -> bool {
         let mut silent = self.silent.lock();
         silent.retain(|_, since| now < *since + SILENCE_TTL);
         silent.contains_key(host)
@@ -68,7 +91,7 @@ impl SourceCache {
 
 /// What the Nodes report. Only ready kactor hosts are sources: any other node could claim an image and serve its own.
 #[derive(Debug, Default)]
-pub(super) struct ImageSources {
+pub(crate) struct ImageSources {
     /// The hosts, by the name of an image.
     imported: BTreeMap<String, Vec<String>>,
     pulled: BTreeMap<String, Vec<String>>,
@@ -113,7 +136,7 @@ impl ImageSources {
     }
 
     /// Returns the hosts to ask, in order. `holders` have asked for the same layer before.
-    pub(super) fn candidates(
+    pub(crate) fn candidates(
         &self,
         kind: SharedKind,
         image: &str,
