@@ -67,7 +67,7 @@ fn repeats_only_what_has_failed_or_is_affected() {
     repository.write("target/kactor", "another build");
     assert_eq!(repository.release(), (Some(0), both.clone()));
     for (path, expected) in [
-        ("docs/a.md", ""),
+        ("README.md", ""),
         ("tests/vm/guest.sh", "tests/vm/run"),
         ("node/agent/src/lib.rs", &both),
         ("unknown", &both),
