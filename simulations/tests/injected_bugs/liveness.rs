@@ -1,9 +1,8 @@
-//! Bugs that only delay the cluster, and only while a fault lasts. No scenario is written for them: a built-in one must
+//! Bugs that only delay the cluster, and only after a fault. No scenario is written for them: a built-in one must
 //! find each with the seeds of the default sweep.
 //!
 //! Most of them hold a write back as if its timer had started again at each lapse of the leader's lease.
 
-use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,12 +120,9 @@ impl Log for DelayingLog {
     }
 }
 
-fn is_found(bug: LivenessBug, invariant: &'static str) -> bool {
-    let shop = |_: &Path| Ok(include_str!("../../scenarios/shop.yaml").to_owned());
-    let text = include_str!("../../scenarios/three-hosts.yaml");
+fn is_found(bug: LivenessBug, scenario: &str, invariant: &'static str) -> bool {
     SEEDS.into_iter().any(|seed| {
-        let config =
-            RunConfig::new(Scenario::parse("three-hosts.yaml", text, &shop).unwrap(), seed);
+        let config = RunConfig::new(Scenario::built_in(scenario).unwrap(), seed);
         let report = run(&RunConfig { stop_on: Some(invariant), hooks: Rc::new(bug), ..config });
         println!("{bug:?}, seed {seed}: {:?}", report.failures.first().map(ToString::to_string));
         report.oracles.get(invariant) == Some(&false)
@@ -135,25 +131,26 @@ fn is_found(bug: LivenessBug, invariant: &'static str) -> bool {
 
 #[test]
 fn sweep_finds_a_grace_period_that_each_lapse_restarts() {
-    assert!(is_found(LivenessBug::GracePeriodRestarts, "not-ready-in-time"));
+    assert!(is_found(LivenessBug::GracePeriodRestarts, "three-hosts", "not-ready-in-time"));
 }
 
 #[test]
 fn sweep_finds_tolerations_that_each_lapse_restarts() {
-    assert!(is_found(LivenessBug::TolerationsRestart, "evicted-in-time"));
+    assert!(is_found(LivenessBug::TolerationsRestart, "three-hosts", "evicted-in-time"));
 }
 
 #[test]
 fn sweep_finds_a_schedule_that_each_lapse_restarts() {
-    assert!(is_found(LivenessBug::ScheduleRestarts, "cron-jobs-in-time"));
+    assert!(is_found(LivenessBug::ScheduleRestarts, "three-hosts", "cron-jobs-in-time"));
 }
 
 #[test]
 fn sweep_finds_endpoints_that_stay_paused() {
-    assert!(is_found(LivenessBug::EndpointsStayPaused, "traffic-leaves-in-time"));
+    assert!(is_found(LivenessBug::EndpointsStayPaused, "three-hosts", "traffic-leaves-in-time"));
 }
 
+/// Under faults that last, a lost host never returns.
 #[test]
 fn sweep_finds_a_suspicion_that_stays() {
-    assert!(is_found(LivenessBug::SuspicionStays, "hosts-return-in-time"));
+    assert!(is_found(LivenessBug::SuspicionStays, "partition", "hosts-return-in-time"));
 }
