@@ -122,11 +122,9 @@ fn power_cut_right_after_a_drain_loses_nothing() {
 }
 
 #[test]
-fn drain_that_cannot_reach_the_standby_says_so() {
-    play(&[(Begin(BusyPods), 10), (CutFromPeers("b"), 0), (Drain("b"), 0)], async |it| {
-        it.expect_within(3 * MINUTE, "an Event", || it.count_events("StandbyBehind", CLAIM) > 0)
-            .await;
-        it.perform(Repair("b")).await.unwrap();
+fn drain_whose_last_copy_fails_says_so() {
+    play(&[(Begin(BusyPods), 10), (Fill("a", None), 0), (Drain("b"), 0)], async |it| {
+        it.expect_within(MINUTE, "an Event", || it.count_events("StandbyBehind", CLAIM) > 0).await;
     });
 }
 
