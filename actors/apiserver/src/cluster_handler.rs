@@ -81,8 +81,9 @@ pub enum HostMembership {
 /// What a host does about an image layer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LayerRole {
-    Seeker,
-    /// It has asked already, and waits for another seeker.
+    /// It asks for the layer.
+    Requester,
+    /// It has asked already, and waits for another requester.
     Waiter,
     /// No other host has it.
     Downloader,

@@ -45,7 +45,7 @@ pub(crate) async fn serve(
         api_server.cluster_handler.add_layer_holder(layer, asker, role, deadline).await
     };
     let mut holders = match layer {
-        Some(layer) if is_sha256(layer) => record(layer, LayerRole::Seeker).await?,
+        Some(layer) if is_sha256(layer) => record(layer, LayerRole::Requester).await?,
         Some(_) => return Err(Status::path_not_found()),
         None => Vec::new(),
     };

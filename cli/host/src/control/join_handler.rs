@@ -100,7 +100,7 @@ impl ClusterHandler for JoinHandler {
             let host = HostId::new(host).ok().filter(|it| self.records.hosts().contains_key(it));
             let host = host.ok_or_else(Status::path_not_found)?;
             let place = match role {
-                LayerRole::Seeker => Some(HolderPlace::Last),
+                LayerRole::Requester => Some(HolderPlace::Last),
                 LayerRole::Waiter => None,
                 LayerRole::Downloader => Some(HolderPlace::First),
             };
