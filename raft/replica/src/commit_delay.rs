@@ -4,49 +4,18 @@
 //! its commit from the reply (`forward_batch.rs`). One that forwards reads or single writes is told immediately,
 //! because its clients wait until it has caught up. Entries are never delayed.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{Either, select};
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use kactor_runtime::env::Env;
 use openraft::raft::AppendEntriesRequest;
-use parking_lot::{Mutex, MutexGuard};
 
 use crate::raft_types::TypeConfig;
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
 const DELAY_MAX: Duration = Duration::from_millis(3);
-/// How long after a forwarded request its follower still counts as waiting for commits.
-const FORWARDING_PERIOD: Duration = Duration::from_millis(100);
-
-/// The hosts that have recently forwarded a single write or a linearizable read to this replica.
-#[derive(Default)]
-pub(crate) struct ForwardingHosts {
-    last_request_at: Mutex<BTreeMap<String, Duration>>,
-}
-
-impl ForwardingHosts {
-    pub fn record(&self, host: &str, now: Duration) {
-        let mut hosts = self.lock();
-        match hosts.get_mut(host) {
-            Some(at) => *at = now,
-            None => {
-                hosts.retain(|_, at| now < *at + FORWARDING_PERIOD);
-                hosts.insert(host.to_owned(), now);
-            }
-        }
-    }
-
-    pub fn contains(&self, host: &str, now: Duration) -> bool {
-        self.lock().get(host).is_some_and(|at| now < *at + FORWARDING_PERIOD)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Duration>> {
-        self.last_request_at.lock()
-    }
-}
 
 /// Holds back each request without entries, and drops it if another one follows in time: that one has the same previous
 /// entry and at least the same commit index. The last request of the stream, such as a heartbeat, is not held back.
@@ -119,16 +88,5 @@ mod tests {
         let commits = &[(0, false), (2, false), (50, true)];
         assert_eq!(sent_requests(commits, false), [(3, commit), (50, entries)]);
         assert_eq!(sent_requests(&[(0, false)], false), [(0, commit)], "a heartbeat");
-    }
-
-    #[test]
-    fn host_counts_as_forwarding_for_a_short_time() {
-        let (hosts, at) = (ForwardingHosts::default(), Duration::from_millis);
-        hosts.record("a", at(0));
-        hosts.record("a", at(50));
-        assert!(hosts.contains("a", at(149)) && !hosts.contains("a", at(150)));
-        assert!(!hosts.contains("b", at(50)));
-        hosts.record("b", at(150));
-        assert_eq!(hosts.lock().len(), 1, "hosts that have left are forgotten");
     }
 }

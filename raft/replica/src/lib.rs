@@ -24,6 +24,7 @@ mod follower_health;
 mod forward;
 mod forward_batch;
 mod forward_batcher;
+mod forwarding_hosts;
 mod idle_ticks;
 mod installed_snapshot;
 pub mod journal;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -20,9 +21,10 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 
 use crate::append_pipeline::pipeline_appends;
-use crate::commit_delay::{ForwardingHosts, delay_commits};
+use crate::commit_delay::delay_commits;
 use crate::convert;
 use crate::disk_space::DiskSpace;
+use crate::forwarding_hosts::ForwardingHosts;
 use crate::log_store::LogStore;
 use crate::peer_problems::PeerProblems;
 use crate::raft_types::{TypeConfig, Vote};
@@ -149,6 +151,8 @@ impl SentRange {
 pub(crate) struct PeerClient {
     peer: RaftPeer,
     shared: PeerClientFactory,
+    /// The last entries that the peer has acknowledged were committed without it.
+    was_outrun: AtomicBool,
 }
 
 impl PeerClient {
@@ -188,6 +192,13 @@ impl PeerClient {
         }
     }
 
+    /// Whether neither the quorum nor a client waits for this peer.
+    fn is_spare(&self) -> bool {
+        let now = self.shared.transfers.env().monotonic();
+        self.was_outrun.load(Ordering::Relaxed)
+            && self.shared.forwarding_hosts.is_bystander(&self.peer.host, now)
+    }
+
     /// Sends an append while `n_ahead` earlier ones are still in flight.
     async fn append(
         &self,
@@ -216,6 +227,10 @@ impl PeerClient {
             return Err(RPCError::Network(NetworkError::new(&error)));
         }
         self.shared.acks.record_reply(&self.peer, sent, &reply).map_err(rpc_error)?;
+        if sent.last_index > sent.prev_index {
+            let applied = self.shared.state_machine.last_applied().map(|it| it.index);
+            self.was_outrun.store(applied >= Some(sent.last_index), Ordering::Relaxed);
+        }
         if !matches!(reply, AppendReply::HigherVote { .. }) {
             read_quorum.record_answer(self.peer.id, sent_at);
         }
@@ -246,7 +261,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
             cluster: self.cluster.clone(),
             from: self.local_id,
         };
-        PeerClient { peer, shared: self.clone() }
+        PeerClient { peer, shared: self.clone(), was_outrun: AtomicBool::new(false) }
     }
 }
 
@@ -283,8 +298,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let empty_timeout = if is_heartbeat { option.hard_ttl() } else { EMPTY_APPEND_TIMEOUT };
         let env = self.shared.transfers.env().clone();
         let (hosts, host) = (self.shared.forwarding_hosts.clone(), self.peer.host.clone());
-        let requests =
-            delay_commits(env.clone(), requests, move || hosts.contains(&host, env.monotonic()));
+        let requests = delay_commits(env.clone(), requests, move || {
+            hosts.awaiting_commits.contains(&host, env.monotonic())
+        });
         let client = &*self;
         let send = move |mut request, n_ahead| async move {
             if !is_heartbeat {
@@ -293,7 +309,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             }
             client.append(request, empty_timeout, n_ahead).await
         };
-        let responses = pipeline_appends(client.shared.transfers.env().clone(), requests, send);
+        let responses =
+            pipeline_appends(client.shared.transfers.env().clone(), requests, send, || {
+                client.is_spare()
+            });
         Box::pin(async move { Ok(responses.boxed()) })
     }
 

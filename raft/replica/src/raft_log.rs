@@ -30,7 +30,6 @@ use openraft::raft::ReadPolicy;
 use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
 use parking_lot::Mutex;
 
-use crate::commit_delay::ForwardingHosts;
 use crate::convert;
 use crate::disk_failure::DiskFailure;
 use crate::disk_reserve::frees_space;
@@ -38,6 +37,7 @@ use crate::disk_space::DiskSpace;
 use crate::follower_health::LastIndexSamples;
 use crate::forward_batch::{BatchSupport, ForwardedWrite};
 use crate::forward_batcher::ForwardBatcher;
+use crate::forwarding_hosts::ForwardingHosts;
 use crate::journal_reserve::JournalReserve;
 use crate::journal_writer::JournalWriter;
 use crate::leader_lease::{self, LeaseStatus};

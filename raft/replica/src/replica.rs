@@ -28,7 +28,6 @@ use tokio::sync::oneshot;
 
 use crate::archive::{Archive, ArchiveConfig, archive_released_entries};
 use crate::burst_compaction::compact_during_bursts;
-use crate::commit_delay::ForwardingHosts;
 use crate::consistency_check::{CompareError, ConsistencyReport, start_consistency_checks};
 use crate::core_exit::watch_for_core_exit;
 use crate::data_dir::{self, DataDirError, ReplicaIdentity};
@@ -37,6 +36,7 @@ use crate::disk_space::DiskSpace;
 use crate::follower_health::LastIndexSamples;
 use crate::forward_batch::{BatchSupport, forward_batches};
 use crate::forward_batcher::ForwardBatcher;
+use crate::forwarding_hosts::ForwardingHosts;
 use crate::idle_ticks::pause_ticks_while_alone;
 use crate::journal::{JournalError, RecoveredLog, SEGMENT_BYTES};
 use crate::journal_writer::JournalWriter;

@@ -55,7 +55,7 @@ impl StoreActor {
     fn record_sender(&self, origin: &MessageOrigin) {
         if let MessageOrigin::Peer { host, .. } = origin {
             let log = self.replica.log();
-            log.forwarding_hosts.record(host.as_str(), log.env.monotonic());
+            log.forwarding_hosts.awaiting_commits.record(host.as_str(), log.env.monotonic());
         }
     }
 }
@@ -156,8 +156,10 @@ impl Handler<Ask<ProposeBatch>> for StoreActor {
             let results = vec![Err(ProposeError::Overloaded); n_proposals];
             return reply.reply(BatchReply { results, committed: None });
         }
-        // The sender is not recorded as waiting for commits, because the reply carries the commit index.
         let log = self.replica.log().clone();
+        if let MessageOrigin::Peer { host, .. } = &trace_context.from {
+            log.forwarding_hosts.awaiting_entries.record(host.as_str(), log.env.monotonic());
+        }
         self.requests.spawn(trace_context.propagate(async move {
             reply.reply(log.append_batch(body, deadline).await);
             drop(permits);
