@@ -18,7 +18,7 @@ const CHANGES_WATCHED: usize = 200;
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 /// The name, `Accept` header and target speedup over kube-apiserver for each list format.
 const FORMATS: [(&str, &str, f64); 3] = [
-    ("as a Table", "application/json;as=Table;v=v1;g=meta.k8s.io", 3.0),
+    ("as a Table", "application/json;as=Table;v=v1;g=meta.k8s.io", 8.0),
     ("in protobuf", PROTOBUF, 3.0),
     ("in JSON", JSON, 10.0),
 ];

@@ -2,17 +2,37 @@
 //! response.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kactor_tests::harness::rest::{ClientAccess, RestConnection, RestRequest};
 
-/// Runs `clients` clients for the configured time and returns the successful requests per second. `build_request`
-/// builds request number `step` of a client.
+pub struct Throughput {
+    pub n_succeeded: u32,
+    elapsed: Duration,
+}
+
+impl Throughput {
+    /// The successful requests per second.
+    pub fn rate(&self) -> f64 {
+        f64::from(self.n_succeeded) / self.elapsed.as_secs_f64()
+    }
+}
+
+/// Like `run`, but returns only the rate.
 pub async fn measure(
     access: &ClientAccess,
     clients: usize,
     build_request: impl Fn(usize, u64) -> RestRequest + Send + Sync + 'static,
 ) -> f64 {
+    run(access, clients, build_request).await.rate()
+}
+
+/// Runs `clients` clients for the configured time. `build_request` builds request number `step` of a client.
+pub async fn run(
+    access: &ClientAccess,
+    clients: usize,
+    build_request: impl Fn(usize, u64) -> RestRequest + Send + Sync + 'static,
+) -> Throughput {
     let mut connections = Vec::with_capacity(clients);
     for _ in 0..clients {
         connections
@@ -40,7 +60,7 @@ pub async fn measure(
     if n_failed > 0 {
         println!("  {n_failed} requests of {clients} clients failed; {n_succeeded} succeeded");
     }
-    f64::from(n_succeeded) / start.elapsed().as_secs_f64()
+    Throughput { n_succeeded, elapsed: start.elapsed() }
 }
 
 /// Returns the numbers of successful and of failed requests.

@@ -12,7 +12,7 @@ use kactor_tests::harness::{NodeRuntime, TestCluster};
 use serde_json::{Value, json};
 
 use crate::metric::{Goal, Metric, Unit, compare};
-use crate::{CONFIGMAPS, create_configmap, load, scaled, setting, start_kubernetes, store};
+use crate::{CONFIGMAPS, create_configmap, load, scaled, setting, start_kubernetes, store, usage};
 
 /// The delay between write attempts while there is no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -20,10 +20,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(5);
 pub async fn measure(n_hosts: usize) -> Vec<Metric> {
     let hosts = start_hosts(n_hosts);
     let access = ClientAccess::admin(&hosts[(leader(&hosts) + 1) % n_hosts]);
-    let (mut metrics, creates) = measure_server(&access, n_hosts).await;
+    let pids = Vec::from_iter(hosts.iter().map(TestCluster::pid));
+    let (mut metrics, creates) = measure_server(&access, &pids, n_hosts).await;
     drop(hosts);
     if let Some(kubernetes) = start_kubernetes(n_hosts).await {
-        metrics = compare(metrics, &measure_server(&kubernetes.access, n_hosts).await.0);
+        let peer = measure_server(&kubernetes.access, &kubernetes.pids(), n_hosts).await;
+        metrics = compare(metrics, &peer.0);
     }
     let Some(members) = start_etcd(n_hosts).await else { return metrics };
     let follower = &members[(etcd_leader(&members).await + 1) % n_hosts];
@@ -50,17 +52,22 @@ fn cluster_name(n_hosts: usize) -> String {
 }
 
 /// Measures creates and gets. Returns the metrics, and separately the create rate with 64 clients.
-async fn measure_server(access: &ClientAccess, n_hosts: usize) -> (Vec<Metric>, f64) {
+async fn measure_server(access: &ClientAccess, pids: &[u32], n_hosts: usize) -> (Vec<Metric>, f64) {
     let metric = |what: &str, rate, goal| {
         Metric::new(format!("{}: {what}", cluster_name(n_hosts)), rate, Unit::PerSecond)
             .goal(Option::filter(goal, |_| n_hosts > 1))
     };
     let one = load::measure(access, 1, create_configmap).await;
-    let many = load::measure(access, 64, |client, step| create_configmap(client + 1, step)).await;
+    let before = usage::cpu_time(pids);
+    let many = load::run(access, 64, |client, step| create_configmap(client + 1, step)).await;
+    let per_create = (usage::cpu_time(pids) - before) / many.n_succeeded.max(1);
+    let many = many.rate();
     let gets = load::measure(access, 64, |_, _| RestRequest::get(&format!("{CONFIGMAPS}/b0-0")));
     let metrics = vec![
         metric("ConfigMap creates, 1 client", one, Some(Goal::Ratio(3.0))),
-        metric("ConfigMap creates, 64 clients", many, Some(Goal::Ratio(6.0))),
+        metric("ConfigMap creates, 64 clients", many, Some(Goal::Ratio(7.0))),
+        Metric::duration(format!("{}: CPU time per create", cluster_name(n_hosts)), per_create)
+            .goal(Goal::Ratio(if n_hosts == 1 { 10.0 } else { 8.0 })),
         metric("consistent gets, 64 clients", gets.await, None),
     ];
     (metrics, many)
