@@ -1,8 +1,8 @@
 //! The byte offsets of commonly read fields in a stored object's JSON. They are computed at most once per revision of
 //! the object, and freed with it.
 //!
-//! The layout holds offsets, field names and a Pod's node name, but no other content, so it is safe to keep for
-//! Secrets.
+//! The layout holds offsets, field names, and a Pod's node name and Table row, but no other content, so it is safe to
+//! keep for Secrets.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -12,6 +12,7 @@ use kactor_json::JsonCursor;
 use kactor_schema::Schema;
 use kactor_store::StoredObject;
 
+use crate::row_template::RowTemplate;
 use crate::unset_fields::UnsetFields;
 
 /// The key prefix of Pods.
@@ -27,6 +28,8 @@ pub(crate) struct BodyLayout {
     pub node_name: Option<Arc<str>>,
     /// Empty until a client reads the object as JSON.
     unset_fields: OnceLock<Box<UnsetFields>>,
+    /// Empty until a client lists the object as a Table, and for a kind without a `ListPrinter`.
+    pub row: OnceLock<RowTemplate>,
 }
 
 impl BodyLayout {

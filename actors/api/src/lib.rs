@@ -65,6 +65,7 @@ pub mod request;
 mod resource_metrics;
 mod resource_version;
 mod reviews;
+mod row_template;
 mod selection;
 mod service_account;
 mod service_range;

@@ -28,7 +28,7 @@ use crate::request::{ApiResponseBody, IncludeObject, Request, Response, Response
 use crate::resource_version::{self, ReadAt, RequestedVersion};
 use crate::selection::Selection;
 use crate::splice;
-use crate::table_rows::RowPrinter;
+use crate::table_rows::{self, RowPrinter};
 use crate::unset_fields::{self, UnsetFields};
 
 /// Number of objects read from the store at a time.
@@ -193,9 +193,11 @@ impl Api {
             return Ok(None);
         }
         let limit = if limit == 0 { usize::MAX } else { limit };
-        let needs_only_bodies = list.format == ResponseFormat::Object
-            && !selection.has_selector()
-            && is_served_as_stored(list.kind);
+        let is_plain = !selection.has_selector() && is_served_as_stored(list.kind);
+        let needs_only_bodies = is_plain && list.format == ResponseFormat::Object;
+        let prints_in_place = is_plain
+            && list.kind.list_printer.is_some()
+            && list.format == ResponseFormat::Table(IncludeObject::Metadata);
         loop {
             let page_len = PAGE_LEN.min(limit - list.n_items);
             if needs_only_bodies
@@ -204,6 +206,14 @@ impl Api {
             {
                 page.bodies.into_iter().for_each(|(body, modified)| list.add_body(body, modified));
                 after = page.resume_after;
+            } else if prints_in_place
+                && let Some(resume_after) =
+                    selection.visit(self.store(), after.as_ref(), page_len, revision, |page| {
+                        table_rows::prefetch(page);
+                        page.iter().map_while(|it| list.add_verbatim(it, &it.value.body)).count()
+                    })
+            {
+                after = resume_after;
             } else {
                 let mut page = selection
                     .scan(self.store(), after.as_ref(), page_len, revision)

@@ -2,6 +2,8 @@
 //!
 //! Authorization used the URL's namespace and name, so selectors may only narrow that scope.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use kactor_json::{FieldMask, Value};
 use kactor_objects::fields::{FieldOperator, FieldRequirement, FieldSelector};
@@ -15,6 +17,9 @@ use kactor_store::{CompactedError, ScanPage, Store, StoredObject, Watch};
 
 use crate::body_layout::{BodyLayout, PODS_PREFIX};
 use crate::request::Resource;
+
+/// How much `Selection::visit` reads under the store's lock. Printing it takes less than 0.1 ms.
+const VISITED_BYTES_MAX: usize = 96 << 10;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Selection {
@@ -136,6 +141,34 @@ impl Selection {
         }
         let resume_after = last.filter(|_| objects.next().is_some()).map(|it| it.key.clone());
         Some(BodyPage { bodies, resume_after })
+    }
+
+    /// Calls `visit` with a few of the next objects, which returns how many of them it has handled. This holds the
+    /// store's lock instead of cloning them, so `visit` must be quick. Returns the key to continue after, or `None` if
+    /// `scan` must be used for the next object.
+    pub fn visit(
+        &self,
+        store: &Store,
+        after: Option<&Key>,
+        limit: usize,
+        revision: Revision,
+        visit: impl FnOnce(&[Cow<'_, StoredObject>]) -> usize,
+    ) -> Option<Option<Key>> {
+        let state = store.shared_state().read();
+        if revision < state.compacted() {
+            return None;
+        }
+        let (mut objects, mut n_bytes) =
+            (state.objects_at(&self.prefix, after, revision).peekable(), 0);
+        let mut fits = |it: &Cow<'_, StoredObject>| {
+            n_bytes += it.value.body.len();
+            // Reading a mapped body can wait for the disk.
+            n_bytes <= VISITED_BYTES_MAX && !it.is_mapped()
+        };
+        let page = Vec::from_iter(std::iter::from_fn(|| objects.next_if(&mut fits)).take(limit));
+        let n_visited = visit(&page);
+        let last = page[..n_visited].last()?;
+        Some((n_visited < page.len() || objects.peek().is_some()).then(|| last.key.clone()))
     }
 
     /// Returns the total body size of the current page that `scan` would return, and the key to continue after.

@@ -50,6 +50,11 @@ impl StoredObject {
         }
     }
 
+    /// Whether the body is mapped from a file.
+    pub fn is_mapped(&self) -> bool {
+        self.derived.mapping().is_some()
+    }
+
     /// The CRC-32C of the body as it was written. A mapped body is not read, since that is slow and it can be damaged.
     pub(crate) fn body_crc(&self) -> u32 {
         self.derived.mapping().map_or_else(|| crc32c::crc32c(&self.value.body), |(crc, _)| crc)

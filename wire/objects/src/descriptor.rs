@@ -16,6 +16,7 @@ use kactor_schema::Schema;
 
 use crate::custom::info::CustomResourceInfo;
 use crate::field_error::FieldError;
+use crate::printer::ListPrinter;
 use crate::printer::Printer;
 
 mod dispatch;
@@ -132,9 +133,8 @@ pub struct Kind {
     pub printer: Printer,
     /// Computes the `conditions` of an object's table row, if any.
     pub row_conditions: fn(&Value) -> Option<Value>,
-    /// The paths of all fields that `printer` and `row_conditions` read, so that a list need not parse the others. A
-    /// path through a list applies to each item. If empty, all fields except `metadata.managedFields` are parsed.
-    pub row_fields: &'static [&'static str],
+    /// Set for a kind with long lists.
+    pub list_printer: Option<ListPrinter>,
     /// Set if the kind is deprecated; every response then carries a warning.
     pub deprecated: Option<Deprecation>,
     /// The settings from the CRD; `None` for built-in kinds.
@@ -363,7 +363,7 @@ impl Kind {
         selectable_fields: &[],
         printer: Printer::NAME_AND_AGE,
         row_conditions: |_| None,
-        row_fields: &[],
+        list_printer: None,
         deprecated: None,
         custom: None,
     };

@@ -9,6 +9,44 @@ use crate::human_duration;
 use crate::json;
 use crate::meta;
 
+/// Prints the same cells as a kind's `Printer`, in a form that can be kept for as long as the object is unchanged.
+#[derive(Debug, Clone, Copy)]
+pub struct ListPrinter {
+    /// The paths of all fields that the row's cells and conditions read, so that a list need not parse the others. A
+    /// path through a list applies to each item.
+    pub fields: &'static [&'static str],
+    pub cells: fn(&Value) -> Vec<TimedCell>,
+}
+
+/// A cell that is valid at any time.
+pub enum TimedCell {
+    Fixed(Value),
+    /// Text around the time that has passed since `then`.
+    Since {
+        before: String,
+        then: Timestamp,
+        after: &'static str,
+    },
+}
+
+impl TimedCell {
+    pub(crate) fn age(object: &Value) -> Self {
+        match meta::creation_timestamp(object) {
+            Some(then) => Self::Since { before: String::new(), then, after: "" },
+            None => Self::Fixed(since(None, Timestamp::EPOCH)),
+        }
+    }
+
+    pub fn at(self, now: Timestamp) -> Value {
+        match self {
+            Self::Fixed(value) => value,
+            Self::Since { before, then, after } => {
+                Value::from(before + &human_duration::format(now.since(then)) + after)
+            }
+        }
+    }
+}
+
 /// A table column. `wide` columns are shown only with `-o wide`.
 #[derive(Debug, Clone, Copy)]
 pub struct Column {
@@ -114,16 +152,15 @@ pub fn age(object: &Value, now: Timestamp) -> Value {
 /// The human-readable time since `then`, or `<unknown>`.
 pub fn since(then: Option<Timestamp>, now: Timestamp) -> Value {
     match then {
-        Some(then) => json!(human_duration::format(now.since(then))),
+        Some(then) => Value::from(human_duration::format(now.since(then))),
         None => json!("<unknown>"),
     }
 }
 
 /// `text`, or `<none>` if it is empty.
-pub fn or_none(text: impl Into<String>) -> Value {
-    let text = text.into();
-    match text.is_empty() {
-        true => json!("<none>"),
-        false => Value::String(text.into()),
-    }
+pub fn or_none(text: impl AsRef<str>) -> Value {
+    Value::from(match text.as_ref() {
+        "" => "<none>",
+        text => text,
+    })
 }

@@ -8,7 +8,9 @@ use kactor_protocol::Timestamp;
 
 use crate::descriptor::Kind;
 
-pub use crate::printer::{Column, ColumnKind, Printer, age, or_none, since};
+pub use crate::printer::{
+    Column, ColumnKind, ListPrinter, Printer, TimedCell, age, or_none, since,
+};
 
 /// How much of its object each row includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -50,12 +50,15 @@ fn store(kind: &Kind, mut object: Value) -> (StoredObject, Value) {
 
 fn assert_same_rows(kind: &Kind, object: Value) {
     let (stored, object) = store(kind, object);
-    let row = RowPrinter::new(kind, NOW).row(&stored, &stored.value.body).unwrap();
-    for include in [IncludeObject::None, IncludeObject::Metadata, IncludeObject::Object] {
-        let mut text = Vec::new();
-        row.append_to(&mut text, include);
-        let expected = table::row(kind, &object, include, NOW);
-        assert_eq!(kactor_json::parse(&text).unwrap(), expected, "{}", kind.kind);
+    // The second list may use what the first one has kept.
+    for now in [NOW, Timestamp(NOW.0 + 86_400_000)] {
+        let row = RowPrinter::new(kind, now).row(&stored, &stored.value.body).unwrap();
+        for include in [IncludeObject::None, IncludeObject::Metadata, IncludeObject::Object] {
+            let mut text = Vec::new();
+            row.append_to(&mut text, include);
+            let expected = table::row(kind, &object, include, now);
+            assert_eq!(kactor_json::parse(&text).unwrap(), expected, "{}", kind.kind);
+        }
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     ],
     printer: PRINTER,
     row_conditions: print::row_conditions,
-    row_fields: print::ROW_FIELDS,
+    list_printer: Some(print::LIST_PRINTER),
     ..Kind::DEFAULT
 }];
 

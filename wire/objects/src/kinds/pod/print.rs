@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
 
-use crate::human_duration;
 use crate::json;
 use crate::meta;
-use crate::printer::{self, Column, Printer};
+use crate::printer::{self, Column, ListPrinter, Printer, TimedCell};
 
 pub const PRINTER: Printer = Printer {
     columns: &[
@@ -24,11 +23,13 @@ pub const PRINTER: Printer = Printer {
             .wide(),
         Column::text("Readiness Gates", "Satisfied readiness gates out of the total.").wide(),
     ],
-    cells,
+    cells: |pod, now| cells(pod).into_iter().map(|it| it.at(now)).collect(),
 };
 
+pub const LIST_PRINTER: ListPrinter = ListPrinter { fields: ROW_FIELDS, cells };
+
 /// Every field that this file reads. When a list is printed, the functions below see no other fields.
-pub const ROW_FIELDS: &[&str] = &[
+const ROW_FIELDS: &[&str] = &[
     "metadata.creationTimestamp",
     "metadata.deletionTimestamp",
     "metadata.name",
@@ -75,7 +76,7 @@ struct PodParts<'a> {
     status: &'a Value,
 }
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn cells(object: &Value) -> Vec<TimedCell> {
     let pod = &PodParts { object, spec: &object["spec"], status: &object["status"] };
     let summary = summarize(pod);
     let ip = match json::list(pod.status, "podIPs").first() {
@@ -83,21 +84,21 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         None => json::text(pod.status, "podIP"),
     };
     let restarts = match (summary.n_restarts, summary.last_restart) {
-        (0, _) | (_, None) => summary.n_restarts.to_string(),
-        (count, Some(last_restart)) => {
-            format!("{count} ({} ago)", human_duration::format(now.since(last_restart)))
+        (0, _) | (_, None) => TimedCell::Fixed(Value::from(summary.n_restarts.to_string())),
+        (count, Some(then)) => {
+            TimedCell::Since { before: format!("{count} ("), then, after: " ago)" }
         }
     };
     vec![
-        json!(meta::name(pod.object)),
-        Value::from(format!("{}/{}", summary.n_ready, summary.n_containers)),
-        Value::from(summary.reason),
-        Value::from(restarts),
-        printer::age(pod.object, now),
-        printer::or_none(ip),
-        printer::or_none(json::text(pod.spec, "nodeName")),
-        printer::or_none(json::text(pod.status, "nominatedNodeName")),
-        readiness_gates_cell(pod),
+        TimedCell::Fixed(json!(meta::name(pod.object))),
+        TimedCell::Fixed(Value::from(format!("{}/{}", summary.n_ready, summary.n_containers))),
+        TimedCell::Fixed(Value::from(summary.reason)),
+        restarts,
+        TimedCell::age(pod.object),
+        TimedCell::Fixed(printer::or_none(ip)),
+        TimedCell::Fixed(printer::or_none(json::text(pod.spec, "nodeName"))),
+        TimedCell::Fixed(printer::or_none(json::text(pod.status, "nominatedNodeName"))),
+        TimedCell::Fixed(readiness_gates_cell(pod)),
     ]
 }
 
