@@ -206,10 +206,23 @@ impl ObjectChange {
     }
 }
 
+/// UIDs are random, so a search that compared their text would miss the processor's cache at every step.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct HashedUid {
+    hash: u64,
+    uid: Uid,
+}
+
+impl HashedUid {
+    fn of(uid: &Uid) -> Self {
+        Self { hash: crate::json::fingerprint(uid.0.as_bytes()), uid: uid.clone() }
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 struct ObjectGraph {
     objects: BTreeMap<Key, Object>,
-    by_uid: BTreeMap<Uid, Key>,
+    by_uid: BTreeMap<HashedUid, Key>,
     dependents: BTreeMap<Uid, BTreeSet<Key>>,
     /// (group, kind) → (resource, version), for the non-built-in kinds seen so far.
     custom_resources: BTreeMap<(String, String), (String, String)>,
@@ -234,7 +247,7 @@ impl ObjectGraph {
         }
         // An internal record carries the UID of the object that it is kept for, such as a Service's address.
         if meta.key.group() != INTERNAL_GROUP {
-            self.by_uid.insert(meta.uid.clone(), meta.key.clone());
+            self.by_uid.insert(HashedUid::of(&meta.uid), meta.key.clone());
         }
         if !meta.kind.is_empty() && kinds::by_kind(meta.key.group(), &meta.kind).is_none() {
             let kind = (meta.key.group().to_owned(), meta.kind.clone());
@@ -272,8 +285,9 @@ impl ObjectGraph {
                 }
             }
         }
-        if self.by_uid.get(&meta.uid) == Some(key) {
-            self.by_uid.remove(&meta.uid);
+        let uid = HashedUid::of(&meta.uid);
+        if self.by_uid.get(&uid) == Some(key) {
+            self.by_uid.remove(&uid);
         }
     }
 }
@@ -426,7 +440,7 @@ impl ClusterCache {
 
     /// The API object with this UID.
     pub fn by_uid(&self, uid: &Uid) -> Option<&Arc<Meta>> {
-        self.meta(self.graph.by_uid.get(uid)?)
+        self.meta(self.graph.by_uid.get(&HashedUid::of(uid))?)
     }
 
     /// All objects with an owner reference to `uid`, whether or not the owner exists.
