@@ -38,6 +38,8 @@ pub(crate) use scrub::SegmentExtent;
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 /// Maximum size of the records in one batch.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Most records fit into this without a reallocation.
+const RECORD_BYTES_USUAL: usize = 4096;
 /// Maximum number of purged segments kept for reuse.
 const SPARES_MAX: usize = 1;
 
@@ -193,9 +195,10 @@ impl Journal {
     async fn write_all(&mut self, records: &[JournalRecord]) -> Result<(), JournalError> {
         let half_segment = usize::try_from(self.segment_bytes / 2).unwrap_or(usize::MAX);
         let batch_max = BATCH_BYTES_MAX.min(half_segment);
-        let mut batch = PendingBatch::default();
+        let (mut batch, mut bytes) =
+            (PendingBatch::default(), Vec::with_capacity(RECORD_BYTES_USUAL));
         for record in records {
-            let bytes = codec::encode(record).map_err(|error| JournalError::Corrupt {
+            codec::encode_into(&mut bytes, record).map_err(|error| JournalError::Corrupt {
                 path: self.active.path.clone(),
                 offset: self.active.offset,
                 reason: format!("failed to encode a record: {error}"),

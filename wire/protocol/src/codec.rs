@@ -39,9 +39,21 @@ pub enum CodecError {
 
 /// Encodes `value`. Fails as soon as the output exceeds `CODEC_BYTES_MAX`.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, CodecError> {
-    let mut out = BoundedWriter { bytes: Vec::new(), overflowed: false };
+    let mut bytes = Vec::new();
+    encode_into(&mut bytes, value)?;
+    Ok(bytes.into())
+}
+
+/// Like `encode`, but replaces the content of `buffer`, whose capacity can serve many values.
+pub fn encode_into<T: Serialize + ?Sized>(
+    buffer: &mut Vec<u8>,
+    value: &T,
+) -> Result<(), CodecError> {
+    buffer.clear();
+    buffer.shrink_to(CODEC_BYTES_MAX);
+    let mut out = BoundedWriter { bytes: buffer, overflowed: false };
     match bincode::serde::encode_into_writer(value, &mut out, FORMAT) {
-        Ok(()) => Ok(out.bytes.into()),
+        Ok(()) => Ok(()),
         Err(_) if out.overflowed => Err(CodecError::TooLarge),
         Err(error) => Err(CodecError::Unencodable { reason: error.to_string() }),
     }
@@ -61,12 +73,12 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     }
 }
 
-struct BoundedWriter {
-    bytes: Vec<u8>,
+struct BoundedWriter<'a> {
+    bytes: &'a mut Vec<u8>,
     overflowed: bool,
 }
 
-impl BoundedWriter {
+impl BoundedWriter<'_> {
     #[cold]
     fn reserve(&mut self, n_bytes: usize) -> Result<(), EncodeError> {
         let available = CODEC_BYTES_MAX - self.bytes.len();
@@ -80,7 +92,7 @@ impl BoundedWriter {
     }
 }
 
-impl Writer for BoundedWriter {
+impl Writer for BoundedWriter<'_> {
     #[inline]
     fn write(&mut self, data: &[u8]) -> Result<(), EncodeError> {
         if self.bytes.capacity() - self.bytes.len() < data.len() {
@@ -98,7 +110,7 @@ impl Writer for BoundedWriter {
 mod tests {
     use bytes::Bytes;
 
-    use super::{CODEC_BYTES_MAX, CodecError, decode, encode};
+    use super::{CODEC_BYTES_MAX, CodecError, decode, encode, encode_into};
 
     #[test]
     fn round_trips_and_rejects_trailing_bytes() {
@@ -123,6 +135,15 @@ mod tests {
         let fits = Bytes::from(vec![0; CODEC_BYTES_MAX - 16]);
         assert!(encode(&fits).is_ok());
         assert_eq!(encode(&Bytes::from(vec![0; CODEC_BYTES_MAX])), Err(CodecError::TooLarge));
+    }
+
+    #[test]
+    fn reused_buffer_holds_only_the_last_value_and_keeps_the_limit() {
+        let mut buffer = vec![9; 2 * CODEC_BYTES_MAX];
+        encode_into(&mut buffer, "web").unwrap();
+        assert_eq!(buffer, encode("web").unwrap());
+        let too_large = Bytes::from(vec![0; CODEC_BYTES_MAX]);
+        assert_eq!(encode_into(&mut buffer, &too_large), Err(CodecError::TooLarge));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! It is one Secret in kube-system, so it is replicated, encrypted at rest and in snapshots, and out of tenants' reach.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
@@ -40,7 +41,11 @@ pub(super) fn account_name<'a>(namespace: &'a str, private_names: &BTreeSet<Stri
 }
 
 pub(crate) fn state_key() -> Key {
-    Key::new("", "secrets", "kube-system", "kactor-acme").expect("the key is valid")
+    // Each change of any Secret or ConfigMap is compared with it.
+    static KEY: LazyLock<Key> = LazyLock::new(|| {
+        Key::new("", "secrets", "kube-system", "kactor-acme").expect("the key is valid")
+    });
+    KEY.clone()
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
