@@ -30,6 +30,7 @@ pub use change::SpecChange;
 pub use cluster::{ClusterStore, LocalCluster, LocalNode, NodeState};
 pub use dispatch::step_main;
 pub use lifecycle::ClusterLock;
+pub use process::has_exited_within;
 pub use proxy::PROXY_NAME;
 pub use readiness::{PodNetwork, StartEvent, StartOptions, WhenMissing, add_standard_class};
 pub use requirements::check_requirements;

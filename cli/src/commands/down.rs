@@ -11,9 +11,11 @@ use kactor_data_dir::quarantine::DIR_NAME;
 use kactor_data_dir::reserved_space::FILE_NAME;
 use kactor_data_dir::{DataDir, LockHolder, copies, is_backup_dir_name};
 use kactor_host::node::components;
+use kactor_local::has_exited_within;
 use kactor_mounts::inventory::{self, StoredVolume};
 use kactor_runtime::env::Env;
 use kactor_text::terminal::escape;
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 use crate::flags::DownArgs;
 use crate::progress::Progress;
@@ -83,6 +85,11 @@ pub fn stop(dir: &DataDir, holder: &LockHolder) -> anyhow::Result<()> {
     let pid = nix::unistd::Pid::from_raw(
         i32::try_from(holder.pid).context("invalid PID in the lock file")?,
     );
+    // The process releases the lock before it closes its ports. Without a descriptor, it has exited already.
+    let process =
+        Pid::from_raw(pid.as_raw()).and_then(|it| pidfd_open(it, PidfdFlags::empty()).ok());
+    let has_exited =
+        || process.as_ref().map_or(Ok(true), |it| has_exited_within(it, Duration::ZERO));
     match nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM) {
         // ESRCH: the process has just exited. A child that it forked may hold the lock until it calls exec.
         Ok(()) | Err(nix::errno::Errno::ESRCH) => {}
@@ -95,7 +102,7 @@ pub fn stop(dir: &DataDir, holder: &LockHolder) -> anyhow::Result<()> {
     let deadline = env.monotonic() + STOP_TIMEOUT;
     let mut progress = Progress::new(&env);
     block_on(async {
-        while dir.lock_holder()?.is_some() {
+        while dir.lock_holder()?.is_some() || !has_exited()? {
             if env.monotonic() > deadline {
                 bail!(
                     "kactor with pid {pid} did not stop within {} s; check its log, or kill it with `kill \
@@ -234,7 +241,28 @@ fn purge(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+    use std::process::{Command, Stdio};
+
     use super::*;
+
+    #[test]
+    fn stop_waits_for_a_process_that_has_released_the_lock() {
+        let script = "trap 'sleep 0.2; exit' TERM; echo; while sleep 0.01; do :; done";
+        let mut child =
+            Command::new("sh").args(["-c", script]).stdout(Stdio::piped()).spawn().unwrap();
+        child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let temp = tempfile::tempdir().unwrap();
+        let holder = LockHolder {
+            pid: child.id(),
+            listen: "127.0.0.1:6443".parse().unwrap(),
+            node: "n".to_owned(),
+        };
+        stop(&DataDir::find(Some(temp.path())).unwrap(), &holder).unwrap();
+        let has_exited = child.try_wait().unwrap().is_some();
+        child.wait().unwrap();
+        assert!(has_exited);
+    }
 
     #[test]
     fn recognizes_only_own_temp_files() {
