@@ -2,7 +2,7 @@
 //!
 //! Otherwise each of a series of writes costs two round trips per follower. A follower that forwards a batch learns of
 //! its commit from the reply (`forward_batch.rs`). One that forwards reads or single writes is told immediately,
-//! because its clients wait until it has caught up. Entries are never delayed.
+//! because its clients wait until it has caught up. This never delays entries.
 
 use std::time::Duration;
 
