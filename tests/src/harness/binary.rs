@@ -28,17 +28,22 @@ pub fn kactor() -> &'static Path {
     })
 }
 
-/// Returns the binary for a host with these variables. Only debug builds read the `KACTOR_TEST_*` ones, so such a host
-/// runs this build's binary unless `KACTOR_BIN` is one too.
+/// Returns the binary for a host with these variables.
 pub(super) fn kactor_for(variables: &[(String, String)]) -> &'static Path {
+    let has_hook = variables.iter().any(|(name, _)| name.starts_with("KACTOR_TEST_"));
+    if has_hook { kactor_with_hooks() } else { kactor() }
+}
+
+/// Returns a binary that reads the `KACTOR_TEST_*` variables. Only debug builds do, so this is this build's binary
+/// unless `KACTOR_BIN` is one too.
+pub fn kactor_with_hooks() -> &'static Path {
     static READS_HOOKS: OnceLock<bool> = OnceLock::new();
     let reads_hooks = || {
         let mut grep = Command::new("grep");
         grep.env("LC_ALL", "C").args(["-qF", "KACTOR_TEST_LEVEL_MAX"]).arg(kactor());
         std::env::var_os("KACTOR_BIN").is_none() || grep.status().expect("grep starts").success()
     };
-    let has_hook = variables.iter().any(|(name, _)| name.starts_with("KACTOR_TEST_"));
-    if has_hook && !READS_HOOKS.get_or_init(reads_hooks) { own_build() } else { kactor() }
+    if *READS_HOOKS.get_or_init(reads_hooks) { kactor() } else { own_build() }
 }
 
 fn own_build() -> &'static Path {

@@ -156,10 +156,10 @@ fn restart_with(hosts: &mut TestHosts, index: usize, binary: &Path) {
     hosts.wait_voters(N_HOSTS);
 }
 
-/// Returns a copy of the binary under test, with `name` appended so that it has its own checksum.
+/// Returns a copy of a binary that can hold the feature level, with `name` appended so that it has its own checksum.
 fn copy_of_this_build(host: &TestHost, name: &str) -> PathBuf {
     let path = host.dir().join(name).join("kactor");
-    install(binary::kactor(), &path);
+    install(binary::kactor_with_hooks(), &path);
     std::fs::File::options().append(true).open(&path).unwrap().write_all(name.as_bytes()).unwrap();
     write_checksums(&path);
     path
