@@ -85,7 +85,7 @@ pub fn stop(dir: &DataDir, holder: &LockHolder) -> anyhow::Result<()> {
     let pid = nix::unistd::Pid::from_raw(
         i32::try_from(holder.pid).context("invalid PID in the lock file")?,
     );
-    // The process releases the lock before it closes its ports. Without a descriptor, it has exited already.
+    // The process releases the lock before it closes its ports. Without a descriptor, only the lock tells.
     let process =
         Pid::from_raw(pid.as_raw()).and_then(|it| pidfd_open(it, PidfdFlags::empty()).ok());
     let has_exited =
