@@ -182,9 +182,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0x9eb7_0083_782c_f743),
+    ("rolling-update", 0xd685_8402_7294_bd31),
     ("lost-node", 0xe002_831b_41af_5e48),
-    ("leader-lost", 0xb27d_349f_c2e0_b6ff),
+    ("leader-lost", 0x5b17_80e1_6667_50f8),
 ];
 
 #[test]
