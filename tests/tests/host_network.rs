@@ -90,7 +90,7 @@ fn shell(hosts: &TestHosts, script: &str) -> String {
 #[track_caller]
 fn wait_for_problem(hosts: &TestHosts, text: &str, is_reported: bool) {
     wait_until(&format!("whether the status has {text:?} is {is_reported}"), || {
-        let problems = hosts.status(0)?["problems"].to_string();
+        let problems = hosts.problems(0)?;
         if problems.contains(text) == is_reported { Ok(()) } else { Err(problems) }
     });
 }

@@ -147,6 +147,12 @@ impl TestHosts {
         result.json()
     }
 
+    /// The problems that a host reports, as a JSON array. See `health::problems` for what is left out.
+    pub fn problems(&self, index: usize) -> Result<String, String> {
+        let status = self.status(index)?;
+        Ok(serde_json::Value::from_iter(super::health::problems(&status).cloned()).to_string())
+    }
+
     /// Waits until every running host reports `n` voters and a leader.
     #[track_caller]
     pub fn wait_voters(&self, n: usize) {

@@ -4,7 +4,7 @@ use kactor_tests::harness::{Kubectl, TestHosts, kubectl, wait_until};
 
 fn wait_for_mismatch(hosts: &TestHosts, is_reported: bool) {
     wait_until(&format!("whether a mismatch is reported is {is_reported}"), || {
-        let problems = hosts.status(0)?["problems"].to_string();
+        let problems = hosts.problems(0)?;
         let has_both = problems.contains("host host-2 reaches the cluster from 10.0.0.2")
             && problems.contains(&hosts.all()[1].address().to_string());
         let is_expected = if is_reported { has_both } else { problems == "[]" };

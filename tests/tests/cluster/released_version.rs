@@ -143,7 +143,7 @@ fn check_new_pods_and_rollback(hosts: &mut TestHosts, kubectl: &Kubectl, old: &P
 
 fn wait_for_problems(hosts: &TestHosts, is_expected: impl Fn(&str) -> bool) {
     wait_until("`kactor status` shows the expected problems", || {
-        let problems = hosts.status(0)?["problems"].to_string();
+        let problems = hosts.problems(0)?;
         if is_expected(&problems) { Ok(()) } else { Err(problems) }
     });
 }

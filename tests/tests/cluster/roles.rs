@@ -15,7 +15,7 @@ pub(super) fn run(hosts: &TestHosts, index: usize, args: &[&str]) -> String {
 #[track_caller]
 pub(super) fn wait_for_problem(hosts: &TestHosts, index: usize, text: Option<&str>) {
     wait_until(&format!("the status has the problem {text:?}"), || {
-        let problems = hosts.status(index)?["problems"].to_string();
+        let problems = hosts.problems(index)?;
         let is_expected = text.map_or(problems == "[]", |it| problems.contains(it));
         if is_expected { Ok(()) } else { Err(problems) }
     });

@@ -96,7 +96,7 @@ fn check_mismatch_is_reported_and_flag_persists(hosts: &mut TestHosts, kubectl: 
         if why.stdout.contains(message) { Ok(()) } else { Err(why.combined()) }
     });
     wait_until("`kactor status` reports the mismatch", || {
-        let problems = hosts.status(0)?["problems"].to_string();
+        let problems = hosts.problems(0)?;
         if problems.contains(message) { Ok(()) } else { Err(problems) }
     });
     let mut key = String::new();

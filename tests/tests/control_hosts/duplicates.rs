@@ -1,7 +1,7 @@
 //! A copy of a running host's data directory is started: the original keeps working, and the copy and the other hosts
 //! report the problem in their status (the JSON field `wrong` is the problem summary).
 
-use kactor_tests::harness::process;
+use kactor_tests::harness::{health, process};
 
 use super::*;
 
@@ -31,7 +31,7 @@ fn rejects_copy_of_host_without_disturbing_the_original() {
     }
     for host in [&a, &b] {
         wait_until("the only problem names both machines", || {
-            let problems = status(host)?["problems"].clone();
+            let problems = serde_json::Value::from_iter(health::problems(&status(host)?).cloned());
             let message = problems[0]["message"].as_str().unwrap_or_default();
             let has_both =
                 [&c, &copy].iter().all(|it| message.contains(&format!(":{} ", it.port())));

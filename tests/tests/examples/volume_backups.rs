@@ -144,7 +144,7 @@ fn lost_cluster_is_rebuilt_from_the_bucket_with_the_rows_of_the_last_backup() {
     new_host.start();
     import(|it| hosts.all()[2].kactor(it), &image);
     wait_until("the missing volume is reported", || {
-        let problems = hosts.status(2)?["problems"].to_string();
+        let problems = hosts.problems(2)?;
         if problems.contains("is not restored yet on host-3") { Ok(()) } else { Err(problems) }
     });
     let kubectl = Kubectl::for_host(binary, &hosts.all()[2], "default");
@@ -353,7 +353,7 @@ fn worker_without_flags_gets_the_clusters_bucket_without_a_restart() {
         hosts.host(0).spawn_with(&[flags.as_flattened(), access].concat());
         hosts.host(0).wait_ready();
         wait_until("the worker has the new settings", || {
-            let problems = hosts.status(1)?["problems"].to_string();
+            let problems = hosts.problems(1)?;
             (problems.contains("has no credentials") == lacks_credentials)
                 .then_some(())
                 .ok_or(problems)

@@ -89,7 +89,7 @@ fn status_reports_a_sandbox_that_keeps_failing() {
     shell(&hosts, "touch /opt/cni/bin/broken");
     kubectl.set_up(&pod_manifest("victim", "exec sleep 100000", "", ""));
     wait_for_problem(&hosts, "pod default/victim: failed to set up the pod network", true);
-    let problems = hosts.status(0).unwrap()["problems"].to_string();
+    let problems = hosts.problems(0).unwrap();
     assert!(
         problems.contains("the plugin is broken") && !problems.contains("own-error"),
         "{problems}"

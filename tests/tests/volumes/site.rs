@@ -185,7 +185,7 @@ impl Site {
     #[track_caller]
     pub fn wait_no_volume_problem(&self) {
         wait_until("no volume has a problem", || {
-            let problems = self.hosts.status(self.control)?["problems"].to_string();
+            let problems = self.hosts.problems(self.control)?;
             if problems.contains("\"Volume") { Err(problems) } else { Ok(()) }
         });
     }
