@@ -22,21 +22,24 @@ const LONG_CHURN_MINUTES: usize = 70;
 /// kactor returns freed memory to the operating system every 30 seconds.
 const SETTLE_SECONDS: usize = 35;
 
-/// Measures what each further pod adds to the memory of all of kactor's processes.
+/// Measures what each further pod adds to the memory of all of kactor's processes, and to the kernel's.
 pub async fn measure_full_node() -> Vec<Metric> {
     let Some(cluster) = start_container_host().await else { return Vec::new() };
     let mut node = ChurnedNode::connect(&ClientAccess::admin(&cluster)).await;
-    let (n_pods, mut memory) = (scaled(PODS_MAX).max(2), Vec::new());
+    let (n_pods, mut memory, mut kernel) = (scaled(PODS_MAX).max(2), Vec::new(), Vec::new());
     for n in [1, n_pods] {
         node.fill(n).await;
         wait_seconds(SETTLE_SECONDS).await;
         memory.push(usage::proportional_mb(&usage::processes_of(&cluster)));
+        kernel.push(usage::machine_kernel_mb());
     }
-    let per_pod = (memory[1] - memory[0]) / (n_pods - 1) as f64;
+    let [per_pod, kernel_per_pod] =
+        [&memory, &kernel].map(|it| (it[1] - it[0]) / (n_pods - 1) as f64);
     vec![
         Metric::new("host with one pod: memory", memory[0], Unit::Megabytes),
         Metric::new(format!("host with {n_pods} pods: memory"), memory[1], Unit::Megabytes),
         Metric::new("memory per running pod", per_pod, Unit::Megabytes).goal(Goal::Value(0.8)),
+        Metric::new("kernel memory per running pod", kernel_per_pod, Unit::Megabytes),
     ]
 }
 

@@ -58,6 +58,13 @@ pub fn mapped_files_mb(pids: &[u32]) -> f64 {
     megabytes(pids, "smaps_rollup", "Pss_File:")
 }
 
+/// What the kernel has allocated for all processes, mounts and devices, so the machine must be otherwise idle. Kernel
+/// stacks are part of `VmallocUsed`.
+pub fn machine_kernel_mb() -> f64 {
+    let fields = ["Slab:", "PageTables:", "Percpu:", "VmallocUsed:"];
+    mb_from_kib(fields.iter().map(|it| read_field("/proc/meminfo", it)).sum())
+}
+
 pub fn written_bytes(pids: &[u32]) -> u64 {
     sum(pids, "io", "write_bytes:")
 }
@@ -100,14 +107,19 @@ pub fn processes_in(dir: &Path) -> Vec<u32> {
 }
 
 fn megabytes(pids: &[u32], file: &str, field: &str) -> f64 {
-    sum(pids, file, field) as f64 * 1024.0 / 1e6
+    mb_from_kib(sum(pids, file, field))
+}
+
+fn mb_from_kib(kib: u64) -> f64 {
+    kib as f64 * 1024.0 / 1e6
 }
 
 fn sum(pids: &[u32], file: &str, field: &str) -> u64 {
-    let read = |pid: &u32| {
-        let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap();
-        let line = text.lines().find_map(|it| it.strip_prefix(field)).unwrap();
-        line.split_whitespace().next().unwrap().parse::<u64>().unwrap()
-    };
-    pids.iter().map(read).sum()
+    pids.iter().map(|pid| read_field(&format!("/proc/{pid}/{file}"), field)).sum()
+}
+
+fn read_field(path: &str, field: &str) -> u64 {
+    let text = std::fs::read_to_string(path).unwrap();
+    let line = text.lines().find_map(|it| it.strip_prefix(field)).unwrap();
+    line.split_whitespace().next().unwrap().parse().unwrap()
 }
