@@ -9,7 +9,7 @@ use super::seconds::parse_seconds;
 
 #[derive(Debug, Clone, Args)]
 #[command(
-    after_help = "Examples:\n  kactor upgrade ./kactor-0.3.0-linux-amd64              checked against ./SHA256SUMS\n  kactor upgrade ./kactor --sha256 9f86d0… --host n3     only one host\n  kactor upgrade ./kactor-*-linux-{amd64,arm64}         one binary per architecture"
+    after_help = "Examples:\n  kactor upgrade ./kactor-0.4.0-linux-amd64              checked against ./SHA256SUMS\n  kactor upgrade ./kactor --sha256 9f86d0… --host n3     only one host\n  kactor upgrade ./kactor-*-linux-{amd64,arm64}         one binary per architecture"
 )]
 pub struct UpgradeArgs {
     /// The new kactor binary; one for each architecture in the cluster.
