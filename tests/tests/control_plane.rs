@@ -6,7 +6,7 @@ mod every_kind;
 mod quarantine;
 
 use kactor_tests::harness::kubectl::{self, Kubectl, with_each_kubectl};
-use kactor_tests::harness::{NodeRuntime, TestCluster, skip, wait_until};
+use kactor_tests::harness::{NodeRuntime, TestCluster, binary, skip, wait_until};
 use serde_json::Value;
 
 /// Returns the actor's own state from `kactor inspect ACTOR`.
@@ -86,7 +86,8 @@ fn test_builds_encode_local_messages() {
     let status: Value = serde_json::from_str(&status.stdout).unwrap();
     // The JSON field `letters` says whether messages between local actors are serialized (`encoded`) or passed by value
     // (`moved`).
-    let expected = if cfg!(debug_assertions) { "encoded" } else { "moved" };
+    let is_debug_build = cfg!(debug_assertions) && binary::kactor() == binary::kactor_with_hooks();
+    let expected = if is_debug_build { "encoded" } else { "moved" };
     let local_delivery_mode = find(&status, "letters");
     assert_eq!(local_delivery_mode.unwrap(), expected, "{status:#}");
 }

@@ -181,7 +181,7 @@ fn upgrades_hosts_and_rolls_back_after_failures() {
     let temp = tempfile::tempdir().unwrap();
     // Without its symbols, the binary takes half as long to send.
     let old = temp.path().join("old");
-    run_ok(Command::new("strip").arg("-o").arg(&old).arg(binary::kactor()));
+    run_ok(Command::new("strip").arg("-o").arg(&old).arg(binary::kactor_with_hooks()));
     let Some(mut hosts) = start_cluster(&old) else { return };
     let (fake, new) = (temp.path().join("fake"), temp.path().join("new/kactor"));
     let kubectl = Kubectl::for_host(kubectl_binary, &hosts.all()[0], "default");
