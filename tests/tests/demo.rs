@@ -116,7 +116,8 @@ impl HostResources {
                 let bytes = std::fs::read(path.join(name)).unwrap_or_default();
                 String::from_utf8_lossy(&bytes).into_owned()
             };
-            read("cgroup").contains(&cgroup)
+            // A process that has exited names its removed cgroup until init reaps it.
+            read("cgroup").lines().any(|it| it.contains(&cgroup) && !it.ends_with(" (deleted)"))
                 || (read("cmdline").contains("shim")
                     && read("cmdline").contains(&self.data_dir_hash))
         };
