@@ -20,6 +20,7 @@ use crate::protocol::{KillScope, ProcessExit};
 
 /// How many exits of children without a handle are remembered for `Child::adopt`.
 const UNCLAIMED_MAX: usize = 1024;
+const TRACER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 type StatusSlot = Rc<Cell<Option<WaitStatus>>>;
 
@@ -112,8 +113,14 @@ impl Child {
     pub async fn wait(&self, timeout: Duration) -> io::Result<WaitStatus> {
         if !self.is_reaped() {
             let pidfd = pidfd_open(self.pid, PidfdFlags::empty())?;
-            task::readable(pidfd.as_fd(), Instant::now() + timeout).await?;
+            let deadline = Instant::now() + timeout;
+            task::readable(pidfd.as_fd(), deadline).await?;
             reap_all();
+            // A process that is traced, as by `strace -f`, can be reaped only after its tracer has seen the exit.
+            while !self.is_reaped() && Instant::now() < deadline {
+                task::sleep(TRACER_POLL_INTERVAL).await;
+                reap_all();
+            }
         }
         self.status.get().ok_or_else(|| {
             io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {timeout:?}"))
@@ -126,6 +133,58 @@ impl Drop for Child {
         if !self.is_reaped() {
             let _ = self.signal(libc::SIGKILL, KillScope::InitProcess); // It may be a zombie.
             CHILDREN.with_borrow_mut(|it| it.running.remove(&self.pid.as_raw_pid()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+
+    use rustix::process::waitpid;
+
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(3600);
+
+    /// Runs `body` in a process of its own, where `reap_all` cannot take the children of other tests.
+    fn in_new_process(body: impl FnOnce() -> io::Result<()>) -> Pid {
+        // SAFETY: the child takes no lock except the allocator's, which libc resets, and it never returns.
+        let pid = unsafe { libc::fork() };
+        assert!(pid >= 0, "{}", io::Error::last_os_error());
+        Pid::from_raw(pid).unwrap_or_else(|| {
+            process::die_with_parent();
+            process::exit(i32::from(body().is_err()))
+        })
+    }
+
+    #[test]
+    fn exit_that_a_tracer_holds_back_is_no_timeout() {
+        let (mut reader, mut writer) = io::pipe().unwrap();
+        let shim = in_new_process(move || {
+            process::close_descriptors_except(writer.as_fd())?;
+            let child = Child::new(in_new_process(|| {
+                std::thread::sleep(LONG);
+                Ok(())
+            }));
+            writer.write_all(&child.pid().as_raw_pid().to_ne_bytes())?;
+            task::block_on(child.wait(LONG)).map(drop)
+        });
+        let mut bytes = [0; 4];
+        reader.read_exact(&mut bytes).unwrap();
+        let traced = i32::from_ne_bytes(bytes);
+        // SAFETY: this request takes only integers.
+        let is_traced = unsafe { libc::ptrace(libc::PTRACE_SEIZE, traced, 0_usize, 0_usize) } == 0;
+        process::kill(traced, libc::SIGKILL).unwrap();
+        if is_traced {
+            // The shim learns of the exit at once, but gets the status only after this tracer has.
+            std::thread::sleep(Duration::from_millis(200));
+            waitpid(Pid::from_raw(traced), WaitOptions::empty()).unwrap();
+        }
+        let (_, status) = waitpid(Some(shim), WaitOptions::empty()).unwrap().unwrap();
+        assert_eq!(status.exit_status(), Some(0));
+        if !is_traced {
+            kactor_skip::skip("requires ptrace");
         }
     }
 }
