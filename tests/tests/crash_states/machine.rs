@@ -9,6 +9,7 @@ use kactor_tests::harness::hosts::TestHost;
 use kactor_tests::harness::process::{self, ProcessOutput};
 use kactor_tests::harness::{TestHosts, skip, wait_until};
 use nix::mount::{MntFlags, umount2};
+use serde_json::Value;
 
 use super::directory;
 use super::disk::{self, MemoryDisk};
@@ -139,6 +140,7 @@ impl Machine {
         self.power_off().unwrap();
         self.disk = Some(MemoryDisk::mount(self.host().dir()));
         directory::write(&self.disk().root(), files);
+        forget_machine(&self.host().data_dir());
         let boot_id = self.host().dir().join("boot_id");
         let _ = umount2(BOOT_ID, MntFlags::MNT_DETACH);
         fs::write(&boot_id, fs::read("/proc/sys/kernel/random/uuid").unwrap()).unwrap();
@@ -154,6 +156,14 @@ impl Drop for Machine {
         } else {
             result.unwrap();
         }
+    }
+}
+
+/// A crash state is written file by file, so kactor would take it for a copy. A damaged record stays, to fail the test.
+fn forget_machine(data_dir: &Path) {
+    let record = data_dir.join("kubelet/machine.json");
+    if serde_json::from_slice::<Value>(&fs::read(&record).unwrap_or_default()).is_ok() {
+        fs::remove_file(record).unwrap();
     }
 }
 
