@@ -115,7 +115,9 @@ fn check_pod_lifecycle(
         node.kubectl.run(&["exec", name, "-c", "main", "--", "touch", "/stop"]); // It may die with the container.
         let status = wait_ready(node, name, 1);
         assert_eq!(status["lastState"]["terminated"]["exitCode"], 3);
-        assert_eq!(shell(node, name, "other", FETCH), "page\nshared\n");
+        // Under `runsc --network=host`, about one in a hundred of these requests gets no response, also without kactor.
+        let fetch = ["exec", name, "-c", "other", "--", "sh", "-c", FETCH];
+        node.kubectl.wait_for(&fetch, |it| it == "page\nshared\n");
         check_deletion(node, name);
     }
     handlers.iter().for_each(|it| check_limits_and_guards(node, it));
