@@ -5,7 +5,7 @@
 //! and allocates little, because there is one per pod. It has no policy for restarts, grace periods or images. If the
 //! shim dies, its containers are killed: by PDEATHSIG, or else when the driver removes the lost pod.
 //!
-//! The main loop never waits for another process. Whatever has to is a task (`task.rs`).
+//! The main loop never waits for another process. A step that must wait runs as a task (`task.rs`).
 
 #![expect(
     clippy::disallowed_methods,

@@ -58,8 +58,8 @@ pub fn mapped_files_mb(pids: &[u32]) -> f64 {
     megabytes(pids, "smaps_rollup", "Pss_File:")
 }
 
-/// What the kernel has allocated for all processes, mounts and devices, so the machine must be otherwise idle. Kernel
-/// stacks are part of `VmallocUsed`.
+/// The kernel's own memory on the whole machine. Other work changes it too, so measure on an idle machine.
+/// `KernelStack` is not added, because `VmallocUsed` includes it.
 pub fn machine_kernel_mb() -> f64 {
     let fields = ["Slab:", "PageTables:", "Percpu:", "VmallocUsed:"];
     mb_from_kib(fields.iter().map(|it| read_field("/proc/meminfo", it)).sum())

@@ -147,7 +147,7 @@ impl TestHosts {
         result.json()
     }
 
-    /// The problems that a host reports, as a JSON array. See `health::problems` for what is left out.
+    /// The problems that a host reports, except a slow disk, as a JSON array.
     pub fn problems(&self, index: usize) -> Result<String, String> {
         let status = self.status(index)?;
         Ok(serde_json::Value::from_iter(super::health::problems(&status).cloned()).to_string())

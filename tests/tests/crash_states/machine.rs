@@ -159,7 +159,8 @@ impl Drop for Machine {
     }
 }
 
-/// A crash state is written file by file, so kactor would take it for a copy. A damaged record stays, to fail the test.
+/// Removes the record by which kactor detects a copied data directory, because each crash state is such a copy.
+/// A damaged record is kept, so that the test still fails if a power cut can damage it.
 fn forget_machine(data_dir: &Path) {
     let record = data_dir.join("kubelet/machine.json");
     if serde_json::from_slice::<Value>(&fs::read(&record).unwrap_or_default()).is_ok() {
