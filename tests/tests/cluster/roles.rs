@@ -83,11 +83,6 @@ fn host_that_could_not_follow_keeps_its_role() {
     wait_for_problem(&hosts, 0, None);
     assert_refused(&hosts, &["demote", "host-1"], "--tls-san needs the control plane");
     hosts.host(2).nft("add rule inet kactor_test input tcp dport 6443 drop");
-    // A worker can be Ready before the cluster has recorded its first start.
-    wait_until("the worker counts as started", || {
-        let refusal = hosts.all()[0].kactor(&["promote", "host-3"]).stderr;
-        if refusal.contains("has not started yet") { Err(refusal) } else { Ok(()) }
-    });
     assert_refused(&hosts, &["promote", "host-3"], "does not accept connections");
     assert!(hosts.host(2).stop().success());
     assert_refused(&hosts, &["promote", "host-3"], "host-3 is not responding");

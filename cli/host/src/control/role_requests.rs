@@ -1,5 +1,7 @@
 //! Handles `kactor promote` and `kactor demote`. A change is recorded only if the host has shown that it can follow it.
 
+use std::time::Duration;
+
 use kactor_api::Status;
 use kactor_cluster::host::HostRole;
 use kactor_cluster::role_actor::check_role;
@@ -11,6 +13,10 @@ use kactor_protocol::time::Deadline;
 use super::join_handler::{JoinHandler, to_status, unavailable};
 use crate::network::address_problems::accepts_connections;
 
+/// A new worker's node can be Ready before the cluster has recorded the host's first start.
+const FIRST_START_TIMEOUT: Duration = Duration::from_secs(3);
+const FIRST_START_INTERVAL: Duration = Duration::from_millis(50);
+
 impl JoinHandler {
     pub(super) async fn change_role(
         &self,
@@ -20,6 +26,7 @@ impl JoinHandler {
     ) -> Result<Value, Status> {
         let request = RoleRequest { host, role };
         self.records.store().read_index(deadline).await.map_err(unavailable)?;
+        self.wait_for_first_start(&request.host, deadline).await;
         let must_change = self.records.check_role_request(&request, &self.members.state());
         let must_change = must_change.map_err(to_status)?;
         if must_change {
@@ -29,6 +36,15 @@ impl JoinHandler {
             tracing::info!(host = %request.host, %role, "an administrator is changing a host's role");
         }
         Ok(json!({ "changed": must_change }))
+    }
+
+    async fn wait_for_first_start(&self, host: &HostId, deadline: Deadline) {
+        let deadline = deadline.earlier(Deadline::after(self.env.monotonic(), FIRST_START_TIMEOUT));
+        while self.records.host(host).is_some_and(|it| it.is_pending)
+            && !deadline.is_past(self.env.monotonic())
+        {
+            self.env.sleep(FIRST_START_INTERVAL).await;
+        }
     }
 
     async fn check_host(&self, request: &RoleRequest) -> Result<(), String> {
