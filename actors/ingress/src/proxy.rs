@@ -341,10 +341,12 @@ impl IngressProxy {
             (Err(error), _) => status_response(error.clone()),
         };
         if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            if upload.is_none_or(|it| it.is_complete.load(Ordering::Relaxed)) {
+            let is_read = upload.is_none_or(|it| it.is_complete.load(Ordering::Relaxed));
+            if is_read {
                 client.scanner().finish_request();
             }
-            if client.is_closing.load(Ordering::Relaxed) {
+            // hyper closes a connection with an unread body. Unless it is told, the client loses its next request.
+            if !is_read || client.is_closing.load(Ordering::Relaxed) {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
         }

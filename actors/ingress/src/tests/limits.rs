@@ -39,6 +39,24 @@ fn oversized_headers_and_bodies_are_refused() {
 }
 
 #[test]
+fn response_says_that_an_unread_body_closes_the_connection() {
+    run(|env| async move {
+        let mut cluster = Cluster::default();
+        cluster.service("web", &[MockBackend::start(&env, "web").await.port]);
+        cluster.ingress("web", "a.test/", "web", &[]);
+        let proxy = cluster.serve(&env);
+        for (sent, status, connection) in [
+            (request("POST", "unknown.test/", &["content-length: 2"], ""), 404, Some("close")),
+            (request("GET", "unknown.test/", &[], ""), 404, None),
+            (request("POST", "a.test/", &[], "xx"), 200, None),
+        ] {
+            let response = proxy.send(&sent).await;
+            assert_eq!((response.status(), response.header("connection")), (status, connection));
+        }
+    });
+}
+
+#[test]
 fn slow_clients_are_disconnected() {
     run(|env| async move {
         let mut cluster = Cluster::default();
