@@ -3,7 +3,6 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
 
@@ -65,7 +64,7 @@ pub(super) fn set_headers(
     headers: &mut HeaderMap,
     origin: &Origin,
     client: &ClientConnection,
-    authority: &Authority,
+    port: Option<u16>,
     host: &HeaderValue,
 ) {
     let (mut real_ip, mut chain) = (client.address_text.clone(), client.address_text.clone());
@@ -76,7 +75,7 @@ pub(super) fn set_headers(
         chain = HeaderValue::try_from(hops.join(b", ".as_slice())).unwrap_or(chain);
     }
     // The port that the client used, which differs from the listener's behind a port mapping.
-    let port = || match (authority.port_u16(), origin.entrypoint) {
+    let port = || match (port, origin.entrypoint) {
         (Some(port), _) => HeaderValue::from(port),
         (None, Entrypoint::Http) => HeaderValue::from_static("80"),
         (None, Entrypoint::Https) => HeaderValue::from_static("443"),

@@ -30,6 +30,8 @@ pub(super) struct ProxyRequest {
     /// The target as the client sent it, if `uri` had to escape it.
     pub raw_target: Option<Bytes>,
     pub authority: Authority,
+    /// The length of the host at the start of `authority`, which would search for it on each call.
+    host_len: usize,
     pub host_header: HeaderValue,
     /// Without hop-by-hop headers, and with the proxy's `X-Forwarded-*` headers.
     pub headers: HeaderMap,
@@ -63,6 +65,7 @@ impl ProxyRequest {
                 .insert(HOST, HeaderValue::try_from(host).map_err(|_| ProxyError::BAD_REQUEST)?);
         }
         let (authority, host_header) = authority(&head).ok_or(ProxyError::BAD_REQUEST)?;
+        let (host_len, port) = split_authority(&authority).ok_or(ProxyError::BAD_REQUEST)?;
         let mut raw_target = None;
         if let Some(parsed) = head.uri.path_and_query().filter(|_| !replacements.is_empty()) {
             let (target, raw) =
@@ -76,7 +79,7 @@ impl ProxyRequest {
         let origin = Origin::new(&head.headers, client, &settings.trusted_proxies);
         let mut headers = head.headers;
         headers::clean_request(&mut headers, origin.is_from_trusted_proxy);
-        forwarded::set_headers(&mut headers, &origin, client, &authority, &host_header);
+        forwarded::set_headers(&mut headers, &origin, client, port, &host_header);
         let (client, method, uri) = (client.clone(), head.method, head.uri);
         Ok(Box::new(Self {
             client,
@@ -86,6 +89,7 @@ impl ProxyRequest {
             uri,
             raw_target,
             authority,
+            host_len,
             host_header,
             headers,
             upgrade,
@@ -95,7 +99,7 @@ impl ProxyRequest {
 
     /// Returns the host in lowercase, without a port or a final dot.
     pub fn host(&self) -> Cow<'_, str> {
-        let host = self.authority.host().trim_end_matches('.');
+        let host = self.authority.as_str()[..self.host_len].trim_end_matches('.');
         match host.bytes().any(|it| it.is_ascii_uppercase()) {
             true => Cow::Owned(host.to_ascii_lowercase()),
             false => Cow::Borrowed(host),
@@ -156,16 +160,47 @@ pub(super) fn is_safe_path(path: &str) -> bool {
 
 /// Returns the requested authority: from the URI, or else from the `Host` header.
 fn authority(head: &Parts) -> Option<(Authority, HeaderValue)> {
-    let (authority, header) = match head.uri.authority() {
-        Some(authority) => (authority.clone(), HeaderValue::from_str(authority.as_str()).ok()?),
+    match head.uri.authority() {
+        Some(it) => Some((it.clone(), HeaderValue::from_str(it.as_str()).ok()?)),
         None => {
             let mut values = head.headers.get_all(HOST).iter();
             // Reject multiple `Host` headers: the backend might use a different one.
             let host = values.next().filter(|_| values.next().is_none())?;
-            (Authority::try_from(host.as_bytes()).ok()?, host.clone())
+            Some((Authority::try_from(host.as_bytes()).ok()?, host.clone()))
         }
+    }
+}
+
+/// Returns the length of the host, and the port. Rejects userinfo (`one.example@two.example`) and a port that is not a
+/// number, because the backend might read another host from them.
+fn split_authority(authority: &Authority) -> Option<(usize, Option<u16>)> {
+    let text = Some(authority.as_str()).filter(|it| !it.contains('@'))?;
+    let host = authority.host();
+    let port = match text.strip_prefix(host)? {
+        "" => None,
+        rest => Some(rest.strip_prefix(':')?.parse().ok()?),
     };
-    // Reject userinfo (`one.example@two.example`) and non-numeric ports for the same reason.
-    let has_valid_port = authority.host() == authority.as_str() || authority.port().is_some();
-    (has_valid_port && !authority.as_str().contains('@')).then_some((authority, header))
+    Some((host.len(), port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn splits_only_an_unambiguous_authority() {
+        for (text, expected) in [
+            ("a.test", Some((6, None))),
+            ("a.test:8080", Some((6, Some(8080)))),
+            ("[::1]", Some((5, None))),
+            ("[::1]:80", Some((5, Some(80)))),
+            ("a.test:", None),
+            ("a.test:http", None),
+            ("a.test:65536", None),
+            ("a.test@a.test", None),
+            ("a.test:80@a.test", None),
+        ] {
+            assert_eq!(split_authority(&text.parse().unwrap()), expected, "{text}");
+        }
+    }
 }
