@@ -138,9 +138,10 @@ pub(super) fn cell(kind: ColumnKind, value: Option<&Value>, now: Timestamp) -> V
             value.clone()
         }
         (ColumnKind::Date, Value::String(it)) if it.is_empty() => printer::since(None, now),
-        (ColumnKind::Date, Value::String(it)) => match it.parse() {
-            Ok(then) => printer::since(Some(then), now),
-            Err(_) => json!("<invalid>"),
+        (ColumnKind::Date, Value::String(it)) => match it.parse::<Timestamp>() {
+            // As in Kubernetes, a time in the future has no age, but clocks may differ by a second.
+            Ok(then) if then.since(now).as_secs() <= 1 => printer::since(Some(then), now),
+            _ => json!("<invalid>"),
         },
         _ => Value::Null,
     }

@@ -105,6 +105,8 @@ fn cells_follow_column_type() {
         (ColumnKind::Integer, json!("2"), Value::Null),
         (ColumnKind::Boolean, json!(true), json!(true)),
         (ColumnKind::Date, json!("yesterday"), json!("<invalid>")),
+        (ColumnKind::Date, json!("2027-01-15T08:00:01Z"), json!("0s")),
+        (ColumnKind::Date, json!("2027-01-15T08:00:02Z"), json!("<invalid>")),
         (ColumnKind::Text, json!(2), json!("2")),
         (ColumnKind::Text, json!({"a": [1]}), json!("{\"a\":[1]}")),
     ] {
