@@ -2,10 +2,10 @@
 //! conflict.
 //!
 //! A [`Transaction`] is a function from the current state to a `WritePlan` (preconditions and store writes) or an
-//! error. It is retried a bounded number of times in two cases: a precondition failed when the Raft entry was applied,
-//! or this host was behind the leader when it planned a result that needs no log entry (an error, a dry run, or a write
-//! that changes nothing). A write with the client's own resourceVersion is retried like any other, and the retry returns
-//! the correct 409. A write is acknowledged only after it is committed.
+//! error. It is retried in two cases: a precondition failed when the Raft entry was applied, or this host was behind
+//! the leader when it planned a result that needs no log entry (an error, a dry run, or a write that changes nothing).
+//! A write with the client's own resourceVersion is retried like any other, and the retry returns the correct 409. A
+//! write is acknowledged only after it is committed.
 
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ use crate::stage;
 mod full_disk;
 mod store_limit;
 
-/// Maximum number of attempts before the client gets a conflict.
+/// Maximum number of attempts before the client gets a conflict. Losing a race for an object does not count until the
+/// request's deadline: another write has succeeded, so a retry can too, and Kubernetes' clients do not repeat a patch.
 const ATTEMPTS_MAX: u32 = 12;
 /// The initial retry backoff, which doubles with each attempt.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
@@ -86,7 +87,9 @@ impl Api {
             self.catch_up(request.deadline).await?;
             has_caught_up = true;
         }
-        for _ in 0..ATTEMPTS_MAX {
+        let mut n_attempts = 0;
+        while n_attempts < ATTEMPTS_MAX {
+            n_attempts += 1;
             let planned_at = self.store().revision();
             let (mut plan, output) = match transaction.plan().await {
                 Ok(it) => it,
@@ -152,6 +155,11 @@ impl Api {
                 Retry::AfterReread => {
                     self.catch_up(request.deadline).await?;
                     has_caught_up = true;
+                    if matches!(error, ProposeError::Conflict { .. })
+                        && !request.deadline.is_past(self.env().monotonic())
+                    {
+                        n_attempts -= 1;
+                    }
                 }
                 Retry::Now => {}
                 Retry::After { ms }

@@ -262,7 +262,7 @@ async fn apply_conflicts_until_forced() {
 async fn concurrent_patches_all_succeed() {
     let fixture = ApiFixture::new().await;
     fixture.create("configmaps", config_map("a")).await.unwrap();
-    let patches = (0..8).map(|n| {
+    let patches = (0..40).map(|n| {
         let body = json!({"data": {format!("k{n}"): "v"}});
         fixture.patch("configmaps/a", PatchType::Merge, body)
     });
@@ -270,7 +270,7 @@ async fn concurrent_patches_all_succeed() {
         outcome.unwrap();
     }
     let it = fixture.get("configmaps/a").await.unwrap();
-    assert_eq!(it["data"].as_object().unwrap().len(), 9);
+    assert_eq!(it["data"].as_object().unwrap().len(), 41);
 }
 
 #[tokio::test]
