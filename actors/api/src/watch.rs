@@ -6,7 +6,7 @@
 //!
 //! A bookmark has the revision up to which this watcher has received everything. A watcher that is too slow is closed,
 //! and the client resumes. 410 Gone is sent as an ERROR event. When a custom resource is no longer served, its watches
-//! end after the last change.
+//! end after the last change. A watch of Tables also ends when the CRD's columns change.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -18,7 +18,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
 use kactor_json::json;
 use kactor_model::well_known::INITIAL_EVENTS_END_ANNOTATION;
-use kactor_objects::registry::Verb;
+use kactor_objects::registry::{Kind, Verb};
 use kactor_objects::status::Status;
 use kactor_objects::table::ColumnDefinitions;
 use kactor_protocol::ids::Revision;
@@ -324,7 +324,7 @@ impl ObjectWatch {
             };
             match wakeup {
                 WatchWakeup::Objects(item) => self.handle_item(item),
-                WatchWakeup::Crds(item) => self.watched_kind.update(&self.api, &item),
+                WatchWakeup::Crds(item) => self.handle_crd_item(&item),
                 WatchWakeup::Timer => self.handle_timer(),
             }
         }
@@ -343,6 +343,19 @@ impl ObjectWatch {
                 self.processed_revision = self.processed_revision.max(revision)
             }
             Err(closed) => self.close(closed),
+        }
+    }
+
+    fn handle_crd_item(&mut self, item: &Result<WatchItem, WatchClosed>) {
+        let headers =
+            |kind: &Kind| Vec::from_iter(kind.columns().iter().map(|it| (it.name, it.priority)));
+        let before = self.watched_kind.kind.clone();
+        self.watched_kind.update(&self.api, item);
+        // Only the first Table has the headers, and later rows would not match them.
+        if matches!(self.format, ResponseFormat::Table(_))
+            && headers(&before) != headers(&self.watched_kind.kind)
+        {
+            self.is_finished = true;
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use kactor_json::{Value, json};
 use kactor_objects::status::StatusReason;
 use kactor_protocol::ids::Uid;
@@ -9,7 +10,10 @@ use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 
 use super::fixture::{ApiFixture, event_summary, item_names};
 use super::webhooks::{configure_webhook, patch_response, rule};
-use crate::{Caller, FieldValidation, Operation, PatchType, Request, Resource, User};
+use crate::{
+    Caller, FieldValidation, IncludeObject, Operation, PatchType, Request, Resource,
+    ResponseFormat, User,
+};
 
 /// Returns an established CRD for `PLURAL.GROUP` with the versions v1beta1 and v1.
 fn established_crd(plural: &str, group: &str) -> Value {
@@ -323,6 +327,29 @@ async fn watch_ends_when_version_or_crd_is_removed() {
     assert_eq!(event_summary(&v1_watch.next().await.unwrap()), "DELETED b");
     assert!(v1_watch.next().await.is_none());
     assert_eq!(fixture.api.watch(request("v1")).await.map(drop).unwrap_err().code, 404);
+}
+
+#[tokio::test]
+async fn only_a_table_watch_ends_when_the_columns_change() {
+    let fixture = ApiFixture::new().await;
+    let mut crd = widget_crd();
+    store_crd(&fixture, &crd).await;
+    let watch = async |format| {
+        let mut request = fixture.watch_request("configmaps");
+        (request.resource, request.format) = (widgets_resource("v1"), format);
+        fixture.api.watch(request).await.unwrap()
+    };
+    let mut tables = watch(ResponseFormat::Table(IncludeObject::None)).await;
+    let mut objects = watch(ResponseFormat::Object).await;
+    crd["metadata"]["labels"] = json!({"changed": "no-column"});
+    store_crd(&fixture, &crd).await;
+    assert!(tables.next().now_or_never().is_none() && objects.next().now_or_never().is_none());
+    crd["spec"]["versions"][1]["additionalPrinterColumns"] =
+        json!([{"name": "Size", "type": "integer", "jsonPath": ".spec.size"}]);
+    store_crd(&fixture, &crd).await;
+    create(&fixture, "a").await;
+    assert!(tables.next().await.is_none());
+    assert_eq!(event_summary(&objects.next().await.unwrap()), "ADDED a");
 }
 
 #[tokio::test]
