@@ -347,8 +347,9 @@ async fn only_a_table_watch_ends_when_the_columns_change() {
     crd["spec"]["versions"][1]["additionalPrinterColumns"] =
         json!([{"name": "Size", "type": "integer", "jsonPath": ".spec.size"}]);
     store_crd(&fixture, &crd).await;
+    assert!(tables.next().now_or_never().is_some_and(|it| it.is_none()));
+    assert!(objects.next().now_or_never().is_none());
     create(&fixture, "a").await;
-    assert!(tables.next().await.is_none());
     assert_eq!(event_summary(&objects.next().await.unwrap()), "ADDED a");
 }
 
