@@ -345,7 +345,7 @@ impl IngressProxy {
             if is_read {
                 client.scanner().finish_request();
             }
-            // hyper closes a connection with an unread body. Unless it is told, the client loses its next request.
+            // hyper closes a connection with an unread body. A client that does not know would lose its next request.
             if !is_read || client.is_closing.load(Ordering::Relaxed) {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }

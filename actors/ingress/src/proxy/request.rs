@@ -30,7 +30,7 @@ pub(super) struct ProxyRequest {
     /// The target as the client sent it, if `uri` had to escape it.
     pub raw_target: Option<Bytes>,
     pub authority: Authority,
-    /// The length of the host at the start of `authority`, which would search for it on each call.
+    /// The length of the host in `authority`. It is kept because `Authority::host` parses the text on each call.
     host_len: usize,
     pub host_header: HeaderValue,
     /// Without hop-by-hop headers, and with the proxy's `X-Forwarded-*` headers.
