@@ -15,4 +15,5 @@ faults:
   - at 110s join w1
 expect:
   - never fewer than 1 ready of service/web
+  - statefulset/db may stay Pending # if its local volume was on c3, which keeps it
 lasts: 130s
