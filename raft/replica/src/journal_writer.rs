@@ -133,10 +133,10 @@ impl WriterStats {
         let mut sorted: Vec<u64> = recent.iter().copied().collect();
         drop(recent);
         sorted.sort_unstable();
-        // Nearest-rank percentile.
+        // The rank is rounded down, so that one slow sync among a few is not their 99th percentile.
         let percentile = |n: usize| match sorted.len() {
             0 => 0,
-            len => sorted[(len * n).div_ceil(100) - 1],
+            len => sorted[(len - 1) * n / 100],
         };
         SyncLatency {
             n_recent: sorted.len() as u64,
@@ -358,6 +358,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn one_slow_sync_is_not_the_99th_percentile() {
+        let stats = WriterStats::default();
+        stats.record_sync(Duration::from_secs(1));
+        for n_recent in 2..=200 {
+            stats.record_sync(Duration::from_micros(7));
+            assert_eq!(stats.latency(), SyncLatency { n_recent, p50_us: 7, p99_us: 7 });
+        }
+        for _ in 0..3 {
+            stats.record_sync(Duration::from_secs(1));
+        }
+        assert_eq!(stats.latency().p99_us, 1_000_000);
+    }
+
+    #[test]
     fn percentiles_cover_only_recent_syncs() {
         let stats = WriterStats::default();
         assert_eq!(stats.latency(), SyncLatency::default());
@@ -368,7 +382,7 @@ mod tests {
             stats.record_sync(Duration::from_micros(us));
         }
         let n_samples = SYNC_SAMPLES_MAX as u64;
-        assert_eq!(stats.latency(), SyncLatency { n_recent: n_samples, p50_us: 512, p99_us: 1014 });
+        assert_eq!(stats.latency(), SyncLatency { n_recent: n_samples, p50_us: 512, p99_us: 1013 });
         assert_eq!(
             stats.sync_us_max.load(Ordering::Relaxed),
             9_000_000,
