@@ -134,7 +134,6 @@ check_glibc() {
 }
 
 install_release() {
-  case $checksums in *.tar.gz*) ;; *) fail "this is a template; run the install.sh that cli/packaging/build creates" ;; esac
   case $(uname -sm) in
     "Linux x86_64") architecture=amd64 ;;
     "Linux aarch64") architecture=arm64 ;;
@@ -184,23 +183,11 @@ install_release() {
   fi
 }
 
-# Removes pods, networks, firewall rules and mounts, for the same data directories as the Debian package's prerm.
-remove_pods() {
-  data=$(sed -n "s/^KACTOR_UP_FLAGS=.*--data-dir[= ]*\([^ \"']*\).*/\1/p" /etc/default/kactor 2>/dev/null | tail -n 1)
-  for dir in /var/lib/kactor $data; do
-    [ ! -e "$dir/kactor.lock" ] || HOME=/root "$binary" down --purge --keep-data --data-dir "$dir"
-  done
-  if grep -qs '^data-dir:' /etc/kactor/config.yaml /etc/kactor/config.yaml.d/*; then
-    HOME=/root "$binary" down --purge --keep-data || true
-  fi
-}
+# cli/packaging/build inserts stop_and_remove_pods of the Debian package's prerm here.
 
 uninstall() {
   [ -e "$binary" ] || [ -e "$root$unit" ] || fail "kactor is not installed in $root$prefix"
-  if [ -z "$root" ]; then
-    if command -v systemctl >/dev/null; then systemctl disable --quiet --now kactor.service || true; fi
-    [ ! -e "$binary" ] || remove_pods
-  fi
+  [ -n "$root" ] || stop_and_remove_pods "$binary"
   for file in $shared_files; do rm -f "$root$prefix/$file"; done
   rmdir "$root$prefix/share/doc/kactor" 2>/dev/null || true
   rm -f "$binary" "${binary%/*}"/.kactor-upgrade-* "$root$unit"
@@ -209,6 +196,7 @@ uninstall() {
 }
 
 main() {
+  case $checksums in *.tar.gz*) ;; *) fail "this is a template; run the install.sh that cli/packaging/build creates" ;; esac
   parse_arguments "$@"
   choose_paths
   [ -n "$root" ] || [ "$(id -u)" = 0 ] || fail "changing $prefix and the systemd unit needs root"

@@ -121,10 +121,26 @@ purge_leaves_nothing() {
     ! ip -oneline link | grep -vE ': (lo|dummy0):'
 }
 
+# A bind mount has the device number of the directory around it, so only the mount table shows it.
+purge_keeps_mounted_volume() {
+  local volume=/var/lib/kactor/kubelet/volumes/disk
+  install_package && dpkg --remove kactor && mkdir -p disk $volume && touch disk/file && mount --bind disk $volume &&
+    dpkg --purge kactor && [ -e disk/file ] && [ ! -e /var/lib/kactor/pki ] && umount $volume && rm -r /var/lib/kactor
+}
+
 # The script itself waits until kactor is ready.
 install_script_starts_service() { ./install.sh && systemctl is-enabled kactor && systemctl is-active kactor; }
 
-uninstall_leaves_no_unit() { ./install.sh --uninstall && ! systemctl cat kactor && ! pgrep -a kactor; }
+move_service_to_other_directory() {
+  systemctl stop kactor && kactor down --purge && mkdir '/srv/my data' && ln -s 'my data' /srv/link &&
+    echo 'data-dir: /srv/link' >/etc/other.yaml &&
+    echo 'KACTOR_UP_FLAGS="--config /etc/other.yaml"' >/etc/default/kactor && systemctl start kactor &&
+    kactor status --wait --timeout $patience --data-dir /srv/link
+}
+
+uninstall_leaves_no_unit() {
+  ./install.sh --uninstall && rm /etc/default/kactor && ! systemctl cat kactor && ! pgrep -a kactor
+}
 
 # In a subshell, so that the trap makes /usr writable again.
 install_with_read_only_usr() (
@@ -184,6 +200,7 @@ else
   check "that pod is deleted" kubectl delete --timeout=300s --grace-period=1 pod/notes
   check "the package runs the demo" run_demo
   check "purging the package leaves nothing behind" purge_leaves_nothing
+  check "purging the package keeps a disk that is mounted as a volume" purge_keeps_mounted_volume
   if [ "$architecture" = amd64 ]; then
     check "Docker starts" systemctl start docker
     while IFS=$'\t' read -r directory program test; do
@@ -199,6 +216,7 @@ else
     done <tests
   fi
   check "the install script starts the service" install_script_starts_service
+  check "the service takes its data directory from another file" move_service_to_other_directory
   check "the install script removes the service" uninstall_leaves_no_unit
   check "the install script takes a prefix" install_with_read_only_usr
 fi

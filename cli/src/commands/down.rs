@@ -264,6 +264,14 @@ mod tests {
         assert!(has_exited);
     }
 
+    /// The package's script runs when the binary is gone, so it has a list of its own.
+    #[test]
+    fn package_purges_the_same_files() {
+        let script = include_str!("../../packaging/postrm");
+        let list = script.split("owned_files='").nth(1).and_then(|it| it.split('\'').next());
+        assert_eq!(list.unwrap().split_whitespace().collect::<Vec<_>>(), OWNED_FILES);
+    }
+
     #[test]
     fn recognizes_only_own_temp_files() {
         for name in [

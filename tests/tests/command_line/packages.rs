@@ -86,15 +86,12 @@ impl FakeRoot {
             symlink(format!("usr/{name}"), path.join(name)).unwrap();
         }
         let root = Self(path);
-        let dirs =
-            ["dev", "run/systemd/system", "etc", "var/lib/dpkg/info", "var/lib/dpkg/updates"];
-        for dir in dirs {
+        for dir in ["run/systemd/system", "etc", "var/lib/dpkg/info", "var/lib/dpkg/updates"] {
             fs::create_dir_all(root.path(dir)).unwrap();
         }
-        fs::write(root.path("dev/null"), "").unwrap();
-        fs::write(root.path("var/lib/dpkg/status"), "").unwrap();
+        root.create_files(&["dev/null", "proc/self/mountinfo", "var/lib/dpkg/status"]);
         install_executable(Path::new(busybox::BINARY), &root.path("bin/busybox"));
-        for name in ["sh", "rm", "rmdir", "cat", "mv", "find", "sed", "tail"] {
+        for name in ["sh", "rm", "rmdir", "cat", "mv", "ls", "readlink", "sed", "tail"] {
             symlink("busybox", root.path("bin").join(name)).unwrap();
         }
         write_script(&root.path("bin/systemctl"), SYSTEMCTL);
@@ -105,6 +102,13 @@ impl FakeRoot {
 
     fn path(&self, relative: &str) -> PathBuf {
         self.0.join(relative)
+    }
+
+    fn create_files(&self, paths: &[&str]) {
+        for path in paths.iter().map(|it| self.path(it)) {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "").unwrap();
+        }
     }
 
     /// Runs dpkg and returns the recorded calls.
@@ -284,11 +288,59 @@ fn removal_purges_pods_of_custom_data_directory() {
 }
 
 #[test]
+fn removal_purges_pods_of_the_directory_that_the_service_has_locked() {
+    let temp = tempfile::tempdir().unwrap();
+    let Some((root, _)) = installed(temp.path()) else { return };
+    root.create_files(&["srv/my data/kactor.lock", "proc/7/fd/0"]);
+    symlink("/srv/my data/kactor.lock", root.path("proc/7/fd/9")).unwrap();
+    let calls = [
+        "kactor config data-dir --data-dir /srv/my data",
+        "systemctl disable --quiet --now kactor.service",
+        "kactor down --purge --keep-data --data-dir /srv/my data",
+    ];
+    assert_eq!(root.dpkg(&["-r", "kactor"]), calls);
+}
+
+#[test]
+fn purge_keeps_a_directory_that_kactor_has_not_used() {
+    let temp = tempfile::tempdir().unwrap();
+    let Some((root, _)) = installed(temp.path()) else { return };
+    root.create_files(&["var/lib/kactor/images/1.jpg"]);
+    let stderr = root.dpkg_stderr(&["-P", "kactor"]);
+    assert!(root.path("var/lib/kactor/images/1.jpg").exists());
+    assert!(stderr.contains("kept /var/lib/kactor"), "{stderr}");
+}
+
+#[test]
+fn purge_keeps_other_files_and_mounted_disks() {
+    let temp = tempfile::tempdir().unwrap();
+    let Some((root, _)) = installed(temp.path()) else { return };
+    let kept = ["srv/a disk/notes", "srv/a disk/kubelet/volumes/v/f", "srv/a disk/kactor.lock"];
+    root.create_files(&kept);
+    root.create_files(&["srv/a disk/pki/ca.key"]);
+    symlink("../../srv/a disk", root.path("var/lib/kactor")).unwrap();
+    let mounts = "30 1 8:1 / /srv/a\\040disk rw - ext4 /dev/sda1 rw\n\
+                  31 30 8:2 / /srv/a\\040disk/kubelet/volumes/v rw - ext4 /dev/sda2 rw\n";
+    fs::write(root.path("proc/self/mountinfo"), mounts).unwrap();
+    let stderr = root.dpkg_stderr(&["-P", "kactor"]);
+    for path in kept {
+        assert!(root.path(path).exists(), "{path} was removed");
+    }
+    assert!(!root.path("srv/a disk/pki").exists());
+    assert!(stderr.contains("kept /var/lib/kactor/kubelet"), "{stderr}");
+}
+
+#[test]
 fn purge_empties_symlinked_data_directory() {
     let temp = tempfile::tempdir().unwrap();
     let Some((root, _)) = installed(temp.path()) else { return };
-    fs::create_dir_all(root.path("srv/disk/store")).unwrap();
-    fs::write(root.path("srv/disk/.hidden"), "").unwrap();
+    root.create_files(&[
+        "srv/disk/kactor.lock",
+        "srv/disk/store/.hidden",
+        "srv/disk/hosts.new",
+        "srv/disk/admin.kubeconfig.kactor-12",
+        "srv/disk/before-restore-20270101T120000Z/pki/ca.key",
+    ]);
     symlink("../../srv/disk", root.path("var/lib/kactor")).unwrap();
     root.dpkg(&["-P", "kactor"]);
     assert_eq!(fs::read_dir(root.path("srv/disk")).unwrap().count(), 0);
