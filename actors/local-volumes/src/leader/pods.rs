@@ -15,6 +15,8 @@ use super::state::{Transfer, api_error, core};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long an eviction may be refused. The pods that were evicted already cannot start meanwhile.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait until the volume of a finished pod is unmounted. After that, its host decides whether it may move.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn has_finished(pod: &Value) -> bool {
     matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
@@ -59,6 +61,7 @@ impl Transfer<'_> {
         self.check_pods(&pods)?;
         let uids: BTreeSet<String> =
             pods.iter().filter(|it| is_placed(it)).map(|it| meta::uid(it).to_owned()).collect();
+        let mut unmount_deadline = None;
         loop {
             let mut is_in_use = false;
             for pod in &pods {
@@ -80,7 +83,11 @@ impl Transfer<'_> {
                 pods.iter().any(|it| meta::uid(it) == uid.as_str() && has_finished(it))
             };
             if !is_in_use && status.pod_uids.iter().all(is_finished) {
-                return Ok(());
+                // A pod reports its end before the unmount, and until then its host refuses to give the volume away.
+                let deadline = *unmount_deadline.get_or_insert(env.monotonic() + UNMOUNT_TIMEOUT);
+                if status.pod_uids.is_empty() || env.monotonic() >= deadline {
+                    return Ok(());
+                }
             }
             env.sleep(POLL_INTERVAL).await;
             self.ensure_current()?;

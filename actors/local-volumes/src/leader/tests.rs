@@ -37,6 +37,8 @@ enum Fault {
     CloneTargetLeft,
     /// The user cancels after the switch, and the data came from this host.
     Reverting(&'static str),
+    /// A pod has finished, and the source unmounts its volume only after this many more requests for the status.
+    LateUnmount(u32),
 }
 
 #[derive(Clone)]
@@ -44,6 +46,7 @@ struct FakeHosts {
     fault: Arc<Mutex<Fault>>,
     requests: Arc<Mutex<Vec<String>>>,
     leader_lost: Arc<tokio::sync::Notify>,
+    finished_pod_uid: Arc<Mutex<String>>,
 }
 
 #[async_trait]
@@ -76,6 +79,14 @@ impl HostConnector for FakeHosts {
                 self.leader_lost.notify_one();
                 return std::future::pending().await;
             }
+            Fault::LateUnmount(n_requests @ 1..) if line == "a Status" => {
+                *self.fault.lock() = Fault::LateUnmount(n_requests - 1);
+                reply.pod_uids = vec![self.finished_pod_uid.lock().clone()];
+            }
+            Fault::LateUnmount(1..) if line.starts_with("a Depart") => {
+                let (host, message) = (host.to_owned(), "1 pods still use the volume".to_owned());
+                return Err(HostError::Failed { host, message });
+            }
             Fault::Growth => reply.bytes = u64::from(request.identities.is_some()),
             Fault::DamagedCopy if request.step == TransferStep::Verify => reply.digest = "2".into(),
             _ => {}
@@ -88,12 +99,34 @@ impl HostConnector for FakeHosts {
     }
 }
 
+/// Returns its UID.
+async fn create_finished_pod(coordinator: &Coordinator) -> String {
+    let client = &coordinator.client;
+    let named_default = json!({ "metadata": { "name": "default" } });
+    client.create(core("namespaces"), named_default.clone()).await.unwrap();
+    client.create(core("serviceaccounts").in_namespace("default"), named_default).await.unwrap();
+    let pods = || core("pods").in_namespace("default");
+    let pod = json!({
+        "metadata": { "name": "db-0" },
+        "spec": {
+            "nodeName": "a",
+            "containers": [{ "name": "main", "image": "db" }],
+            "volumes": [{ "name": "data", "persistentVolumeClaim": { "claimName": "db" } }],
+        },
+    });
+    client.create(pods(), pod).await.unwrap();
+    let status = json!({ "status": { "phase": "Failed" } });
+    client.merge_patch(pods().named("db-0").subresource("status"), status).await.unwrap();
+    meta::uid(&client.get(pods().named("db-0")).await.unwrap().unwrap()).to_owned()
+}
+
 /// Moves `pvc-1` from `a` to `b`, and returns the PV and the hosts' requests.
 async fn run_move(env: Env, fault: Fault) -> (Value, Vec<String>) {
     let hosts = FakeHosts {
         fault: Arc::new(Mutex::new(fault)),
         requests: Arc::default(),
         leader_lost: Arc::default(),
+        finished_pod_uid: Arc::default(),
     };
     let coordinator =
         Coordinator::new(kactor_test_support::api::in_memory(&env), Arc::new(hosts.clone()), None);
@@ -123,6 +156,9 @@ async fn run_move(env: Env, fault: Fault) -> (Value, Vec<String>) {
     });
     match fault {
         Fault::RestoreOrdered => meta::set_annotation(&mut volume, RESTORE_ANNOTATION, "{}"),
+        Fault::LateUnmount(_) => {
+            *hosts.finished_pod_uid.lock() = create_finished_pod(&coordinator).await;
+        }
         Fault::CloneTargetLeft => {
             let record = VolumeTransfer::new_clone("gone", "source").to_annotation();
             meta::set_annotation(&mut volume, TRANSFER_ANNOTATION, &record);
@@ -180,6 +216,7 @@ fn a_failure_at_any_step_leaves_the_volume_on_one_host() {
         (Fault::DamagedCopy, "a", "differs"),
         (Fault::RestoreOrdered, "a", "being restored"),
         (Fault::Reverting("a"), "a", ""),
+        (Fault::LateUnmount(4), "b", ""),
         (Fault::Status("b Publish", 500), "b", ""),
         (Fault::LeaderLost("b Write"), "b", ""),
         (Fault::LeaderLost("b Seal"), "b", ""),
