@@ -264,7 +264,7 @@ mod tests {
         assert!(has_exited);
     }
 
-    /// The package's script runs when the binary is gone, so it has a list of its own.
+    /// `apt purge` runs `postrm` after it has removed the binary, so that script has a copy of `OWNED_FILES`.
     #[test]
     fn package_purges_the_same_files() {
         let script = include_str!("../../packaging/postrm");

@@ -15,7 +15,7 @@ use super::state::{Transfer, api_error, core};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long an eviction may be refused. The pods that were evicted already cannot start meanwhile.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait until the volume of a finished pod is unmounted. After that, its host decides whether it may move.
+/// How long a move waits for a finished pod's unmount. It then goes on, and fails if the volume is still mounted.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn has_finished(pod: &Value) -> bool {

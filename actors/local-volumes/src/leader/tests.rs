@@ -37,7 +37,7 @@ enum Fault {
     CloneTargetLeft,
     /// The user cancels after the switch, and the data came from this host.
     Reverting(&'static str),
-    /// A pod has finished, and the source unmounts its volume only after this many more requests for the status.
+    /// The source host lists a finished pod as a user of the volume in this many more replies to `Status`.
     LateUnmount(u32),
 }
 
