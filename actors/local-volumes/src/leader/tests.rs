@@ -37,7 +37,7 @@ enum Fault {
     CloneTargetLeft,
     /// The user cancels after the switch, and the data came from this host.
     Reverting(&'static str),
-    /// The source host lists a finished pod as a user of the volume in this many more replies to `Status`.
+    /// A finished pod keeps the volume mounted until the source host has answered this many `Status` requests.
     LateUnmount(u32),
 }
 
