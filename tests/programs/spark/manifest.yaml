@@ -18,6 +18,8 @@ spec:
   containers:
   - name: submit
     image: program:test
+    # Without a request, the starting driver gets nearly all processor time, and this pod's API calls time out.
+    resources: {requests: {cpu: 100m}}
     args:
     - submit
     - --master=k8s://https://kubernetes.default.svc
