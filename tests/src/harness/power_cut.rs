@@ -5,7 +5,7 @@
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sys::stat::{major, minor};
@@ -30,6 +30,7 @@ impl LoopDisk {
         // SAFETY: the descriptor is open, and the request reads one u32, which lives until the call returns.
         let result = unsafe { libc::ioctl(root.as_raw_fd(), SHUTDOWN as _, &raw const flags) };
         assert_eq!(result, 0, "failed to shut down ext4: {}", std::io::Error::last_os_error());
+        *self.bind_mounts.lock() = self.find_bind_mounts();
     }
 
     /// Commits ext4's journal, as the kernel does every 5 s. That makes names durable, but not the data of new files,
@@ -59,9 +60,10 @@ impl LoopDisk {
         let result = process::run(Command::new("umount").arg("--lazy").arg(self.mount_point()), "");
         assert!(result.is_ok(), "failed to unmount the disk: {}", result.combined());
         while_unmounted();
-        // Removing a mount point also detaches its copies in the mount namespaces that other tests have created.
-        fs::remove_dir(self.mount_point()).expect("the mount point is empty");
-        fs::create_dir(self.mount_point()).expect("failed to create the mount point");
+        detach_copies(self.mount_point()).expect("the mount point is empty");
+        for path in self.bind_mounts.lock().drain(..) {
+            let _ = detach_copies(&path); // It may be gone. If it is still mounted, the wait fails.
+        }
         // While the loop device exists, `mount` would reuse it together with the stopped file system.
         wait_until("nothing uses the stopped file system", || {
             if self.is_image(&backing_file) { Err("its loop device exists".into()) } else { Ok(()) }
@@ -83,12 +85,35 @@ impl LoopDisk {
         root
     }
 
-    fn is_image(&self, backing_file: &std::path::Path) -> bool {
+    fn find_bind_mounts(&self) -> Vec<PathBuf> {
+        let device = format!("{}:{}", major(self.device()), minor(self.device()));
+        let table = fs::read_to_string("/proc/self/mountinfo").expect("/proc is mounted");
+        let rows = table.lines().map(|it| Vec::from_iter(it.split(' ')));
+        let paths = rows.filter(|it| it[2] == device).map(|it| PathBuf::from(it[4]));
+        paths.filter(|it| !it.starts_with(self.mount_point())).collect()
+    }
+
+    fn is_image(&self, backing_file: &Path) -> bool {
         let identity = |it: fs::Metadata| (it.dev(), it.ino());
         let attached = fs::read_to_string(backing_file).and_then(|it| fs::metadata(it.trim_end()));
         let image = fs::metadata(self.image()).expect("the image exists");
         attached.is_ok_and(|it| identity(it) == identity(image))
     }
+}
+
+/// Replaces an unmounted mount point with a new one. Other mount namespaces keep their copies of a mount until its
+/// mount point is removed.
+fn detach_copies(mount_point: &Path) -> std::io::Result<()> {
+    let metadata = fs::symlink_metadata(mount_point)?;
+    if metadata.is_dir() {
+        fs::remove_dir(mount_point)?;
+        fs::create_dir(mount_point)?;
+    } else {
+        let contents = fs::read(mount_point)?;
+        fs::remove_file(mount_point)?;
+        fs::write(mount_point, contents)?;
+    }
+    fs::set_permissions(mount_point, metadata.permissions())
 }
 
 fn backing_file_attribute(device: u64) -> PathBuf {

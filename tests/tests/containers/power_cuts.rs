@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use kactor_tests::harness::process::BackgroundProcess;
 use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest, wait_until};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -370,6 +371,14 @@ fn new_pods_and_images_survive_two_cuts_in_a_row() {
         checked.add_pod(kind, BASE_IMAGE);
     }
     checked.wait_for_pods();
+    // The mount namespace of any other program has a copy of the volume's mount, which must not keep the disk in use.
+    let mut bystander = BackgroundProcess::start(Command::new("unshare").args([
+        "--mount",
+        "sh",
+        "-c",
+        "echo copied; exec sleep infinity",
+    ]));
+    bystander.wait_for("copied");
     for _ in 0..2 {
         checked.host.disk.commit_journal();
         checked.host.disk.cut();

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
+use parking_lot::Mutex;
 
 use super::super::process;
 
@@ -18,6 +19,8 @@ pub struct LoopDisk {
     mount_point: PathBuf,
     /// The device number of the mounted file system.
     device: AtomicU64,
+    /// Where else parts of the file system were mounted when its power was cut, such as a pod's volumes.
+    pub(in crate::harness) bind_mounts: Mutex<Vec<PathBuf>>,
     is_frozen: bool,
 }
 
@@ -32,7 +35,8 @@ impl LoopDisk {
         file.set_len(mib << 20).expect("a sparse file takes no space");
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(image));
         let (image, mount_point) = (image.to_owned(), mount_point.to_owned());
-        let disk = Self { image, mount_point, device: AtomicU64::new(0), is_frozen: false };
+        let (device, bind_mounts) = Default::default();
+        let disk = Self { image, mount_point, device, bind_mounts, is_frozen: false };
         disk.mount_image();
         disk
     }
