@@ -25,7 +25,6 @@ const CLIENT_FLAGS: &str = "--leader-elect=false --secure-port=0 --kube-api-qps=
 const WORKLOADS: &str =
     "deployments,replicasets,statefulsets,daemonsets,controllerrevisions,jobs,pods";
 const OTHERS: &str = "persistentvolumes,persistentvolumeclaims,secrets,databases";
-const LOG_TAIL_LINES: usize = 20;
 
 /// The processes of a real control plane; killed when dropped.
 struct RealControlPlane {
@@ -52,9 +51,7 @@ impl Drop for RealControlPlane {
             if std::thread::panicking() {
                 let log =
                     fs::read_to_string(self.dir.join(format!("{program}.log"))).unwrap_or_default();
-                let lines: Vec<&str> = log.lines().collect();
-                let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
-                eprintln!("--- {program}\n{tail}");
+                eprintln!("--- {program}\n{log}");
             }
         }
     }

@@ -33,7 +33,6 @@ const PROGRAMS: [&str; 6] = [
 ];
 const PAUSE_IMAGE: &str = "localhost/pause:1";
 const TIMEOUT: Duration = Duration::from_secs(400);
-const LOG_TAIL_LINES: usize = 15;
 /// Prints each pod's readiness and container ID.
 const PODS: &str = r#"kubectl get pods -o 'jsonpath={range .items[*]}{.status.containerStatuses[0].ready} {.status.containerStatuses[0].containerID}{"\n"}{end}'"#;
 
@@ -145,9 +144,7 @@ impl Drop for Machine {
             {
                 let log = fs::read_to_string(self.dir.path().join(format!("{name}.log")))
                     .unwrap_or_default();
-                let lines: Vec<&str> = log.lines().collect();
-                let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
-                eprintln!("--- {name} on {}\n{tail}", self.name);
+                eprintln!("--- {name} on {}\n{log}", self.name);
             }
         }
     }

@@ -16,8 +16,8 @@ check() {
     echo "PASS $description"
   else
     echo "FAIL $description"
-    tail -n 100 output
-    journalctl --no-pager --lines 20 --unit kactor
+    cat output
+    journalctl --no-pager --boot --unit kactor
     return 1
   fi
 }

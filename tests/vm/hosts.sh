@@ -71,7 +71,7 @@ check() {
     echo "PASS $1 (at $SECONDS s)"
   else
     echo "FAIL $1"
-    tail -n 60 "$dir/output"
+    cat "$dir/output"
     return 1
   fi
 }
@@ -80,7 +80,7 @@ check() {
 require() {
   check "$@" && return
   patience=60
-  for guest in 1 2; do on "$guest" 'kactor status; journalctl --no-pager --lines 40 --unit kactor'; done
+  for guest in 1 2; do on "$guest" 'kactor status; journalctl --no-pager --boot --unit kactor'; done
   exit 1
 }
 

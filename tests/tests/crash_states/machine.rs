@@ -16,7 +16,6 @@ use super::disk::{self, MemoryDisk};
 use super::model::FileTree;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-const LOG_TAIL_LINES: usize = 25;
 
 pub struct Machine {
     /// The flags of `kactor up`, besides the paths and the address.
@@ -91,11 +90,9 @@ impl Machine {
         self.host().dir().join("logs/up")
     }
 
-    /// Returns the end of the output of the latest `kactor up`.
-    pub fn log_tail(&self) -> String {
-        let log = fs::read_to_string(self.log_path()).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
+    /// Returns the output of the latest `kactor up`.
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
     /// Starts kactor without recording it.
@@ -152,7 +149,7 @@ impl Drop for Machine {
     fn drop(&mut self) {
         let result = self.power_off();
         if std::thread::panicking() {
-            eprintln!("--- the output of kactor\n{}", self.log_tail());
+            eprintln!("--- the output of kactor\n{}", self.log());
         } else {
             result.unwrap();
         }

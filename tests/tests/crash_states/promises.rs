@@ -219,7 +219,7 @@ fn start(machine: &mut Machine, promises: &Promises) -> Result<ApiClient, String
         _ => None,
     });
     match unfinished_restore {
-        Some(snapshot) if result.is_err() && machine.log_tail().contains("snapshot restore") => {
+        Some(snapshot) if result.is_err() && machine.log().contains("snapshot restore") => {
             machine
                 .run(machine.command(&["snapshot", "restore", "--force", "--yes"]).arg(snapshot))?;
             machine.start();

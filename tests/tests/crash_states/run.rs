@@ -168,10 +168,7 @@ impl ScenarioRun {
             if let Err(error) = promises::check_boot(&mut self.machine, &promises.at(cut.point)) {
                 let summary = format!("{cut:?}, seed {seed}: {error}");
                 let details = describe_cut(&record, cut, &losses, &files);
-                println!(
-                    "FAILED: {summary}\n{details}kactor's output:\n{}\n",
-                    self.machine.log_tail()
-                );
+                println!("FAILED: {summary}\n{details}kactor's output:\n{}\n", self.machine.log());
                 failures.push(summary);
                 if failures.len() == FAILURES_MAX || std::env::var_os("KACTOR_CUTS").is_none() {
                     break;

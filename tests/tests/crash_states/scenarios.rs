@@ -169,7 +169,7 @@ fn import_image(run: &mut ScenarioRun) {
     let tarball = busybox::tarball(run.machine.host().dir());
     // The node accepts images a little after the API is ready.
     wait_until("the node is ready", || {
-        let log = run.machine.log_tail();
+        let log = run.machine.log();
         if log.contains("\n  ready ") { Ok(()) } else { Err(log) }
     });
     run.command(&["image", "import", tarball.to_str().unwrap()]);

@@ -13,7 +13,6 @@ use tempfile::TempDir;
 
 pub const NODE: &str = "outside";
 const PAUSE_IMAGE: &str = "localhost/pause:1";
-const LOG_TAIL_LINES: usize = 40;
 
 /// containerd, a kubelet and kube-proxy, which `other_nodes/node.sh` isolates from this machine. Stopped when dropped.
 pub struct KubeletNode {
@@ -77,9 +76,7 @@ impl Drop for KubeletNode {
         if std::thread::panicking() {
             for name in ["node", "containerd", "kubelet", "kube-proxy"] {
                 let log = self.log(name);
-                let lines: Vec<&str> = log.lines().collect();
-                let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
-                eprintln!("--- {name}\n{tail}");
+                eprintln!("--- {name}\n{log}");
             }
         }
     }
